@@ -20,6 +20,9 @@ from metastore.client.results import TimeToLive
 
 ROUNDS = int(os.environ.get("METASTORE_LEASE_ROUNDS", "2"))
 TTL_S = 4
+# The last renewal can be a third of this time old when the leader is paused. The rest must be
+# enough for two elections, because the first one can end in a split vote.
+PAUSED_TTL_S = 10
 ELECTION_S = 2.0  # the longest default election timeout
 EXTENSION_S = 2.0  # for detection by the leader, the commit, and the test's read
 
@@ -65,8 +68,8 @@ def test_a_resumed_old_leader_does_not_expire_a_lease_that_its_successor_renewed
 ) -> None:
     leader = cluster.leader()
     with cluster.client(timeout_s=20) as client:
-        kept = put_with_lease(client, "kept", TTL_S, keep_alive=True)
-        left = put_with_lease(client, "left", TTL_S, keep_alive=False)
+        kept = put_with_lease(client, "kept", PAUSED_TTL_S, keep_alive=True)
+        left = put_with_lease(client, "left", PAUSED_TTL_S, keep_alive=False)
         with paused(cluster, leader):
             successor = cluster.leader(cluster.others(leader))
             # When the old leader resumes, its clock shows both leases as expired, but only one has

@@ -14,7 +14,7 @@ import pytest
 from terminals import Terminals, blocks
 
 from metastore.client.command.local import layout, processes
-from metastore.testing.ports import LOOPBACK, free_ports
+from metastore.testing.ports import LOOPBACK, PORT_LOW
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = (ROOT / "docs" / "guide" / "tutorial.md").read_text("utf-8")
@@ -22,8 +22,10 @@ PORTS = 12  # of three nodes
 
 
 def free_base_port() -> int:
-    """Returns the first of 12 consecutive free ports."""
-    return next(base for base in free_ports(50) if all(map(is_free, range(base, base + PORTS))))
+    """Returns the first of 12 consecutive free ports. They are below PORT_LOW, because other
+    workers of pytest may take any port from there on."""
+    bases = range(PORT_LOW - PORTS, PORT_LOW // 2, -PORTS)
+    return next(base for base in bases if all(map(is_free, range(base, base + PORTS))))
 
 
 def is_free(port: int) -> bool:

@@ -198,6 +198,9 @@ def test_the_key_of_a_client_can_be_added_and_removed_while_the_cluster_runs(
         ring.clients["guest"] = Grant(["guest"], "write")
         ring.write()
         assert waiting.result().revision  # the same call succeeds without a restart
+        # The file gets its first content again below. A status from before the change would then
+        # look like a status from after the removal.
+        ring.settle()
 
         with guest.watch("guest", start_revision=waiting.result().revision) as watch:
             guest.put("guest", "stays")
