@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 from load import Written, start_writers
 from node_changes import PUT_OF_NEXT_RELEASE
-from node_processes import BOTH_ENGINES, NodeProcesses
+from node_processes import BOTH_ENGINES, NodeProcesses, eventually
 from releases import NEXT, TODAY, Release, release_of
-from replicas import wait_applied, wait_for_same_hash
+from replicas import details, wait_applied, wait_for_same_hash
 
 from metastore.client import Client, InvalidRequest
 from metastore.node.exit_codes import ExitCode
@@ -24,15 +24,19 @@ PREVIOUS = os.environ.get("METASTORE_PREVIOUS", "")
 MakeCluster = Callable[..., NodeProcesses]
 
 
+def restart_as(cluster: NodeProcesses, release: Release, node_id: int) -> None:
+    cluster.signal(node_id, signal.SIGTERM)
+    assert cluster.wait_gone(node_id) == ExitCode.OK
+    release.give_to(cluster, node_id)
+    cluster.start(node_id)
+
+
 def roll(cluster: NodeProcesses, release: Release) -> None:
     """Changes the release of one node after the other. Each node must catch up before the next one
     stops.
     """
     for node_id in cluster.node_ids:
-        cluster.signal(node_id, signal.SIGTERM)
-        assert cluster.wait_gone(node_id) == ExitCode.OK
-        release.give_to(cluster, node_id)
-        cluster.start(node_id)
+        restart_as(cluster, release, node_id)
         wait_applied(cluster, cluster.status(cluster.leader())["commit"], [node_id])
 
 
@@ -80,9 +84,14 @@ def check_it_stops(cluster: NodeProcesses, node_id: int) -> None:
     assert "upgrade this node" in last
 
 
-@pytest.mark.long
-@BOTH_ENGINES
-def test_a_node_that_cannot_read_an_entry_stops_until_it_is_upgraded(
+def wait_for_cluster_version(cluster: NodeProcesses, version: int) -> None:
+    def is_agreed() -> bool:
+        return all(details(cluster, n).get("cluster_version") == version for n in cluster.pids)
+
+    eventually(f"all running nodes report the cluster version {version}", is_agreed)
+
+
+def test_a_new_operation_is_refused_until_every_member_supports_it(
     make_cluster: MakeCluster,
 ) -> None:
     cluster, behind = make_cluster(3), 3
@@ -93,15 +102,38 @@ def test_a_node_that_cannot_read_an_entry_stops_until_it_is_upgraded(
         cluster.move_leader(client, behind)
         with pytest.raises(InvalidRequest, match="unknown operation"):
             put_as_next_release(client, b"k", b"refused")
-        cluster.move_leader(client, cluster.others(behind)[0])
-        put_as_next_release(client, b"k", b"of the next release")
+        cluster.move_leader(client, 1)
+        with pytest.raises(InvalidRequest, match=r"first upgrade and start these nodes: .*3$"):
+            put_as_next_release(client, b"k", b"refused")
+        wait_for_same_hash(cluster, client.put("more", "all nodes still run").revision)
 
-        check_it_stops(cluster, behind)
-        client.put("more", "the others go on")
-        cluster.launch(behind)
-        check_it_stops(cluster, behind)
+        restart_as(cluster, NEXT, behind)
+        wait_for_cluster_version(cluster, 2)
+        cluster.kill(cluster.leader())  # the next leader finds the version in the member list
+        put_as_next_release(client, b"k", b"of the next release")
+        assert client.get(b"k").value == b"of the next release"
+
+
+@pytest.mark.long
+@BOTH_ENGINES
+def test_a_downgraded_node_that_cannot_read_an_entry_stops_until_it_is_upgraded(
+    make_cluster: MakeCluster,
+) -> None:
+    cluster, behind = make_cluster(3), 3
+    NEXT.give_to(cluster, *cluster.node_ids)
+    cluster.start()
+    wait_for_cluster_version(cluster, 2)
+    with cluster.client(timeout_s=20) as client:
+        cluster.kill(behind)
+        put_as_next_release(client, b"k", b"of the next release")
+        TODAY.give_to(cluster, behind)
+        for _ in range(2):
+            cluster.launch(behind)
+            check_it_stops(cluster, behind)
+            client.put("more", "the others go on")
 
         NEXT.give_to(cluster, behind)
         cluster.start(behind)
+        wait_for_cluster_version(cluster, 2)
         wait_for_same_hash(cluster, client.put("last", "").revision)
         assert client.get(b"k").value == b"of the next release"

@@ -239,4 +239,48 @@ MEMBERS: tuple[Fault, ...] = (
             "test_a_new_leader_checks_writes_only_after_it_has_applied_all_older_entries"
         ),
     ),
+    Fault(
+        name="the leader proposes an operation of a later cluster version",
+        file="node/requests/write_requests.py",
+        before="if needed <= self._members.cluster_version:",
+        after="if True:",
+        breaks="Members of an earlier release stop at the entry (I3).",
+        caught_by=(
+            "node/tests/test_new_operations.py::"
+            "test_an_operation_of_a_later_cluster_version_does_not_reach_the_log"
+        ),
+    ),
+    Fault(
+        name="the cluster version ignores the operations in a transaction",
+        file="transport/protocol/versions.py",
+        before="if operation[0] == TXN:",
+        after="if False:",
+        breaks="Members of an earlier release stop at the entry (I3).",
+        caught_by=(
+            "node/tests/test_new_operations.py::"
+            "test_an_operation_of_a_later_cluster_version_does_not_reach_the_log"
+        ),
+    ),
+    Fault(
+        name="the latest release determines the cluster version",
+        file="node/membership/member_record.py",
+        before="return min(supported, default=FIRST_VERSION)",
+        after="return max(supported, default=FIRST_VERSION)",
+        breaks="One upgraded member is enough to stop all others (I3).",
+        caught_by=(
+            "node/membership/tests/test_cluster_version.py::"
+            "test_the_member_with_the_earliest_release_determines_the_version"
+        ),
+    ),
+    Fault(
+        name="a node of an earlier release can join",
+        file="node/membership/planning.py",
+        before="_check_version(draft, new)",
+        after="pass",
+        breaks="Operations that clients already use are refused again (I3).",
+        caught_by=(
+            "node/membership/tests/test_cluster_version.py::"
+            "test_a_new_node_of_an_earlier_release_is_refused"
+        ),
+    ),
 )

@@ -25,7 +25,7 @@ from metastore.transport import socket_thread
 from metastore.transport.encryption.handshake_monitor import HandshakeMonitor
 from metastore.transport.encryption.zap import ZapHandler
 from metastore.transport.peers import peer_connection
-from metastore.transport.protocol import schema, validation
+from metastore.transport.protocol import schema, validation, versions
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.snapshots.snapshot_receiver import SnapshotReceiver
 from metastore.transport.status_socket import StatusServer
@@ -110,6 +110,8 @@ def _know_more() -> None:
     """Simulates a node of the next release, which supports one more operation: the put [31, key,
     value].
     """
+    versions.CLUSTER_VERSION_MAX += 1
+    versions.INTRODUCED_IN[PUT_OF_NEXT_RELEASE] = versions.CLUSTER_VERSION_MAX
     validation.SHAPES[PUT_OF_NEXT_RELEASE] = (int, bytes, bytes)
     operations = State._operations
 

@@ -14,6 +14,7 @@ from metastore.node.membership.member_record import MemberRecord, Membership
 from metastore.node.settings.schema import Settings
 from metastore.node.settings.values import Member
 from metastore.transport.peers.peer_handshake import Founding
+from metastore.transport.protocol import versions
 from metastore.transport.protocol.member_ops import MemberInfo, MemberState, Role
 
 
@@ -36,6 +37,7 @@ def own_record(settings: Settings, addresses: Sequence[str], directory_id: int) 
         directory_id=directory_id,
         name=settings.name,
         client_urls=",".join(settings.etcd_advertise),
+        version_max=versions.CLUSTER_VERSION_MAX,
     )
 
 

@@ -38,6 +38,7 @@ from metastore.transport.protocol import schema
 from metastore.transport.protocol.framing import ErrorCode
 from metastore.transport.protocol.member_ops import (
     CHECK_REPLICAS,
+    JOINS,
     MEMBERS,
     MOVE_LEADER,
     OTHER_FOUNDING,
@@ -71,7 +72,8 @@ class _Pending:
 
 
 class MembershipManager:
-    """`membership` is the member list after the last applied entry.
+    """`membership` is the member list after the last applied entry. `cluster_version` is the
+    version of this list, which every write needs.
 
     A request is answered when its change is applied and no joint configuration is in force."""
 
@@ -89,6 +91,7 @@ class MembershipManager:
     ) -> None:
         """`unfit` returns the members that must not lead, as for Promotion."""
         self.membership = membership
+        self.cluster_version = membership.cluster_version
         self.cluster_id = cluster_id
         self._core = core
         self._node_id = core.id
@@ -206,7 +209,7 @@ class MembershipManager:
 
     def _note_joins(self, changes: Sequence[Change]) -> None:
         for kind, node_id, *fields in changes:
-            if kind in (ChangeKind.JOIN, ChangeKind.JOIN_WITH_LOG):
+            if kind in JOINS:
                 _, peer, _, _, _, directory_id, *_ = fields
                 with suppress(Refusal):
                     check_addresses(node_id, (peer,))
@@ -337,6 +340,9 @@ class MembershipManager:
         if self._node_id in membership.removed and was_leader:
             self._farewell_ticks = self._timeout_ticks
         self.membership = membership
+        if membership.cluster_version != self.cluster_version:
+            self.cluster_version = membership.cluster_version
+            self._log.info("cluster version changed", version=self.cluster_version)
         self._connections.follow(membership)
 
     def _complete_pending(self, entry: Entry, refused: str) -> None:

@@ -16,6 +16,7 @@ from metastore.engines.contract import EntryUnreadable
 from metastore.node.raft.model import ConfigurationChange, ConfigurationState, Entry
 from metastore.transport.peers.peer_handshake import UNNAMED, Founding
 from metastore.transport.protocol.member_ops import MemberInfo, MemberState, Role
+from metastore.transport.protocol.versions import FIRST_VERSION
 
 _FORMAT_WITH_FOUNDING = 3  # for the member list only, and only if its founding has an origin
 _FORMAT = 2
@@ -35,7 +36,8 @@ class MemberRecord:
     caught up. `directory_id` identifies the data directory. If it is 0, the next data directory
     that registers is accepted. Members with a higher `priority` are preferred as leader. `name` and
     `client_urls` (separated by commas) are information for clients, which the cluster does not
-    use."""
+    use. `version_max` is the highest cluster version that the member supported when it last
+    registered."""
 
     node_id: int
     role: str
@@ -47,6 +49,7 @@ class MemberRecord:
     priority: int = 0
     name: str = ""
     client_urls: str = ""
+    version_max: int = FIRST_VERSION
 
     @property
     def addresses(self) -> tuple[str, str, str, str]:
@@ -56,6 +59,12 @@ class MemberRecord:
     def votes(self) -> bool:
         """Returns whether the member votes in its intended role."""
         return self.role != Role.LEARNER
+
+    def encoded_fields(self) -> tuple[Any, ...]:
+        """Returns the fields to encode. The first version is left out, so that releases without
+        cluster versions can read the record."""
+        fields = astuple(self)
+        return fields[:-1] if self.version_max == FIRST_VERSION else fields
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,6 +99,19 @@ class Membership:
         """Returns all members in the configuration."""
         state = self.configuration
         return self.voter_ids | frozenset(state.learners + state.learners_next)
+
+    @property
+    def cluster_version(self) -> int:
+        """Returns the highest version that all members in the configuration support, also those
+        that are not running (transport/protocol/versions.py)."""
+        active = self.active_ids
+        supported = (member.version_max for member in self.members if member.node_id in active)
+        return min(supported, default=FIRST_VERSION)
+
+    def ids_below(self, version: int) -> list[int]:
+        """Returns the members in the configuration that do not support this cluster version."""
+        below = (member.node_id for member in self.members if member.version_max < version)
+        return sorted(self.active_ids.intersection(below))
 
     def state_of(self, member: MemberRecord) -> MemberState:
         state, node_id = self.configuration, member.node_id
@@ -160,7 +182,7 @@ class Membership:
             state.learners_next,
             state.auto_leave,
         )
-        members = [astuple(member) for member in self.members]
+        members = [member.encoded_fields() for member in self.members]
         fields = (parts, members, self.removed, self.index, self.leaving)
         if self.founding.origin:
             packed: bytes = msgpack.packb((_FORMAT_WITH_FOUNDING, *fields, self.founding))
@@ -229,7 +251,7 @@ def _sealed(founding: Founding, put: Iterable[MemberRecord]) -> Founding:
 def encode_edits(put: Iterable[MemberRecord] = (), removed: Iterable[int] = ()) -> bytes:
     """Returns the `context` of a ConfigurationChange, with the changes of the member list that are
     not part of the Raft configuration."""
-    records = [astuple(member) for member in put]
+    records = [member.encoded_fields() for member in put]
     return msgpack.packb((_FORMAT, records, list(removed)))  # type: ignore[no-any-return]
 
 
@@ -270,7 +292,10 @@ def _describe(error: Exception) -> str:
 
 # Member lists also come from other nodes. Values of a wrong type must not reach a socket.
 _RECORD_TYPES = (int, str, str, str, str, str, int, int, str, str)
-_TYPES_BY_FORMAT = {_FORMAT_WITHOUT_NAMES: _RECORD_TYPES[:-2], _FORMAT: _RECORD_TYPES}
+_TYPES_BY_FORMAT = {
+    _FORMAT_WITHOUT_NAMES: [_RECORD_TYPES[:-2]],
+    _FORMAT: [_RECORD_TYPES, (*_RECORD_TYPES, int)],  # without and with `version_max`
+}
 
 
 def _check_format(version: Any) -> None:
@@ -280,7 +305,8 @@ def _check_format(version: Any) -> None:
 
 def _records(version: int, members: Any) -> tuple[MemberRecord, ...]:
     for values in members:
-        if tuple(map(type, values)) != _TYPES_BY_FORMAT[version] or values[1] not in tuple(Role):
+        types = tuple(map(type, values))
+        if types not in _TYPES_BY_FORMAT[version] or values[1] not in tuple(Role):
             raise RecordDamaged("a member has fields that no member has")
     return tuple(MemberRecord(*values) for values in members)
 

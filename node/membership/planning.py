@@ -30,8 +30,11 @@ from metastore.transport.protocol.member_ops import (
     Role,
 )
 from metastore.transport.protocol.schema import Code
+from metastore.transport.protocol.versions import FIRST_VERSION
 
 __all__ = ["Nothing", "Plan", "Refused", "plan"]
+
+_JOIN_VALUES = 7  # after the role: four addresses, the data directory, the name and the URLs
 
 
 def plan(
@@ -100,7 +103,8 @@ def _add(draft: Draft, node_id: int, role: str, *values: Any) -> None:
 
 def _join(draft: Draft, node_id: int, role: str, *values: Any) -> None:
     """Registers a node. Every node sends this request at each start."""
-    *addresses, directory_id, name, client_urls = values
+    *addresses, directory_id, name, client_urls = values[:_JOIN_VALUES]
+    (version_max,) = values[_JOIN_VALUES:] or (FIRST_VERSION,)
     peer, client, status, snapshot = addresses
     membership, listed = draft.membership, draft.membership.get(node_id)
     if directory_id == 0:
@@ -136,12 +140,28 @@ def _join(draft: Draft, node_id: int, role: str, *values: Any) -> None:
         directory_id=directory_id,
         name=name,
         client_urls=client_urls,
+        version_max=version_max,
     )
+    _check_version(draft, new)
     if not draft.is_active(node_id):
         draft.do(ChangeType.ADD_LEARNER, node_id)
         draft.put[node_id] = new
     elif new != listed:
         draft.put[node_id] = new
+
+
+def _check_version(draft: Draft, member: MemberRecord) -> None:
+    """Refuses a new member of an earlier release, which would stop the writes of clients that
+    already use later operations. An existing member may return to an earlier release."""
+    if member.version_max < FIRST_VERSION:
+        raise Refusal("metastore: 0 is no cluster version", Code.INVALID_ARGUMENT)
+    version = draft.membership.cluster_version
+    if member.version_max < version and not draft.is_active(member.node_id):
+        raise Refusal(
+            f"metastore: the cluster has version {version}, but the release of node "
+            f"{member.node_id} supports only version {member.version_max}; install the release of "
+            "the other nodes, and start the node again"
+        )
 
 
 def _join_with_log(draft: Draft, node_id: int, role: str, *values: Any) -> None:
@@ -151,7 +171,7 @@ def _join_with_log(draft: Draft, node_id: int, role: str, *values: Any) -> None:
     The founding is checked before the data directory. If the node belongs to another cluster of the
     same name, the member list of this cluster says nothing about the node's data. But `recover`
     gives the cluster a new founding, too. The members that it removes must stop."""
-    *fields, origin, seal = values
+    origin, seal, *version_max = values[_JOIN_VALUES:]
     is_removed = node_id in draft.membership.removed
     if not is_removed and not draft.membership.founding.fits(Founding(origin, seal)):
         raise Refusal(
@@ -161,7 +181,7 @@ def _join_with_log(draft: Draft, node_id: int, role: str, *values: Any) -> None:
             f"with an empty data_dir and --join. To keep the data of node {node_id}, stop the "
             "other nodes first"
         )
-    _join(draft, node_id, role, *fields)
+    _join(draft, node_id, role, *values[:_JOIN_VALUES], *version_max)
 
 
 def _promote(draft: Draft, node_id: int) -> None:

@@ -24,6 +24,7 @@ from metastore.transport.protocol.member_ops import (
     MemberInfo,
     member_change,
 )
+from metastore.transport.protocol.versions import FIRST_VERSION
 
 _PREFIX = "metastore: "
 TEXT_CHARACTERS_MAX = 1000  # limit for texts from other nodes, in the log and in errors
@@ -56,6 +57,8 @@ def encode_join(record: MemberRecord, founding: Founding | None = None) -> bytes
     change: Change = (ChangeKind.JOIN, *fields)
     if founding is not None and founding.origin:
         change = (ChangeKind.JOIN_WITH_LOG, *fields, *founding)
+    if record.version_max != FIRST_VERSION:
+        change = (*change, record.version_max)
     return schema.encode_request((member_change((change,)),))
 
 

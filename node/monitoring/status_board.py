@@ -20,6 +20,7 @@ from metastore.engines.contract import RaftStatus
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.identity import Identity
 from metastore.transport.metrics.histogram import DURATION_BOUNDS_S, Histogram
+from metastore.transport.protocol import versions
 from metastore.transport.protocol.member_ops import MemberInfo
 from metastore.transport.status_socket import UnknownMethod
 
@@ -116,6 +117,7 @@ class Details:
     bytes."""
 
     founding: Sequence[int] = ()  # origin and seal; empty without a log
+    cluster_version: int = versions.FIRST_VERSION
     voters: Sequence[int] = ()
     voters_outgoing: Sequence[int] = ()
     learners: Sequence[int] = ()
@@ -185,6 +187,7 @@ class StatusBoard:
         self.histograms: Callable[[], dict[str, Any]] = dict  # see histograms.py
         self._constant_fields: dict[str, Any] = {
             "version": __version__,
+            "cluster_version_max": versions.CLUSTER_VERSION_MAX,
             "cluster_id": settings.cluster_id,
             "directory_id": identity.directory_id,
             "incarnation": identity.incarnation,
@@ -251,6 +254,7 @@ class StatusBoard:
             **published.raft.as_dict(),
             **self._constant_fields,
             "founding": list(details.founding),
+            "cluster_version": details.cluster_version,
             "members": self._members,
             "uptime_s": round(self._clock() - self._started_s, 3),
             "age_s": round(self._clock() - self._detailed_s, 1),  # grows while the loop hangs

@@ -49,6 +49,7 @@ def details_of(node: Node) -> Details:
     configuration = raft.configuration
     return Details(
         founding=node.address_book.founding or (),
+        cluster_version=node.members.cluster_version,
         voters=sorted(configuration.voters),
         voters_outgoing=sorted(configuration.voters_outgoing),
         learners=sorted(configuration.learners),

@@ -6,6 +6,7 @@ All writes of one turn become one log entry, or several entries if they exceed E
 from collections.abc import Sequence
 
 from metastore.engines.contract import Store
+from metastore.node.membership.manager import MembershipManager
 from metastore.node.monitoring.request_times import HEADERS, SEVERAL, Groups
 from metastore.node.raft.errors import ProposalDropped
 from metastore.node.raft.model import Role
@@ -14,7 +15,7 @@ from metastore.node.requests.large_writes import Refusal, weight_or_refusal
 from metastore.node.requests.pending_proposals import PendingProposals, Request, split_by_size
 from metastore.node.requests.replies import Replies
 from metastore.node.runtime.environment import Disk
-from metastore.transport.protocol import schema
+from metastore.transport.protocol import schema, versions
 from metastore.transport.protocol.envelope import ErrorCode
 
 # While this many appends are not durable, new writes wait. The waiting writes are then proposed
@@ -28,16 +29,19 @@ STOPPING = "this node is stopping"
 class WriteRequests:
     """The writes of one node. `add` queues a write, and `flush` proposes all waiting writes."""
 
-    def __init__(self, core: RaftCore, store: Store, disk: Disk, replies: Replies) -> None:
+    def __init__(
+        self, core: RaftCore, store: Store, disk: Disk, members: MembershipManager, replies: Replies
+    ) -> None:
         self._core = core
         self._raft = core.raft
         self._store = store
         self._disk = disk
+        self._members = members
         self._replies = replies
         self.pending = PendingProposals()
         self._waiting: list[Request] = []
         # Writes that arrived before this leader had applied all entries of earlier leaders. Their
-        # cost cannot be checked yet.
+        # cost and the cluster version cannot be checked yet.
         self._unchecked: list[tuple[Request, Sequence[schema.Operation]]] = []
         self.waiting_bytes = 0  # of both lists
         self._waiting_times: Groups = {}  # of `_waiting`
@@ -46,6 +50,7 @@ class WriteRequests:
 
     def add(self, request: Request, operations: Sequence[schema.Operation]) -> None:
         """Queues a write. `operations` are the decoded operations of the request."""
+        is_upgrading = self._members.cluster_version < versions.CLUSTER_VERSION_MAX
         if self._raft.role is not Role.LEADER:
             self._replies.refuse_not_leader([request.waiter])
         elif self.waiting_bytes + len(request.data) > WAITING_BYTES_MAX:
@@ -54,6 +59,8 @@ class WriteRequests:
         elif self._unchecked or self._store.applied.term != self._raft.term:
             self._unchecked.append((request, operations))
             self.waiting_bytes += len(request.data)
+        elif is_upgrading and (text := self._why_too_new(operations)):
+            self._replies.refuse([request.waiter], ErrorCode.INVALID, text)
         else:
             weight = weight_or_refusal(self._store, operations)
             if isinstance(weight, Refusal):
@@ -64,6 +71,17 @@ class WriteRequests:
             key = (request.arrival_s, SEVERAL if has_several else operations[-1][0])
             self._waiting_times[key] = self._waiting_times.get(key, 0) + 1
             self.waiting_bytes += len(request.data)
+
+    def _why_too_new(self, operations: Sequence[schema.Operation]) -> str:
+        """Returns the error text if a member could not apply the operations, otherwise ""."""
+        needed = versions.version_needed(operations)
+        if needed <= self._members.cluster_version:
+            return ""
+        node_ids = ", ".join(map(str, self._members.membership.ids_below(needed)))
+        return (
+            f"the request needs cluster version {needed}, but the cluster has version "
+            f"{self._members.cluster_version}; first upgrade and start these nodes: {node_ids}"
+        )
 
     @property
     def has_more(self) -> bool:

@@ -208,7 +208,7 @@ class Node:
     def _make_state_services(self, identity: Identity) -> None:
         """Creates the components that depend on the applied state."""
         settings, core, store = self.settings, self.core, self.store
-        self.writes = WriteRequests(core, store, self.disk, self.replies)
+        self.writes = WriteRequests(core, store, self.disk, self.members, self.replies)
         self.leases = LeaseClock(store, self.environment.clock)
         self.leases.restart()
         store.set_lease_clock(self.leases.remaining_s)

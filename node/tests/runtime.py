@@ -192,7 +192,7 @@ class Runtime:
         self.reads = ReadRequests(
             self.core, reader, hashes, self.members, self.ticks, self.replies, b"1"
         )
-        self.writes = WriteRequests(self.core, self.store, self.disk, self.replies)
+        self.writes = WriteRequests(self.core, self.store, self.disk, self.members, self.replies)
         self.requests = RequestHandler(
             self.core,
             self.reads,

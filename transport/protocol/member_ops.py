@@ -34,6 +34,9 @@ strict: if any bytes break the protocol, it raises MalformedRequest and no other
 commas, or "" if the node has no gateway. For a member list, `index` is the log index of the change
 that produced it. For CHECK_REPLICAS, `index` is the log index at which the data were compared.
 
+JOIN and JOIN_WITH_LOG may end with one more number: the highest cluster version that the node
+supports (versions.py). Without this number, the node supports only the first version.
+
 Every change is idempotent. If a change is already in effect, its result is the same as if the
 leader had just made the change.
 """
@@ -117,7 +120,8 @@ _CHANGES: dict[int, tuple[tuple[type, ...], ...]] = {
     ChangeKind.UPDATE: (_NUMBER, *_ADDRESSES, _OR_NONE),
     ChangeKind.REPLACE: (_NUMBER, _NUMBER),
 }
-_WITH_ROLE = (ChangeKind.ADD, ChangeKind.JOIN, ChangeKind.JOIN_WITH_LOG)
+JOINS = (ChangeKind.JOIN, ChangeKind.JOIN_WITH_LOG)
+_WITH_ROLE = (ChangeKind.ADD, *JOINS)
 
 
 class MemberRequest(NamedTuple):
@@ -175,6 +179,8 @@ def _check_changes(changes: tuple[Any, ...]) -> None:
         if type(change) is not tuple or not change or type(change[0]) is not int:
             raise MalformedRequest("a change is an array that starts with its kind")
         shape = _CHANGES.get(change[0])
+        if shape is not None and change[0] in JOINS and len(change) == len(shape) + 2:
+            shape = (*shape, _NUMBER)  # with the cluster version
         if shape is None or len(change) != len(shape) + 1:
             raise MalformedRequest(f"no change of kind {change[0]} has {len(change)} fields")
         for value, allowed in zip(change[1:], shape, strict=True):

@@ -83,7 +83,16 @@ def test_a_change_with_a_missing_or_extra_field_is_refused(kind: ChangeKind) -> 
     change = ONE_OF_EACH[kind]
     sentence = f"no change of kind {kind.value} has"
     assert sentence in refusal_of(change[:-1])
-    assert sentence in refusal_of((*change, 1))
+    longest = (*change, 2) if kind in member_ops.JOINS else change
+    assert sentence in refusal_of((*longest, 1))
+
+
+@pytest.mark.parametrize("kind", member_ops.JOINS)
+def test_a_registration_may_end_with_a_cluster_version(kind: ChangeKind) -> None:
+    change = (*ONE_OF_EACH[kind], 2)
+    request = decode_member_request(encode_request([member_ops.member_change([change])]))
+    assert request.changes == (change,)
+    assert "in the wrong place" in refusal_of((*ONE_OF_EACH[kind], "2"))
 
 
 @pytest.mark.parametrize("wrong", [None, True, 1.5, b"x", [], {}], ids=repr)

@@ -1,0 +1,61 @@
+"""The cluster version is the lowest version that the members have registered."""
+
+import msgpack
+import pytest
+from member_plans import made, refusal
+from member_records import awaiting, founded, join, record, three, with_learner
+
+from metastore.node.membership.member_record import Membership
+from metastore.node.membership.registration_frames import encode_join
+from metastore.transport.protocol.member_ops import decode_member_request
+from metastore.transport.protocol.schema import Code
+
+UPGRADED = founded(*(record(node_id, version_max=2) for node_id in (1, 2, 3)))
+
+
+def test_the_member_with_the_earliest_release_determines_the_version() -> None:
+    mixed = founded(record(1, version_max=3), record(2, version_max=2), record(3, version_max=3))
+    assert (mixed.cluster_version, mixed.ids_below(3), mixed.ids_below(2)) == (2, [2], [])
+
+
+def test_a_learner_counts_because_it_applies_entries() -> None:
+    assert with_learner(UPGRADED, record(4, "learner")).cluster_version == 1
+
+
+def test_an_announced_node_does_not_lower_the_version() -> None:
+    announced = awaiting(UPGRADED, record(4, directory_id=0))
+    assert (announced.cluster_version, announced.ids_below(2)) == (2, [])
+
+
+def test_the_versions_survive_a_snapshot() -> None:
+    assert Membership.decode(UPGRADED.encode()).cluster_version == 2
+
+
+def test_the_first_version_is_encoded_as_in_releases_without_versions() -> None:
+    _, _, members, *_ = msgpack.unpackb(three().encode())
+    assert {len(fields) for fields in members} == {10}
+    assert decode_member_request(encode_join(record(3))).changes == (join(3),)
+
+
+@pytest.mark.parametrize("has_log", [False, True])
+def test_the_registration_of_an_upgraded_member_raises_its_version(has_log: bool) -> None:
+    upgraded = record(3, version_max=2)
+    request = encode_join(upgraded, three().founding if has_log else None)
+    _, put = made(three(), *decode_member_request(request).changes)
+    assert put == [upgraded]
+
+
+def test_a_member_can_return_to_an_earlier_release() -> None:
+    _, put = made(UPGRADED, join(3))
+    assert put == [record(3, version_max=1)]
+
+
+def test_a_new_node_of_an_earlier_release_is_refused() -> None:
+    assert refusal(UPGRADED, join(4)) == (
+        "metastore: the cluster has version 2, but the release of node 4 supports only version 1; "
+        "install the release of the other nodes, and start the node again"
+    )
+
+
+def test_version_zero_is_refused() -> None:
+    assert "no cluster version" in refusal(three(), (*join(3), 0), code=Code.INVALID_ARGUMENT)

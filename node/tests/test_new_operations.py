@@ -1,0 +1,44 @@
+"""A leader proposes no operation at which a member of an earlier release would stop."""
+
+import pytest
+from runtime import Runtime, ask, errors, put, results
+
+from metastore.transport.protocol import schema, versions
+from metastore.transport.protocol.framing import ErrorCode
+from metastore.transport.protocol.schema import Op, Operation
+
+DELETE = schema.delete_range(b"k1")
+
+
+def transaction(*, otherwise: Operation) -> Operation:
+    return (int(Op.TXN), (), (), (otherwise,))
+
+
+@pytest.fixture(autouse=True)
+def next_release(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Treats the delete as the new operation of a release that no member has registered yet."""
+    monkeypatch.setattr(versions, "CLUSTER_VERSION_MAX", 2)
+    monkeypatch.setitem(versions.INTRODUCED_IN, Op.DELETE_RANGE, 2)
+
+
+@pytest.mark.parametrize(
+    "operation", [DELETE, transaction(otherwise=transaction(otherwise=DELETE))]
+)
+def test_an_operation_of_a_later_cluster_version_does_not_reach_the_log(
+    alone: Runtime, operation: Operation
+) -> None:
+    last_index = alone.core.last_index
+    ask(alone, 1, schema.encode_request([operation, schema.put(b"k", b"v")]))
+    alone.settle()
+    [refused] = errors(alone)
+    assert (refused.code, alone.core.last_index) == (ErrorCode.INVALID, last_index)
+    assert refused.message == (
+        "the request needs cluster version 2, but the cluster has version 1; first upgrade and "
+        "start these nodes: 1"
+    )
+
+
+def test_earlier_operations_are_served_during_an_upgrade(alone: Runtime) -> None:
+    ask(alone, 1, put(1))
+    alone.settle()
+    assert results(alone) == [1]
