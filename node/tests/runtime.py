@@ -1,28 +1,24 @@
-"""The parts of a single node around a real core, store and log, for tests. The disk works only on
-request.
+"""A real Node without threads and sockets, which a test drives step by step.
 
-Only the interfaces to the outside are fake. `Disk.work` does the work of the disk thread, and
-messages to peers and clients are stored in lists.
+Only the environment is replaced. `Disk.work` does the work of the disk thread, and messages to
+peers and clients stay in the outbox and in the replies, where the test finds them.
 """
 
 import random
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
 from queue import Queue
+from typing import Any
 
 import structlog
-from founding import founders
 
+from metastore.engines.contract import DurableLog
 from metastore.engines.files import Files
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.memory.wal import WriteAheadLog
-from metastore.node.membership.address_book import AddressBook
-from metastore.node.membership.manager import MembershipManager
 from metastore.node.membership.member_record import Membership
-from metastore.node.monitoring.health import Health
 from metastore.node.monitoring.status_board import SyncLatencies
-from metastore.node.raft.config import RaftConfig
 from metastore.node.raft.messages import (
     AppendEntriesReply,
     InstallSnapshot,
@@ -31,21 +27,12 @@ from metastore.node.raft.messages import (
     RequestVoteReply,
     StorageAppend,
 )
-from metastore.node.raft.model import Entry, Role
-from metastore.node.raft.node import RaftCore
-from metastore.node.requests.hash_requests import Hashed, HashRequests
-from metastore.node.requests.pending_proposals import Waiter
-from metastore.node.requests.read_requests import ReadRequests
-from metastore.node.requests.replies import Replies
-from metastore.node.requests.request_handler import RequestHandler
-from metastore.node.requests.store_reader import StoreReader
-from metastore.node.requests.write_requests import WriteRequests
+from metastore.node.raft.model import Role
 from metastore.node.runtime.disk import Append, Compact, Durable
-from metastore.node.runtime.effects import Effects
-from metastore.node.runtime.outbox import Outbox
+from metastore.node.runtime.node import Node
 from metastore.node.settings.schema import Settings
-from metastore.node.storage.recovery import Recovered, recover
-from metastore.node.storage.snapshots import Received, Saved, Sent, SnapshotManager
+from metastore.node.settings.values import Member
+from metastore.node.storage.identity import Identity
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import NodeFrame, ReadLevel
 
@@ -56,8 +43,9 @@ ELECTION_TICKS = 10
 class Disk:
     """Accepts jobs like the disk thread, but performs them only in `work`."""
 
-    def __init__(self, log: WriteAheadLog) -> None:
+    def __init__(self, log: DurableLog, clock: Callable[[], float]) -> None:
         self.log = log
+        self.latencies = SyncLatencies(clock)
         self.jobs: list[Append | Compact] = []
 
     @property
@@ -86,43 +74,61 @@ class Disk:
         return Durable(done)
 
 
-def _make_core(node_id: int, found: Recovered) -> RaftCore:
-    return RaftCore(
-        RaftConfig(
-            id=node_id,
-            election_timeout_ticks=ELECTION_TICKS,
-            heartbeat_ticks=1,
-            storage=found.mirror,
-            random=random.Random(1),
-            applied=found.last_applied,
-            async_storage_writes=True,
-            disable_proposal_forwarding=True,
-        )
-    )
+class Sockets:
+    """All sockets of a node, without a connection. `unsent` is the size of the replies that clients
+    have not read, in bytes."""
 
-
-class Ticks:
-    """The ticks of the node, which the test counts. `is_late` means that another tick is due."""
+    address = "tcp://127.0.0.1:1"
 
     def __init__(self) -> None:
-        self.count = 0
-        self.is_late = False
+        self.peers = self.clients = self.sender = self.receiver = self
+        self.unsent = 0
 
-    def is_current(self) -> bool:
-        return not self.is_late
+    def unsent_bytes(self) -> int:
+        return self.unsent
+
+    def with_ports(self, addresses: Sequence[str]) -> Sequence[str]:
+        return addresses
+
+    def _ignore(self, *_: object) -> None:
+        pass
+
+    send = reply = set_members = set_founding = _ignore
 
 
-class Checker:
-    """Records the clients that requested a comparison of the replicas."""
+class ManualEnvironment:
+    """Implements the parts of environment.Environment that a Node uses without its loop. The test
+    sets the time, `now_s`."""
 
     def __init__(self) -> None:
-        self.waiters: list[Waiter] = []
-        self.request = self.waiters.append
+        self.chance = random.Random(1)
+        self.files = Files()
+        self.now_s = 0.0
+
+    def clock(self) -> float:
+        return self.now_s
+
+    sleepless_clock = clock
+
+    def make_inbox(self) -> Queue[Any]:
+        return Queue()
+
+    def make_disk(self, raft_log: DurableLog, *_: object) -> Disk:
+        return Disk(raft_log, self.clock)
+
+    def bind_sockets(self, *_: object) -> Sockets:
+        return Sockets()
+
+    def make_registrar(self, *_: object) -> None:
+        """Returns no registrar, because only the loop uses it."""
+
+    def tidy_memory(self) -> None:
+        """Does nothing, because a test must not change the garbage collector."""
 
 
-class Runtime:
+class Runtime(Node):
     """One node of `voters`, or one that joins if `voters` is None. `turn` does the work of the loop
-    between input and output.
+    between input and output. With `is_witness`, the node has the role of a witness.
     """
 
     def __init__(
@@ -134,93 +140,43 @@ class Runtime:
         entries_max: int = 1000,
         is_witness: bool = False,
     ) -> None:
-        self.store = MemoryStore(folder / "snapshots", node_id=1)
-        self.log = WriteAheadLog(folder / "wal")
-        found = recover(self.log, self.store, None if voters is None else founders(voters))
-        self.mirror, self.committed_once = found.mirror, found.committed_once
-        self.core, self.disk = _make_core(settings.node_id, found), Disk(self.log)
-        self.reports: Queue[Saved | Sent | Received] = Queue()
-        limits = replace(
+        self.happened: list[str] = []  # "applied", "installed" and "sent", in order
+        self.snapshots_asked: list[InstallSnapshot] = []
+        witness_id = settings.node_id if is_witness else 0
+        members = tuple(
+            Member(node_id, "", "", "", "", "witness" if node_id == witness_id else "voter")
+            for node_id in voters or ()
+        )
+        settings = replace(
             settings,
+            members=members,
+            join=(Sockets.address,) if voters is None else (),
+            heartbeat_ms=settings.tick_ms,
+            election_timeout_ms=ELECTION_TICKS * settings.tick_ms,
             snapshot_entries=entries_max,
             snapshot_bytes=1 << 30,
             snapshot_trailing_entries=10,
         )
-        self.snapshots = SnapshotManager(limits, self.store, self.mirror, self.reports.put, Files())
-        self.outbox, self.replies = Outbox(), Replies(self.core, lambda: self.now_s)
-        self.snapshots_asked: list[InstallSnapshot] = []
-        self.hashed: Queue[Hashed] = Queue()
-        self.now_s, self.unsent_bytes = 0.0, 0
-        self.ticks, self.checker = Ticks(), Checker()
-        self.address_book = AddressBook(settings.node_id, found.membership, (), {})
-        self.members = MembershipManager(
-            self.core,
-            settings.cluster_id,
-            found.membership,
-            self.replies,
-            self,
-            election_timeout_ticks=ELECTION_TICKS,
-        )
-        self._make_requests()
-        self.health = Health(
-            self.core,
-            self.members,
-            self.store,
-            SyncLatencies(lambda: self.now_s),
-            settings,
-            lambda: self.now_s,
-            structlog.get_logger(),
-        )
-        self.happened: list[str] = []  # "applied" and "installed", in order
-        self.is_witness = is_witness
-        self.effects = Effects(
-            self.core,
-            self.store,
-            found,
-            self.disk,
-            self.outbox,
-            self.snapshots,
-            self,
-            lambda: self.now_s,
-        )
-
-    def _make_requests(self) -> None:
-        reader = StoreReader(
-            self.store, self.replies, lambda: self.unsent_bytes, lambda: self.now_s
-        )
-        hashes = HashRequests(self.store, self.hashed.put)
-        self.reads = ReadRequests(
-            self.core, reader, hashes, self.members, self.ticks, self.replies, b"1"
-        )
-        self.writes = WriteRequests(self.core, self.store, self.disk, self.members, self.replies)
-        self.requests = RequestHandler(
-            self.core,
-            self.reads,
-            self.writes,
-            self.members,
-            self.address_book,
-            self.checker,
-            self.replies,
-        )
+        identity = Identity(settings.cluster_id, settings.node_id, "memory", joined=voters is None)
+        store = MemoryStore(folder / "snapshots", node_id=settings.node_id)
+        raft_log, logger = WriteAheadLog(folder / "wal"), structlog.get_logger()
+        super().__init__(settings, identity, store, raft_log, None, logger, ManualEnvironment())
+        self.mirror = self.recovered.mirror
+        self.ticks.begin()
 
     @property
     def membership(self) -> Membership:
         return self.members.membership
 
-    # What the node does for the effects and the members
-
-    def on_configuration(self, entry: Entry) -> bytes:
-        return self.members.on_entry(entry)
+    # Calls of the effects that tests observe
 
     def on_applied(self) -> None:
+        super().on_applied()
         self.happened.append("applied")
 
     def on_installed(self, configuration: bytes) -> None:
-        self.members.on_installed(configuration)
+        super().on_installed(configuration)
         self.happened.append("installed")
-
-    def on_read_index(self, context: bytes, read_index: int) -> None:
-        pass
 
     def send_messages(self) -> None:
         """Keeps the messages in the outbox, where `sent` finds them."""
@@ -229,11 +185,7 @@ class Runtime:
     def send_snapshot(self, message: InstallSnapshot) -> None:
         self.snapshots_asked.append(message)
 
-    def follow(self, membership: Membership) -> None:
-        self.address_book.membership = membership
-
-    def on_join(self, node_id: int, directory_id: int, peer: str) -> None:
-        pass
+    # The steps of the loop
 
     def turn(self) -> None:
         self.requests.flush()

@@ -290,7 +290,7 @@ def test_a_snapshot_starts_after_enough_entries_and_carries_the_applied_term(
     node = make_runtime(THREE, entries_max=3)
     node.step(append([normal(i, put(b"k")) for i in range(2, 5)], commit=4))
     node.settle()
-    assert node.reports.get(timeout=10) == Saved(None)
+    assert node.inbox.get(timeout=10) == Saved(None)
     meta = node.store.latest_snapshot()
     assert meta is not None
     assert (meta.index, meta.term) == (4, 2)

@@ -227,6 +227,9 @@ def test_a_node_that_joins_gets_the_leaders_snapshot_and_then_its_entries(
     alone.core.report_snapshot(4, ok=True)
     alone.settle()
     talk(alone, joiner)
+    alone.core.tick()  # the next heartbeat carries the commit index
+    alone.settle()
+    talk(alone, joiner)
     assert [key for key, _ in joiner.store.scan()] == [b"k1", b"k2"]
 
 

@@ -35,15 +35,15 @@ ELECTIONS: Sequence[Message] = (
 def after_the_loss(make_runtime: MakeRuntime, voters: Sequence[int] = (1, 2, 3)) -> Runtime:
     """Returns a node that has entry 2. Entries 3 and 4 were committed but are lost."""
     node = make_runtime(voters)
-    node.log.append([normal(2, put(b"a"))], (2, 0, COMMITTED), None)
-    node.log.sync()
-    node.log.close()
+    node.raft_log.append([normal(2, put(b"a"))], (2, 0, COMMITTED), None)
+    node.raft_log.sync()
+    node.raft_log.close()
     node.store.close()
     return make_runtime(voters)
 
 
 def tail_of(node: Runtime) -> LostTail:
-    return LostTail(node.core, node.committed_once)
+    return LostTail(node.core, node.recovered.committed_once)
 
 
 @pytest.fixture
@@ -115,7 +115,7 @@ def test_the_commit_index_of_lost_entries_is_kept_over_a_restart(
 ) -> None:
     node.step(replace(append([normal(3, put(b"b"))], commit=2, prev=2), term=3))
     node.settle()
-    node.log.close()
+    node.raft_log.close()
     found = WriteAheadLog(tmp_path / "wal").recover()
     assert found.hard_state[0] == 3, "term, vote and commit index were written anew"
     assert found.committed_once == COMMITTED

@@ -67,7 +67,7 @@ def test_a_read_with_a_user_name_is_answered_without_a_log_entry(
     node = make_runtime(THREE)
     ask(node, 1, request(as_user("u", 1), operation), ReadLevel.LOCAL)
     if operation == HASH:
-        node.reads.on_hashed(node.hashed.get(timeout=10))
+        node.reads.on_hashed(node.inbox.get(timeout=10))
     [result] = answered(node)
     assert result[0] == schema.Code.OK
     assert len(node.writes.pending) == 0

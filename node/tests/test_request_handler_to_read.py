@@ -129,7 +129,7 @@ def test_every_kind_of_read_is_answered_without_a_log_entry(
     node = make_runtime(THREE)
     ask(node, 1, schema.encode_request([operation]), ReadLevel.LOCAL)
     if operation[0] == schema.Op.HASH:
-        node.reads.on_hashed(node.hashed.get(timeout=10))
+        node.reads.on_hashed(node.inbox.get(timeout=10))
     assert results(node) == [1]
     assert len(node.writes.pending) == 0
 
@@ -163,7 +163,7 @@ def hash_request(revision: int = 0) -> bytes:
 def test_a_hash_request_waits_for_its_read_index(leader: Runtime) -> None:
     ask(leader, 1, hash_request())
     leader.settle()
-    assert leader.hashed.empty()
+    assert leader.inbox.empty()
     assert len(leader.reads.pending) == 1
 
 
@@ -171,7 +171,7 @@ def test_a_hash_is_computed_on_another_thread_and_then_sent_to_the_client(alone:
     ask(alone, 5, hash_request())
     alone.settle()
     assert alone.answers() == []
-    alone.reads.on_hashed(alone.hashed.get(timeout=10))
+    alone.reads.on_hashed(alone.inbox.get(timeout=10))
     [answer] = alone.answers()
     assert isinstance(answer, envelope.Results)
     [result] = schema.decode_results(answer.results)

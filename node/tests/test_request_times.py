@@ -24,7 +24,7 @@ def measured(node: Runtime) -> dict[str, tuple[int, float]]:
 
 def arrive(node: Runtime, at_s: float, *requests: bytes) -> None:
     """Starts a turn in which these requests arrive."""
-    node.now_s = node.replies.times.arrival_s = at_s
+    node.environment.now_s = node.replies.times.arrival_s = at_s
     for number, request in enumerate(requests):
         ask(node, number, request)
 
@@ -32,7 +32,7 @@ def arrive(node: Runtime, at_s: float, *requests: bytes) -> None:
 def test_writes_are_measured_from_their_arrival_to_their_reply(alone: Runtime) -> None:
     arrive(alone, 10.0, put(1), put(2))
     arrive(alone, 10.5, put(3))
-    alone.now_s = 11.0
+    alone.environment.now_s = 11.0
     alone.settle()
     assert measured(alone) == {"put": (3, 2.5)}
     per_entry = alone.replies.times.writes_per_entry
@@ -69,10 +69,10 @@ def test_the_session_of_a_write_is_not_counted_as_an_operation(alone: Runtime) -
 
 @pytest.mark.parametrize("level", [ReadLevel.LOCAL, ReadLevel.LINEARIZABLE])
 def test_reads_are_measured_on_each_level(alone: Runtime, level: ReadLevel) -> None:
-    alone.now_s = alone.replies.times.arrival_s = 3.0
+    alone.environment.now_s = alone.replies.times.arrival_s = 3.0
     alone.requests.request(CLIENT, envelope.Request(1, level, get()))
     if level is ReadLevel.LINEARIZABLE:
-        alone.now_s = 3.25
+        alone.environment.now_s = 3.25
     alone.settle()
     assert measured(alone) == {"range": (1, 0.25 if level is ReadLevel.LINEARIZABLE else 0.0)}
 

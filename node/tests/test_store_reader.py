@@ -32,7 +32,7 @@ def slowly(full: Runtime, monkeypatch: pytest.MonkeyPatch) -> Runtime:
     read = full.store.read
 
     def slow(*arguments: object) -> bytes:
-        full.now_s += READING_S_PER_TURN
+        full.environment.now_s += READING_S_PER_TURN
         return read(*arguments)  # type: ignore[arg-type]
 
     monkeypatch.setattr(full.store, "read", slow)
@@ -58,12 +58,12 @@ def test_large_reads_are_refused_while_too_many_bytes_are_unsent(
     full: Runtime, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(store_reader, "LARGE_ANSWER_BYTES", 2 * len(VALUE))
-    full.unsent_bytes = UNSENT_BYTES_MAX
+    full.sockets.unsent = UNSENT_BYTES_MAX
     ask(full, 1, EVERYTHING, ReadLevel.LOCAL)
     [refused] = errors(full)
     assert (refused.request_id, refused.code) == (1, ErrorCode.UNAVAILABLE)
     ask(full, 2, get(), ReadLevel.LOCAL)
-    full.unsent_bytes -= 1
+    full.sockets.unsent -= 1
     ask(full, 3, EVERYTHING, ReadLevel.LOCAL)
     assert results(full) == [2, 3]
 

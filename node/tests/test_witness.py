@@ -161,7 +161,7 @@ def test_a_witness_compacts_its_log_as_any_node_does(make_runtime: MakeRuntime) 
     stripped = [Entry(2, index) for index in range(2, 30)]
     node.step(append(stripped, commit=29))
     node.settle()
-    meta = node.snapshots.on_saved(node.reports.get(timeout=10))
+    meta = node.snapshots.on_saved(node.inbox.get(timeout=10))
     assert meta is not None
     assert meta.index == 29
     assert node.mirror.first_index() == 20
