@@ -109,7 +109,7 @@ def _settings(root: Path) -> str:
 
 
 def _toml(entries: Entries) -> str:
-    """Strings of JSON are valid in TOML."""
+    """Returns the entries as a TOML array. Uses JSON strings, which are also valid in TOML."""
     parts = (
         f"{{ {json.dumps(title)} = {json.dumps(e) if isinstance(e, str) else _toml(e)} }}"
         for title, e in entries.items()

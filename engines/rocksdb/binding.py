@@ -1,8 +1,9 @@
 """The interface between the RocksDB engine and a Python binding to RocksDB.
 
 There are several bindings, and they behave differently. The engine therefore uses only the protocol
-`Binding`. opening.py selects a binding and opens a database. Exceptions of a binding are
-converted to EngineMissing, StorageDamaged or StorageFailed. "WAL" is RocksDB's write-ahead log.
+`Binding`. A "driver" implements this protocol for one binding. opening.py selects a binding and
+opens a database. Exceptions of a binding are converted to EngineMissing, StorageDamaged or
+StorageFailed. "WAL" is RocksDB's write-ahead log.
 """
 
 from collections import deque

@@ -1,8 +1,8 @@
 """Tracks the open iterations over the database, so that the store can end them before closing it.
 
 If a database is closed while an iterator is open, the database stays locked in this process. The
-iterator then also fails in unexpected ways. Any thread may read a walk, but each walk only by one
-thread at a time. Only the owner closes the walks.
+iterator then also fails in unexpected ways. A "walk" is one OpenIterator. Any thread may read a
+walk, but only one thread at a time. Only the owner closes the walks.
 """
 
 from collections.abc import Iterator

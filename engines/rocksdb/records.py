@@ -1,4 +1,4 @@
-"""The Records of the RocksDB engine: four kinds of rows in three column families.
+"""Stores the versions and changes of all keys as four kinds of rows in three column families.
 
 This module does not write to the database. The changes of a batch are kept in overlays over the
 families. The store collects these changes with `take_writes` and writes them together with all its

@@ -92,7 +92,7 @@ def run_into_a_pause(register: Register, cluster: NodeProcesses) -> tuple[int, b
 def test_a_paused_lock_holder_causes_a_lost_update_if_the_resource_ignores_fencing_tokens(
     cluster: NodeProcesses,
 ) -> None:
-    """This cannot be fixed: it is the limit that lock.py documents."""
+    """The lost increment cannot be prevented. lock.py documents this limit."""
     register = Register(enforces_tokens=False)
     done, _ = run_into_a_pause(register, cluster)
     assert (done, register.value) == (2, 1), "two increments were done and one of them is lost"

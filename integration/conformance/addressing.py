@@ -1,6 +1,7 @@
-"""Which node or level the arguments of an interaction directive mean.
+"""Finds the node or log level that the arguments of an interaction directive refer to.
 
-Between datadriven.py and the commands. Reads arguments only; changes nothing.
+The commands use this module to read the arguments that datadriven.py has parsed. This module
+changes no state.
 """
 
 from conformance.datadriven import Directive
@@ -10,7 +11,7 @@ from metastore.node.raft.events import Level
 
 
 class CommandFailed(Exception):
-    """A command that cannot be carried out; the sentence is part of the directive's output."""
+    """A command cannot be carried out. The message becomes part of the directive's output."""
 
 
 def find_node(env: Environment, directive: Directive, node_id: int) -> Node:

@@ -1,6 +1,6 @@
 """The command that creates the nodes of an interaction file.
 
-One of three files of commands; interaction.py has their table.
+This is one of three modules with commands. interaction.py contains the table of all commands.
 """
 
 import random

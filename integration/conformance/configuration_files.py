@@ -1,4 +1,4 @@
-"""Confchange files: the configuration engine of changes.py alone, without any Raft around it."""
+"""Runs confchange files against the configuration changes of changes.py, without a Raft core."""
 
 from conformance.datadriven import Directive
 from conformance.operations import parse_operations
@@ -17,11 +17,11 @@ class ConfigurationRunner:
     def __init__(self) -> None:
         self._configuration = Configuration()
         self._progress: dict[int, Progress] = {}
-        # Refused directives count too: the files see in `next` when a progress was made.
+        # Refused directives count too, because `next` in the files shows when a Progress was made.
         self._directives_run = 0
 
     def run(self, directive: Directive) -> str:
-        """The actual output. Raises MalformedFile for arguments that make no sense."""
+        """Returns the directive's actual output. Raises MalformedFile for invalid arguments."""
         changer = Changer(
             self._configuration, self._progress, self._directives_run, INFLIGHT_COUNT_MAX, NO_LIMIT
         )

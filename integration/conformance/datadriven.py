@@ -1,6 +1,6 @@
 """The datadriven file format: directives with their arguments, input and expected output.
 
-First of the conformance modules. Only reads text; it knows no command and nothing of Raft.
+Read this conformance module first. It only parses text, and depends on no command and not on Raft.
 """
 
 from collections.abc import Iterator
@@ -11,7 +11,7 @@ SEPARATOR = "----"
 
 
 class MalformedFile(Exception):
-    """Not readable as directives, or a directive without sense; `line` counts from 1."""
+    """A file cannot be parsed, or contains an invalid directive. `line` counts from 1."""
 
     def __init__(self, line: int, reason: str) -> None:
         super().__init__(reason)
@@ -21,7 +21,7 @@ class MalformedFile(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Argument:
-    """`key`, `key=value` or `key=(v1,v2)`. No value at all means a positional argument."""
+    """One argument: `key`, `key=value` or `key=(v1,v2)`. Without a value, it is positional."""
 
     key: str
     values: tuple[str, ...]
@@ -52,7 +52,7 @@ class Directive:
         return [self.number_of(word) for word in self.positional()]
 
     def values_or_none(self, key: str) -> tuple[str, ...] | None:
-        """The values of a named argument, or None when it was not given."""
+        """Returns the values of a named argument, or None if the argument is missing."""
         for argument in self.arguments:
             if argument.key == key and not argument.is_positional:
                 return argument.values
@@ -99,10 +99,10 @@ def parse_directives(text: str) -> list[Directive]:
 
 
 class _Lines:
-    """The lines of a file with the number of the one read last."""
+    """The lines of a file. `number` is the number of the last line that was read."""
 
     def __init__(self, text: str) -> None:
-        # Not splitlines(): it would also cut at form feeds and at Unicode's line separators.
+        # splitlines() would also split at form feeds and at Unicode's line separators.
         parts = text.split("\n")
         if parts[-1] == "":
             parts.pop()
@@ -133,7 +133,7 @@ def _next_directive(lines: _Lines) -> Directive | None:
 
 
 def _words(line: str, number: int) -> list[str]:
-    """Cut at blanks outside parentheses."""
+    """Splits the line at spaces and tabs outside parentheses."""
     words: list[str] = []
     depth = 0
     for character in line:

@@ -1,7 +1,7 @@
-"""The commands that move things along: Ready, storage threads, delivery, until all is quiet.
+"""The commands that process Ready, run storage threads and deliver messages, once or until idle.
 
-One of three files of commands; interaction.py has their table. Nothing reaches a core but by these
-steps and by what a file asks for.
+This is one of three modules with commands. interaction.py contains the table of all commands. A
+core receives input only from these steps and from the directives of a file.
 """
 
 import dataclasses
@@ -16,7 +16,7 @@ from conformance.text import describe_message, describe_ready
 from metastore.node.raft.errors import RaftError
 from metastore.node.raft.messages import Message, StorageAppend, StorageApply
 
-# A healthy cluster is quiet after a few passes; a core that never becomes quiet is a failed file.
+# A healthy cluster is idle after a few passes. If a core never becomes idle, the file fails.
 STABILIZE_PASSES_MAX = 1000
 
 
@@ -142,7 +142,7 @@ def on_stabilize(env: Environment, directive: Directive) -> None:
 
 
 def _stabilize_once(env: Environment, nodes: Sequence[Node]) -> bool:
-    """Whether anything was done. Each loop ends for all nodes before the next one begins."""
+    """Returns whether any work was done. Each phase ends for all nodes before the next begins."""
     busy = False
     for node in nodes:
         if node.core.has_ready():

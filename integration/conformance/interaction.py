@@ -1,7 +1,7 @@
-"""Interaction files: the table of commands, what a directive asks of a node, what it looks at.
+"""Runs interaction files: the table of commands, and the commands that call or inspect a node.
 
-Built on building.py and driving.py. Knows the core only through its public face; the texts of
-refusals are the core's.
+building.py and driving.py contain the other commands. This module uses only the public interface of
+the core. The texts of refusals come from the core.
 """
 
 from collections.abc import Callable
@@ -39,7 +39,7 @@ class InteractionRunner:
         self.env = Environment()
 
     def run(self, directive: Directive) -> str:
-        """The actual output. Raises MalformedFile for arguments that make no sense."""
+        """Returns the directive's actual output. Raises MalformedFile for invalid arguments."""
         output = self.env.output
         output.take()
         try:
@@ -52,7 +52,7 @@ class InteractionRunner:
         return output.take() or "ok"
 
 
-# Asking a node for something
+# Commands that request an action from a node
 
 
 def on_campaign(env: Environment, directive: Directive) -> None:
@@ -60,7 +60,7 @@ def on_campaign(env: Environment, directive: Directive) -> None:
 
 
 def on_propose(env: Environment, directive: Directive) -> None:
-    # The word as written: the quotes of `propose 1 "x"` are data.
+    # Uses the word as written, because the quotes of `propose 1 "x"` are part of the data.
     if len(directive.arguments) != 2:
         raise directive.malformed("needs a node id and the data")
     first_node(env, directive).core.propose(directive.arguments[1].word.encode())
@@ -125,7 +125,7 @@ def on_send_snapshot(env: Environment, directive: Directive) -> None:
     env.output.write(describe_message(message))
 
 
-# Looking
+# Commands that inspect nodes or control the output
 
 
 def on_log_level(env: Environment, directive: Directive) -> None:
@@ -170,7 +170,7 @@ def on_compact(env: Environment, directive: Directive) -> None:
 
 
 def on_breakpoint(env: Environment, directive: Directive) -> None:
-    """Does nothing: a place to stop a debugger at."""
+    """Does nothing. Set a breakpoint of the debugger here."""
 
 
 COMMANDS: dict[str, Callable[[Environment, Directive], None]] = {

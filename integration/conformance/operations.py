@@ -1,4 +1,4 @@
-"""Configuration changes as the files write them: `v1 l2 r3 u4`.
+"""Parses configuration changes in the notation of the files: `v1 l2 r3 u4`.
 
 Used by interaction and confchange files.
 """

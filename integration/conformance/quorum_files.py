@@ -1,7 +1,7 @@
-"""Quorum files: `committed` and `vote` against the pure functions of quorum.py.
+"""Runs the directives `committed` and `vote` of quorum files against the functions of quorum.py.
 
-Every answer is computed again by other means (counting instead of sorting, swapped halves); a
-disagreement is shown below the answer and so never equals the expected text.
+Every result is computed again in other ways (counting instead of sorting, swapped halves). A
+difference is printed below the result, so that the output cannot match the expected text.
 """
 
 from collections.abc import Mapping, Sequence
@@ -28,10 +28,10 @@ _RESULTS = {
 
 
 class QuorumRunner:
-    """Runs the directives of one file; nothing is carried from one to the next."""
+    """Runs the directives of one file. Keeps no state between directives."""
 
     def run(self, directive: Directive) -> str:
-        """The actual output. Raises MalformedFile for arguments that make no sense."""
+        """Returns the directive's actual output. Raises MalformedFile for invalid arguments."""
         voters = directive.numbers("cfg")
         outgoing = _outgoing_or_none(directive)
         ids = list(dict.fromkeys((*voters, *(outgoing or ()))))
@@ -104,7 +104,8 @@ def _committed(
 
 
 def _commit_by_counting(voters: Sequence[int], known: Mapping[int, int]) -> int:
-    """The highest known index that a majority has reached: the definition, not the computation."""
+    """Returns the highest known index that a majority has reached. Follows the definition directly,
+    not the algorithm of the core."""
     if not voters:
         return NO_LIMIT
     ids = set(voters)
@@ -125,14 +126,15 @@ def _disagreements(text: str, others: Mapping[str, str]) -> str:
 
 
 def draw_commit(ids: Sequence[int], known: Mapping[int, int]) -> str:
-    """One bar per id, longer for higher indexes; `?` where nothing is known. Ids ascending."""
+    """Draws one bar per id, longer for higher indexes, or `?` if the index is unknown. The ids are
+    in ascending order."""
     if not ids:
         return "<empty majority quorum>"
     ranked = sorted(known.get(node_id, 0) for node_id in ids)
     lines = [" " * len(ids) + "    idx\n"]
     for node_id in ids:
         index = known.get(node_id, 0)
-        # The first of equals gives the rank, so equal indexes have equal bars.
+        # Equal indexes get the rank of the first one, so their bars are equal.
         rank = ranked.index(index)
         bar = "x" * rank + ">" + " " * (len(ids) - rank)
         if node_id not in known:

@@ -1,7 +1,7 @@
-"""The text of the conformance files for entries, messages, snapshots and Ready.
+"""Formats entries, messages, snapshots and Ready as the conformance files show them.
 
-Observable text only, derived from the message classes; it decides nothing. Message endpoints are
-hexadecimal, every other id is decimal.
+This module only derives text from the message classes. The sender and the receiver of a message are
+hexadecimal. All other ids are decimal.
 """
 
 import unicodedata
@@ -56,7 +56,7 @@ _SHORT_ESCAPES = {
 
 
 def quote(data: bytes) -> str:
-    """Go's quoted-string form of bytes that are usually, but not always, UTF-8."""
+    """Returns the bytes as a quoted string of Go. The bytes are usually, but not always, UTF-8."""
     # surrogateescape turns a byte that is not UTF-8 into U+DC80..U+DCFF, which UTF-8 cannot hold.
     return '"' + "".join(map(_quoted, data.decode("utf-8", "surrogateescape"))) + '"'
 
@@ -116,7 +116,8 @@ def describe_endpoint(node_id: int) -> str:
 
 
 def describe_message(message: m.Message, indent: str = "") -> str:
-    """One message; no newline at the end. `indent` is what stands before its continuation lines."""
+    """Returns the text of a message without a final newline. `indent` precedes the first line and
+    the continuation lines."""
     return indent + "".join(_message_parts(message, indent))
 
 
@@ -142,7 +143,7 @@ def _message_parts(message: m.Message, indent: str) -> Iterator[str]:
 
 
 def _log_position(message: m.Message) -> tuple[int, int]:
-    """(log term, index) as printed after `Log:`; zeros for messages without a log position."""
+    """Returns (log term, index) as printed after `Log:`, or zeros if the message has neither."""
     match message:
         case m.AppendEntries():
             return message.prev_log_term, message.prev_log_index

@@ -1,4 +1,4 @@
-"""Operations drawn by hypothesis, for test_same_as_etcd.py: few keys, so that they meet often.
+"""Draws operations for test_same_as_etcd.py with hypothesis. Few keys make conflicts frequent.
 
 Revisions are drawn relative to the newest one; `place` makes them absolute.
 """
@@ -32,7 +32,7 @@ Drawn = tuple[Any, ...]
 @st.composite
 def puts(draw: Callable[..., Any], drawn_keys: Any = maybe_empty_keys) -> Drawn:
     put_flags = draw(st.sampled_from((0, 0, 0, 1, 1, 2, 3, 4, 5, 6)))
-    # With "ignore", a value or a lease is an error: let it be one now and then only.
+    # With an "ignore" flag, a value or a lease is an error. Draw this error only occasionally.
     value = draw(values) if not put_flags & 2 or draw(st.integers(0, 3)) == 0 else b""
     lease = draw(lease_numbers) if not put_flags & 4 or draw(st.integers(0, 3)) == 0 else 0
     return ("put", draw(drawn_keys), value, lease, put_flags)
@@ -65,8 +65,8 @@ def compares(draw: Callable[..., Any]) -> Drawn:
 
 
 def branches(depth: int) -> Any:
-    # etcd overlooks some deletes that meet a put of the same transaction: those without an end, and
-    # those in a nested transaction after a put in another one. We refuse them all.
+    # etcd misses some deletes that overlap a put of the same transaction: deletes without an end,
+    # and deletes in a nested transaction after a put in another one. MetaStore refuses them all.
     if depth:
         unmet = st.tuples(st.just("delete"), st.just(NEVER_PUT_IN_TXN), st.just(b""), st.just(1))
         parts = [puts(), puts(), unmet, ranges()]
@@ -82,7 +82,7 @@ def txns(depth: int = 0) -> Any:
 
 
 class Placing:
-    """Makes drawn operations real for a system whose newest revision is `revision`. Leases get
+    """Converts drawn operations for a system whose newest revision is `revision`. Leases get
     numbers above `lease_base`."""
 
     def __init__(self, revision: int, lease_base: int) -> None:

@@ -1,8 +1,8 @@
-"""A round's operations as metastore.histories has them, for its search for an order.
+"""Converts the operations of a round for metastore.histories, which searches for a valid order.
 
-Without the revisions that the answers told: what order.py concludes from them is then found again
-by another way, from the values alone. An audit becomes one read for each key, so that the keys stay
-apart.
+The revisions of the replies are left out. The search therefore checks the conclusions of order.py
+independently, from the values alone. An audit becomes one read for each key, so that the keys can
+be checked separately.
 """
 
 from collections.abc import Iterable, Iterator

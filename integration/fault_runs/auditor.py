@@ -1,8 +1,8 @@
-"""Ends rounds: reads what is left of one, deletes its keys, and marks its end for the watchers.
+"""Ends rounds: reads the remaining keys of a round, deletes them, and marks the end for watchers.
 
-A round is ended some time after its last operation, so that what was acknowledged has outlived
-whatever happened since; and at the latest when everything is healed again. So the store stays small
-however long a run is.
+A round ends some time after its last operation, so that its acknowledged writes must survive the
+faults in between. At the latest, a round ends when all faults are healed. The store therefore stays
+small, even in a long run.
 """
 
 import threading
@@ -34,7 +34,8 @@ T = TypeVar("T")
 
 
 class Auditor(threading.Thread):
-    """`clients`: whose files of a round must be there first. Each round waits `age_s` seconds."""
+    """The thread that ends rounds. A round ends after all `clients` have written their files for
+    it, and after a delay of `age_s` seconds."""
 
     def __init__(self, client: Client, history: Path, clients: list[str], age_s: float) -> None:
         super().__init__(name=NAME, daemon=True)
@@ -48,7 +49,7 @@ class Auditor(threading.Thread):
         self.problems: list[str] = []
 
     def finish(self, last: int) -> None:
-        """End all rounds up to this one now, and then the thread."""
+        """Makes the thread end all rounds up to `last` without delay, and then exit."""
         self._last = last
         self._hurry.set()
 

@@ -1,8 +1,8 @@
-"""A resource outside of the cluster that a lock guards: a number in a file, which refuses a token
-lower than one that it has seen. Every access is noted in the order in which it happened.
+"""A resource outside the cluster that a lock guards: a number in a file.
 
-Threads and processes share it; the file's lock makes one access at a time, and nothing more: a
-holder may be held up between its look and its write.
+The resource refuses a token that is lower than an earlier one, and records all accesses in order.
+Threads and processes share the resource. A file lock serializes single accesses only, so a holder
+can be delayed between its read and its write.
 """
 
 import fcntl
@@ -15,12 +15,12 @@ from pathlib import Path
 
 
 class StaleToken(Exception):
-    """The resource has seen a later holder."""
+    """The resource has already received the token of a later holder."""
 
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """`accepted` False: the token was too old."""
+    """One read or write. `accepted` is False if the token was too old."""
 
     holder: str
     token: int
@@ -31,7 +31,8 @@ class Access:
 
 
 class FencedRegister:
-    """`path` is the file of its accesses; the number and the token are those of the last ones."""
+    """The guarded number. The file `path` records all accesses. The current number and token come
+    from the latest accesses."""
 
     def __init__(self, path: Path, *, enforces_tokens: bool = True) -> None:
         self._path = path

@@ -1,7 +1,7 @@
-"""Looks at the nodes and clients all the time: terms, leaders, memory, descriptors.
+"""Continuously samples the nodes and clients: terms, leaders, memory and descriptors.
 
-A thread of its own; finds what no single moment may show: a term of a node that goes down, two
-leaders in one term.
+The monitor runs in its own thread. It detects a node whose term decreases, and two leaders in one
+term.
 """
 
 import re
@@ -23,7 +23,7 @@ NEW_LEADER = re.compile(r"\bnew leader .*?\bleader=(\d+) .*?\bterm=(\d+)")
 
 
 class Monitor(threading.Thread):
-    """`client_pids`: by name."""
+    """The monitoring thread. `client_pids` maps the names of clients to their process ids."""
 
     def __init__(self, machines: Machines, client_pids: Mapping[str, int]) -> None:
         super().__init__(name="monitor", daemon=True)
@@ -43,7 +43,7 @@ class Monitor(threading.Thread):
         self.join()
 
     def replaced(self, node_id: int) -> None:
-        """Its directory is another one, and begins anew."""
+        """Records that the node has a new data directory, so its term may start again."""
         self._directories[node_id] += 1
 
     def run(self) -> None:
@@ -67,7 +67,7 @@ class Monitor(threading.Thread):
     def _take(self, status: Mapping[str, Any], at_s: float) -> None:
         node_id, term = int(status["node_id"]), int(status["term"])
         if not term:
-            return  # it answers, and has not read its log yet
+            return  # the node replies, but has not read its log yet
         self.samples.append(sample_of_status(f"node {node_id}", status, at_s))
         key = (node_id, self._directories[node_id])
         if term < self._terms.get(key, 0):
@@ -79,7 +79,7 @@ class Monitor(threading.Thread):
 
 
 def check_terms(monitor: Monitor, machines: Machines, faults: int) -> tuple[list[str], int]:
-    """Findings, and the number of elections that were won: from the statuses seen and all logs."""
+    """Returns the problems and the number of won elections, from the statuses and all logs."""
     leaders = {term: set(nodes) for term, nodes in monitor.leaders.items()}
     for node_id in machines.node_ids:
         for leader, term in NEW_LEADER.findall(machines.log(node_id)):
@@ -95,5 +95,6 @@ def check_terms(monitor: Monitor, machines: Machines, faults: int) -> tuple[list
 
 
 def term_bound(faults: int) -> int:
-    """Each fault may cost a few elections, some of which are split; more would be an escalation."""
+    """Returns the highest acceptable term. Each fault may cause a few elections, some with split
+    votes. More elections indicate an escalation."""
     return 20 + 6 * faults

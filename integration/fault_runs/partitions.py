@@ -1,4 +1,4 @@
-"""Which links a partition cuts: pairs (from, to), by kind. Pure."""
+"""Computes the links that each kind of partition cuts, as pairs (from, to). Pure functions."""
 
 from collections.abc import Sequence
 
@@ -6,7 +6,8 @@ Pair = tuple[int, int]
 
 
 def cut_pairs(kind: str, nodes: Sequence[int], leader: int, draw: float) -> set[Pair]:
-    """`draw`, of [0, 1), picks who else is concerned."""
+    """Returns the links to cut. `draw` is a number in [0, 1) that selects the affected nodes other
+    than the leader."""
     others = [node for node in nodes if node != leader]
     first = int(draw * len(others))
     turned = others[first:] + others[:first]
@@ -19,7 +20,7 @@ def cut_pairs(kind: str, nodes: Sequence[int], leader: int, draw: float) -> set[
         return _between({leader}, set(others))
     if kind == "leader mute":
         return {(leader, other) for other in others}
-    if kind == "bridge":  # one node sees both sides, which do not see each other
+    if kind == "bridge":  # one node reaches both sides, which cannot reach each other
         half = len(turned) // 2
         return _between({leader, *turned[1:half]}, set(turned[max(1, half) :]))
     raise ValueError(f"there is no partition called {kind!r}")

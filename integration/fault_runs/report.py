@@ -1,4 +1,4 @@
-"""What came of a run: a document for programs, a page for people."""
+"""The report of a run, as a document for programs and as a page for people."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field
@@ -11,7 +11,7 @@ PROBLEMS_SHOWN = 10
 
 @dataclass(kw_only=True)
 class Report:
-    """`operations`: count by kind and outcome. Times in seconds."""
+    """The results of a run. `operations` has counts by kind and outcome. Times are in seconds."""
 
     engine: str
     nodes: int

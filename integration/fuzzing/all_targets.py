@@ -5,7 +5,7 @@ from fuzzing.targets import Target
 
 
 def all_targets() -> dict[str, Target]:
-    """By name, in an order that stays the same."""
+    """Returns all targets by name, always in the same order."""
     files = (client_targets, peer_targets, file_targets, http2_targets)
     made = [target for file in files for target in file.targets()]
     return {target.name: target for target in made}

@@ -1,4 +1,4 @@
-"""Decoders of what clients of etcd send: HTTP/2, its header fields, and the messages of gRPC."""
+"""Fuzz targets for the input from etcd clients: HTTP/2, its header fields, and gRPC messages."""
 
 import gzip
 from collections.abc import Sequence
@@ -36,7 +36,7 @@ _REQUEST = framed(b"\x0a\x01k\x12\x01v")
 
 
 class Over(Exception):
-    """The connection ended as it should: the client broke a rule."""
+    """The connection was closed correctly, because the client violated the protocol."""
 
 
 def targets() -> Sequence[Target]:
@@ -90,7 +90,7 @@ def _conversations() -> Sequence[Parts]:
 
 
 def _serve(parts: Parts) -> None:
-    """Answers every complete request. What is written must be whole frames, whatever was read."""
+    """Replies to every complete request. The output must be whole frames for any input."""
     connection = ServerConnection(heads.head_reader(heads.Methods(()), Peer("")), lambda: 0.0)
     for data in (PREFACE, *parts):
         for event in connection.receive(data):

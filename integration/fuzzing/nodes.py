@@ -1,5 +1,5 @@
-"""The nodes that scripts/fuzz brings for a siege: one in the open and one with keys, each a cluster
-of its own in a temporary folder."""
+"""Starts the nodes that scripts/fuzz attacks: one without keys and one with keys. Each node is a
+separate cluster in a temporary folder."""
 
 import subprocess
 import tempfile
@@ -20,7 +20,8 @@ SOCKETS = ("peer", "client", "status", "snapshot")
 
 
 class Access(NamedTuple):
-    """`options` of a node with keys; `client` may do everything there, `stranger` little."""
+    """The `options` of a node with keys, and the keys of two clients. `client` is an administrator,
+    and `stranger` has few permissions."""
 
     options: Sequence[str] = ()
     client: CurveClient | None = None
@@ -43,7 +44,8 @@ def access_with_keys(folder: Path) -> Access:
 
 @contextmanager
 def own_nodes() -> Iterator[list[Target]]:
-    """Running until the block ends. A Finding in it gets the ends of their logs."""
+    """Runs the nodes until the block ends. Adds the last lines of their logs to a Finding that the
+    block raises."""
     with tempfile.TemporaryDirectory(prefix="metastore-fuzz-") as temporary:
         folder = Path(temporary)
         children: list[subprocess.Popen[bytes]] = []

@@ -1,5 +1,5 @@
-"""Decoders of what nodes send each other: headers, Raft's messages, snapshots on their way, the
-record of the members."""
+"""Fuzz targets for the data between nodes: headers, Raft messages, snapshot transfers and the
+member record."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -132,7 +132,7 @@ _ANSWERS = (
 
 
 def _judged(parts: Parts) -> Any:
-    """Through the whole of what a listening socket does with a stranger's header."""
+    """Passes headers from an unknown sender through all checks of a listening socket."""
     admission = PeerVerifier(CLUSTER, SELF, {2: 2, 3: 0})
     admission.set_members({2: 2, 3: 0}, {4})
     for part in (*parts, *parts):

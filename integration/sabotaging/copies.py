@@ -1,7 +1,7 @@
-"""Copies of the tree in which faults are put, one for each worker; the tree itself stays as it is.
+"""Copies the source tree for each worker, so that faults never change the original tree.
 
-A copy has a folder of its own for `metastore.NAME`, which goes before the installed package: the
-tests there, and the processes that they start, import the copy.
+Each copy has its own folder for `metastore.NAME`, which takes precedence over the installed
+package. The tests in the copy, and the processes that they start, therefore import the copy.
 """
 
 import os
@@ -17,7 +17,7 @@ from sabotaging.faults import Fault, Misfit, sabotaged
 
 _PACKAGES = "build/packages"
 _LEFT_OUT = (".*", "build", "dist", "__pycache__", "*.egg-info", "fuzz-findings")
-_OF_ANOTHER_RUN = ("PYTEST_", "COV_CORE_")  # ours may itself be a test
+_OF_ANOTHER_RUN = ("PYTEST_", "COV_CORE_")  # this process can itself run inside a test
 _WHERE = """
 import importlib.util, sys
 for name in sys.argv[1:]:
@@ -34,7 +34,7 @@ class Copy:
 
     @property
     def environment(self) -> Mapping[str, str]:
-        """For processes that shall import this copy."""
+        """The environment variables that make a process import this copy."""
         others = [path for path in (os.environ.get("PYTHONPATH"),) if path]
         inherited = {
             name: value
@@ -45,8 +45,8 @@ class Copy:
         return {**inherited, "PYTHONPATH": os.pathsep.join([packages, *others])}
 
     def check_imports(self, faults: Sequence[Fault]) -> None:
-        """Raises Misfit unless the files with the faults are those that are imported here: else
-        every fault would survive, or seem to be caught by what others changed."""
+        """Raises Misfit unless the modules with the faults are imported from this copy. Otherwise,
+        every fault would survive, or would seem to be caught because of changes elsewhere."""
         modules = sorted({fault.module for fault in faults})
         done = subprocess.run(
             (sys.executable, "-c", _WHERE, *modules),
@@ -77,6 +77,7 @@ class Copy:
 
 
 def _forget_compiled(path: Path) -> None:
-    """Python tells versions of a file apart by its size and the second of its change only."""
+    """Deletes the cached bytecode of a file. Python detects a changed file only by its size and its
+    modification time in whole seconds."""
     for compiled in (path.parent / "__pycache__").glob(f"{path.stem}.*.pyc"):
         compiled.unlink(missing_ok=True)

@@ -1,4 +1,4 @@
-"""One run of scripts/sabotage: which faults, the tests without them, each fault, the summary."""
+"""One run of scripts/sabotage: selects faults, checks their tests, tries each fault and reports."""
 
 import queue
 import tempfile
@@ -29,7 +29,7 @@ Tried = tuple[Fault, Outcome]
 
 
 def chosen(faults: Sequence[Fault], name: str, file: str) -> Sequence[Fault]:
-    """Those whose name and file contain these texts."""
+    """Returns the faults whose name contains `name` and whose file path contains `file`."""
     return [fault for fault in faults if name in fault.name and file in fault.file]
 
 
@@ -42,7 +42,7 @@ def show_list(faults: Sequence[Fault], root: Path, console: Console) -> int:
 
 
 def run(faults: Sequence[Fault], root: Path, workers: int, limit_s: float, console: Console) -> int:
-    """Tries the faults and shows what came of them. Returns the exit code."""
+    """Tries the faults and prints their outcomes. Returns the exit code."""
     try:
         tried = try_all(faults, root, workers, limit_s, console)
     except Misfit as misfit:
@@ -54,8 +54,8 @@ def run(faults: Sequence[Fault], root: Path, workers: int, limit_s: float, conso
 def try_all(
     faults: Sequence[Fault], root: Path, workers: int, limit_s: float, console: Console
 ) -> Sequence[Tried]:
-    """Each fault with what came of it, in the order given. Raises Misfit if the list does not fit
-    the tree, or a named test does not pass without any fault."""
+    """Returns each fault with its outcome, in the given order. Raises Misfit if the list does not
+    match the source tree, or if a named test does not pass without a fault."""
     wrong = [sentence for fault in faults for sentence in problems(fault, root)]
     if wrong:
         raise Misfit("\n".join(wrong))
@@ -89,7 +89,8 @@ def try_all(
 
 @contextmanager
 def _pool(workers: int, running: Running) -> Iterator[ThreadPoolExecutor]:
-    """Threads that wait for processes of tests; whatever ends this ends those."""
+    """Yields a pool of threads that wait for test processes. Kills the processes when the block
+    ends for any reason."""
     pool = ThreadPoolExecutor(workers)
     try:
         yield pool
@@ -117,7 +118,8 @@ def _check_tests(
     running: Running,
     pool: ThreadPoolExecutor,
 ) -> None:
-    """A test that fails anyway, is skipped or does not exist would catch every fault, or none."""
+    """Raises Misfit unless the named tests pass without a fault. A failing, skipped or missing test
+    would catch every fault, or none."""
     tests = sorted({fault.caught_by for fault in faults})
     shares = [tests[number :: len(copies)] for number in range(len(copies))]
     reports = pool.map(
@@ -150,7 +152,7 @@ def _test(fault: Fault) -> str:
 
 
 def show(tried: Sequence[Tried], root: Path, console: Console) -> int:
-    """The table, and what to know of those that were not caught. Returns the exit code."""
+    """Prints the table of verdicts, and explains each uncaught fault. Returns the exit code."""
     table = Table("fault", "line", "verdict", "caught by", "seconds")
     table.columns[4].justify = "right"
     for fault, outcome in tried:

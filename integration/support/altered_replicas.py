@@ -1,7 +1,7 @@
-"""Changes what a stopped node has stored behind its back; every checksum fits, so that nothing but
-a comparison can see it. For tests only.
+"""Changes the stored data of a stopped node, for tests only. All checksums stay valid, so only a
+comparison of replicas can detect the change.
 
-Beside test_corruption.py.
+test_corruption.py uses this module.
 """
 
 from collections.abc import Callable
@@ -18,7 +18,7 @@ from metastore.engines.snapshots.snapshot_format import SnapshotHeader, write_sn
 
 
 def alter(cluster: NodeProcesses, node_id: int, key: bytes, value: bytes) -> None:
-    """The newest version of the key has another value from now on, at the same revision."""
+    """Replaces the value of the key's newest version, without changing its revision."""
     alterations: dict[str, Callable[[Path, bytes, bytes], None]] = {
         "memory": _alter_snapshot,
         "rocksdb": _alter_database,
@@ -27,7 +27,7 @@ def alter(cluster: NodeProcesses, node_id: int, key: bytes, value: bytes) -> Non
 
 
 def _alter_snapshot(data_dir: Path, key: bytes, value: bytes) -> None:
-    """The newest snapshot file, written anew; what the log holds after it is left alone."""
+    """Rewrites the newest snapshot file. The log entries after the snapshot stay unchanged."""
     folder, files = data_dir / "snapshots", Files()
     store = MemoryStore(folder, node_id=1)
     meta, records, keys = store.applied, store._records, store._state.keys

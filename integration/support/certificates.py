@@ -14,7 +14,7 @@ _TO = datetime.datetime(2120, 1, 1, tzinfo=datetime.UTC)
 
 
 class Authority:
-    """`file` is its certificate."""
+    """A certificate authority. `file` is the path of its certificate."""
 
     def __init__(self, folder: Path, name: str = "authority of a test") -> None:
         self.folder = folder
@@ -30,7 +30,7 @@ class Authority:
     def issue(
         self, folder: Path, name: str, password: bytes = b"", end: datetime.datetime = _TO
     ) -> tuple[Path, Path]:
-        """(certificate, key) for `name`, and for the loopback addresses, valid until `end`."""
+        """Returns (certificate, key) for `name` and the loopback addresses, valid until `end`."""
         key = ec.generate_private_key(ec.SECP256R1())
         subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
         places = [x509.DNSName("localhost"), x509.IPAddress(ipaddress.ip_address("127.0.0.1"))]

@@ -1,4 +1,4 @@
-"""Commands of etcd and ours, run as a user runs them; what a cluster holds, by etcdctl."""
+"""Runs the commands of etcd and MetaStore as a user does, and reads all keys with etcdctl."""
 
 import base64
 import json
@@ -23,7 +23,7 @@ class Key(NamedTuple):
 
 
 def run(*arguments: object, text: str = "") -> "subprocess.CompletedProcess[str]":
-    """etcdctl and etcdutl by name; `metastore`: our command."""
+    """Runs a command. The first argument is "etcdctl", "etcdutl" or "metastore"."""
     program, *rest = map(str, arguments)
     command = [str(BINARIES / program)]
     if program == "metastore":
@@ -39,14 +39,14 @@ def run(*arguments: object, text: str = "") -> "subprocess.CompletedProcess[str]
 
 
 def done(*arguments: object, text: str = "") -> str:
-    """What it printed; it must succeed."""
+    """Runs a command, asserts that it succeeds, and returns its standard output."""
     ended = run(*arguments, text=text)
     assert ended.returncode == 0, (arguments, ended.stdout, ended.stderr)
     return ended.stdout
 
 
 def all_keys(endpoint: str, *options: str) -> list[Key]:
-    """In key order; options of etcdctl, such as --rev=5."""
+    """Returns all keys in key order. `options` are options of etcdctl, such as --rev=5."""
     answer = ask(endpoint, "get", "", "--prefix", *options)
     return [
         Key(

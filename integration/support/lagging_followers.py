@@ -11,7 +11,7 @@ def a_follower(cluster: NodeProcesses) -> int:
 
 
 def write(client: Client, name: str, count: int) -> None:
-    """One after the other, so that each is an entry of its own."""
+    """Sends `count` puts one after the other, so that each put becomes a separate log entry."""
     for number in range(count):
         client.put(f"{name}/{number % 70}", f"{name} {number}")
 
@@ -51,7 +51,7 @@ def all_hold_the_same(cluster: NodeProcesses) -> None:
 
 
 def leave_behind(cluster: NodeProcesses) -> int:
-    """Kills a follower and writes until it can only be helped by a snapshot."""
+    """Kills a follower and writes until it needs a snapshot to catch up. Returns its node id."""
     follower = a_follower(cluster)
     with cluster.client() as client:
         write(client, "before", 5)

@@ -1,6 +1,6 @@
-"""Which release a node runs: today's, a stand-in for the next one, or an earlier one out of git.
+"""Selects a node's release: the current one, a simulated next one, or an earlier one from git.
 
-Beside node_processes.py, for test_mixed_versions.py (I3).
+test_mixed_versions.py (I3) uses this module together with node_processes.py.
 """
 
 import subprocess
@@ -14,13 +14,14 @@ from node_processes import NodeProcesses
 
 @dataclass(frozen=True, slots=True)
 class Release:
-    """`faults` and `around` as NodeProcesses has them for each node."""
+    """A release that a node can run. `faults` contains the arguments of faulty_node.py, and
+    `around` is a command prefix, as in NodeProcesses."""
 
     faults: Sequence[str] = ()
     around: Sequence[str] = ()
 
     def give_to(self, cluster: NodeProcesses, *node_ids: int) -> None:
-        """From their next start on."""
+        """Makes these nodes run this release from their next start on."""
         for node_id in node_ids:
             cluster.around[node_id] = self.around
             cluster.faults.pop(node_id, None)
@@ -33,7 +34,8 @@ NEXT = Release(faults=("--change", "next release"))  # see node_changes.py
 
 
 def release_of(reference: str, folder: Path) -> Release:
-    """The tree of a commit or tag, run by the same interpreter with the same dependencies."""
+    """Returns the release of a commit or tag, whose tree is extracted to `folder`. The release runs
+    with the current interpreter and dependencies."""
     tree, packages = folder / "tree", folder / "packages"
     tree.mkdir(parents=True)
     archive = folder / "tree.tar"

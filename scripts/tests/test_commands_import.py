@@ -1,4 +1,4 @@
-"""Commands in scripts/ import their modules only when they run, so nobody notices a wrong name."""
+"""Checks the imports of the commands in scripts/, which otherwise fail only when a command runs."""
 
 import ast
 from importlib import import_module

@@ -1,7 +1,7 @@
-"""The values from which `metastore doctor` warns.
+"""The thresholds for the warnings of `metastore doctor`.
 
-The checks before the start of a node and the checks of a running cluster use the same values. Above
-these values a cluster works, but an operator should act before it does not.
+The checks before the start of a node and the checks of a running cluster use the same thresholds.
+A cluster still works above a maximum or below a minimum, but an operator should act soon.
 """
 
 SYNC_MS_MAX = 100  # a sync of the log; every write waits for one on a majority of the nodes

@@ -1,4 +1,4 @@
-"""Ordinary operations by PyPI's aetcd (asyncio), as its documentation shows them."""
+"""A test program that runs common, documented operations with PyPI's aetcd (asyncio)."""
 
 import asyncio
 import io

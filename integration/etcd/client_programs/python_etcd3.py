@@ -1,7 +1,8 @@
-"""Ordinary operations by PyPI's etcd3 (python-etcd3), as its documentation shows them.
+"""A test program that runs common, documented operations with PyPI's etcd3 (python-etcd3).
 
-Its generated code is older than the installed protobuf allows, but for its pure Python
-implementation: the test sets PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION for this process.
+The library's generated code is so old that only the pure Python implementation of the installed
+protobuf accepts it. The test therefore sets PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION for this
+process.
 """
 
 import io
@@ -58,7 +59,7 @@ def leases(client: Any) -> None:
     told.tell("revoked", [client.get("l/1")[0], client.get_lease_info(lease.id).TTL])
     with client.lock("resource", ttl=30) as lock:
         told.tell("lock", [lock.is_acquired(), lock.refresh()[0].TTL])
-    # A lock that is taken cannot be waited for: the library's call of tenacity is of the old form.
+    # Waiting for a held lock fails, because the library calls tenacity in an outdated way.
     told.tell("unlocked", client.lock("resource").acquire(timeout=5))
     client.delete("/locks/resource")
 

@@ -1,4 +1,4 @@
-"""Ordinary operations by PyPI's etcd3gw (JSON over HTTP), as its documentation shows them."""
+"""A test program that runs common, documented operations with PyPI's etcd3gw (JSON over HTTP)."""
 
 import base64
 import threading
@@ -12,7 +12,7 @@ told = Told()
 
 
 def session_of(user: str, password: str) -> requests.Session:
-    """The library has no words for users; its users hand it a session."""
+    """Returns an authenticated HTTP session, because the library cannot authenticate users."""
     body = {"name": user, "password": password}
     answer = requests.post(f"{told.endpoints[2]}/v3/auth/authenticate", json=body, timeout=20)
     session = requests.Session()
@@ -70,7 +70,7 @@ def watches(client: Any) -> None:
             cancel()
             break
     told.tell("watch", seen)
-    # The watch is there or not yet when it is put: from the revision on it sees it either way.
+    # The put can come before or after the watch starts. `start_revision` covers both cases.
     later = threading.Timer(0.2, client.put, ("w/3", "c"))
     later.start()
     once = client.watch_once("w/3", timeout=20, start_revision=start, prev_kv=True)

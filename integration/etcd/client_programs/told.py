@@ -1,6 +1,7 @@
-"""What a client program has seen: a list of steps, printed as JSON, that the test compares.
+"""Reads the arguments of a client program, and records the program's results for the test.
 
-Run in a process of its own, beside one client library; imports nothing of the project.
+The results are printed as a JSON list of steps, which the test compares. Each program runs in a
+separate process with one client library. This module imports nothing from the project.
 """
 
 import json
@@ -9,7 +10,7 @@ from typing import Any
 
 
 class Told:
-    """Each is started as: program endpoint,... [user password]."""
+    """The program's arguments and recorded steps. Usage: program endpoint,... [user password]."""
 
     def __init__(self) -> None:
         self.endpoints = sys.argv[1].split(",")

@@ -1,7 +1,7 @@
-"""The slow checker that cannot be wrong: every order of a handful of operations is tried.
+"""A slow reference checker that tries every order of a few operations.
 
-For holding the search against. It carries the operations out on the sequential store, with every
-revision that an unanswered write may have had.
+Tests compare the search with this checker. The checker runs the operations on the sequential store,
+with every possible revision for a write that got no reply.
 """
 
 import copy
@@ -14,7 +14,7 @@ from metastore.histories import Existed, Found, Number, Operation, Outcome, Resu
 
 
 def has_an_order(operations: Sequence[Operation]) -> bool:
-    """Whether any order of the operations explains them; UNKNOWN ones may be left out."""
+    """Returns whether any order explains the operations. UNKNOWN operations may be left out."""
     sure = [one for one in operations if one.outcome is Outcome.OK]
     maybe = [one for one in operations if one.outcome is Outcome.UNKNOWN]
     last = 2 + len(operations) + max((_revision(one) for one in sure), default=0)

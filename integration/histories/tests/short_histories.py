@@ -1,4 +1,4 @@
-"""Operations in few words, for tests: `ok("a", 0, 1, Put("x", "1"))`, `unknown(...)`, `read`."""
+"""Shorthands for operations in tests: `ok("a", 0, 1, Put("x", "1"))`, `unknown(...)`, `read`."""
 
 import math
 
@@ -26,12 +26,12 @@ def failed(client: str, invoked: float, returned: float, call: Call) -> Operatio
 
 
 def read(client: str, invoked: float, returned: float, value: str | None) -> Operation:
-    """Of x."""
+    """Returns a successful read of the key "x"."""
     return ok(client, invoked, returned, Get("x"), found(value))
 
 
 def put(client: str, invoked: float, returned: float, value: str) -> Operation:
-    """To x."""
+    """Returns a successful put of the key "x"."""
     return ok(client, invoked, returned, Put("x", value))
 
 

@@ -12,7 +12,7 @@ KEY = "key"
 
 
 class Connection:
-    """`write` and `read` KEY; one request at a time. Nothing is sent again or elsewhere."""
+    """Writes and reads KEY, one request at a time. Requests are never repeated or redirected."""
 
     def __init__(self, cluster: SimulatedCluster, node: SimulatedNode) -> None:
         self._simulation = cluster.simulation

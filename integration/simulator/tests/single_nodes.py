@@ -1,6 +1,6 @@
-"""Nodes for the tests of clients: each answers at once from one shared store, the first one leads.
+"""Fake nodes for client tests, which reply at once from one shared store. Node 1 is the leader.
 
-No Raft, no disk, no thread: whatever a client then sees wrong is the client's own.
+The nodes use no Raft, no disk and no thread. A wrong result is therefore a defect of the client.
 """
 
 from collections.abc import Callable, Iterator
@@ -20,8 +20,8 @@ TERM = 7
 
 
 class SingleNodes:
-    """`act` may answer a request otherwise: an error code, "ignore", "lose" (done, not answered);
-    "" serves it."""
+    """Nodes that share one store. `act` decides how a request is handled. It returns an error code,
+    "ignore", "lose" (apply without a reply), or "" (serve normally)."""
 
     def __init__(self, folder: Path, count: int = 1, seed: int = 1) -> None:
         self.simulation = Simulation(seed)
@@ -129,7 +129,7 @@ class SingleNode:
 
 
 def frames_of(watch: watch_frames.Watch, request_id: int, events: list[Any]) -> list[bytes]:
-    """One frame for each revision that the watch is about."""
+    """Returns one frame for each revision with events that match the watch."""
     by_revision: dict[int, list[Any]] = {}
     for event in events:
         key = event[0][0]
