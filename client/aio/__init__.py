@@ -13,7 +13,30 @@ The names, the results and the errors are those of the threaded client.
 from metastore.client.aio.client import Client
 from metastore.client.aio.election import Election
 from metastore.client.aio.lease import Lease
-from metastore.client.aio.lock import Lock
+from metastore.client.aio.lock import Lock, Semaphore
 from metastore.client.aio.watch import Watch
+from metastore.client.recipes.barrier import AsyncBarrier as Barrier
+from metastore.client.recipes.counter import AsyncCounter as Counter
+from metastore.client.recipes.mirror import AsyncMirror as Mirror
+from metastore.client.recipes.registry import AsyncRegistration as Registration
+from metastore.client.recipes.registry import AsyncRegistry as Registry
+from metastore.client.recipes.work_queue import AsyncJob as Job
+from metastore.client.recipes.work_queue import AsyncQueue as Queue
+from metastore.client.replicas.replica import AsyncReplica as Replica
 
-__all__ = ["Client", "Election", "Lease", "Lock", "Watch"]
+__all__ = [
+    "Barrier",
+    "Client",
+    "Counter",
+    "Election",
+    "Job",
+    "Lease",
+    "Lock",
+    "Mirror",
+    "Queue",
+    "Registration",
+    "Registry",
+    "Replica",
+    "Semaphore",
+    "Watch",
+]

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Callable, Coroutine
-from contextlib import suppress
 from typing import Any, TypeVar
 
 from metastore.client.aio.election import Election
@@ -11,10 +10,9 @@ from metastore.client.errors import (
     LeaseLost,
     MetastoreError,
     OutcomeUnknown,
-    TimedOut,
     Unavailable,
 )
-from metastore.client.recipes.leader import LOG, RETRY_S
+from metastore.client.recipes.leader import CampaignLimit
 from metastore.client.recipes.steps import LockingClient
 
 T = TypeVar("T")
@@ -33,17 +31,17 @@ async def lead(
     """See Client.lead."""
     if not callable(work):
         raise InvalidRequest(f"work must be a coroutine function, not {work!r:.60}")
+    limit = CampaignLimit(client.lock_steps(), name, timeout_s)
     while True:
         lost = asyncio.Event()
         election = Election(client, name, value=value, ttl_s=ttl_s, on_lost=lost.set)
         try:
-            if not await election.campaign(timeout_s=timeout_s):
-                raise TimedOut(f"{name!r} had another leader for {timeout_s:g} s")
+            if not await election.campaign(timeout_s=limit.remaining_s()):
+                raise limit.not_elected()
         except (LeaseLost, Unavailable, OutcomeUnknown) as error:
-            LOG.warning("waiting for the election failed, trying again name=%r: %s", name, error)
-            await asyncio.sleep(RETRY_S)
+            await limit.pause_after(error)
             continue
-        working = asyncio.ensure_future(work(election))
+        working = asyncio.ensure_future(_call(work, election))
         try:
             await _end_or_loss(working, lost)
         finally:
@@ -51,11 +49,27 @@ async def lead(
             if not working.done():
                 working.cancel()
                 await asyncio.wait((working,))
-            is_leader = election.is_leader
-            with suppress(MetastoreError):
-                await election.resign()
+            is_leader = await _resign(election)
         if is_leader or not _has_stopped(working):
             return await working
+        limit.restart()
+
+
+async def _call(work: Work[T], election: Election) -> T:
+    """Calls the function inside the task, so that a wrong function also ends the leadership."""
+    return await work(election)
+
+
+async def _resign(election: Election) -> bool:
+    """Ends the leadership. Returns whether this client has led until now."""
+    is_leader = election.is_leader
+    try:
+        await election.resign()
+    except LeaseLost:
+        return False
+    except MetastoreError:
+        pass  # the next leader waits until the lease has expired
+    return is_leader
 
 
 async def _end_or_loss(working: "asyncio.Future[T]", lost: asyncio.Event) -> None:

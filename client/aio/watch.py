@@ -15,6 +15,8 @@ from metastore.client.watches.watch import Event, Reader, Revision
 from metastore.client.watches.watch_state import Batch, WatchState
 from metastore.transport import clock
 
+HANDOVER_S = 1.0  # limit for the thread of the driver to pass on a batch that it has
+
 
 class Watch(Reader):
     """An asynchronous iterator over events, which ends when the watch is closed. The end of an
@@ -116,6 +118,8 @@ class Watch(Reader):
                 # The future belongs to the other loop, so it would never wake this one.
                 raise ClientMisused("the watch belongs to another event loop; make a new one")
             remaining_s = min(deadline - clock.now(), FOREVER_S)
+            if self._stream.has_news():  # has arrived in time, but is still in the driver's thread
+                remaining_s = max(remaining_s, HANDOVER_S)
             # Unlike wait_for, this does not cancel `news` at the time-out. The next call waits for
             # the same future.
             await asyncio.wait([news], timeout=max(0.0, remaining_s))

@@ -1,7 +1,7 @@
 """Barriers: clients wait until all of them have arrived.
 
 Each client has an entry in a queue (lock_queue.py). The client that finds all entries creates the
-key `<name>/open`, which lets the others continue, also those that look later.
+key `<name>/parties/open`, which lets the others continue, also those that look later.
 """
 
 import math
@@ -30,7 +30,7 @@ class AsyncBarrier(ProcessBound):
         check_number("parties", parties, minimum=1)
         check_ttl(ttl_s)
         self._steps = client.lock_steps()
-        self._queue = LockQueue(self._steps, to_name(name))
+        self._queue = LockQueue(self._steps, to_name(name) + b"/parties")
         self._open_key = self._queue.prefix + b"open"
         self._parties, self._ttl_s = parties, ttl_s
         self._revision = 0  # of the store, at the last look

@@ -5,8 +5,9 @@ If the changes were compacted before the mirror received them, it reads the keys
 """
 
 import math
+import weakref
 from collections import deque
-from collections.abc import AsyncGenerator, ItemsView, Iterator, Mapping, ValuesView
+from collections.abc import AsyncGenerator, Callable, ItemsView, Iterator, Mapping, ValuesView
 from contextlib import AsyncExitStack, suppress
 from typing import Any
 
@@ -19,8 +20,13 @@ from metastore.client.recipes.coroutine_runner import run, run_each
 from metastore.client.recipes.steps import LockingClient, WatchSteps
 from metastore.client.results import KeyValue, RangeResult
 from metastore.client.watches.watch import Event
+from metastore.client.watches.watch_state import CREDIT_FRAMES
 
 SETTLE_S = 0.01  # until the next message of the node, if there is one
+# The node can send at least this many changes in advance. If fewer have arrived, no more are
+# waiting at the node.
+IN_ADVANCE_MIN = CREDIT_FRAMES // 2
+UPDATE_S_MAX = 1.0  # ends an update if the keys change faster than this process can follow
 
 
 class AsyncMirror(ProcessBound, Mapping[bytes, KeyValue]):
@@ -38,7 +44,10 @@ class AsyncMirror(ProcessBound, Mapping[bytes, KeyValue]):
         self._range = prefix_range(prefix)
         self._items: dict[bytes, KeyValue] = {}
         self._is_read = False
-        self._is_followed = False  # whether an iteration over `changes` is running
+        self._is_closed = False
+        # A weak reference to the last iteration over `changes`. After a `break`, the reference ends
+        # at once, but asyncio closes the generator only some turns later.
+        self._iteration: Callable[[], Any] = lambda: None
         self._missed: deque[Event] = deque()  # found by comparing, and not returned yet
         self._watch: WatchSteps | None = None
         self._stack = AsyncExitStack()
@@ -61,28 +70,34 @@ class AsyncMirror(ProcessBound, Mapping[bytes, KeyValue]):
         `changes`, because this iteration must return every change."""
         await self._opened()
         await self._steps.receive()
-        wait_s = 0.0
-        while not self._is_followed:
-            if await self._next_change(self._steps.now() + wait_s) is None:
+        if (iteration := self._iteration()) is not None and iteration.ag_frame is not None:
+            return
+        now = self._steps.now
+        end_s, wait_s, count = now() + UPDATE_S_MAX, 0.0, 0
+        while now() < end_s:
+            if await self._next_change(now() + wait_s) is not None:
+                wait_s, count = 0.0, count + 1
+            elif count >= IN_ADVANCE_MIN:
+                wait_s, count = SETTLE_S, 0  # the node sends more, now that these were read
+            else:
                 return
-            # The node sends only some messages in advance, and more after these were read.
-            wait_s = SETTLE_S
 
-    async def changes(self, timeout_s: float | None = None) -> AsyncGenerator[Event, None]:
+    def changes(self, timeout_s: float | None = None) -> AsyncGenerator[Event, None]:
         """Yields each change after it was applied. Ends after `timeout_s` seconds without a change.
         None means no limit. Only one iteration can run at a time."""
         check_timeout(timeout_s)
+        iteration = self._changes(math.inf if timeout_s is None else timeout_s)
+        self._iteration = weakref.ref(iteration)
+        return iteration
+
+    async def _changes(self, limit_s: float) -> AsyncGenerator[Event, None]:
         await self._opened()
-        limit_s = math.inf if timeout_s is None else timeout_s
-        self._is_followed = True
-        try:
-            while (event := await self._next_change(self._steps.now() + limit_s)) is not None:
-                yield event
-        finally:
-            self._is_followed = False
+        while (event := await self._next_change(self._steps.now() + limit_s)) is not None:
+            yield event
 
     async def close(self) -> None:
         """Ends the watch. The copy stays as it is."""
+        self._is_closed = True
         await self._stack.aclose()
 
     async def __aenter__(self) -> "AsyncMirror":
@@ -100,27 +115,31 @@ class AsyncMirror(ProcessBound, Mapping[bytes, KeyValue]):
                 self._watch = await self._stack.enter_async_context(watch)
                 if self._is_read:
                     self._missed.extend(_differences(self._items, items, revision))
-                self._items, self._is_read = items, True
+                else:
+                    self._items, self._is_read = items, True
+        if self._is_closed:  # `close` may have run while there was no watch
+            await self._stack.aclose()
         return self._watch
 
     async def _next_change(self, deadline: float) -> Event | None:
+        """Applies the next change and returns it. Returns None if none arrives in time."""
+        event = await self._next_event(deadline)
+        if event is not None and event.kind == "put":
+            self._items[event.item.key] = event.item
+        elif event is not None:
+            self._items.pop(event.item.key, None)
+        return event
+
+    async def _next_event(self, deadline: float) -> Event | None:
         while True:
-            if self._missed:
-                return self._missed.popleft()
             watch = await self._opened()
             if self._missed:
-                continue
+                return self._missed.popleft()
             try:
-                event = await watch.get(max(0.0, deadline - self._steps.now()))
+                return await watch.get(max(0.0, deadline - self._steps.now()))
             except Compacted:  # this mirror was too slow
                 self._watch = None
                 await self._stack.aclose()
-                continue
-            if event is not None and event.kind == "put":
-                self._items[event.item.key] = event.item
-            elif event is not None:
-                self._items.pop(event.item.key, None)
-            return event
 
     async def _read(self) -> tuple[int, dict[bytes, KeyValue]]:
         revision = 0

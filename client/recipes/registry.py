@@ -27,7 +27,7 @@ from metastore.client.recipes.coroutine_runner import run
 from metastore.client.recipes.lease import LeaseState
 from metastore.client.recipes.mirror import AsyncMirror, Mirror
 from metastore.client.recipes.steps import LockingClient, Steps
-from metastore.client.results import KeyValue, TxnResult
+from metastore.client.results import KeyValue, RangeResult
 
 REGISTRATION_TTL_S = 10
 RETRY_S = 1.0  # until the next attempt to announce a worker again
@@ -42,27 +42,23 @@ class AsyncRegistration(ProcessBound):
         self.key = key
         self._value, self._ttl_s = value, ttl_s
         self._lease: LeaseState | None = None
+        # Includes the leases of failed attempts, whose writes may have been applied.
+        self._own_leases: set[int] = set()
         self._is_closed = False
         self._is_replaced = False  # by another worker of the same name
 
-    async def open(self, former_lease: int = 0) -> bool:
-        """Announces the worker. With `former_lease`, the worker announces itself again: returns
-        False if another worker has taken its name in the meantime."""
+    async def open(self, *, may_replace: bool = True) -> bool:
+        """Announces the worker. Without `may_replace`, returns False if another worker has the
+        name."""
         lease = await self._steps.lease(self._ttl_s, None)
+        self._own_leases.add(lease.id)
         is_announced = False
         try:
-            put = ops.put(self.key, self._value, lease=lease.id)
-            if former_lease:
-                is_own = lease_of(self.key) == former_lease
-                done = await self._steps.txn(
-                    lease_of(self.key) == 0, [put], [ops.txn(is_own, [put])]
-                )
-                nested = done.results[0]
-                is_announced = done.succeeded or (
-                    isinstance(nested, TxnResult) and nested.succeeded
-                )
+            if may_replace:
+                await self._steps.txn([], [ops.put(self.key, self._value, lease=lease.id)])
+                is_announced = True
             else:
-                is_announced = (await self._steps.txn([], [put])).succeeded
+                is_announced = await self._take_back(lease.id)
         finally:
             if not is_announced:
                 await self._end(lease)
@@ -73,19 +69,39 @@ class AsyncRegistration(ProcessBound):
                 await self.close()
         return is_announced
 
+    async def _take_back(self, lease_id: int) -> bool:
+        """Writes the key with this lease. Returns False if another worker has the name."""
+        holder = 0
+        while not holder or holder in self._own_leases:
+            value = self._value
+            found = await self._put_if(holder, lease_id)
+            if found is None and value == self._value:  # otherwise `set_value` has run meanwhile
+                return True
+            holder = lease_id if found is None else found
+        return False
+
+    async def _put_if(self, holder: int, lease_id: int) -> int | None:
+        """Writes the key with `lease_id` and returns None if the key has the lease `holder`.
+        Otherwise, returns the lease that the key has. A missing key has the lease 0."""
+        put = ops.put(self.key, self._value, lease=lease_id)
+        done = await self._steps.txn(lease_of(self.key) == holder, [put], [ops.get(self.key)])
+        (found,) = done.results
+        if not isinstance(found, RangeResult):
+            return None
+        return found.items[0].lease if found.items else 0
+
     async def set_value(self, value: str | bytes) -> None:
         """Changes the value that others see. If the lease is lost at this moment, the worker is
         announced again with the new value. Raises LeaseLost if another worker has taken the name
         meanwhile."""
         if self._is_closed:
             raise ClientMisused("this registration was closed; register the worker again")
-        if self._is_replaced:
-            raise LeaseLost(0, f"another worker has registered {self.key!r}")
         self._value = to_bytes(value, "value")
-        if self._lease is not None:
-            is_own = lease_of(self.key) == self._lease.id
-            put = ops.put(self.key, self._value, lease=self._lease.id)
-            await self._steps.txn(is_own, [put])
+        holder = None if self._lease is None else self._lease.id
+        while holder is not None and holder in self._own_leases:
+            holder = await self._put_if(holder, holder)
+        if holder or self._is_replaced:
+            raise LeaseLost(0, f"another worker has registered {self.key!r}")
 
     async def close(self) -> None:
         """Removes the worker from the registry."""
@@ -106,11 +122,10 @@ class AsyncRegistration(ProcessBound):
 
     async def announce_again(self) -> None:
         """Announces the worker with a new lease, as soon as the cluster can be reached."""
-        former_lease = 0 if self._lease is None else self._lease.id
         with suppress(ClientClosed):
             while not self._is_closed:
                 try:
-                    is_announced = await self.open(former_lease)
+                    is_announced = await self.open(may_replace=False)
                 except ClientClosed:
                     raise
                 except MetastoreError:
@@ -201,7 +216,9 @@ class Registration(ProcessBound):
         self.key = registration.key
 
     def set_value(self, value: str | bytes) -> None:
-        """Changes the value that others see."""
+        """Changes the value that others see. Raises LeaseLost if another worker has taken the
+        name.
+        """
         run(self._registration.set_value(value))
 
     def close(self) -> None:

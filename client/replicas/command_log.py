@@ -71,8 +71,8 @@ class CommandLog:
         )
         if done.succeeded:
             return done.revision
-        for item in _items_of(done.results[0]):
-            self.on_state_saved(item.mod_revision)
+        # After a restore from a backup, the epoch can also be an earlier one.
+        self._epoch = max((item.mod_revision for item in _items_of(done.results[0])), default=0)
         # Other processes that started at the same revision may use the same ids.
         self._source = done.revision
         return 0

@@ -15,7 +15,7 @@ class StateMachine(Protocol[Command, Result, State]):
     """An object whose state is the same in all processes that use it.
 
     Commands and states consist of None, bool, int, float, str, bytes, list and dict. A tuple
-    becomes a list.
+    becomes a list, so it cannot be the key of a dict.
     """
 
     def apply(self, command: Command) -> Result:
@@ -41,8 +41,9 @@ def encode(value: object, what: str) -> bytes:
     """Encodes a command or a state. Raises InvalidRequest if it contains other types."""
     try:
         data: bytes = msgpack.packb(value)
+        decode(data)  # fails for a tuple as the key of a dict
     except (TypeError, ValueError, OverflowError) as error:
-        text = f"{what} must consist of numbers, texts, bytes, lists and dicts"
+        text = f"{what} must consist of numbers, texts, bytes, lists, and dicts with simple keys"
         raise InvalidRequest(f"{text}: {error}") from None
     return data
 

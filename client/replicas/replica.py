@@ -16,6 +16,7 @@ from typing import Any, Generic, TypeVar, cast
 
 from metastore.client.arguments import check_function, to_name
 from metastore.client.errors import (
+    ClientClosed,
     ClientMisused,
     Compacted,
     InvalidRequest,
@@ -40,7 +41,7 @@ LEVELS = ("linearizable", "local")
 Command = TypeVar("Command")
 Result = TypeVar("Result")
 Value = TypeVar("Value")
-Machine = TypeVar("Machine", bound=StateMachine[Any, Any, Any])
+Machine = TypeVar("Machine", bound=StateMachine[Any, Any, Any], covariant=True)
 
 
 @dataclass(slots=True)
@@ -94,6 +95,10 @@ class Follower:
         try:
             await self.follow(revision)
             outcome = self._awaited[key]
+        except (OperationalError, ClientClosed) as error:
+            # After Unavailable, the caller would repeat the command.
+            text = f"the command is stored, but its result did not arrive: {error}"
+            raise OutcomeUnknown(text) from error
         finally:
             self._awaited.pop(key, None)
         if outcome is None:
@@ -110,6 +115,10 @@ class Follower:
         deadline = self._steps.now() + RESULT_S
         with self._changing():
             await self._opened()
+            # After a restore from a backup, this process can be ahead of `revision`. Only the end
+            # of the watch shows this.
+            while self._applied != revision and await self._apply_next(0.0):
+                pass
             while self._applied < revision:
                 if not await self._apply_next(deadline - self._steps.now()):
                     text = f"a stored command did not arrive here within {RESULT_S:g} s"
@@ -158,7 +167,7 @@ class Follower:
         self._is_whole = True
 
     def _begin_again(self) -> None:
-        """Prepares to apply all commands again, after an interruption."""
+        """Prepares to apply all commands again, and to forget those applied so far."""
         self.machine.restore(decode(self._first_state))
         self._applied, self._watch, self._stack = 0, None, AsyncExitStack()
 
@@ -183,9 +192,11 @@ class Follower:
             return True
         try:
             event = await watch.get(max(0.0, timeout_s))
-        except Compacted:  # this process was too far behind
-            self._watch = None
+        except Compacted:
+            # This process was too far behind, or the cluster was restored from a backup. The
+            # machine may then contain commands that the cluster no longer has.
             await self._stack.aclose()
+            self._begin_again()
             return True
         if event is not None:
             self._on_event(event)
@@ -232,7 +243,9 @@ class AsyncReplica(ProcessBound, Generic[Machine]):
         self._follower = Follower(client, name, machine)
         self._lock = asyncio.Lock()
 
-    async def apply(self, command: Any) -> Any:
+    async def apply(
+        self: "AsyncReplica[StateMachine[Command, Result, Any]]", command: Command
+    ) -> Result:
         """Applies the command in all processes, and returns the result of `machine.apply`."""
         follower = self._follower
         key, revision = await follower.append(command)
@@ -241,7 +254,7 @@ class AsyncReplica(ProcessBound, Generic[Machine]):
             saved = follower.state_to_save()
         if saved is not None:
             await follower.save(*saved)
-        return _result_of(outcome)
+        return cast(Result, _result_of(outcome))
 
     async def read(
         self, function: Callable[[Machine], Value], *, level: str = "linearizable"
@@ -289,7 +302,7 @@ class Replica(ProcessBound, Generic[Machine]):
         self._lock = threading.Lock()
         self._user = 0  # the thread that holds the lock
 
-    def apply(self, command: Any) -> Any:
+    def apply(self: "Replica[StateMachine[Command, Result, Any]]", command: Command) -> Result:
         """Applies the command in all processes, and returns the result of `machine.apply`.
 
         Raises the exception of `machine.apply`, or the errors of `Client.put`. If the call raises
@@ -302,7 +315,7 @@ class Replica(ProcessBound, Generic[Machine]):
             saved = follower.state_to_save()
         if saved is not None:
             run(follower.save(*saved))
-        return _result_of(outcome)
+        return cast(Result, _result_of(outcome))
 
     def read(self, function: Callable[[Machine], Value], *, level: str = "linearizable") -> Value:
         """Calls `function(machine)` and returns its result. No command is applied meanwhile.
@@ -334,10 +347,7 @@ class Replica(ProcessBound, Generic[Machine]):
 
     @contextmanager
     def _locked(self) -> Iterator[None]:
-        if self._user == threading.get_ident():
-            raise ClientMisused(
-                "the state machine, and functions for `read`, must not use the replica"
-            )
+        self._check_caller()
         with self._lock:
             self._user = threading.get_ident()
             try:
@@ -363,7 +373,7 @@ def _check_read(function: object, level: str) -> None:
         raise InvalidRequest(f"level must be one of {', '.join(LEVELS)}, not {level!r:.60}")
 
 
-def _result_of(outcome: Outcome) -> Any:
+def _result_of(outcome: Outcome) -> object:
     if outcome.error is not None:
         raise outcome.error
     return outcome.result

@@ -13,7 +13,19 @@ from typing import Any
 import pytest
 from shared_cluster import SharedCluster
 
-from metastore.client import Client, ClientMisused, InvalidRequest, LeaseLost, TimedOut, aio
+from metastore.client import (
+    Client,
+    ClientMisused,
+    InvalidRequest,
+    LeaseLost,
+    OutcomeUnknown,
+    TimedOut,
+    Unavailable,
+    aio,
+    ops,
+)
+from metastore.client.recipes.coroutine_runner import run, run_each
+from metastore.client.recipes.mirror import AsyncMirror
 from metastore.testing import SimulatedCluster
 
 TTL_S = 5
@@ -93,6 +105,7 @@ def test_recipes_of_one_name_do_not_mix_their_data(simulated: SimulatedCluster) 
         client.queue("mails/jobs").put("another job")
         assert list(client.registry("mails").workers()) == ["host-a"]
         assert client.queue("mails").count() == 1
+        assert not client.barrier("mails", 2).wait(0.1), "the holder of the lock was counted"
 
 
 def test_names_that_cannot_be_used_are_refused(simulated: SimulatedCluster) -> None:
@@ -110,9 +123,42 @@ def test_names_that_cannot_be_used_are_refused(simulated: SimulatedCluster) -> N
 def test_a_worker_learns_that_another_one_has_taken_its_name(simulated: SimulatedCluster) -> None:
     client = simulated.client()
     worker = client.registry("workers").register("host-a", ttl_s=TTL_S)
+    simulated.client().registry("workers").register("host-a", "the other one")
+    with pytest.raises(LeaseLost, match="another worker"):
+        worker.set_value("x")
     worker.close()
+    assert client.registry("workers").workers()["host-a"].text == "the other one"
     with pytest.raises(ClientMisused):
         worker.set_value("x")
+
+
+def test_a_worker_does_not_take_its_own_unconfirmed_announcement_for_a_rival(
+    simulated: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client = simulated.client()
+    registry = client.registry("workers")
+    worker = registry.register("host-a", "first")
+    inner = worker._registration
+    txn, attempts = inner._steps.txn, []
+
+    async def lose_the_first_reply(*arguments: Any) -> Any:
+        attempts.append(await txn(*arguments))
+        if len(attempts) == 1:
+            raise OutcomeUnknown("the reply was lost")
+        if len(attempts) == 3:  # this one has written the key
+            inner._value = b"set meanwhile"
+        return attempts[-1]
+
+    async def fail(*_: object) -> bool:
+        raise Unavailable("the lease cannot be revoked either")
+
+    client.delete(worker.key)
+    monkeypatch.setattr(inner._steps, "txn", lose_the_first_reply)
+    monkeypatch.setattr(inner._steps, "revoke", fail)
+    run(inner.announce_again())
+    assert registry.workers()["host-a"].text == "set meanwhile"
+    worker.set_value("last")
+    assert registry.workers()["host-a"].text == "last"
 
 
 def test_a_worker_that_was_too_slow_cannot_finish_its_job(simulated: SimulatedCluster) -> None:
@@ -189,9 +235,57 @@ def test_a_mirror_that_missed_compacted_changes_returns_the_differences(
     other.delete("config/b")
     revision = other.put("config/c", "1").revision
     other.compact(revision)
-    found = {(event.kind, event.item.key) for event in mirror.changes(timeout_s=30)}
+    found = set()
+    for event in mirror.changes(timeout_s=30):
+        found.add((event.kind, event.item.key))
+        assert (b"config/c" in mirror) == (("put", b"config/c") in found)
     assert found == {("put", b"config/a"), ("put", b"config/c"), ("delete", b"config/b")}
     assert sorted(mirror) == [b"config/a", b"config/c"]
+
+
+def test_an_access_to_a_mirror_returns_while_the_keys_change_all_the_time(
+    simulated: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client, other = simulated.client(), simulated.client()
+    mirror = client.mirror("config/")
+    watch: Any = mirror._mirror._watch
+    get, written = watch.get, []
+
+    async def get_while_another_client_writes(timeout_s: float) -> Any:
+        if timeout_s:
+            written.append(other.put("config/port", "81"))
+            assert len(written) < 10, "the access waits until the writes pause"
+        return await get(timeout_s)
+
+    other.put("config/port", "80")
+    simulated.run_for(1)
+    monkeypatch.setattr(watch, "get", get_while_another_client_writes)
+    assert "config/port" in mirror
+
+
+def test_a_mirror_that_is_closed_while_it_reads_the_keys_opens_no_watch(
+    simulated: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client = simulated.client()
+    mirror = AsyncMirror(client, "config/")
+    read = mirror._read
+
+    async def close_and_read() -> Any:
+        await mirror.close()
+        return await read()
+
+    monkeypatch.setattr(mirror, "_read", close_and_read)
+    run(mirror.update())
+    client.put("config/port", "80")
+    assert list(run_each(mirror.changes(timeout_s=5))) == []
+
+
+def test_the_time_limit_of_lead_also_holds_without_a_cluster(simulated: SimulatedCluster) -> None:
+    client = simulated.client()
+    for node_id in (1, 2, 3):
+        simulated.kill(node_id)
+    with pytest.raises(TimedOut, match="no election for 'scheduler' within 3 s"):
+        client.lead("scheduler", lambda leadership: None, timeout_s=3)
 
 
 def test_only_the_leader_works_and_the_next_one_follows(simulated: SimulatedCluster) -> None:
@@ -321,5 +415,55 @@ def test_an_asyncio_leader_is_cancelled_when_it_loses_its_lease(
 
             assert await client.lead("recipes/aio-lead", work, ttl_s=2) == "done"
             assert ended == ["cancelled"]
+
+    asyncio.run(main())
+
+
+def test_an_asyncio_mirror_can_be_updated_directly_after_a_break(
+    shared_cluster: SharedCluster,
+) -> None:
+    async def main() -> None:
+        async with (
+            aio.Client(shared_cluster.endpoints) as client,
+            client.mirror("recipes/break/") as config,
+        ):
+            await client.batch([ops.put(f"recipes/break/{key}", "") for key in "ab"])
+            await client.txn([], [ops.delete(f"recipes/break/{key}") for key in "ab"])
+            async for event in config.changes(timeout_s=30):
+                if event.kind == "delete":
+                    break
+            assert len(config) == 1
+            await config.update()
+            assert len(config) == 0
+
+    asyncio.run(main())
+
+
+def test_an_asyncio_leader_resigns_if_its_function_cannot_be_called(
+    shared_cluster: SharedCluster,
+) -> None:
+    async def main() -> None:
+        async with aio.Client(shared_cluster.endpoints) as client:
+            with pytest.raises(TypeError) as kept:  # the traceback refers to the election
+                await client.lead("recipes/wrong", lambda: None)  # type: ignore
+            assert await client.election("recipes/wrong").leader() is None, kept
+
+    asyncio.run(main())
+
+
+def test_the_result_of_an_asyncio_leader_whose_lease_was_revoked_does_not_count(
+    shared_cluster: SharedCluster,
+) -> None:
+    async def main() -> None:
+        async with aio.Client(shared_cluster.endpoints) as client:
+            calls = []
+
+            async def work(election: aio.Election) -> int:
+                calls.append(await election.leader())
+                if len(calls) == 1:
+                    await client.revoke(calls[0].lease)
+                return len(calls)
+
+            assert await client.lead("recipes/revoked", work, ttl_s=60) == 2
 
     asyncio.run(main())

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from shared_cluster import SharedCluster
 
-from metastore.client import ClientMisused, InvalidRequest, aio
+from metastore.client import ClientMisused, Compacted, InvalidRequest, OutcomeUnknown, aio
 from metastore.client.replicas import command_log, replica
 from metastore.testing import SimulatedCluster
 
@@ -124,6 +124,72 @@ def test_no_command_is_lost_or_doubled_while_nodes_fail(
         assert replicas[number % 3].apply(number) == number + 1
     for one in replicas:
         assert one.read(lambda machine: machine.lines) == list(range(120))
+
+
+def test_a_stored_command_is_never_reported_as_not_applied(
+    simulated: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    append = command_log.CommandLog.append
+
+    async def append_and_lose_the_quorum(log: Any, key: bytes, data: bytes) -> int:
+        revision = await append(log, key, data)
+        simulated.kill(1)
+        simulated.kill(2)
+        return revision
+
+    monkeypatch.setattr(command_log.CommandLog, "append", append_and_lose_the_quorum)
+    with pytest.raises(OutcomeUnknown, match="the command is stored"):
+        simulated.client().replica("journal", Journal()).apply("once")
+
+
+def test_a_state_that_could_not_be_restored_does_not_replace_the_commands(
+    simulated: SimulatedCluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    class WithTupleKeys(Journal):
+        def snapshot(self) -> Any:
+            return {("line", number): line for number, line in enumerate(self.lines)}
+
+    monkeypatch.setattr(replica, "SAVE_COMMANDS", 3)
+    early = simulated.client().replica("journal", WithTupleKeys())
+    for number in range(10):
+        early.apply(number)
+    late = simulated.client().replica("journal", WithTupleKeys())
+    assert late.read(lambda machine: machine.lines) == list(range(10))
+    assert "cannot be saved" in caplog.text
+
+
+def test_a_replica_forgets_the_commands_that_a_restored_cluster_does_not_have(
+    simulated: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A client sees a restore as a compaction, after which the keys have their earlier values."""
+    monkeypatch.setattr(replica, "SAVE_COMMANDS", 10)
+    journal = simulated.client().replica("journal", Journal())
+    for number in range(15):
+        journal.apply(number)
+    simulated.client().delete("journal/", prefix=True)
+
+    async def end_as_compacted(timeout_s: float) -> None:
+        raise Compacted("the cluster was restored", 1)
+
+    monkeypatch.setattr(journal._follower._watch, "get", end_as_compacted)
+    assert journal.read(lambda machine: machine.lines) == []
+    assert journal.apply("after the restore") == 1
+
+
+def test_a_local_read_in_asyncio_applies_all_commands_that_have_arrived(
+    shared_cluster: SharedCluster,
+) -> None:
+    async def main() -> None:
+        async with aio.Client(shared_cluster.endpoints) as client:
+            name = f"replicas/local/{(await client.put('replicas/local', '')).revision}"
+            reader, writer = client.replica(name, Journal()), client.replica(name, Journal())
+            await reader.read(lambda machine: None)
+            for number in range(6):  # the events of both watches use the same connection
+                await writer.apply(number)
+            await writer.apply("the events before this one have arrived")
+            assert await reader.read(lambda machine: len(machine.lines), level="local") >= 6
+
+    asyncio.run(main())
 
 
 class Interrupted(Journal):

@@ -22,6 +22,7 @@ from sabotaging.faults_offline import OFFLINE
 from sabotaging.faults_operator import OPERATOR
 from sabotaging.faults_pipeline import PIPELINE
 from sabotaging.faults_reads import READS
+from sabotaging.faults_recipes import RECIPES
 from sabotaging.faults_recovery import RECOVERY
 from sabotaging.faults_transport import TRANSPORT
 
@@ -34,4 +35,5 @@ FAULTS: tuple[Fault, ...] = (
     *OPERATOR,
     *(*CLIENT, *CONNECTIONS, *PIPELINE, *LINE, *TRANSPORT, *KEYS, *ANSWERS, *GATEWAY),
     *FORWARDING,
+    *RECIPES,
 )
