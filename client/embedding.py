@@ -71,6 +71,7 @@ class Node:
         )
         self._is_open = threading.Event()  # or the start has failed
         self._loop: NodeLoop | None = None
+        self._must_stop = False  # a stop can be requested before the loop exists
         self.failure: Exception | None = None
 
     # Life
@@ -82,7 +83,11 @@ class Node:
         if self._thread.ident is not None:
             raise NodeStopped("this Node was started before; make a new one to start again")
         self._thread.start()
-        self._is_open.wait()
+        try:
+            self._is_open.wait()
+        except BaseException:  # Ctrl-C; the caller cannot know that it must stop the node
+            self._request_stop()
+            raise
         if self._loop is None:
             self._thread.join()
             if self.failure is not None:
@@ -91,13 +96,18 @@ class Node:
     def stop(self) -> None:
         """Stops the node. A leader hands over its leadership before. Raises NodeStopped if the node
         had failed. A second call does nothing."""
-        if self._loop is not None and self._thread.is_alive():
-            self._loop.request_stop()
+        if self._thread.is_alive():
+            self._request_stop()
         if not self.wait(STOP_S_MAX):
             raise NodeStopped(f"the node has not stopped within {STOP_S_MAX:g} s")
         failure, self.failure = self.failure, None
         if failure is not None:
             raise NodeStopped(f"the node had stopped: {_describe(failure)}") from failure
+
+    def _request_stop(self) -> None:
+        self._must_stop = True
+        if self._loop is not None and self._thread.is_alive():
+            self._loop.request_stop()
 
     def wait(self, timeout_s: float | None = None) -> bool:
         """Waits until the node has stopped. Returns False if it still runs after `timeout_s`
@@ -118,7 +128,14 @@ class Node:
                 raise
 
     async def __aenter__(self) -> Self:
-        await asyncio.to_thread(self.start)
+        starting = asyncio.ensure_future(asyncio.to_thread(self.start))
+        try:
+            await asyncio.shield(starting)
+        except asyncio.CancelledError:  # `__aexit__` will not be called
+            self._request_stop()
+            await asyncio.gather(starting, return_exceptions=True)
+            await asyncio.to_thread(self.wait, STOP_S_MAX)
+            raise
         return self
 
     async def __aexit__(self, *error: Any) -> None:
@@ -175,10 +192,12 @@ class Node:
         settings = self._settings
         security = opening.check_start(settings)
         _make_private(settings.data_dir, logger)
-        with ExitStack() as stack:
+        with ExitStack() as stack, ExitStack() as undo:  # `loop.run` closes the node itself
             directory = stack.enter_context(opening.open_directory(settings))
             is_new = not directory.identity.has_log
             store, raft_log = opening.open_engine(settings, directory)
+            undo.callback(store.close)
+            undo.callback(raft_log.close)
             loop = opening.make_loop(
                 settings,
                 directory,
@@ -188,6 +207,8 @@ class Node:
                 logger,
                 tunes_garbage_collection=False,
             )
+            undo.pop_all()
+            undo.callback(loop.end)
             directory.note_log()
             _note_addresses(directory.path, [getattr(settings, name) for name in _BINDS])
             if settings.metrics:
@@ -195,7 +216,10 @@ class Node:
             if settings.etcd:
                 stack.enter_context(opening.make_gateway(settings, security, loop, logger))
             opening.log_start(settings, directory, logger, is_new=is_new)
+            undo.pop_all()
             self._loop = loop
+            if self._must_stop:
+                loop.request_stop()
             self._is_open.set()
             loop.run(opening.directory_check(directory))
             logger.info("node stopped")

@@ -5,6 +5,7 @@ import gc
 import logging
 import shutil
 import signal
+import socket
 import threading
 from pathlib import Path
 
@@ -14,6 +15,7 @@ import metastore
 from metastore.client import aio
 from metastore.node.settings.schema import SettingsInvalid
 from metastore.node.storage.identity import DataDirectoryLocked
+from metastore.transport.errors import BindFailed
 
 FAST = {"heartbeat_ms": 30, "election_timeout_ms": 300}
 
@@ -106,3 +108,31 @@ def test_a_start_that_is_not_possible_raises_its_reason(tmp_path: Path) -> None:
         pytest.fail("two nodes use the same directory")
     with pytest.raises(metastore.NodeStopped, match="does not run"):
         metastore.Node(tmp_path).status()
+
+
+@pytest.mark.parametrize("engine", ["memory", "rocksdb"])
+def test_a_failed_start_releases_the_ports_and_the_data(tmp_path: Path, engine: str) -> None:
+    with metastore.Node(tmp_path, engine=engine, **FAST) as node:
+        endpoint = node.endpoint
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        metrics = [f"http://127.0.0.1:{taken.getsockname()[1]}"]
+        with pytest.raises(BindFailed) as kept:  # the traceback refers to all parts
+            metastore.Node(tmp_path, engine=engine, metrics=metrics, **FAST).start()
+    with metastore.Node(tmp_path, engine=engine, **FAST) as node:
+        assert node.endpoint == endpoint, kept
+
+
+def test_a_node_stops_if_its_start_is_cancelled(tmp_path: Path) -> None:
+    node = metastore.Node(tmp_path, **FAST)
+
+    async def main() -> None:
+        entering = asyncio.ensure_future(node.__aenter__())
+        await asyncio.sleep(0)
+        entering.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await entering
+
+    asyncio.run(main())
+    assert not node.is_running
+    with metastore.Node(tmp_path, **FAST):
+        pass
