@@ -24,7 +24,7 @@ from metastore.transport.metrics.health import why_unhealthy
 from metastore.transport.metrics.node_metrics import CONTENT_TYPE, of_status, to_text
 from metastore.transport.urls import parse_listen_url
 
-CONNECTIONS_MAX = 16  # Prometheus and a probe need one each; further connections are closed
+CONNECTIONS_MAX = 16  # Prometheus and a probe need one each; a further one closes the oldest
 CONNECTION_S = 10.0  # the default timeout of Prometheus
 HEAD_BYTES_MAX = 16 << 10  # of a request
 # The status of a running loop is at most about a second old. An election timeout can be longer.
@@ -56,7 +56,7 @@ class MetricsServer:
         self._board = board
         self._logger = logger
         self._stale_s = stale_s
-        self._connection_count = 0
+        self._connections: list[asyncio.StreamWriter] = []  # the oldest first
         self._loop = asyncio.new_event_loop()
         self._stopping = asyncio.Event()
         self._thread = threading.Thread(target=self._run, name="metrics", daemon=True)
@@ -102,19 +102,22 @@ class MetricsServer:
     async def _on_connection(
         self, tls: Tls | None, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
-        self._connection_count += 1
+        # If new connections were refused, idle ones could make the probes of the node fail.
+        self._connections.append(writer)
+        if len(self._connections) > CONNECTIONS_MAX:
+            self._connections.pop(0).transport.abort()
         try:
-            if self._connection_count <= CONNECTIONS_MAX:
-                async with asyncio.timeout(CONNECTION_S):
-                    if tls is not None:
-                        await writer.start_tls(tls.context())
-                    writer.write(self._response(await reader.readuntil(_END)))
-                    writer.close()
-                    await writer.wait_closed()  # the client has the response
+            async with asyncio.timeout(CONNECTION_S):
+                if tls is not None:
+                    await writer.start_tls(tls.context())
+                writer.write(self._response(await reader.readuntil(_END)))
+                writer.close()
+                await writer.wait_closed()  # the client has the response
         except (TimeoutError, OSError, EOFError, ssl.SSLError, asyncio.LimitOverrunError):
             pass  # the client is slow, has disconnected, or does not use HTTP
         finally:
-            self._connection_count -= 1
+            if writer in self._connections:
+                self._connections.remove(writer)
             writer.transport.abort()
 
     def _response(self, request: bytes) -> bytes:

@@ -47,7 +47,7 @@ class Readiness:
 
     def waits_for(self) -> str:
         """Returns what the node waits for. Returns "" if the node is ready."""
-        if not self._core.leader_id:
+        if not self._core.hears_leader:
             return NO_LEADER
         if self._has_caught_up:
             return "" if self._is_registered else NOT_REGISTERED

@@ -10,6 +10,7 @@ import json
 import os
 import secrets
 import shutil
+import time
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, replace
@@ -28,6 +29,8 @@ from metastore.transport.files.private_files import keep_mode
 
 IDENTITY_FILE = "identity"
 LOCK_FILE = "lock"
+READERS_S_MAX = 30.0  # a start waits this long for commands that read the directory
+READERS_PAUSE_S = 0.05
 DIRECTORY_ID_BITS = 64
 # The incarnation has 64 bits. Its steps are almost equal. So after one more start than its copies,
 # a directory has the highest incarnation. This holds for the first 4,096 starts after the copy.
@@ -208,7 +211,7 @@ def _lock(path: Path) -> int:
     # The kernel releases this lock when the process ends, so a crash leaves nothing to clean up.
     descriptor = os.open(path / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        _lock_after_readers(descriptor, path)
         os.ftruncate(descriptor, 0)
         os.pwrite(descriptor, f"{os.getpid()}\n".encode(), 0)
     except BlockingIOError:
@@ -222,6 +225,27 @@ def _lock(path: Path) -> int:
         os.close(descriptor)
         raise
     return descriptor
+
+
+def _lock_after_readers(descriptor: int, path: Path) -> None:
+    """Takes the lock. Raises BlockingIOError if another node has it.
+
+    Waits for commands that only read the directory. Otherwise, a `metastore doctor` at the wrong
+    moment would end the node with an exit code after which no supervisor restarts it."""
+    deadline = time.monotonic() + READERS_S_MAX
+    while True:
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            return
+        except BlockingIOError:
+            fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)  # fails if a node has the lock
+            fcntl.flock(descriptor, fcntl.LOCK_UN)
+        if time.monotonic() >= deadline:
+            raise DataDirectoryLocked(
+                f"data directory {path} is being read by a command such as `metastore verify`; "
+                "start the node when this command has ended"
+            )
+        time.sleep(READERS_PAUSE_S)
 
 
 def _start(path: Path, expected: Identity) -> Identity:

@@ -9,6 +9,7 @@ import time
 import urllib.request
 from collections.abc import Iterator
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -90,6 +91,14 @@ def test_a_node_without_a_leader_is_healthy_only_for_serializable_reads(
     assert (status, json.loads(body)) == (200, HEALTHY)
 
 
+def test_a_disconnected_learner_has_no_leader_although_it_keeps_its_id(
+    server: MetricsServer, board: Board
+) -> None:
+    board.publish(RaftStatus(3, 4, 1, "follower", 17, 18), replace(DETAILS, leaderless_s=2.0))
+    assert ask(server, "/health")[0] == 503
+    assert "etcd_server_has_leader 0.0" in ask(server, "/metrics")[2].decode().splitlines()
+
+
 def test_a_node_whose_loop_hangs_is_not_healthy(server: MetricsServer, board: Board) -> None:
     board.test_clock.now_s += metrics_server.STALE_S + 1
     status, _, body = ask(server, "/health?serializable=true")
@@ -125,11 +134,11 @@ def test_slow_clients_are_disconnected_and_cannot_take_all_connections(
     slow = [connect(server) for _ in range(metrics_server.CONNECTIONS_MAX)]
     for client in slow:
         client.sendall(b"GET /metrics HTTP/1.1\r\n")  # the rest of the request never comes
-    with connect(server) as late:
-        assert late.recv(1) == b""  # closed at once
+    assert ask(server, "/health")[0] == 200
     began_s = time.monotonic()
     for client in slow:
-        assert client.recv(1) == b""
+        with suppress(ConnectionResetError):
+            assert client.recv(1) == b""
         client.close()
     assert time.monotonic() - began_s < 5
     assert ask(server, "/health")[0] == 200

@@ -114,11 +114,24 @@ def test_a_directory_in_use_is_refused_with_the_process_that_uses_it(
     assert not damages(path)
 
 
-def test_no_node_starts_while_its_directory_is_verified(tmp_path: Path) -> None:
+def test_a_start_waits_for_a_command_that_reads_the_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     path = make_directory(tmp_path / "data", "memory")
     walk = verify_directory(path, quiet)
     next(walk)
-    with pytest.raises(DataDirectoryLocked):
+    monkeypatch.setattr("time.sleep", lambda seconds: list(walk))
+    open_data_directory(path, CLUSTER_ID, NODE_ID, "memory").close()
+
+
+def test_no_node_starts_while_its_directory_is_verified(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("metastore.node.storage.identity.READERS_S_MAX", 0.0)
+    path = make_directory(tmp_path / "data", "memory")
+    walk = verify_directory(path, quiet)
+    next(walk)
+    with pytest.raises(DataDirectoryLocked, match="is being read by a command"):
         open_data_directory(path, CLUSTER_ID, NODE_ID, "memory")
     list(walk)
     open_data_directory(path, CLUSTER_ID, NODE_ID, "memory").close()

@@ -26,7 +26,9 @@ class Node:
 
     def __init__(self) -> None:
         self.contexts: list[bytes] = []
-        self.core: Any = SimpleNamespace(id=1, leader_id=2, read_index=self.contexts.append)
+        self.core: Any = SimpleNamespace(
+            id=1, leader_id=2, hears_leader=True, read_index=self.contexts.append
+        )
         self.store: Any = SimpleNamespace(last_applied=10)
         self.members: Any = SimpleNamespace(membership=VOTES)
         self.readiness = Readiness(self.core, self.store, self.members, b"1/", LIMIT_TICKS)
@@ -49,7 +51,7 @@ def test_a_node_is_ready_when_it_has_applied_the_commit_index_of_the_leader(node
     assert node.tick() == BEHIND
     node.store.last_applied = 12
     assert node.tick() == ""
-    node.core.leader_id = 0
+    node.core.hears_leader = False  # a learner then still has the id of the leader
     assert node.tick() == NO_LEADER
 
 
@@ -63,7 +65,7 @@ def test_a_node_that_the_leader_may_still_refuse_is_not_ready(node: Node) -> Non
 
 
 def test_a_node_asks_nobody_before_it_knows_the_leader(node: Node) -> None:
-    node.core.leader_id = 0
+    node.core.leader_id, node.core.hears_leader = 0, False
     assert node.tick(3 * LIMIT_TICKS) == NO_LEADER
     assert node.contexts == []
 

@@ -16,6 +16,12 @@ def is_on(alarm: Alarm, status: Mapping[str, Any]) -> bool:
     return any(text.startswith(alarm.name) for text in status["alarms"])
 
 
+def has_leader(status: Mapping[str, Any]) -> bool:
+    """Returns whether the node receives messages of a leader. A learner or a witness keeps its
+    `leader_id` while it is disconnected, because it starts no election."""
+    return bool(status["leader_id"]) and not status.get("leaderless_s")
+
+
 def why_unhealthy(
     status: Mapping[str, Any], excluded: Collection[str] = (), *, needs_leader: bool = True
 ) -> str:
@@ -24,4 +30,4 @@ def why_unhealthy(
     for alarm in Alarm:
         if alarm.name not in excluded and is_on(alarm, status):
             return f"ALARM {alarm.name}"
-    return NO_LEADER if needs_leader and not status["leader_id"] else ""
+    return NO_LEADER if needs_leader and not has_leader(status) else ""

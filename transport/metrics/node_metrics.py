@@ -13,7 +13,7 @@ from prometheus_client.metrics_core import Metric
 from prometheus_client.process_collector import ProcessCollector
 
 from metastore.transport.metrics.descriptions import BY_NAME
-from metastore.transport.metrics.health import is_on
+from metastore.transport.metrics.health import has_leader, is_on
 from metastore.transport.protocol.schema import Alarm
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
@@ -69,7 +69,7 @@ def of_status(status: Mapping[str, Any] | None) -> Iterator[Metric]:
 def _of_raft(status: Mapping[str, Any]) -> Iterator[Metric]:
     node_id, leader_id = status["node_id"], status["leader_id"]
     is_learner = node_id in status["configuration"]["learners"]
-    yield metric("etcd_server_has_leader", ((), bool(leader_id)))
+    yield metric("etcd_server_has_leader", ((), has_leader(status)))
     yield metric("etcd_server_is_leader", ((), leader_id == node_id))
     yield metric("etcd_server_is_learner", ((), is_learner))
     yield metric("etcd_server_id", ((f"{node_id:x}",), 1))
