@@ -48,7 +48,7 @@ class Overview:
     async def _collect(self) -> dict[str, Any]:
         try:
             if not self._places:
-                self._places = _places_of((await self._link.status(ANSWER_S),))
+                self._places = await self._first_places()
             found, read_ms = await asyncio.gather(
                 self._link.statuses(self._places.values(), ANSWER_S), self._measure_read()
             )
@@ -62,6 +62,15 @@ class Overview:
             "served_by": str(self._link.node_id),
             "read_ms": read_ms,
         }
+
+    async def _first_places(self) -> dict[int, str]:
+        """Returns the status addresses. The own node may have failed before the first page asks."""
+        try:
+            return _places_of((await self._link.status(ANSWER_S),))
+        except ApiError:
+            if members := self._link.known_members():
+                return {member.node_id: member.status for member in members}
+            raise
 
     async def _measure_read(self) -> float | None:
         """Returns how long the cluster needs for a linearizable read, in milliseconds. Returns None

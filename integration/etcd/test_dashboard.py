@@ -178,3 +178,20 @@ def test_the_command_serves_the_page_for_nodes_without_gateways_to_holders_of_th
             process.terminate()
             assert process.wait(ANSWER_S) == 0
             process.stdout.close()
+
+
+def test_the_command_shows_the_other_nodes_if_its_own_has_failed_before_the_first_page() -> None:
+    with LocalCluster(3, settings=FAST) as cluster:
+        command = [sys.executable, "-m", "metastore.client.command.main", "--endpoints"]
+        with subprocess.Popen(
+            [*command, ",".join(cluster.endpoints), "dashboard"], stdout=subprocess.PIPE, text=True
+        ) as process:
+            try:
+                assert process.stdout is not None
+                url, _, secret = process.stdout.readline().strip().partition("#")
+                cluster.kill(1)
+                status, overview = ask(url, "/dashboard/api/overview", {}, Authorization=secret)
+                assert (status, sorted(overview["nodes"])) == (200, ["1", "2", "3"])
+                assert "error" in overview["nodes"]["1"]
+            finally:
+                process.terminate()

@@ -219,3 +219,11 @@ def test_with_users_the_page_shows_nothing_before_the_login(open_page: Open) -> 
         headline(page, "^The only node runs. Node 1 leads.$")
         stored = "[localStorage.length, sessionStorage.length, document.cookie]"
         assert page.evaluate(stored) == [0, 0, ""]
+
+
+def test_the_headline_reports_a_full_store(open_page: Open) -> None:
+    with LocalCluster(1, etcd=True, settings={"quota_bytes": 100_000}) as full:
+        page = open_page(full.etcd_endpoints[0])
+        with full.client() as client:
+            client.put("large", bytes(200_000))
+        headline(page, "^Node 1 leads, but the cluster refuses writes.$")

@@ -3,6 +3,7 @@
 const ANSWER_MS = 3000;
 const UNAVAILABLE = 503; // HTTP; the gateway does not reach its node
 const UNAUTHENTICATED = 16;
+const NO_ANSWER = 14; // gRPC's UNAVAILABLE
 const NO_USER = "etcdserver: user name is empty";
 
 /** A gateway has refused a request. `code` is the gRPC status code. */
@@ -10,6 +11,10 @@ export class Refused extends Error {
   constructor(code, message) {
     super(message);
     this.code = code;
+  }
+
+  get isTemporary() {
+    return this.code === NO_ANSWER;
   }
 
   get needsLogin() {

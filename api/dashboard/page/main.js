@@ -103,7 +103,7 @@ function report(sentences) {
 function onError(error) {
   if (error instanceof Refused && error.needsLogin) {
     if (!$("login").open) askUser();
-  } else if (error instanceof Refused) {
+  } else if (error instanceof Refused && !error.isTemporary) {
     tell(
       "bad",
       "This page may not see the cluster.",

@@ -4,6 +4,7 @@
 const MISSES = 2;
 // A leader that answers its followers, but not this page.
 const SILENT_LEADER_MS = 5000;
+const ALARM = /\b(NOSPACE|CORRUPT)\b/;
 
 /** Returns the state of the cluster. `before` is the previous state, or null. `now` is in ms. */
 export function modelOf(overview, before, now) {
@@ -33,6 +34,8 @@ export function modelOf(overview, before, now) {
     voters,
     needed: Math.floor(voters.length / 2) + 1,
     running: voters.filter((node) => !node.isMissing),
+    // An alarm, such as a full store. A missing leader has sentences of its own.
+    obstacle: overview.problems?.find((one) => one.stops_writes && ALARM.test(one.text)),
     at: now,
   };
 }

@@ -26,6 +26,7 @@ export function describe(model, lost, leaderlessMs) {
   const failed = missing.find((node) => node.id === lost?.id);
   if (running.length < needed && !leading) return stopped(model);
   if (!leading) return leaderlessMs < ELECTION_MS ? electing(model, failed) : undecided(model);
+  if (model.obstacle) return refusing(leading, model.obstacle);
   const majority = `${needed} of ${voters.length} nodes`;
   if (!missing.length) {
     const all = nodes.length === 1 ? "The only node runs" : `All ${nodes.length} nodes run`;
@@ -48,6 +49,14 @@ export function describe(model, lost, leaderlessMs) {
     tone: "warn",
     headline: `${news} Writes continue.`,
     detail: `No confirmed write is lost, because the leader has all of them. ${risk}`,
+  };
+}
+
+function refusing(leading, { text }) {
+  return {
+    tone: "bad",
+    headline: `${leading.name} leads, but the cluster refuses writes.`,
+    detail: `${text}. The list of problems says what to do.`,
   };
 }
 
