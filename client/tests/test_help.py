@@ -7,17 +7,21 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
+from enum import IntEnum
 from pathlib import Path
 
 import click
 import pytest
 
 from metastore.client.command.etcd import gateway
+from metastore.client.command.exit_codes import ExitCode
 from metastore.client.command.main import cli
 from metastore.client.command.terminal import manual
 from metastore.client.command.terminal.forwarding import ForwardingCommand
+from metastore.node.exit_codes import ExitCode as NodeExitCode
 
 ROOT = Path(__file__).resolve().parents[2]
+GUIDE = ROOT / "docs" / "guide"
 WIDTHS = (80, 120)
 # Commands without -o. They only confirm what they did, and the exit code says the same.
 CONFIRMING = {
@@ -91,6 +95,20 @@ def test_every_command_that_prints_data_has_the_option_o(
     assert "--json" not in options
     if not isinstance(command, click.Group):
         assert ({"-o", "--output"} <= options) == (name not in CONFIRMING)
+
+
+def test_the_guide_names_every_command() -> None:
+    guide = (GUIDE / "commands.md").read_text()
+    names = cli.list_commands(click.Context(cli))
+    assert [name for name in names if not re.search(rf"(`|metastore ){name}\b", guide)] == []
+
+
+@pytest.mark.parametrize(
+    ("page", "codes"), [("commands.md", ExitCode), ("monitoring.md", NodeExitCode)]
+)
+def test_the_guide_explains_every_exit_code(page: str, codes: type[IntEnum]) -> None:
+    last_table = (GUIDE / page).read_text().rpartition("| Exit code |")[2].partition("\n\n")[0]
+    assert {*map(int, re.findall(r"^\| (\d+) \|", last_table, re.MULTILINE))} == {*codes}
 
 
 def test_the_manual_page_is_up_to_date() -> None:

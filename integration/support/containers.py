@@ -82,7 +82,8 @@ def _copy_context(target: Path) -> None:
         if source.is_dir():
             shutil.copytree(source, target / name, ignore=shutil.ignore_patterns(*left_out))
         elif not any(fnmatch(name, pattern) for pattern in left_out):
-            shutil.copy(source, target)
+            (target / name).parent.mkdir(exist_ok=True)
+            shutil.copy(source, target / name)
 
 
 class Container:

@@ -14,6 +14,7 @@ ROOT = Path(__file__).resolve().parents[2]
 EXTRAS = ("", "rocksdb", "etcd", "testing")
 # Files that the package reads at run time.
 DATA = (
+    "metastore/api/dashboard/page/index.html",
     "metastore/api/protocol/etcd.binpb",
     "metastore/client/command/new/project/service.py",
     "metastore/py.typed",
@@ -78,3 +79,7 @@ def test_each_extra_can_be_installed_alone(
     )
     run(str(tmp_path / "bin" / "python"), "-c", program)
     run(str(tmp_path / "bin" / "metastore"), "--version")
+    if extra == "etcd":
+        run(str(tmp_path / "bin" / "python"), "-c", "import metastore.api.gateway")
+    if extra == "testing":
+        run(str(tmp_path / "bin" / "python"), "-c", "import metastore.testing.plugin")
