@@ -25,7 +25,7 @@ from metastore.client.recipes.mirror import Mirror
 from metastore.client.recipes.registry import Registry
 from metastore.client.recipes.steps import Steps, grant_limit
 from metastore.client.recipes.work_queue import JOB_TTL_S, Queue
-from metastore.client.replicas.replica import Machine, Replica
+from metastore.client.replicas.replica import GivenMachine, Replica
 from metastore.client.results import Done, LeaseGrant, LeaseList, RangeResult, TimeToLive, TxnResult
 from metastore.client.watches.watch import Event, Watch, make_stream, open_watch
 from metastore.transport.protocol.schema import Operation
@@ -234,7 +234,7 @@ class Coordination(KeyCalls):
         """Returns a barrier, at which clients wait until `parties` of them have arrived."""
         return Barrier(self, name, parties, ttl_s)
 
-    def replica(self, name: str | bytes, machine: Machine) -> Replica[Machine]:
+    def replica(self, name: str | bytes, machine: GivenMachine) -> Replica[GivenMachine]:
         """Returns a replica of the state machine `name`. `machine` is its copy in this process, and
         must be new; StateMachine describes its methods."""
         return Replica(self, name, machine)

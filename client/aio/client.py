@@ -41,7 +41,7 @@ from metastore.client.recipes.mirror import AsyncMirror
 from metastore.client.recipes.registry import AsyncRegistry
 from metastore.client.recipes.steps import Steps, grant_limit
 from metastore.client.recipes.work_queue import JOB_TTL_S, AsyncQueue
-from metastore.client.replicas.replica import AsyncReplica, Machine
+from metastore.client.replicas.replica import AsyncReplica, GivenMachine
 from metastore.client.results import (
     BatchResult,
     Done,
@@ -273,7 +273,7 @@ class Client(ProcessBound, KeyCalls, MemberCalls):
         """Returns a barrier, at which clients wait until `parties` of them have arrived."""
         return AsyncBarrier(self, name, parties, ttl_s)
 
-    def replica(self, name: str | bytes, machine: Machine) -> AsyncReplica[Machine]:
+    def replica(self, name: str | bytes, machine: GivenMachine) -> AsyncReplica[GivenMachine]:
         """Returns a replica of the state machine `name`. `machine` is its copy in this process, and
         must be new; StateMachine describes its methods."""
         return AsyncReplica(self, name, machine)

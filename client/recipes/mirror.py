@@ -48,7 +48,7 @@ class AsyncMirror(ProcessBound, Mapping[bytes, KeyValue]):
         # A weak reference to the last iteration over `changes`. After a `break`, the reference ends
         # at once, but asyncio closes the generator only some turns later.
         self._iteration: Callable[[], Any] = lambda: None
-        self._missed: deque[Event] = deque()  # found by comparing, and not returned yet
+        self._missed: deque[Event] = deque()  # not applied yet; usually found by comparing
         self._watch: WatchSteps | None = None
         self._stack = AsyncExitStack()
 
@@ -73,14 +73,21 @@ class AsyncMirror(ProcessBound, Mapping[bytes, KeyValue]):
         if (iteration := self._iteration()) is not None and iteration.ag_frame is not None:
             return
         now = self._steps.now
-        end_s, wait_s, count = now() + UPDATE_S_MAX, 0.0, 0
-        while now() < end_s:
-            if await self._next_change(now() + wait_s) is not None:
-                wait_s, count = 0.0, count + 1
-            elif count >= IN_ADVANCE_MIN:
+        end_s = now() + UPDATE_S_MAX
+        wait_s, count, revision = 0.0, 0, 0
+        while True:
+            is_late = now() >= end_s and not self._missed
+            event = await self._next_event(now() + wait_s)
+            if event is None:
+                if count < IN_ADVANCE_MIN:
+                    return
                 wait_s, count = SETTLE_S, 0  # the node sends more, now that these were read
-            else:
+            elif is_late and event.item.mod_revision != revision:  # never inside a transaction
+                self._missed.appendleft(event)
                 return
+            else:
+                self._apply(event)
+                wait_s, count, revision = 0.0, count + 1, event.item.mod_revision
 
     def changes(self, timeout_s: float | None = None) -> AsyncGenerator[Event, None]:
         """Yields each change after it was applied. Ends after `timeout_s` seconds without a change.
@@ -92,7 +99,8 @@ class AsyncMirror(ProcessBound, Mapping[bytes, KeyValue]):
 
     async def _changes(self, limit_s: float) -> AsyncGenerator[Event, None]:
         await self._opened()
-        while (event := await self._next_change(self._steps.now() + limit_s)) is not None:
+        while (event := await self._next_event(self._steps.now() + limit_s)) is not None:
+            self._apply(event)
             yield event
 
     async def close(self) -> None:
@@ -121,14 +129,11 @@ class AsyncMirror(ProcessBound, Mapping[bytes, KeyValue]):
             await self._stack.aclose()
         return self._watch
 
-    async def _next_change(self, deadline: float) -> Event | None:
-        """Applies the next change and returns it. Returns None if none arrives in time."""
-        event = await self._next_event(deadline)
-        if event is not None and event.kind == "put":
+    def _apply(self, event: Event) -> None:
+        if event.kind == "put":
             self._items[event.item.key] = event.item
-        elif event is not None:
+        else:
             self._items.pop(event.item.key, None)
-        return event
 
     async def _next_event(self, deadline: float) -> Event | None:
         while True:

@@ -19,6 +19,7 @@ from metastore.client.errors import (
     LeaseLost,
     MetastoreError,
     OutcomeUnknown,
+    RequestRefused,
     Unavailable,
 )
 from metastore.client.keys import prefix_range
@@ -97,11 +98,20 @@ class AsyncRegistration(ProcessBound):
         if self._is_closed:
             raise ClientMisused("this registration was closed; register the worker again")
         self._value = to_bytes(value, "value")
-        holder = None if self._lease is None else self._lease.id
+        if self._is_replaced or not await self._write_value():
+            raise LeaseLost(0, f"another worker has registered {self.key!r}")
+
+    async def _write_value(self) -> bool:
+        """Returns False if another worker has the name."""
+        if (lease := self._lease) is None:
+            return True
+        holder: int | None = lease.id
         while holder is not None and holder in self._own_leases:
             holder = await self._put_if(holder, holder)
-        if holder or self._is_replaced:
-            raise LeaseLost(0, f"another worker has registered {self.key!r}")
+        if holder == 0:  # the key is missing; perhaps another worker has used the name for a while
+            with suppress(RequestRefused):  # the lease has ended, so `announce_again` follows
+                return await self._take_back(lease.id)
+        return not holder
 
     async def close(self) -> None:
         """Removes the worker from the registry."""

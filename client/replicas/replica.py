@@ -35,6 +35,7 @@ SAVE_COMMANDS = 1_000  # after so many commands, or so many bytes, the state is 
 SAVE_BYTES = 4 << 20
 SAVE_AGAIN_COMMANDS = 100  # until another process tries, if the one that should save has failed
 RESULT_S = 15.0  # seconds for a stored command to arrive here; a failover takes one to two
+LOCAL_READ_S_MAX = 1.0  # for applying commands, if they arrive faster than they are applied
 LOG = logging.getLogger("metastore.client")
 LEVELS = ("linearizable", "local")
 
@@ -42,6 +43,7 @@ Command = TypeVar("Command")
 Result = TypeVar("Result")
 Value = TypeVar("Value")
 Machine = TypeVar("Machine", bound=StateMachine[Any, Any, Any], covariant=True)
+GivenMachine = TypeVar("GivenMachine", bound=StateMachine[Any, Any, Any])  # for arguments
 
 
 @dataclass(slots=True)
@@ -95,7 +97,7 @@ class Follower:
         try:
             await self.follow(revision)
             outcome = self._awaited[key]
-        except (OperationalError, ClientClosed) as error:
+        except (OperationalError, ClientMisused) as error:
             # After Unavailable, the caller would repeat the command.
             text = f"the command is stored, but its result did not arrive: {error}"
             raise OutcomeUnknown(text) from error
@@ -108,17 +110,18 @@ class Follower:
 
     async def follow_newest(self) -> None:
         """Applies all commands that were acknowledged before this call."""
-        await self.follow(await self._log.newest_revision())
+        newest = await self._log.newest_revision()
+        if newest < self._applied:  # the cluster was restored from a backup
+            with self._changing():
+                await self._stack.aclose()
+                self._begin_again()
+        await self.follow(newest)
 
     async def follow(self, revision: int) -> None:
         """Applies all commands up to `revision`. Raises OutcomeUnknown if they do not arrive."""
         deadline = self._steps.now() + RESULT_S
         with self._changing():
             await self._opened()
-            # After a restore from a backup, this process can be ahead of `revision`. Only the end
-            # of the watch shows this.
-            while self._applied != revision and await self._apply_next(0.0):
-                pass
             while self._applied < revision:
                 if not await self._apply_next(deadline - self._steps.now()):
                     text = f"a stored command did not arrive here within {RESULT_S:g} s"
@@ -129,7 +132,8 @@ class Follower:
         with self._changing():
             await self._opened()
             await self._steps.receive()
-            while await self._apply_next(0.0):
+            end_s = self._steps.now() + LOCAL_READ_S_MAX
+            while self._steps.now() < end_s and await self._apply_next(0.0):
                 pass
 
     def state_to_save(self) -> tuple[int, bytes] | None:
@@ -145,7 +149,7 @@ class Follower:
 
     async def save(self, revision: int, state: bytes) -> None:
         # The command of the caller was applied. If saving fails, a later command tries again.
-        with suppress(OperationalError):
+        with suppress(OperationalError, ClientClosed):
             await self._log.save_state(revision, state)
 
     async def close(self) -> None:

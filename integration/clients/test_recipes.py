@@ -25,7 +25,7 @@ from metastore.client import (
     ops,
 )
 from metastore.client.recipes.coroutine_runner import run, run_each
-from metastore.client.recipes.mirror import AsyncMirror
+from metastore.client.recipes.mirror import UPDATE_S_MAX, AsyncMirror
 from metastore.testing import SimulatedCluster
 
 TTL_S = 5
@@ -130,6 +130,16 @@ def test_a_worker_learns_that_another_one_has_taken_its_name(simulated: Simulate
     assert client.registry("workers").workers()["host-a"].text == "the other one"
     with pytest.raises(ClientMisused):
         worker.set_value("x")
+
+
+def test_a_worker_returns_when_it_sets_a_value_after_its_rival_has_left(
+    simulated: SimulatedCluster,
+) -> None:
+    registry = simulated.client().registry("workers")
+    worker = registry.register("host-a")
+    simulated.client().registry("workers").register("host-a").close()
+    worker.set_value("back")
+    assert registry.workers()["host-a"].text == "back"
 
 
 def test_a_worker_does_not_take_its_own_unconfirmed_announcement_for_a_rival(
@@ -261,6 +271,27 @@ def test_an_access_to_a_mirror_returns_while_the_keys_change_all_the_time(
     simulated.run_for(1)
     monkeypatch.setattr(watch, "get", get_while_another_client_writes)
     assert "config/port" in mirror
+
+
+def test_an_update_of_a_mirror_that_takes_too_long_ends_between_two_transactions(
+    simulated: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client = simulated.client()
+    mirror = AsyncMirror(client, "config/")
+    run(mirror.update())
+    for value in "12":
+        client.txn([], [ops.put("config/a", value), ops.put("config/b", value)])
+    simulated.run_for(1)
+    apply = mirror._apply
+
+    def apply_slowly(event: Any) -> None:
+        apply(event)
+        simulated.run_for(2 * UPDATE_S_MAX)
+
+    monkeypatch.setattr(mirror, "_apply", apply_slowly)
+    for value in "12":
+        run(mirror.update())
+        assert [item.text for item in mirror.values()] == [value, value]
 
 
 def test_a_mirror_that_is_closed_while_it_reads_the_keys_opens_no_watch(

@@ -158,8 +158,9 @@ def test_a_state_that_could_not_be_restored_does_not_replace_the_commands(
     assert "cannot be saved" in caplog.text
 
 
+@pytest.mark.parametrize("reads_first", [False, True])
 def test_a_replica_forgets_the_commands_that_a_restored_cluster_does_not_have(
-    simulated: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+    simulated: SimulatedCluster, monkeypatch: pytest.MonkeyPatch, reads_first: bool
 ) -> None:
     """A client sees a restore as a compaction, after which the keys have their earlier values."""
     monkeypatch.setattr(replica, "SAVE_COMMANDS", 10)
@@ -172,7 +173,8 @@ def test_a_replica_forgets_the_commands_that_a_restored_cluster_does_not_have(
         raise Compacted("the cluster was restored", 1)
 
     monkeypatch.setattr(journal._follower._watch, "get", end_as_compacted)
-    assert journal.read(lambda machine: machine.lines) == []
+    if reads_first:
+        assert journal.read(lambda machine: machine.lines) == []
     assert journal.apply("after the restore") == 1
 
 

@@ -6,8 +6,8 @@ RECIPES: tuple[Fault, ...] = (
     Fault(
         name="a stored command is reported as not applied",
         file="client/replicas/replica.py",
-        before="except (OperationalError, ClientClosed) as error:",
-        after="except ClientClosed as error:",
+        before="except (OperationalError, ClientMisused) as error:",
+        after="except ClientMisused as error:",
         breaks="The caller repeats the command, which is then applied twice.",
         caught_by=(
             "integration/clients/test_replicas.py::"
@@ -28,9 +28,8 @@ RECIPES: tuple[Fault, ...] = (
     Fault(
         name="a replica keeps its state after a restore",
         file="client/replicas/replica.py",
-        inside="Follower._apply_next",
-        before="self._begin_again()",
-        after="self._watch = None",
+        before="if newest < self._applied:",
+        after="if False:",
         breaks="Running processes have commands that new processes lack.",
         caught_by=(
             "integration/clients/test_replicas.py::"
@@ -40,8 +39,8 @@ RECIPES: tuple[Fault, ...] = (
     Fault(
         name="a mirror waits for more after each change",
         file="client/recipes/mirror.py",
-        before="elif count >= IN_ADVANCE_MIN:",
-        after="elif count:",
+        before="if count < IN_ADVANCE_MIN:",
+        after="if not count:",
         breaks="Each access takes a second while the keys change all the time.",
         caught_by=(
             "integration/clients/test_recipes.py::"

@@ -56,7 +56,7 @@ class MetricsServer:
         self._board = board
         self._logger = logger
         self._stale_s = stale_s
-        self._connections: list[asyncio.StreamWriter] = []  # the oldest first
+        self._limits: list[asyncio.Timeout] = []  # one for each connection, the oldest first
         self._loop = asyncio.new_event_loop()
         self._stopping = asyncio.Event()
         self._thread = threading.Thread(target=self._run, name="metrics", daemon=True)
@@ -102,12 +102,10 @@ class MetricsServer:
     async def _on_connection(
         self, tls: Tls | None, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
-        # If new connections were refused, idle ones could make the probes of the node fail.
-        self._connections.append(writer)
-        if len(self._connections) > CONNECTIONS_MAX:
-            self._connections.pop(0).transport.abort()
+        limit = asyncio.timeout(CONNECTION_S)
         try:
-            async with asyncio.timeout(CONNECTION_S):
+            async with limit:
+                self._admit(limit)
                 if tls is not None:
                     await writer.start_tls(tls.context())
                 writer.write(self._response(await reader.readuntil(_END)))
@@ -116,9 +114,16 @@ class MetricsServer:
         except (TimeoutError, OSError, EOFError, ssl.SSLError, asyncio.LimitOverrunError):
             pass  # the client is slow, has disconnected, or does not use HTTP
         finally:
-            if writer in self._connections:
-                self._connections.remove(writer)
+            if limit in self._limits:
+                self._limits.remove(limit)
             writer.transport.abort()
+
+    def _admit(self, limit: asyncio.Timeout) -> None:
+        """Counts a new connection, and ends the time of the oldest one if there are too many. If
+        new connections were refused instead, idle ones could make the probes of the node fail."""
+        self._limits.append(limit)
+        if len(self._limits) > CONNECTIONS_MAX and not (oldest := self._limits.pop(0)).expired():
+            oldest.reschedule(0)
 
     def _response(self, request: bytes) -> bytes:
         method, _, rest = request.partition(b"\r\n")[0].decode("latin-1").partition(" ")

@@ -55,7 +55,7 @@ def details_of(node: Node) -> Details:
         learners=sorted(configuration.learners),
         alive=sorted(node.members.presence.alive()),
         silent=node.health.silent(),
-        leaderless_s=node.health.leaderless_s(),
+        leaderless_s=0.0 if node.core.hears_leader else node.health.leaderless_s(),
         progress=[
             PeerStatus(
                 node_id,

@@ -8,7 +8,7 @@ import ssl
 import time
 import urllib.request
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -142,6 +142,14 @@ def test_slow_clients_are_disconnected_and_cannot_take_all_connections(
         client.close()
     assert time.monotonic() - began_s < 5
     assert ask(server, "/health")[0] == 200
+
+
+def test_a_further_connection_closes_the_oldest_one(server: MetricsServer) -> None:
+    with ExitStack() as stack:
+        count = metrics_server.CONNECTIONS_MAX + 1
+        oldest, *_ = [stack.enter_context(connect(server)) for _ in range(count)]
+        oldest.settimeout(metrics_server.CONNECTION_S / 2)
+        assert oldest.recv(1) == b""
 
 
 def test_a_client_that_does_not_read_is_disconnected(
