@@ -411,9 +411,8 @@ def test_the_recipes_of_the_asyncio_client(shared_cluster: SharedCluster) -> Non
 
             async with client.mirror("recipes/config/") as config:
                 await client.put("recipes/config/a", "1")
-                async for event in config.changes(timeout_s=30):
-                    assert (event.kind, config["recipes/config/a"].text) == ("put", "1")
-                    break
+                event = await anext(config.changes(timeout_s=30))
+                assert (event.kind, config["recipes/config/a"].text) == ("put", "1")
                 await client.delete("recipes/config/a")
 
             async with client.registry("recipes/aio").register("host-a", "here"):
@@ -440,8 +439,9 @@ def test_an_asyncio_leader_is_cancelled_when_it_loses_its_lease(
                     await client.revoke(leader.lease)
                     try:
                         await asyncio.sleep(30)
-                    finally:
+                    except asyncio.CancelledError:
                         ended.append("cancelled")
+                        raise
                 return "done"
 
             assert await client.lead("recipes/aio-lead", work, ttl_s=2) == "done"

@@ -292,7 +292,7 @@ def _describe(error: Exception) -> str:
 
 # Member lists also come from other nodes. Values of a wrong type must not reach a socket.
 _RECORD_TYPES = (int, str, str, str, str, str, int, int, str, str)
-_TYPES_BY_FORMAT = {
+_TYPES_BY_FORMAT: dict[int, list[tuple[type, ...]]] = {
     _FORMAT_WITHOUT_NAMES: [_RECORD_TYPES[:-2]],
     _FORMAT: [_RECORD_TYPES, (*_RECORD_TYPES, int)],  # without and with `version_max`
 }
