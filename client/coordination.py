@@ -14,7 +14,6 @@ from metastore.client.comparisons import Comparison
 from metastore.client.connections.driver import Driver
 from metastore.client.connections.environment import Environment
 from metastore.client.connections.pending_request import to_level
-from metastore.client.futures import decode_only
 from metastore.client.recipes.barrier import BARRIER_TTL_S, Barrier
 from metastore.client.recipes.counter import Counter
 from metastore.client.recipes.election import ELECTION_TTL_S, Election
@@ -26,7 +25,15 @@ from metastore.client.recipes.registry import Registry
 from metastore.client.recipes.steps import Steps, grant_limit
 from metastore.client.recipes.work_queue import JOB_TTL_S, Queue
 from metastore.client.replicas.replica import GivenMachine, Replica
-from metastore.client.results import Done, LeaseGrant, LeaseList, RangeResult, TimeToLive, TxnResult
+from metastore.client.results import (
+    Done,
+    LeaseGrant,
+    LeaseList,
+    RangeResult,
+    TimeToLive,
+    TxnResult,
+    decode_only,
+)
 from metastore.client.watches.watch import Event, Watch, make_stream, open_watch
 from metastore.transport.protocol.schema import Operation
 

@@ -21,7 +21,6 @@ from metastore.client.errors import (
     MetastoreError,
     RequestsFailed,
     Unavailable,
-    WrongVersion,
 )
 from metastore.client.process_bound import ProcessBound
 from metastore.client.results import (
@@ -31,7 +30,8 @@ from metastore.client.results import (
     PutResult,
     RangeResult,
     TxnResult,
-    decode_result,
+    decode_call,
+    decode_only,
     raise_if_refused,
 )
 from metastore.transport.protocol import schema
@@ -44,20 +44,6 @@ REFUSAL_S = 1.0  # seconds during which a pipeline refuses requests after a full
 Value = TypeVar("Value")
 Decoder = Callable[[list[BatchResult]], Value]
 MakeCall = Callable[[Sequence[schema.Operation], ReadLevel], PendingRequest]
-
-
-def decode_call(call: PendingRequest) -> list[BatchResult]:
-    """Returns the results of a finished call, in the order of its operations. Raises the error of
-    the call if it failed."""
-    if call.error is not None:
-        # Each caller gets a new traceback, because several calls can share one error.
-        raise call.error.with_traceback(None)
-    if len(call.results) != len(call.operations):
-        raise WrongVersion(
-            f"the node sent {len(call.results)} results for {len(call.operations)} operations"
-        )
-    pairs = zip(call.operations, call.results, strict=True)
-    return [decode_result(operation, result) for operation, result in pairs]
 
 
 class Future(ProcessBound, Generic[Value]):
@@ -354,13 +340,3 @@ def decode_txn(results: list[BatchResult]) -> TxnResult:
 def decode_get(results: list[BatchResult]) -> KeyValue | None:
     items = decode_range(results).items
     return items[0] if items else None
-
-
-def decode_only(results: list[BatchResult], expected: type[Value]) -> Value:
-    """Returns the only result of a request with one operation. Raises the error of this operation
-    if the cluster refused it."""
-    result = results[0]
-    raise_if_refused(result)
-    if not isinstance(result, expected):
-        raise WrongVersion(f"the node answered with a {type(result).__name__}")
-    return result

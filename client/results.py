@@ -6,8 +6,9 @@ transport.schema describes the arrays that nodes send as results.
 import json
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, TypeAlias
+from typing import Any, TypeAlias, TypeVar
 
+from metastore.client.connections.pending_request import PendingRequest
 from metastore.client.errors import (
     ClusterCorrupt,
     Compacted,
@@ -15,6 +16,7 @@ from metastore.client.errors import (
     MetastoreError,
     PermissionDenied,
     RequestRefused,
+    WrongVersion,
 )
 from metastore.client.member_results import (
     LeaderMoved,
@@ -27,6 +29,8 @@ from metastore.client.member_results import (
 from metastore.client.member_results import Member as Member
 from metastore.transport.protocol import member_ops, schema
 from metastore.transport.protocol.schema import Code, Op, Operation
+
+Value = TypeVar("Value")
 
 
 @dataclass(frozen=True, slots=True)
@@ -241,6 +245,30 @@ _DECODERS: dict[int, Callable[[Operation, Sequence[Any]], BatchResult]] = {
     member_ops.MOVE_LEADER: lambda _, result: decode_leader_moved(result),
     member_ops.CHECK_REPLICAS: lambda _, result: decode_check(result),
 }
+
+
+def decode_call(call: PendingRequest) -> list[BatchResult]:
+    """Returns the results of a finished call, in the order of its operations. Raises the error of
+    the call if it failed."""
+    if call.error is not None:
+        # Each caller gets a new traceback, because several calls can share one error.
+        raise call.error.with_traceback(None)
+    if len(call.results) != len(call.operations):
+        raise WrongVersion(
+            f"the node sent {len(call.results)} results for {len(call.operations)} operations"
+        )
+    pairs = zip(call.operations, call.results, strict=True)
+    return [decode_result(operation, result) for operation, result in pairs]
+
+
+def decode_only(results: list[BatchResult], expected: type[Value]) -> Value:
+    """Returns the only result of a request with one operation. Raises the error of this operation
+    if the cluster refused it."""
+    result = results[0]
+    raise_if_refused(result)
+    if not isinstance(result, expected):
+        raise WrongVersion(f"the node answered with a {type(result).__name__}")
+    return result
 
 
 def decode_result(operation: Operation, result: Sequence[Any]) -> BatchResult:

@@ -12,13 +12,13 @@ from metastore.api.importing.plan import Batch, Put
 from metastore.client import ops
 from metastore.client.client import Client
 from metastore.client.errors import InvalidRequest, OutcomeUnknown, Unavailable
-from metastore.client.futures import decode_only
 from metastore.client.results import (
     BatchResult,
     KeepAlive,
     LeaseGrant,
     Refused,
     TimeToLive,
+    decode_only,
     plain_words,
 )
 from metastore.transport.protocol.schema import LEASE_EXISTS, Operation

@@ -17,9 +17,15 @@ from metastore.api.failures import AnswerTooLarge, WatchCompacted, translated
 from metastore.api.node_client import NodeClient
 from metastore.client import errors, ops
 from metastore.client.comparisons import Comparison, mod_revision
-from metastore.client.futures import decode_only
 from metastore.client.recipes.lock_queue import LockQueue, Place
-from metastore.client.results import BatchResult, KeyValue, RangeResult, TxnResult, decode_result
+from metastore.client.results import (
+    BatchResult,
+    KeyValue,
+    RangeResult,
+    TxnResult,
+    decode_only,
+    decode_result,
+)
 from metastore.client.watches.watch import Event
 from metastore.transport import clock
 from metastore.transport.protocol import validation

@@ -30,7 +30,6 @@ from metastore.client.connections.driver import Driver
 from metastore.client.connections.pending_request import PendingRequest, to_level
 from metastore.client.connections.system_environment import SystemEnvironment
 from metastore.client.errors import Unavailable
-from metastore.client.futures import decode_call, decode_only
 from metastore.client.process_bound import ProcessBound
 from metastore.client.recipes.barrier import BARRIER_TTL_S, AsyncBarrier
 from metastore.client.recipes.counter import AsyncCounter
@@ -50,6 +49,8 @@ from metastore.client.results import (
     RangeResult,
     TimeToLive,
     TxnResult,
+    decode_call,
+    decode_only,
 )
 from metastore.client.target import find_target
 from metastore.client.watches.watch import make_stream

@@ -18,10 +18,9 @@ from metastore.client.errors import (
     OutcomeUnknown,
     Unavailable,
 )
-from metastore.client.futures import decode_call, decode_only
 from metastore.client.process_bound import ProcessBound
 from metastore.client.recipes.lease import LOG, RETRY_S, LeaseState, may_have_ended, was_deleted
-from metastore.client.results import Done
+from metastore.client.results import Done, decode_call, decode_only
 from metastore.transport.protocol.schema import Operation
 
 Perform = Callable[[Sequence[Operation], float | None], Awaitable[PendingRequest]]

@@ -11,9 +11,8 @@ from metastore.client.arguments import check_timeout
 from metastore.client.connections.driver import Driver
 from metastore.client.connections.environment import Environment
 from metastore.client.connections.pending_request import PendingRequest
-from metastore.client.futures import decode_call
 from metastore.client.process_bound import ProcessBound
-from metastore.client.results import BatchResult
+from metastore.client.results import BatchResult, decode_call
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import Operation
 

@@ -10,9 +10,8 @@ from collections.abc import Sequence
 from metastore.client import members
 from metastore.client.calls.caller import Caller
 from metastore.client.connections.pending_request import to_level
-from metastore.client.futures import decode_only
 from metastore.client.member_results import LeaderMoved, Member, MemberList, ReplicaCheck
-from metastore.client.results import BatchResult
+from metastore.client.results import BatchResult, decode_only
 from metastore.transport.protocol import member_ops
 from metastore.transport.protocol.member_ops import Change
 from metastore.transport.protocol.schema import Operation

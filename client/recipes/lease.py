@@ -30,7 +30,6 @@ from metastore.client.errors import (
     RequestRefused,
     Unavailable,
 )
-from metastore.client.futures import decode_call, decode_only
 from metastore.client.process_bound import check_process
 from metastore.client.recipes.coroutine_runner import run
 from metastore.client.recipes.lease_entries import Entry, LeaseEntries
@@ -39,6 +38,8 @@ from metastore.client.results import (
     Done,
     KeepAlive,
     TxnResult,
+    decode_call,
+    decode_only,
     raise_if_refused,
 )
 from metastore.transport import clock

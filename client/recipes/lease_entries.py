@@ -12,9 +12,8 @@ from metastore.client import ops
 from metastore.client.comparisons import Comparison
 from metastore.client.connections.pending_request import PendingRequest
 from metastore.client.errors import MetastoreError, OutcomeUnknown, Unavailable
-from metastore.client.futures import decode_call, decode_only
 from metastore.client.process_bound import ProcessBound
-from metastore.client.results import TxnResult
+from metastore.client.results import TxnResult, decode_call, decode_only
 from metastore.transport.protocol.schema import Operation
 
 

@@ -22,8 +22,7 @@ from metastore.client import (
 from metastore.client.comparisons import Comparison
 from metastore.client.connections.pending_request import PendingRequest
 from metastore.client.coordination import BlockingSteps, Coordination
-from metastore.client.futures import decode_only
-from metastore.client.results import decode_result
+from metastore.client.results import decode_only, decode_result
 from metastore.engines.contract import LogRecord
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.state import State

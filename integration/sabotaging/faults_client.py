@@ -188,7 +188,7 @@ CLIENT: tuple[Fault, ...] = (
     Fault(
         name="a linearizable read of a state machine uses the commands that have arrived",
         file="client/replicas/replica.py",
-        before="await self.follow(await self._log.newest_revision())",
+        before="await self.follow(newest)",
         after="await self._log.newest_revision()",
         breaks="A process does not see what another one was told before.",
         caught_by="integration/clients/test_replicas.py::"
