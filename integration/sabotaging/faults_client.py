@@ -189,7 +189,7 @@ CLIENT: tuple[Fault, ...] = (
         name="a linearizable read of a state machine uses the commands that have arrived",
         file="client/replicas/replica.py",
         before="await self.follow(newest)",
-        after="await self._log.newest_revision()",
+        after="pass",
         breaks="A process does not see what another one was told before.",
         caught_by="integration/clients/test_replicas.py::"
         "test_a_local_read_needs_no_cluster_and_a_linearizable_one_has_every_command",
