@@ -27,7 +27,7 @@ from metastore.client.results import BatchResult, DeleteResult, PutResult, Range
     "conditions",
     multiple=True,
     metavar="CONDITION",
-    help="A condition, see below. Repeatable.",
+    help="A condition, see above. Repeatable.",
 )
 @click.option(
     "--then",
@@ -62,7 +62,8 @@ def txn(
     =, !=, > or <:
 
     \b
-    value KEY = TEXT    version KEY > 0    create KEY = 0    mod KEY = 17    lease KEY = 5f3a9c
+    value KEY = TEXT    version KEY > 0    create KEY = 0
+    mod KEY = 17    lease KEY = 5f3a9c
 
     An OPERATION is one of
 

@@ -12,12 +12,14 @@ from pathlib import Path
 
 import click
 import pytest
+from rich.table import Table
 
 from metastore.client.command.etcd import gateway
 from metastore.client.command.exit_codes import ExitCode
 from metastore.client.command.main import cli
 from metastore.client.command.terminal import manual
 from metastore.client.command.terminal.forwarding import ForwardingCommand
+from metastore.client.command.terminal.printing import write_table
 from metastore.node.exit_codes import ExitCode as NodeExitCode
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -82,8 +84,7 @@ def test_no_help_text_is_wider_than_the_terminal(
         command, parent=context.parent, info_name=context.info_name, terminal_width=width
     )
     for line in command.get_help(context).splitlines():
-        # Examples are not wrapped, so that they can be copied.
-        assert len(line) <= width or line.startswith(("  metastore ", "      --", "  value KEY"))
+        assert len(line) <= width
 
 
 @every_command
@@ -95,6 +96,18 @@ def test_every_command_that_prints_data_has_the_option_o(
     assert "--json" not in options
     if not isinstance(command, click.Group):
         assert ({"-o", "--output"} <= options) == (name not in CONFIRMING)
+
+
+def test_a_wide_table_is_not_cut_in_a_dumb_terminal(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("TERM", "dumb")
+    monkeypatch.setenv("FORCE_COLOR", "1")  # rich then assumes a terminal
+    monkeypatch.delenv("LINES", raising=False)
+    table = Table("address", box=None)
+    table.add_row("a" * 100)
+    write_table(table, 200)
+    assert "a" * 100 in capsys.readouterr().out
 
 
 def test_the_guide_names_every_command() -> None:

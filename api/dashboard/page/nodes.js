@@ -89,7 +89,7 @@ function roleOf(node, model) {
   if (node.member.state !== "member")
     return { joining: "Joins", awaited: "Awaited" }[node.member.state] ?? "Leaves";
   if (node.member.role !== "voter") return node.member.role === "witness" ? "Witness" : "Learner";
-  if (!model.leader) return "Votes";
+  if (!model.leader) return "Electing";
   return node.follows ? "Follower" : "Without a leader";
 }
 

@@ -53,7 +53,7 @@ def doctor(
     metastore doctor                            # the running cluster
     metastore doctor --config node.toml         # the settings of a node
     metastore doctor /var/lib/metastore         # a data directory
-    metastore doctor --backups /srv/backups     # the cluster, and the age of its backups
+    metastore doctor --backups /srv/backups     # the cluster and its backups
 
     SETTINGS are the options of `metastore serve`. The command also checks the ports, the addresses,
     the keys, the certificate, the disk and the limits of this machine. Run it as the user that runs

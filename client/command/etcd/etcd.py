@@ -54,7 +54,8 @@ def etcd(ctx: click.Context, arguments: tuple[str, ...]) -> None:
     """Run a node in the place of an etcd, with the flags and the ETCD_* variables of etcd.
 
     \b
-    metastore etcd --name n1 --data-dir ./n1 --listen-client-urls http://127.0.0.1:2379 \\
+    metastore etcd --name n1 --data-dir ./n1 \\
+        --listen-client-urls http://127.0.0.1:2379 \\
         --advertise-client-urls http://127.0.0.1:2379
     """
     if arguments and arguments[0].lstrip("-") in ("h", "help"):
@@ -157,7 +158,8 @@ Nodes reach each other at the port of the peer URL and at three more
 above it (+3000, +6000, +9000): clients of MetaStore, status, snapshots.
 
 Example:
-  metastore etcd --name n1 --data-dir ./n1 --listen-client-urls http://127.0.0.1:2379 \\
+  metastore etcd --name n1 --data-dir ./n1 \\
+    --listen-client-urls http://127.0.0.1:2379 \\
     --advertise-client-urls http://127.0.0.1:2379
 
 Flags, with their defaults:"""

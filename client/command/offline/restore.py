@@ -91,7 +91,7 @@ def restore(
     command for every member with the same FILE, and then start all members.
 
     \b
-    metastore restore monday.backup --data-dir ./node-1 --cluster-id new --node-id 1
+    metastore restore monday.backup --data-dir node-1 --cluster-id new --node-id 1
 
     The keys, their revisions and the leases are restored, and leases get their full time to live.
     Sessions and history are not restored: all revisions up to the raised one count as compacted, so

@@ -152,7 +152,8 @@ def write_table(table: "Table", width: int | None = None) -> None:
 
     if width is None and not sys.stdout.isatty():
         width = PIPE_WIDTH
-    console = Console(width=width)
+    # With TERM=dumb, rich ignores a width without a height, and cuts the table to 80 columns.
+    console = Console(width=width, height=None if width is None else 1)
     # rich does not print the table itself, because it exits with 1 if the reader has gone.
     with console.capture() as captured:
         console.print(table)
