@@ -12,6 +12,7 @@ from enum import Enum
 from typing import Any
 
 from metastore.client.cluster.status_client import NOT_LET_IN
+from metastore.transport.metrics.health import has_leader
 from metastore.transport.peers.peer_handshake import Founding
 from metastore.transport.protocol.schema import Alarm
 
@@ -104,7 +105,7 @@ class _Examination:
         self._leader = max(leaders, key=lambda answer: int(answer["term"]), default=None)
         # A node that does not vote yet can name a leader that no longer runs.
         self._has_leader = bool(self._leading) or any(
-            answer.get("leader_id") and self._state_of(node_id) != "joining"
+            has_leader(answer) and self._state_of(node_id) != "joining"
             for node_id, answer in self._good.items()
         )
         self._silent_s = self._silence()

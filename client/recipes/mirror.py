@@ -13,7 +13,7 @@ from typing import Any
 
 from metastore.client.arguments import check_timeout, to_bytes
 from metastore.client.calls.paging import scan_pages
-from metastore.client.errors import Compacted
+from metastore.client.errors import ClientMisused, Compacted
 from metastore.client.keys import prefix_range
 from metastore.client.process_bound import ProcessBound
 from metastore.client.recipes.coroutine_runner import run, run_each
@@ -53,17 +53,23 @@ class AsyncMirror(ProcessBound, Mapping[bytes, KeyValue]):
         self._stack = AsyncExitStack()
 
     def __getitem__(self, key: str | bytes) -> KeyValue:
-        return self._items[to_bytes(key, "key")]
+        return self._copy[to_bytes(key, "key")]
 
     def get(self, key: str | bytes, default: Any = None) -> Any:
         """Returns the KeyValue of the key, or `default`."""
-        return self._items.get(to_bytes(key, "key"), default)
+        return self._copy.get(to_bytes(key, "key"), default)
 
     def __iter__(self) -> Iterator[bytes]:
-        return iter(sorted(self._items))
+        return iter(sorted(self._copy))
 
     def __len__(self) -> int:
-        return len(self._items)
+        return len(self._copy)
+
+    @property
+    def _copy(self) -> Mapping[bytes, KeyValue]:
+        if not self._is_read:  # an empty dict would look like a store without these keys
+            raise ClientMisused("this mirror is not open; use `async with`, or `await update()`")
+        return self._items
 
     async def update(self) -> None:
         """Applies the changes that have arrived. Does nothing while the program iterates over

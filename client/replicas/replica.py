@@ -5,6 +5,7 @@ applied once, and all processes see the same order. A watch delivers the command
 """
 
 import asyncio
+import inspect
 import logging
 import signal
 import threading
@@ -57,9 +58,7 @@ class Follower:
     for `append`."""
 
     def __init__(self, client: LockingClient, name: str | bytes, machine: Any) -> None:
-        for method in ("apply", "snapshot", "restore"):
-            if not callable(getattr(machine, method, None)):
-                raise InvalidRequest(f"the state machine {machine!r:.60} has no method {method}")
+        _check_machine(machine)
         self.machine = machine
         self._steps = client.lock_steps()
         self._log = CommandLog(self._steps, to_name(name))
@@ -368,6 +367,17 @@ def _is_of_signal_handler(error: BaseException) -> bool:
         getattr(signal.getsignal(number), "__code__", 0) for number in signal.valid_signals()
     }
     return any(frame.f_code in handlers for frame, _ in traceback.walk_tb(error.__traceback__))
+
+
+def _check_machine(machine: object) -> None:
+    if isinstance(machine, type):
+        raise InvalidRequest(f"machine must be an object, not a class: write {machine.__name__}()")
+    for name in ("apply", "snapshot", "restore"):
+        method = getattr(machine, name, None)
+        if not callable(method):
+            raise InvalidRequest(f"the state machine {machine!r:.60} has no method {name}")
+        if inspect.iscoroutinefunction(method):
+            raise InvalidRequest(f"the method {name} of a state machine must not be `async`")
 
 
 def _check_read(function: object, level: str) -> None:

@@ -47,6 +47,11 @@ def test_an_unqueried_member_is_missing_only_if_the_leader_reports_its_silence()
     assert asked.summary == "healthy: node 1 leads; only 1 of 3 members were asked"
 
 
+def test_a_learner_that_still_names_a_failed_leader_does_not_hide_the_lost_quorum() -> None:
+    answers = cluster(n1=NO_ANSWER, n2=NO_ANSWER, n3={"leaderless_s": 6.0})
+    assert judge(answers, NOW).health is Health.UNAVAILABLE
+
+
 def test_the_verdict_needs_only_the_six_basic_status_fields() -> None:
     answer = {"node_id": 1, "state": "leader", "term": 1, "leader_id": 1, "applied": 1, "commit": 1}
     assert judge({1: answer}, NOW).summary == "healthy: node 1 leads, the only member answers"

@@ -299,6 +299,8 @@ def test_a_mirror_that_is_closed_while_it_reads_the_keys_opens_no_watch(
 ) -> None:
     client = simulated.client()
     mirror = AsyncMirror(client, "config/")
+    with pytest.raises(ClientMisused, match="not open"):
+        mirror.get("config/port")
     read = mirror._read
 
     async def close_and_read() -> Any:

@@ -248,6 +248,10 @@ def test_misuse_is_refused(simulated: SimulatedCluster) -> None:
     client = simulated.client()
     with pytest.raises(InvalidRequest, match="no method apply"):
         client.replica("journal", object())  # type: ignore[type-var]
+    with pytest.raises(InvalidRequest, match=r"write Journal\(\)"):
+        client.replica("journal", Journal)  # type: ignore[type-var]
+    with pytest.raises(InvalidRequest, match="must not be `async`"):
+        client.replica("journal", type("Waiting", (Journal,), {"apply": asyncio.sleep})())
     journal = client.replica("journal", Journal())
     with pytest.raises(InvalidRequest, match="a command must consist of"):
         journal.apply(object())

@@ -20,6 +20,7 @@ _ADVICE = {
         "data_dir and --join"
     ),
 }
+_NO_NODE = "check the path; for a folder with backups, use `metastore doctor --backups DIR`"
 
 
 def is_used(path: Path) -> bool:
@@ -35,7 +36,7 @@ def check_directory(path: Path, settings: Settings | None = None) -> Iterator[Co
     try:
         for verdict, part, sentence in verify_directory(path, _no_progress, is_quick=True):
             if verdict is not Verdict.SOUND:
-                advice = _ADVICE[verdict].format(path=path)
+                advice = _ADVICE[verdict].format(path=path) if is_used(path) else _NO_NODE
                 yield Concern(_SEVERITIES[verdict], f"{part} in {path}: {sentence}", advice)
     except DataDirectoryLocked:
         advice = "check the running node with `metastore doctor`, without arguments"

@@ -55,7 +55,10 @@ class RequestHandler:
     def hello(self, identity: bytes, hello: Hello) -> None:
         cluster_id = self._members.cluster_id
         if hello.cluster_id not in (0, cluster_id):
-            message = f"this node belongs to cluster {cluster_id}, not {hello.cluster_id}"
+            message = (
+                f"the node that answers belongs to cluster {cluster_id}, not {hello.cluster_id}; "
+                "check the addresses and cluster_id"
+            )
             self._replies.refuse([(identity, hello.request_id)], ErrorCode.WRONG_CLUSTER, message)
             return
         members = self._address_book.shown_to_clients()

@@ -19,7 +19,7 @@ def is_on(alarm: Alarm, status: Mapping[str, Any]) -> bool:
 def has_leader(status: Mapping[str, Any]) -> bool:
     """Returns whether the node receives messages of a leader. A learner or a witness keeps its
     `leader_id` while it is disconnected, because it starts no election."""
-    return bool(status["leader_id"]) and not status.get("leaderless_s")
+    return bool(status.get("leader_id")) and not status.get("leaderless_s")
 
 
 def why_unhealthy(

@@ -53,3 +53,4 @@ def test_damage_is_an_error_with_the_next_step(segment: Path, tmp_path: Path) ->
 def test_a_directory_without_an_identity_is_an_error(tmp_path: Path) -> None:
     (found,) = check_directory(tmp_path)
     assert (found.severity, "not a data directory" in found.text) == (ERROR, True)
+    assert found.advice.startswith("check the path")

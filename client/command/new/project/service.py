@@ -10,7 +10,7 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 
-from metastore import Client, Leadership, OperationalError, TimedOut
+from metastore import Client, KeyValue, Leadership, OperationalError, TimedOut
 
 LOG = logging.getLogger("service")
 INTERVAL_S = 2.0  # between two jobs, unless the key service/config/interval_s has another value
@@ -28,9 +28,11 @@ class Service:
         """Does jobs until `stopping` is set."""
         planner = threading.Thread(target=self.repeat, args=[self.stand_for_planner])
         planner.start()
-        with self.client.registry("service/workers").register(self.name):
-            self.repeat(self.take_a_job)
-        planner.join()
+        try:
+            self.repeat(self.work)
+        finally:
+            self.stopping.set()
+            planner.join()
 
     def repeat(self, step: Callable[[], None]) -> None:
         while not self.stopping.is_set():
@@ -39,6 +41,10 @@ class Service:
             except OperationalError as error:  # for example while most nodes are down
                 LOG.warning("%s tries again in a second: %s", self.name, error)
                 self.stopping.wait(1)
+
+    def work(self) -> None:
+        with self.client.registry("service/workers").register(self.name):
+            self.repeat(self.take_a_job)
 
     def take_a_job(self) -> None:
         job = self.client.queue("service/jobs").take(timeout_s=0.5)
@@ -58,11 +64,21 @@ class Service:
             while not (self.stopping.is_set() or leadership.lost.is_set()):
                 number = self.client.counter("service/job_count").add()
                 self.client.queue("service/jobs").put(f"job {number}")
-                interval = config.get("service/config/interval_s")
-                self.stopping.wait(float(interval.text) if interval else INTERVAL_S)
+                self.stopping.wait(interval_s(config.get("service/config/interval_s")))
+
+
+def interval_s(setting: KeyValue | None) -> float:
+    """Returns the configured interval. A typing error in the store must not stop the planner."""
+    try:
+        return INTERVAL_S if setting is None else float(setting.value)
+    except ValueError:
+        LOG.warning("service/config/interval_s must be a number, such as 0.5")
+        return INTERVAL_S
 
 
 def main() -> None:
+    if len(sys.argv) != 2:
+        sys.exit("usage: python service.py NAME")
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(message)s")
     with Client() as client:  # of the cluster in METASTORE_ENDPOINTS, or of `metastore local`
         service = Service(client, sys.argv[1])

@@ -36,9 +36,11 @@ def test_the_service_survives_failures_of_the_cluster(
     metastore_cluster: Any,
 ) -> None:
     client = metastore_cluster.client()
-    client.put("service/config/interval_s", "0.02")
+    client.put("service/config/interval_s", "a typing error")
     services = [Service(metastore_cluster.client(), name) for name in ("ann", "bob", "cid")]
     with running(*services):
+        wait_for_jobs(services, 1)
+        client.put("service/config/interval_s", "0.02")
         wait_for_jobs(services, 20)
         assert sorted(client.registry("service/workers").workers()) == ["ann", "bob", "cid"]
         metastore_cluster.kill(metastore_cluster.leader())
