@@ -9,6 +9,7 @@ import pytest
 from metastore.client.command.local import folders, layout
 from metastore.client.command.local.layout import LayoutFailed
 from metastore.node.access.file import read_access_file
+from metastore.testing.ports import PORT_LOW
 from metastore.transport.encryption.curve_keys import read_key_file
 
 
@@ -28,8 +29,8 @@ def test_cluster_json_contains_the_documented_fields(tmp_path: Path) -> None:
     assert not list(tmp_path.glob(".cluster.json*")), "the file written aside was renamed"
 
 
-def test_ports_stay_below_those_of_outgoing_connections() -> None:
-    assert all(12_000 <= port < 32_000 for port in layout.random_ports(40))
+def test_ports_stay_below_those_of_tests_and_of_outgoing_connections() -> None:
+    assert all(10_000 < port < PORT_LOW for port in layout.random_ports(40))
 
 
 def test_random_ports_are_free_ones() -> None:

@@ -14,7 +14,7 @@ import pytest
 from terminals import Terminals, blocks
 
 from metastore.client.command.local import layout, processes
-from metastore.testing.ports import LOOPBACK, PORT_LOW
+from metastore.testing.ports import LOOPBACK
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = (ROOT / "docs" / "guide" / "tutorial.md").read_text("utf-8")
@@ -22,9 +22,9 @@ PORTS = 12  # of three nodes
 
 
 def free_base_port() -> int:
-    """Returns the first of 12 consecutive free ports. They are below PORT_LOW, because other
-    workers of pytest may take any port from there on."""
-    bases = range(PORT_LOW - PORTS, PORT_LOW // 2, -PORTS)
+    """Returns the first of 12 consecutive free ports. Other tests take their ports at random, but
+    only above 10000."""
+    bases = range(9_000, 10_000 - PORTS, PORTS)
     return next(base for base in bases if all(map(is_free, range(base, base + PORTS))))
 
 

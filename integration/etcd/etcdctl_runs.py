@@ -155,6 +155,8 @@ class Run:
             command += ["--endpoints", ",".join(places[words["at"]])]
         if "--command-timeout" not in step:
             command += ["--command-timeout", f"{COMMAND_S / 2:.0f}s"]
+        if "--dial-timeout" not in step:  # includes the login, which is slow on a busy machine
+            command += ["--dial-timeout", f"{COMMAND_S / 2:.0f}s"]
         variables = dict(part.split("=") for part in self._fill(words["variables"]).split())
         text = self._fill(words["text"] or "").encode("latin-1", "backslashreplace")
         text = text.decode("unicode_escape").replace("%large", LARGE)

@@ -96,7 +96,20 @@ def test_a_node_that_lost_acknowledged_entries_stops_when_the_leader_relies_on_t
         )
         cluster.kill(follower)
         replace_directory(cluster.data_dir(follower), older if is_copy else None)
-        cluster.start(follower)
+        cluster.launch(follower)
+
+        def is_reported() -> bool:
+            alarms = details(cluster, cluster.leader(cluster.others(follower))).get("alarms", ())
+            return any(f"`metastore member replace {follower}`" in alarm for alarm in alarms)
+
+        eventually(
+            "the loss is detected",
+            lambda: cluster.has_ended(follower) or (is_copy and is_reported()),
+        )
+        if is_copy and is_reported():
+            # The leader has noticed the restart before its next heartbeat. So it has compared the
+            # logs, sends the lost entries again, and reports the loss itself.
+            return
         assert cluster.wait_gone(follower) == ExitCode.IDENTITY
         last = cluster.log(follower).strip().splitlines()[-1]
         # An older copy has the recorded directory id, so only the leader's log reveals the loss.

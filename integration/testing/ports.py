@@ -14,7 +14,8 @@ from collections.abc import Mapping, Sequence
 LOOPBACK = "127.0.0.1"
 # Above the registered services, and below the range that Linux uses for outgoing connections (32768
 # and up). An outgoing connection must not take a port before its node listens there.
-PORT_LOW, PORT_HIGH = 12_000, 32_000
+# `metastore local` and metastore.Node take lower ports.
+PORT_LOW, PORT_HIGH = 16_000, 32_000
 _ATTEMPTS_MAX = 20_000
 # The ports that `free_ports` returned last. This process does not return them again, because their
 # nodes may not listen yet. Without this list, two gateways of one cluster once got the same port. A

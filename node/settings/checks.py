@@ -4,6 +4,7 @@ schema.py defines the single values, and sources.py reads them. This module has 
 effects.
 """
 
+import os
 from dataclasses import replace
 from typing import Any, TypeAlias
 from urllib.parse import urlsplit
@@ -37,7 +38,7 @@ def complete(settings: Settings, origins: Origins) -> Settings:
     _check_keys(settings, origins)
     own_member = next((m for m in settings.members if m.node_id == settings.node_id), None)
     # A member that runs already may have the list of an earlier time, as a hint where others are.
-    is_hint = bool(settings.join) and (settings.data_dir / IDENTITY_FILE).exists()
+    is_hint = bool(settings.join) and os.path.exists(settings.data_dir / IDENTITY_FILE)
     if settings.members and own_member is None and not is_hint:
         listed = ", ".join(str(member.node_id) for member in settings.members)
         raise _invalid(origins, "node_id", settings.node_id, f"one of the members ({listed})")

@@ -24,7 +24,8 @@ PORTS_PER_NODE = 4
 NODES_MAX = 64
 # Above the registered services and below the ports that Linux assigns to outgoing connections (from
 # 32768). Otherwise a connecting peer could get the port on which another node is about to listen.
-_PORT_LOW, _PORT_HIGH = 12_000, 32_000
+# The ports from 16000 on are left to metastore.testing, whose stopped nodes return to their ports.
+_PORT_LOW, _PORT_HIGH = 10_300, 16_000
 _PICK_ATTEMPTS_MAX = 10_000
 
 
