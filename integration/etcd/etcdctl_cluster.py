@@ -6,6 +6,7 @@ its end.
 
 CLUSTER = {
     "endpoints": r"""
+        put {p}size 1
         @all endpoint health
         @all endpoint health -w json
         @all endpoint health -w table

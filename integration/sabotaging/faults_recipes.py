@@ -43,7 +43,7 @@ RECIPES: tuple[Fault, ...] = (
         after="if not count:",
         breaks="Each access takes a second while the keys change all the time.",
         caught_by=(
-            "integration/clients/test_recipes.py::"
+            "integration/clients/test_mirror.py::"
             "test_an_access_to_a_mirror_returns_while_the_keys_change_all_the_time"
         ),
     ),
@@ -54,7 +54,7 @@ RECIPES: tuple[Fault, ...] = (
         after="if False:",
         breaks="An iteration over the changes does not end.",
         caught_by=(
-            "integration/clients/test_recipes.py::"
+            "integration/clients/test_mirror.py::"
             "test_a_mirror_that_is_closed_while_it_reads_the_keys_opens_no_watch"
         ),
     ),
