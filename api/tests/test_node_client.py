@@ -1,6 +1,7 @@
 """Tests NodeClient with the scripted nodes of the client tests."""
 
 import asyncio
+from typing import Any
 
 import pytest
 from scripted_link import CALLER, PLAY_S, PUT, READ, cluster_of, play
@@ -62,9 +63,16 @@ def test_a_start_that_waits_for_the_node_logs_why(
 def test_a_gateway_waits_until_the_member_list_has_its_urls() -> None:
     async def body(link: NodeClient) -> None:
         listed = cluster.members()
+        status, replies = link.status, []
+
+        async def counted(timeout_s: float) -> Any:
+            replies.append(await status(timeout_s))
+            return replies[-1]
+
+        link.status = counted  # type: ignore[method-assign, assignment]
         waiting = asyncio.ensure_future(link.wait_until_listed("http://a:1,http://b:1"))
-        await link.status()
-        await link.status()
+        while len(replies) < 2 and not waiting.done():
+            await asyncio.sleep(0.01)
         assert not waiting.done()
         cluster.infos = [listed[0]._replace(client_urls="http://a:1,http://b:1")]
         async with asyncio.timeout(PLAY_S):

@@ -15,6 +15,7 @@ from gateways import GatewayCluster
 # $1 can be written to; the folders for temporary files and the working directory cannot.
 READ_ONLY = """
 data=$1; shift
+unset TMPDIR TEMP TMP
 for folder in /tmp /var/tmp; do
     mount --bind $folder $folder && mount -o remount,bind,ro $folder || exit 1
 done
