@@ -16,7 +16,6 @@ from metastore.client.futures import (
     check_batch,
     decode_delete,
     decode_get,
-    decode_only,
     decode_put,
     decode_range,
     decode_txn,
@@ -32,6 +31,7 @@ from metastore.client.results import (
     PutResult,
     RangeResult,
     TxnResult,
+    decode_only,
 )
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import Operation

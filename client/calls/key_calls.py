@@ -17,7 +17,6 @@ from metastore.client.futures import (
     check_batch,
     decode_delete,
     decode_get,
-    decode_only,
     decode_put,
     decode_range,
     decode_txn,
@@ -34,6 +33,7 @@ from metastore.client.results import (
     PutResult,
     RangeResult,
     TxnResult,
+    decode_only,
 )
 from metastore.transport.protocol.schema import Operation
 

@@ -1,6 +1,7 @@
 """The authentication of connections to a node, with real sockets, with and without keys."""
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -65,7 +66,8 @@ def says(context: Any, address: str, keys: Keys | None, text: bytes) -> Any:
     socket = make_dealer(context, routing_id=b"", is_encrypted=curve is not None, **SIZES)
     socket.setsockopt(zmq.IMMEDIATE, 0)  # keeps unsent messages
     connect_socket(socket, address, curve)
-    socket.send(text)
+    with suppress(zmq.Again):  # the node has already refused the client, so a send would hang
+        socket.send(text, zmq.NOBLOCK)
     return socket
 
 

@@ -39,9 +39,11 @@ def is_read_only(operations: Sequence[Sequence[Any]]) -> bool:
     `operations` is a whole request or one branch of a transaction. validation.py must have checked
     the operations before.
     """
-    return all(
-        operation[0] in _READS
-        or (operation[0] == validation.TXN and all(map(is_read_only, operation[2:])))
-        or (operation[0] == validation.AUTH and operation[1] in _READING_ACTIONS)
-        for operation in operations
-    )
+    for operation in operations:  # not a generator, which would cost two calls for every read
+        if not (
+            operation[0] in _READS
+            or (operation[0] == validation.TXN and all(map(is_read_only, operation[2:])))
+            or (operation[0] == validation.AUTH and operation[1] in _READING_ACTIONS)
+        ):
+            return False
+    return True
