@@ -83,7 +83,7 @@ def test_each_socket_accepts_only_the_keys_that_are_allowed_for_it(
     peers, peer_address = keyed.listen(context, "peer")
     clients, client_address = keyed.listen(context, "client")
     intruder = keyed.connect(context, peer_address)
-    try_to_send(intruder, b"a client among peers")
+    keyed.try_to_send(intruder, b"a client among peers")
     client = keyed.connect(context, client_address)
     client.send(b"a client among clients")
     assert keyed.hears(clients) == b"a client among clients"
@@ -99,7 +99,7 @@ def test_without_a_handler_no_connection_is_accepted(
         zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL | zmq.EVENT_HANDSHAKE_SUCCEEDED
     )
     client = keyed.connect(context, address)
-    try_to_send(client, b"anybody here?")
+    keyed.try_to_send(client, b"anybody here?")
     assert monitor.poll(keyed.WAIT_MS)
     event = int.from_bytes(monitor.recv_multipart()[0][:2], "little")
     router.disable_monitor()
@@ -165,7 +165,7 @@ def test_a_handler_that_exits_is_reported_and_no_connection_is_accepted(
     start(die, deaths.put)
     router, address = keyed.listen(context)
     client = keyed.connect(context, address)
-    try_to_send(client, b"x")
+    keyed.try_to_send(client, b"x")
     assert isinstance(deaths.get(timeout=keyed.WAIT_MS / 1000), SystemExit)
     assert not router.poll(100)  # long enough for a connection on the same machine
 
