@@ -74,7 +74,7 @@ def test_a_node_leaves_the_signals_the_logs_and_the_garbage_collection_to_the_pr
     before = (signal.getsignal(signal.SIGTERM), signal.getsignal(signal.SIGINT), gc.isenabled())
     frozen, threads = gc.get_freeze_count(), set(threading.enumerate())
     with caplog.at_level(logging.INFO, "metastore"), metastore.Node(tmp_path, **FAST) as node:
-        assert gc.get_freeze_count() == frozen
+        assert gc.get_freeze_count() <= frozen  # objects that another test has frozen can be freed
         now = (signal.getsignal(signal.SIGTERM), signal.getsignal(signal.SIGINT), gc.isenabled())
         assert now == before
         node.client().close()
