@@ -14,6 +14,7 @@ from metastore.transport import limits
 from metastore.transport.counters import ANYBODY, Counters
 from metastore.transport.encryption.curve_keys import CurveServer
 from metastore.transport.errors import Malformed
+from metastore.transport.poller import PolledSocket
 from metastore.transport.protocol.envelope import ClientFrame, decode_client_frame, encode_error
 from metastore.transport.protocol.framing import ErrorCode
 from metastore.transport.sockets import (
@@ -22,7 +23,6 @@ from metastore.transport.sockets import (
     close_router,
     open_router,
     receive,
-    receive_all,
     receive_with_key,
     send_frames,
 )
@@ -81,10 +81,7 @@ class ClientSocket:
             # another client's id and get its replies.
             takes_over=False,
         )
-
-    @property
-    def pollable(self) -> Socket:
-        return self._router
+        self.pollable = PolledSocket(self._router)
 
     def drain(self, budget: int) -> list[ClientMessage]:
         """Returns the messages that have arrived, without blocking.
@@ -95,7 +92,7 @@ class ClientSocket:
         receive_one = receive_with_key if self._has_keys else _receive_without_key
         bytes_left = limits.CLIENT_DRAIN_BYTES_MAX
         frames_left = budget
-        for parts, user in receive_all(self._router, receive_one):
+        for parts, user in self.pollable.receive_all(receive_one):
             # Count at least one frame, so that a flood of empty messages cannot block the loop.
             frames_left -= max(1, len(parts) - 1)
             bytes_left -= sum(map(len, parts))
@@ -135,6 +132,7 @@ class ClientSocket:
 
         A message that cannot be sent is dropped and counted. The client's request then times out. A
         watch can continue later."""
+        self.pollable.was_used = True
         try:
             if sum(map(len, frames)) < limits.COUNTED_ANSWER_BYTES:
                 send_frames(self._router, (identity, *frames))

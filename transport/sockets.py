@@ -6,8 +6,8 @@ Comments beside the options explain why each option is needed.
 import ctypes
 import itertools
 import os
-from collections.abc import Callable, Iterator, Sequence
-from typing import TypeAlias, TypeVar
+from collections.abc import Sequence
+from typing import TypeAlias
 
 import zmq
 
@@ -24,8 +24,6 @@ Context: TypeAlias = "zmq.Context[zmq.Socket[bytes]]"
 NOBLOCK = int(zmq.NOBLOCK)
 NOBLOCK_MORE = int(zmq.NOBLOCK) | int(zmq.SNDMORE)
 _EVENTS, _POLLIN = int(zmq.EVENTS), int(zmq.POLLIN)
-
-T = TypeVar("T")
 
 _srand = getattr(ctypes.CDLL(None), "srand", None)  # None if the C library has no srand()
 _inproc_numbers = itertools.count()
@@ -63,19 +61,6 @@ def receive(socket: Socket) -> list[bytes]:
 def has_message(socket: Socket) -> bool:
     """Returns whether `receive` would return a message. Takes a third of the time of zmq.Again."""
     return bool(socket.getsockopt(_EVENTS) & _POLLIN)  # type: ignore[operator]
-
-
-def receive_all(socket: Socket, receive_one: Callable[[Socket], T]) -> Iterator[T]:
-    """Yields the result of `receive_one(socket)` for each message that has arrived. Call this if
-    the socket is readable."""
-    try:
-        yield receive_one(socket)
-        if not has_message(socket):  # the usual case
-            return
-        while True:
-            yield receive_one(socket)
-    except zmq.Again:
-        return
 
 
 def receive_with_key(socket: Socket) -> tuple[list[bytes], str]:

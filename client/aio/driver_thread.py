@@ -5,10 +5,9 @@ The loop adds orders to a queue. The thread executes them between two turns of t
 returns functions that the loop must call (bridge.py). The thread sleeps while there is nothing to
 do. If the thread fails, it reports the reason.
 
-The loop cannot watch the sockets itself. The file descriptor of a ZeroMQ socket signals only once
-for many messages. Some messages cause no signal at all while the socket is sending. A loop that
-waits for the descriptor therefore hangs occasionally (pyzmq #1203, #2173). The driver polls the
-sockets themselves.
+The loop does not watch the sockets itself. Some messages cause no signal on the file descriptor of
+a ZeroMQ socket, so a loop that waits only for the descriptor hangs occasionally (pyzmq #1203,
+#2173). The driver waits with transport/poller.py, which prevents this.
 """
 
 import math

@@ -14,7 +14,6 @@ import msgpack
 import zmq
 from zmq.utils.monitor import recv_monitor_message
 
-from metastore.client.connections import greenlets
 from metastore.client.connections.client_keys import (
     HANDSHAKE_FAILURES,
     ClientSecurity,
@@ -22,7 +21,9 @@ from metastore.client.connections.client_keys import (
     why_failed,
 )
 from metastore.client.connections.descriptors import NO_ROOM, has_room
+from metastore.client.connections.greenlets import CooperativePoller
 from metastore.transport.dialing import Dialing
+from metastore.transport.poller import PolledSocket
 
 NO_ADDRESS = "its address is not known; add it to the setting `members` of every node"
 NOT_LET_IN = "not_let_in"  # error code: the node is reachable, but refuses this client
@@ -46,14 +47,11 @@ def ask_statuses(
             remaining_s = deadline - time.monotonic()
             if remaining_s <= 0:
                 break
-            poller = zmq.Poller()
             sockets = [socket for question in unanswered for socket in question.sockets]
-            for socket in sockets:
-                poller.register(socket, zmq.POLLIN)
             resolving = [question for question in unanswered if question.is_resolving()]
             if resolving:
                 remaining_s = min(remaining_s, LOOKUP_POLL_S)
-            greenlets.poll(poller, sockets, remaining_s)
+            CooperativePoller(map(PolledSocket, sockets)).wait(remaining_s)
             for question in unanswered:
                 question.proceed()
     finally:

@@ -20,8 +20,6 @@ class Channel(Protocol):
     """One connection to one endpoint. Messages arrive complete and in order. A broken channel stays
     broken."""
 
-    # The channel accepted no more; `Poll.wait` returns when it may accept messages again.
-    is_blocked: bool
     is_reached: bool  # a connection was established, perhaps with a program that is no node
     refusal: str  # why the node refused this client, if this broke the channel
     is_other_key: bool  # the channel broke because of the server key, and another key may work
@@ -33,7 +31,7 @@ class Channel(Protocol):
 
     def send(self, frames: Sequence[bytes]) -> bool:
         """Sends one message. Returns False if the channel accepts no more now. Then no part of the
-        message was sent."""
+        message was sent, and `Poll.wait` returns when the channel may accept messages again."""
         ...
 
     def receive_or_none(self) -> Sequence[bytes] | None:

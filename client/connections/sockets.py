@@ -8,22 +8,23 @@ import contextlib
 import os
 import threading
 from collections.abc import Sequence
-from typing import Any, cast
+from typing import cast
 
 import zmq
 from zmq.utils.monitor import recv_monitor_message
 
-from metastore.client.connections import greenlets
 from metastore.client.connections.client_keys import (
     HANDSHAKE_FAILURES,
     is_of_server_key,
     why_failed,
 )
 from metastore.client.connections.environment import CannotConnect, Channel
+from metastore.client.connections.greenlets import CooperativePoller
 from metastore.transport import clock
 from metastore.transport.dialing import Dialing
 from metastore.transport.encryption.curve_keys import CurveClient
-from metastore.transport.sockets import set_tcp_limits
+from metastore.transport.poller import PolledSocket, Source
+from metastore.transport.sockets import receive, set_tcp_limits
 
 ENDINGS = zmq.EVENT_DISCONNECTED | zmq.EVENT_CLOSED | HANDSHAKE_FAILURES
 UNREACHED_S = 1.0  # without a connection for this time, the next attempt uses another IP address
@@ -42,7 +43,6 @@ class SocketChannel:
     ) -> None:
         """Starts to connect. Raises CannotConnect if the endpoint is malformed, or if the process
         has too many ZeroMQ sockets."""
-        self.is_blocked = False
         self.refusal = ""
         self.is_other_key = False
         self._is_broken = False
@@ -68,6 +68,7 @@ class SocketChannel:
         except zmq.ZMQError as error:
             self._end(0)
             raise CannotConnect(f"cannot connect: {error}") from error
+        self.messages, self.events = PolledSocket(self.socket), PolledSocket(self.monitor)
 
     @property
     def name_failure(self) -> str:
@@ -77,26 +78,20 @@ class SocketChannel:
         if self.socket.closed:  # the garbage collector closes the sockets of a dropped client first
             return False
         try:
-            self.socket.send_multipart(frames, zmq.NOBLOCK, copy=True)
+            self.messages.send(frames)
         except zmq.Again:
-            self.is_blocked = True
+            self.messages.awaits_room = True
             return False
-        self.is_blocked = False
+        self.messages.awaits_room = False
         return True
 
     def receive_or_none(self) -> Sequence[bytes] | None:
-        try:
-            return self.socket.recv_multipart(zmq.NOBLOCK)
-        except zmq.Again:
-            return None
+        return receive(self.socket) if self.messages.has_message() else None
 
     def check_broken(self) -> bool:
         """Processes the events of the monitor. Returns whether the connection is broken."""
-        while not (self._is_broken or self.monitor.closed):
-            try:
-                event = recv_monitor_message(self.monitor, zmq.NOBLOCK)
-            except zmq.Again:
-                break
+        while not (self._is_broken or self.monitor.closed) and self.events.has_message():
+            event = recv_monitor_message(self.monitor, zmq.NOBLOCK)
             self.is_reached = self.is_reached or event["event"] == zmq.EVENT_CONNECTED
             # Only the first of these events contains the reason. A disconnect always follows it.
             self._is_broken = bool(event["event"] & ENDINGS)
@@ -125,44 +120,39 @@ class SocketPoll:
         self._is_closed = False
         self._waking = threading.Lock()  # prevents writes to the pipe after it was closed
         self._wake_reader, self._wake_writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
-        self._poller = zmq.Poller()
+        self._poller = CooperativePoller([self._wake_reader])
         self._channels: Sequence[SocketChannel] = ()
-        self._by_socket: dict[Any, SocketChannel] = {}
+        self._by_socket: dict[Source, SocketChannel] = {}
         self._is_resolving = False  # whether a host name is being resolved
 
     def watch(self, channels: Sequence[Channel]) -> None:
         # SystemEnvironment creates the channels and the poll, so all are SocketChannels.
         self._channels = cast("Sequence[SocketChannel]", channels)
-        self._poller = zmq.Poller()
-        self._poller.register(self._wake_reader, zmq.POLLIN)
-        self._by_socket = {}
-        for channel in self._channels:
-            for socket in (channel.socket, channel.monitor):
-                self._poller.register(socket, zmq.POLLIN)
-                self._by_socket[socket] = channel
+        self._by_socket = {
+            socket: channel
+            for channel in self._channels
+            for socket in (channel.messages, channel.events)
+        }
+        self._poller = CooperativePoller([self._wake_reader, *self._by_socket])
 
     def prepare(self) -> None:
         self._is_resolving = False
         for channel in self._channels:
             if not channel.dialing.is_under_way:
+                channel.messages.was_used = True
                 channel.dialing.proceed()
                 self._is_resolving |= not channel.dialing.is_under_way
-            if channel.is_blocked:
-                self._poller.modify(channel.socket, zmq.POLLIN | zmq.POLLOUT)
-            else:
-                self._poller.modify(channel.socket, zmq.POLLIN)
 
     def wait(self, timeout_s: float) -> Sequence[SocketChannel]:
         if self._is_resolving:
             timeout_s = min(timeout_s, LOOKUP_POLL_S)
-        events = greenlets.poll(self._poller, (self._wake_reader, *self._by_socket), timeout_s)
         ready: dict[SocketChannel, None] = {}
-        for socket, _ in events:
-            if socket == self._wake_reader:
+        for source in self._poller.wait(timeout_s):
+            if source == self._wake_reader:
                 with contextlib.suppress(BlockingIOError):
                     os.read(self._wake_reader, 4096)
             else:
-                ready[self._by_socket[socket]] = None
+                ready[self._by_socket[source]] = None
         return list(ready)
 
     def wake(self) -> None:

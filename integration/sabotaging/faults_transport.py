@@ -250,4 +250,42 @@ TRANSPORT: tuple[Fault, ...] = (
         caught_by="transport/tests/test_mute_connections.py::"
         "test_a_new_connection_looks_for_a_refusal_at_every_tick",
     ),
+    Fault(
+        name="the poller does not ask a socket after a send",
+        file="transport/poller.py",
+        before="self.was_used = True",
+        after="pass",
+        inside="PolledSocket.send",
+        breaks="A client misses a reply until the next message arrives.",
+        caught_by="transport/tests/test_poller.py::"
+        "test_a_send_that_consumes_the_signal_of_a_message_does_not_hide_it",
+    ),
+    Fault(
+        name="the poller does not ask the socket for clients after a reply",
+        file="transport/client_socket.py",
+        before="self.pollable.was_used = True",
+        after="pass",
+        breaks="A node misses a request until the next one arrives.",
+        caught_by="transport/tests/test_poller.py::"
+        "test_a_reply_that_consumes_the_signal_of_a_request_does_not_hide_it",
+    ),
+    Fault(
+        name="the poller forgets messages beyond the budget of a turn",
+        file="transport/poller.py",
+        before="self.was_used = True",
+        after="pass",
+        inside="PolledSocket.receive_all",
+        breaks="After a burst, a node stops reading the socket.",
+        caught_by="transport/tests/test_poller.py::"
+        "test_messages_that_a_receiver_has_left_end_the_next_wait",
+    ),
+    Fault(
+        name="the poller misses that a full socket has room again",
+        file="transport/poller.py",
+        before="self.was_used = result or self.awaits_room",
+        after="self.was_used = result",
+        breaks="A client with a full queue sends late.",
+        caught_by="transport/tests/test_poller.py::"
+        "test_a_wait_ends_when_a_full_socket_has_room_again",
+    ),
 )

@@ -82,7 +82,7 @@ class Clients(Protocol):
 
     @property
     def pollable(self) -> Any:
-        """The socket to poll. If it is readable, drain() can return messages."""
+        """The source for a Poller. If the poller returns it, drain() must be called."""
         ...
 
     def drain(self, budget: int) -> list[ClientMessage]: ...

@@ -11,8 +11,6 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
-import zmq
-
 from metastore.engines.contract import StorageDamaged
 from metastore.engines.snapshots.digests import Digest
 from metastore.node.codec import MalformedMessage, decode_messages
@@ -36,6 +34,7 @@ from metastore.node.runtime.ticks import AT_ONCE_MAX
 from metastore.node.storage.identity_errors import RemovedFromCluster
 from metastore.node.storage.snapshots import Received, Saved, Sent, Unusable
 from metastore.transport.client_socket import ClientMessage
+from metastore.transport.poller import Poller
 from metastore.transport.protocol.backup_frames import BackupRequest, Fetch
 from metastore.transport.protocol.envelope import Hello, Request
 
@@ -91,13 +90,10 @@ class NodeLoop:
             node.sockets.clients.pollable,
             node.inbox.fileno(),
         )
-        poller = zmq.Poller()
-        for source in (peers, clients, inbox):
-            poller.register(source, zmq.POLLIN)
+        poller = Poller((peers, clients, inbox))
         try:
             while not self.is_stopped:
-                wait_ms = max(0, int((self.next_turn_s - self._clock()) * 1000) + 1)
-                arrived = [source for source, _ in poller.poll(0 if self.has_more else wait_ms)]
+                arrived = poller.wait(0.0 if self.has_more else self.next_turn_s - self._clock())
                 self._has_items = inbox in arrived
                 self._has_peers, self._has_clients = peers in arrived, clients in arrived
                 self.turn()

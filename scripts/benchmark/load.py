@@ -10,7 +10,9 @@ from collections.abc import Callable, Sequence
 
 import zmq
 
+from metastore.transport.poller import PolledSocket, Poller
 from metastore.transport.protocol import envelope, schema
+from metastore.transport.sockets import receive
 
 VALUE_BYTES = 128
 VALUE = b"v" * VALUE_BYTES
@@ -64,6 +66,7 @@ class Connection:
         self.socket = context.socket(zmq.DEALER)
         self.socket.linger = 0
         self.socket.connect(endpoint)
+        self.polled = PolledSocket(self.socket)
         self._request, self._value = REQUESTS[kind], value
         self._next = id(self) % KEYS
 
@@ -73,11 +76,14 @@ class Connection:
             self._next = (self._next + 7919) % KEYS
             request = self._request(self._next, self._value)
             frames.append(envelope.encode_request_frame(self._next, 0, request))
-        self.socket.send_multipart(frames)
+        self.polled.send(frames)
 
     def receive(self) -> int:
         """Returns the number of received replies. Raises RuntimeError if a request was refused."""
-        replies = self.socket.recv_multipart()
+        try:
+            replies = receive(self.socket)
+        except zmq.Again:
+            return 0
         for reply in replies:
             frame = envelope.decode_node_frame(reply)
             if isinstance(frame, envelope.Error):
@@ -96,30 +102,29 @@ def run(
     """Sends requests to the leader. Returns the requests per second."""
     leader = wait_for_leader(endpoints, 10)
     context: Context = zmq.Context()
-    connections = {}
-    poller = zmq.Poller()
+    connections: dict[object, Connection] = {}
     try:
         for _ in range(clients):
             connection = Connection(context, leader, kind, b"v" * value_bytes)
-            connections[connection.socket] = connection
-            poller.register(connection.socket, zmq.POLLIN)
+            connections[connection.polled] = connection
+        poller = Poller(connection.polled for connection in connections.values())
         started = time.monotonic()
         for connection in connections.values():
             connection.send(in_flight)
         done = 0
         while (now := time.monotonic()) - started < seconds:
-            ready = poller.poll(10_000)
+            ready = poller.wait(10.0)
             if not ready:
                 raise RuntimeError("no reply for 10 seconds")
-            for socket, _ in ready:
-                connection = connections[socket]
-                count = connection.receive()
-                done += count
-                connection.send(count)
+            for source in ready:
+                connection = connections[source]
+                if count := connection.receive():
+                    done += count
+                    connection.send(count)
         return done / (now - started)
     finally:
-        for socket in connections:
-            socket.close(0)
+        for connection in connections.values():
+            connection.socket.close(0)
         context.term()
 
 

@@ -45,7 +45,7 @@ class PeerCarrier(Protocol):
 
     @property
     def pollable(self) -> Any:
-        """The socket to poll. If it is readable, drain() can return messages."""
+        """The source for a Poller. If the poller returns it, drain() must be called."""
         ...
 
     def set_members(

@@ -28,13 +28,13 @@ from metastore.transport.peers.peer_handshake import (
     sender_of,
 )
 from metastore.transport.peers.peer_keys import KeyedReading, PeerSecurity
+from metastore.transport.poller import PolledSocket
 from metastore.transport.sockets import (
     Context,
     Socket,
     close_router,
     open_router,
     receive,
-    receive_all,
 )
 
 UNKNOWN_PEER = "unknown peer"
@@ -118,6 +118,7 @@ class PeerTransport:
             takes_over=True,  # a peer may reconnect with the routing id of its dead connection
         )
         self._reading = KeyedReading(self._router, security)
+        self.pollable = PolledSocket(self._router)  # only `drain` uses the socket
 
     # Sending
 
@@ -143,10 +144,6 @@ class PeerTransport:
 
     # Receiving
 
-    @property
-    def pollable(self) -> Socket:
-        return self._router
-
     def drain(self, budget: int) -> list[tuple[int, bytes]]:
         """Returns the messages that have arrived, as (node id of the sender, payload).
 
@@ -159,7 +156,7 @@ class PeerTransport:
         accepted = self._verifier.accepted
         bytes_left = limits.PEER_DRAIN_BYTES_MAX
         # `range` is first, because zip would otherwise lose the message after the last one.
-        for _, parts in zip(range(budget), receive_all(self._router, receive_one), strict=False):
+        for _, parts in zip(range(budget), self.pollable.receive_all(receive_one), strict=False):
             sender = accepted.get(parts[1]) if len(parts) == 3 else None
             if sender is None:
                 sender = self._admit_or_none(parts)

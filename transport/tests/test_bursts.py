@@ -1,7 +1,7 @@
 """A burst of messages to one listening socket while it sends: the server receives all of them.
 
 libzmq's file descriptor signals new messages only once, even if some of them are still waiting
-(pyzmq#1203). The server therefore reads until the socket is empty, and polls the socket itself.
+(pyzmq#1203). The poller therefore asks the socket itself after each use.
 """
 
 import select
@@ -13,6 +13,7 @@ import pytest
 import zmq
 
 from metastore.transport.client_socket import ClientSocket
+from metastore.transport.poller import Poller
 from metastore.transport.protocol.envelope import encode_request_frame, encode_results_frame
 
 ANY_PORT = "tcp://127.0.0.1:*"
@@ -59,12 +60,11 @@ def test_a_hundred_thousand_messages_are_drained_while_answers_are_sent(  # H4
     server: ClientSocket, raw: Any
 ) -> None:
     clients = [Asking(raw(server.address)) for _ in range(CLIENTS)]
-    poller = zmq.Poller()
-    poller.register(server.pollable, zmq.POLLIN)
+    poller = Poller([server.pollable])
     answer = encode_results_frame(1, b"results")
     arrived = 0
     while arrived < CLIENTS * MESSAGES_EACH:
-        assert poller.poll(STALL_MS), f"stalled after {arrived} messages"
+        assert poller.wait(STALL_MS / 1000), f"stalled after {arrived} messages"
         for message in server.drain(BUDGET):
             arrived += 1
             assert server.reply(message.identity, [answer])
@@ -77,7 +77,7 @@ def test_a_hundred_thousand_messages_are_drained_while_answers_are_sent(  # H4
 
 def test_the_zeromq_descriptor_gives_no_second_signal_for_messages_that_are_waiting(
     context: zmq.Context[Any],
-) -> None:  # H4, the twin: why nothing here waits for that descriptor
+) -> None:  # H4, the twin: why the poller cannot rely on the descriptor alone
     receiver, sender = context.socket(zmq.PAIR), context.socket(zmq.PAIR)
     receiver.bind("inproc://edge")  # within the process, a message has arrived when it is sent
     sender.connect("inproc://edge")

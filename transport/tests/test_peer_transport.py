@@ -13,6 +13,7 @@ from metastore.transport import limits
 from metastore.transport.errors import BadAddress, BindFailed
 from metastore.transport.peers.peer_connection import NOT_CONNECTED, QUEUE_FULL
 from metastore.transport.peers.peer_transport import UNKNOWN_PEER, PeerTransport
+from metastore.transport.poller import Poller
 
 ANY_PORT = "tcp://127.0.0.1:*"
 NOWHERE = "tcp://127.0.0.1:1"
@@ -58,11 +59,10 @@ def test_a_drain_stops_at_its_budget_and_the_rest_stays(
     one, two = pair
     for number in range(5):
         one.send(2, bytes([number]))
-    poll = zmq.Poller()
-    poll.register(two.pollable, zmq.POLLIN)
+    poller = Poller([two.pollable])
     arrived: list[bytes] = []
     while len(arrived) < 5:
-        poll.poll()
+        assert poller.wait(20)
         batch = two.drain(2)
         assert len(batch) <= 2
         arrived += [payload for _, payload in batch]

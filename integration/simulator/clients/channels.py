@@ -37,7 +37,7 @@ class SimulatedChannel:
     name_failure = ""  # simulated nodes have no host names
 
     def __init__(self, wire: Wire, on_news: Callable[[], None]) -> None:
-        self.is_blocked = self.is_reached = False
+        self.is_reached = False
         self.refusal = ""
         self.is_other_key = False
         self.has_news = False
@@ -51,8 +51,7 @@ class SimulatedChannel:
         self._on_news()
 
     def send(self, frames: Sequence[bytes]) -> bool:
-        self.is_blocked = not self._wire.send(frames)
-        return not self.is_blocked
+        return self._wire.send(frames)
 
     def receive_or_none(self) -> Sequence[bytes] | None:
         if not self._arrived:

@@ -1,0 +1,107 @@
+"""Waits for ZeroMQ sockets and file descriptors, with one system call in the usual case.
+
+zmq.Poller asks every socket for its state before and after each wait, and each question costs two
+system calls. This module waits for the sockets' file descriptors instead.
+
+Such a descriptor does not show that a message is waiting. It shows only that libzmq has news for
+the socket, and any call on the socket can consume this news. So a socket that was used must be
+asked once before the next wait. Otherwise, the wait would miss its messages (pyzmq#1203).
+PolledSocket records whether this is necessary.
+"""
+
+import math
+import select
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import cached_property
+from typing import TypeAlias, TypeVar, cast
+
+import zmq
+
+from metastore.transport.sockets import Socket, has_message, send_frames
+
+T = TypeVar("T")
+
+WAIT_S_MAX = 3600.0  # the system call takes no infinite or very long time
+
+_EVENTS, _POLLIN, _POLLOUT = int(zmq.EVENTS), int(zmq.POLLIN), int(zmq.POLLOUT)
+
+
+class PolledSocket:
+    """A socket that a Poller waits for. Only one thread at a time may use it.
+
+    A caller that uses `socket` directly must set `was_used`. If `awaits_room` is set, the wait also
+    ends when the socket can send."""
+
+    __slots__ = ("awaits_room", "descriptor", "socket", "was_used")
+
+    def __init__(self, socket: Socket) -> None:
+        self.socket = socket
+        self.descriptor = cast("int", socket.getsockopt(zmq.FD))
+        self.was_used = True  # since libzmq last reported that no message is waiting
+        self.awaits_room = False
+
+    def send(self, frames: Sequence[bytes]) -> None:
+        """Sends the frames as one message, without waiting. Raises the errors of `send_frames`."""
+        self.was_used = True
+        send_frames(self.socket, frames)
+
+    def is_ready(self) -> bool:
+        """Returns whether a message is waiting, or whether the awaited room is available."""
+        events = cast("int", self.socket.getsockopt(_EVENTS))
+        self.was_used = bool(events & _POLLIN) or self.awaits_room
+        return bool(events & (_POLLIN | _POLLOUT if self.awaits_room else _POLLIN))
+
+    def has_message(self) -> bool:
+        self.was_used = True
+        result = has_message(self.socket)
+        self.was_used = result or self.awaits_room
+        return result
+
+    def receive_all(self, receive_one: Callable[[Socket], T]) -> Iterator[T]:
+        """Yields the result of `receive_one(socket)` for each message that has arrived. The caller
+        may stop early; the next wait then ends at once."""
+        self.was_used = True
+        socket = self.socket
+        try:
+            yield receive_one(socket)
+            if has_message(socket):  # usually not, and zmq.Again would take longer
+                while True:
+                    yield receive_one(socket)
+        except zmq.Again:
+            pass
+        self.was_used = self.awaits_room
+
+
+Source: TypeAlias = PolledSocket | int  # a socket, or a file descriptor
+
+
+class Poller:
+    """Waits until one of its sources has input. A source must stay open while the poller is
+    used."""
+
+    def __init__(self, sources: Iterable[Source]) -> None:
+        self._by_descriptor = {
+            source if isinstance(source, int) else source.descriptor: source for source in sources
+        }
+        self._sockets = [s for s in self._by_descriptor.values() if isinstance(s, PolledSocket)]
+
+    def wait(self, timeout_s: float) -> list[Source]:
+        """Returns the sources that may have input, or [] after at most `timeout_s` seconds.
+
+        The caller must receive from each returned socket, or call its `has_message`. A socket can
+        be returned without a message, for example after a new connection."""
+        ready: list[Source] = [s for s in self._sockets if s.was_used and s.is_ready()]
+        descriptors = self._readable(0.0 if ready else max(0.0, min(timeout_s, WAIT_S_MAX)))
+        signalled = [self._by_descriptor[descriptor] for descriptor, _ in descriptors]
+        return list(dict.fromkeys(ready + signalled)) if ready else signalled
+
+    def _readable(self, timeout_s: float) -> list[tuple[int, int]]:
+        """Waits for the descriptors. Returns (descriptor, events) for each readable one."""
+        return self._poll.poll(math.ceil(timeout_s * 1000))
+
+    @cached_property
+    def _poll(self) -> "select.poll":
+        poll = select.poll()
+        for descriptor in self._by_descriptor:
+            poll.register(descriptor, select.POLLIN)
+        return poll
