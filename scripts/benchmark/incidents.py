@@ -4,9 +4,13 @@ many keys.
 Each cluster is measured alone, newly started. All systems get the same load, half of etcd's peak.
 """
 
+import signal
 import statistics
 import tempfile
 import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 from benchmark.contenders import (
@@ -24,6 +28,8 @@ CLIENTS = 64
 IDLE_S = 10.0
 FAILURES = 3
 REPEATS = 9  # of measurements that a slow moment of the machine can spoil; the median counts
+MANY_KEYS_ROUNDS = 21
+RESUMING_S = 0.5  # for a cluster that was paused
 BEHIND = 20_000  # keys that a follower has to catch up with
 PUTS = Row("puts", "put", CLIENTS, 1)
 PERCENTILES = (50, 99, 99.9)
@@ -37,21 +43,28 @@ def run(
     """Measures etcd and our engines. Returns the results of each system.
 
     `peaks` contains etcd's requests per second for "put" and "get"."""
-    systems: list[Comparable] = [*(MetaStore(engine) for engine in engines), Etcd()]
+    makers: list[Callable[[], Comparable]] = [*(partial(MetaStore, name) for name in engines), Etcd]
     results = {}
-    for system in systems:
-        with tempfile.TemporaryDirectory(prefix="metastore-bench-") as folder:
-            try:
-                system.start(Path(folder))
-                results[system.name] = _measure(system, peaks, seconds, keys)
-            finally:
-                system.stop()
-        print(f"{system.name}: {results[system.name]}", flush=True)
+    for make in makers:
+        with _started(make()) as system:
+            found = results[system.name] = _measure(system, peaks, seconds)
+            found |= _measure_many_keys(system, make, seconds, keys)
+        print(f"{system.name}: {found}", flush=True)
     results["gateway"] = _gateway()
     return results
 
 
-def _measure(system: Comparable, peaks: dict[str, float], seconds: float, keys: int) -> Measured:
+@contextmanager
+def _started(system: Comparable) -> Iterator[Comparable]:
+    with tempfile.TemporaryDirectory(prefix="metastore-bench-") as folder:
+        try:
+            system.start(Path(folder))
+            yield system
+        finally:
+            system.stop()
+
+
+def _measure(system: Comparable, peaks: dict[str, float], seconds: float) -> Measured:
     found: Measured = {}
     time.sleep(IDLE_S / 2)  # the start is over
     before = cpu_seconds(system)
@@ -75,17 +88,38 @@ def _measure(system: Comparable, peaks: dict[str, float], seconds: float, keys: 
         time.sleep(2)  # the killed node follows again
     found["leader killed until the next write, ms"] = statistics.median(failovers)
     found[f"follower catches up with {BEHIND:,} keys, ms"] = system.catch_up(BEHIND) * 1000
-    empty = _puts(system, seconds)
-    system.fill(keys, b"bench/many/%09d".__mod__)
-    full = _puts(system, seconds)
-    found[f"puts with {keys:,} keys, % of an empty store"] = full / empty * 100
-    found[f"node with {keys:,} keys, MB"] = resident_bytes(system) / 1e6
-    found[f"restart with {keys:,} keys, ms"] = system.restart() * 1000
     return found
 
 
-def _puts(system: Comparable, seconds: float) -> float:
-    return statistics.median(system.measure(PUTS, seconds) or 0.0 for _ in range(REPEATS))
+def _measure_many_keys(
+    system: Comparable, make_empty: Callable[[], Comparable], seconds: float, keys: int
+) -> Measured:
+    """The filled cluster and an empty one take turns, because the speed of a machine changes within
+    minutes. The turns begin at once, so they include the snapshot that the filling has caused."""
+    with _started(make_empty()) as empty:
+        empty.measure(PUTS, seconds)  # creates the keys of the load
+        system.fill(keys, b"bench/many/%09d".__mod__)
+        ratios = [
+            _puts(system, empty, seconds) / _puts(empty, system, seconds)
+            for _ in range(MANY_KEYS_ROUNDS)
+        ]
+    return {
+        f"puts with {keys:,} keys, % of an empty store": statistics.median(ratios) * 100,
+        f"node with {keys:,} keys, MB": resident_bytes(system) / 1e6,
+        f"restart with {keys:,} keys, ms": system.restart() * 1000,
+    }
+
+
+def _puts(system: Comparable, other: Comparable, seconds: float) -> float:
+    """Returns the puts per second. The other cluster is paused, with all its background work."""
+    for process in other.processes():
+        process.send_signal(signal.SIGSTOP)
+    try:
+        time.sleep(RESUMING_S)
+        return system.measure(PUTS, seconds) or 0.0
+    finally:
+        for process in other.processes():
+            process.send_signal(signal.SIGCONT)
 
 
 def _gateway() -> Measured:
