@@ -329,12 +329,15 @@ class Store(Protocol):
 
     # Snapshots
 
-    def save_snapshot(self, done: Callable[[Exception | None], None]) -> SnapshotMeta:
+    def save_snapshot(
+        self, done: Callable[[Exception | None], None], may_be_slow: Callable[[], bool] = ...
+    ) -> SnapshotMeta:
         """Starts to save a snapshot of the current state and returns its metadata.
 
         Another thread writes the snapshot under a temporary name, renames it, syncs the directory
         and calls `done`. The argument of `done` is the error, or None. Entries can be applied
-        meanwhile. Raises ValueError if another snapshot is still being saved."""
+        meanwhile. While `may_be_slow` returns True, that thread may work slowly to leave the
+        processor to requests. Raises ValueError if another snapshot is still being saved."""
         ...
 
     def latest_snapshot(self) -> SnapshotMeta | None: ...

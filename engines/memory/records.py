@@ -260,12 +260,15 @@ class FrozenRecords:
 
     def versions(self) -> Iterator[KeyValue]:
         """Yields the same as Records.versions, but no version newer than the frozen revision."""
-        revision = self._revision
+        revision, live, past = self._revision, self._live, self._past
         for key in merge(*self._keys):
             # `_live` must be read before `_past`. If the owner moves a record in between, the
             # record is then found twice. In the other order, it could be missed.
-            newest = self._live.get(key)
-            versions = self._past.get(key, [])[:]
+            newest = live.get(key)
+            if newest is not None and key not in past:  # the usual case in a large store
+                yield newest
+                continue
+            versions = past.get(key, [])[:]
             if newest is not None and (not versions or versions[-1][MOD] < newest[MOD]):
                 versions.append(newest)
             while versions[-1][MOD] > revision:

@@ -38,6 +38,9 @@ from metastore.engines.snapshots.snapshot_format import SnapshotHeader, check_by
 from metastore.engines.state_store import StateStore
 
 DELETED_KEYS_MAX = 20_000  # per request; one key takes about ten microseconds on a busy machine
+# The pause after each block of a slow snapshot. A block takes about a millisecond, so the writer
+# leaves more than nine tenths of the time to the loop.
+SLOW_PAUSE_S = 0.012
 
 T = TypeVar("T")
 
@@ -114,7 +117,11 @@ class MemoryStore(StateStore):
 
     # Snapshots
 
-    def save_snapshot(self, done: Callable[[Exception | None], None]) -> SnapshotMeta:
+    def save_snapshot(
+        self,
+        done: Callable[[Exception | None], None],
+        may_be_slow: Callable[[], bool] = lambda: False,
+    ) -> SnapshotMeta:
         """Starts writing a snapshot and returns its metadata. The caller's thread only copies the
         list of keys and the tables of leases and sessions. If writing fails, `done` gets the
         exception, and the store works as before. Raises ValueError if a snapshot is already being
@@ -133,7 +140,7 @@ class MemoryStore(StateStore):
             frozen.order(keys.compacted_revision),
             self._state.all_facts(),
             self._work.is_closing,
-            self._work.pause,
+            lambda seconds: self._work.pause(SLOW_PAUSE_S if may_be_slow() else seconds),
         )
         self._start(_WRITER, partial(self._write_snapshot, meta, write), done)
         return meta

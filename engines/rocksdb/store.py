@@ -173,10 +173,14 @@ class RocksStore(StateStore):
 
     # Snapshots
 
-    def save_snapshot(self, done: Callable[[Exception | None], None]) -> SnapshotMeta:
+    def save_snapshot(
+        self,
+        done: Callable[[Exception | None], None],
+        may_be_slow: Callable[[], bool] = lambda: False,
+    ) -> SnapshotMeta:
         """Creates a checkpoint, so the caller's waiting time does not grow with the amount of data.
-        After a failed snapshot, the store remains usable. Raises ValueError if another snapshot is
-        being written."""
+        A checkpoint takes little work, so `may_be_slow` has no effect. After a failed snapshot, the
+        store remains usable. Raises ValueError if another snapshot is being written."""
         if self._work.count(_WRITER):
             raise ValueError("a snapshot is already being written")
         keys, names = self._state.keys, self._generations.names

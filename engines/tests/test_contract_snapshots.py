@@ -4,6 +4,7 @@ and is either complete or refused (D3, D5).
 
 import queue
 from pathlib import Path
+from queue import Queue
 from typing import Any
 
 import pytest
@@ -21,7 +22,7 @@ from engines_under_test import (
 )
 
 from metastore.engines.contract import LogRecord, SnapshotMeta, StorageDamaged
-from metastore.engines.memory.store import MemoryStore
+from metastore.engines.memory.store import SLOW_PAUSE_S, MemoryStore
 from metastore.engines.rocksdb.store import RocksStore
 from metastore.engines.snapshots.background import PAUSE_S, BackgroundWork
 from metastore.transport.protocol.schema import (
@@ -289,3 +290,19 @@ def test_a_snapshot_and_a_hash_pause_for_the_requests(engine: Any, tmp_path: Pat
         assert work.pauses == 3
     finally:
         store.close()
+
+
+def test_a_slow_snapshot_pauses_longer_until_it_must_hurry(tmp_path: Path) -> None:
+    pauses: list[float] = []
+
+    class PauseRecorder(BackgroundWork):
+        def pause(self, seconds: float) -> None:
+            pauses.append(seconds)
+
+    store = MemoryStore(tmp_path, node_id=1, work=PauseRecorder())
+    run(store, *(put(b"k%04d" % number, b"") for number in range(600)))
+    done: Queue[Exception | None] = Queue()
+    store.save_snapshot(done.put, lambda: len(pauses) < 2)
+    assert done.get(timeout=20) is None
+    store.close()
+    assert pauses[:4] == [SLOW_PAUSE_S, SLOW_PAUSE_S, PAUSE_S, PAUSE_S]

@@ -358,4 +358,29 @@ COSTS: tuple[Fault, ...] = (
         breaks="Now and then a read takes 200 ms, although the cluster is idle.",
         caught_by="integration/simulator/tests/test_latency.py::test_no_request_waits_for_a_tick",
     ),
+    Fault(
+        name="a snapshot of the memory engine is always written at full speed",
+        file="engines/memory/store.py",
+        before="lambda seconds: self._work.pause(SLOW_PAUSE_S if may_be_slow() else seconds),",
+        after="self._work.pause,",
+        breaks="Puts lose 40 % of their speed while a large store writes a snapshot.",
+        caught_by="engines/tests/test_contract_snapshots.py::"
+        "test_a_slow_snapshot_pauses_longer_until_it_must_hurry",
+    ),
+    Fault(
+        name="a snapshot stays slow although the next one is due",
+        file="node/storage/snapshots.py",
+        before="is_next_due = self._is_due(self._store.last_applied - index)",
+        after="is_next_due = False",
+        breaks="Under heavy writes, the log and the history grow far beyond their limits.",
+        caught_by="node/tests/test_snapshots.py::test_a_save_is_slow_until_the_next_one_is_due",
+    ),
+    Fault(
+        name="a backup waits for a slow snapshot",
+        file="node/storage/snapshots.py",
+        before="self._is_awaited = True",
+        after="pass",
+        breaks="A backup of a large store starts a minute late.",
+        caught_by="node/tests/test_snapshots.py::test_a_save_is_not_slow_while_a_backup_waits",
+    ),
 )

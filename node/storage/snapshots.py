@@ -104,6 +104,7 @@ class SnapshotManager:
         self._witnesses: frozenset[int] = frozenset()
         self._bytes_since = 0
         self._saving: SnapshotMeta | None = None
+        self._is_awaited = False  # a backup or a peer waits for the snapshot that is being saved
         self._failed_index = 0  # after a failed snapshot, entries are counted from its index
         # Other threads set these values. Each change is a single assignment, so the loop never
         # reads a partial change.
@@ -128,10 +129,15 @@ class SnapshotManager:
         if self._saving is not None:
             return
         index = self._store.last_applied
-        new_entries = index - max(self._mirror.newest.index, self._failed_index)
+        if self._is_missing and index > self._failed_index:
+            self._save(is_awaited=True)
+        elif self._is_due(index - max(self._mirror.newest.index, self._failed_index)):
+            self._save(is_awaited=False)
+
+    def _is_due(self, new_entries: int) -> bool:
+        """Returns whether the log has grown enough since the start of the last snapshot."""
         is_large = new_entries >= self._entries_max or self._bytes_since >= self._bytes_max
-        if (self._is_missing and index > self._failed_index) or (new_entries > 0 and is_large):
-            self._save()
+        return new_entries > 0 and is_large
 
     def save_now(self) -> SnapshotMeta | None:
         """Returns the newest snapshot if it contains exactly the applied state. Used for backups.
@@ -142,13 +148,26 @@ class SnapshotManager:
         if latest is not None and latest.index == self._store.last_applied:
             return latest
         if self._saving is None:
-            self._save()
+            self._save(is_awaited=True)
+        else:
+            self._is_awaited = True
         return None
 
-    def _save(self) -> None:
+    def _save(self, *, is_awaited: bool) -> None:
         self._bytes_since = 0
         self._is_missing = False
-        self._saving = self._store.save_snapshot(lambda error: self._report(Saved(error)))
+        self._is_awaited = is_awaited
+        index = self._store.last_applied
+
+        def may_be_slow() -> bool:
+            """Runs on the writer's thread. The writer must hurry when the next snapshot is due,
+            because the log and the history could otherwise grow without limit."""
+            is_next_due = self._is_due(self._store.last_applied - index)
+            return not (self._is_awaited or self._is_missing or is_next_due)
+
+        self._saving = self._store.save_snapshot(
+            lambda error: self._report(Saved(error)), may_be_slow
+        )
 
     def on_saved(self, saved: Saved) -> SnapshotMeta | None:
         """Returns the snapshot up to which the durable log may be compacted, or None if there is no

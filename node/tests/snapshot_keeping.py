@@ -27,10 +27,16 @@ class CountingStore(MemoryStore):
     """Records which snapshots were requested. The reports of the saving threads arrive later."""
 
     asked: list[int]
+    may_be_slow: Callable[[], bool]  # of the last snapshot
 
-    def save_snapshot(self, done: Callable[[Exception | None], None]) -> SnapshotMeta:
+    def save_snapshot(
+        self,
+        done: Callable[[Exception | None], None],
+        may_be_slow: Callable[[], bool] = lambda: False,
+    ) -> SnapshotMeta:
         self.asked.append(self.last_applied)
-        return super().save_snapshot(done)
+        self.may_be_slow = may_be_slow
+        return super().save_snapshot(done, may_be_slow)
 
 
 class Node:

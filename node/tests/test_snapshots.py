@@ -41,6 +41,29 @@ def test_no_second_save_starts_while_one_is_under_way(node: Node) -> None:
     assert node.store.asked == [11]
 
 
+@pytest.mark.parametrize(("count", "value"), [(10, b"v"), (2, b"x" * 600)], ids=["count", "bytes"])
+def test_a_save_is_slow_until_the_next_one_is_due(tmp_path: Path, count: int, value: bytes) -> None:
+    node = Node(tmp_path, bytes=1000)
+    node.apply(count, value)
+    node.apply(count - 1, value)
+    assert node.store.may_be_slow()
+    node.apply(1, value)
+    assert not node.store.may_be_slow()
+
+
+def test_a_save_is_not_slow_while_a_backup_waits(node: Node) -> None:
+    node.apply(11)
+    assert node.store.may_be_slow()
+    assert node.manager.save_now() is None
+    assert not node.store.may_be_slow()
+    node.manager.on_saved(node.saved())
+    assert node.manager.save_now() is None
+    assert not node.store.may_be_slow()
+    node.manager.on_saved(node.saved())
+    node.apply(10)
+    assert node.store.may_be_slow()
+
+
 def test_a_saved_snapshot_compacts_the_log_down_to_the_trailing_entries(node: Node) -> None:
     meta = node.save_now()
     assert meta.index == 11
