@@ -24,7 +24,7 @@ FAST_FOLDERS = (
 # Without the two random comparisons of the logs with a list, which take a quarter of the time.
 QUICK = (
     *("node/raft", "engines", "integration/cluster/test_elections.py"),
-    "--ignore=engines/tests/test_log_model.py",
+    "--ignore=engines/tests/memory/test_log_model.py",
 )
 
 

@@ -276,11 +276,11 @@ def check_no_dead_module(sources: Sequence[Source]) -> Iterator[str]:
 
 
 def check_folders(sources: Sequence[Source]) -> Iterator[str]:
-    """Checks that each package has few enough modules for a reader to find the right one."""
+    """Checks that each folder has few enough modules for a reader to find the right one."""
     counts = Counter(
         str(source.path.parent)
         for source in sources
-        if source.is_library and source.path.name != "__init__.py"
+        if source.path.name not in ("__init__.py", "conftest.py")
     )
     for folder, count in sorted(counts.items()):
         if count > MODULES_MAX and folder not in LARGE_FOLDERS:

@@ -7,7 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from open_directories import copy_open_directory
+from hardware.open_directories import copy_open_directory
 
 from metastore.engines.files import Files
 from metastore.engines.rocksdb.binding import Binding, OnGap, Row, Write

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from open_directories import copy_open_directory
+from hardware.open_directories import copy_open_directory
 
 from metastore.engines.rocksdb.binding import BINDINGS, Binding
 from metastore.engines.rocksdb.opening import open_database

@@ -1,7 +1,7 @@
 """Stores on simulated disks for the contract tests, which also run with the real stores.
 
 The tests show how well a simulated disk replaces a real one. The comparison with RocksDB has the
-same purpose (integration/simulator/tests/test_rocks_as_rocksdb.py).
+same purpose (integration/simulator/tests/disks/test_rocks_as_rocksdb.py).
 """
 
 import random

@@ -15,10 +15,10 @@ from pathlib import Path
 
 import pytest
 import zmq
-from filling import fill
-from moving_keys import Mover, moved_at
 from node_processes import BOTH_ENGINES, NodeProcesses, ask_status, eventually
-from range_readers import RANGE, Found, read_by_many
+from workloads.filling import fill
+from workloads.moving_keys import Mover, moved_at
+from workloads.range_readers import RANGE, Found, read_by_many
 
 from metastore.client import ops
 from metastore.transport.limits import (

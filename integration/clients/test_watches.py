@@ -13,7 +13,7 @@ from contextlib import ExitStack, contextmanager
 import pytest
 from node_processes import BOTH_ENGINES, NodeProcesses, eventually
 from replicas import at_node, details, paused, wait_for_same_hash
-from watch_readers import KEYS, KEYS_END, Reader, Written
+from workloads.watch_readers import KEYS, KEYS_END, Reader, Written
 
 from metastore.client import Client, Compacted
 from metastore.testing.links import Link, links

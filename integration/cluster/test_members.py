@@ -4,10 +4,10 @@ import shutil
 from collections.abc import Callable
 
 import pytest
-from load import Written, start_writers
 from member_states import wait_for_state, wait_registered
 from node_processes import BOTH_ENGINES, NodeProcesses, eventually
 from replicas import details, wait_for_same_hash
+from workloads.load import Written, start_writers
 
 from metastore.client import Client, MetastoreError
 from metastore.client.results import Member

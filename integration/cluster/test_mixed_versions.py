@@ -10,11 +10,11 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from load import Written, start_writers
 from node_changes import PUT_OF_NEXT_RELEASE
 from node_processes import BOTH_ENGINES, NodeProcesses, eventually
 from releases import NEXT, TODAY, Release, release_of
 from replicas import details, wait_applied, wait_for_same_hash
+from workloads.load import Written, start_writers
 
 from metastore.client import Client, InvalidRequest
 from metastore.node.exit_codes import ExitCode

@@ -6,12 +6,12 @@ Skipped with a reason if network namespaces cannot be created.
 
 from collections.abc import Callable, Iterator
 
-import network
 import pytest
-from load import Written, start_writers
-from network import Network
+from hardware import network
+from hardware.network import Network
 from node_processes import NodeProcesses, eventually
 from replicas import wait_for_same_hash
+from workloads.load import Written, start_writers
 
 pytestmark = [
     pytest.mark.skipif(bool(network.why_not()), reason=network.why_not() or "it can be made"),

@@ -7,8 +7,8 @@ from collections.abc import Callable
 
 import pytest
 from lagging_followers import all_hold_the_same, log_of
-from load import Written, start_writers, terms
 from node_processes import BOTH_ENGINES, NodeProcesses, eventually
+from workloads.load import Written, start_writers, terms
 
 OPTIONS = ("--snapshot-entries", "100", "--snapshot-trailing-entries", "10")
 PAUSES = 2

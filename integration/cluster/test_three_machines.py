@@ -12,7 +12,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from node_processes import eventually
-from service_notifications import notifications
+from operator_tools.service_notifications import notifications
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = ROOT / "docs" / "guide" / "three-machines.md"

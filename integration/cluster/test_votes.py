@@ -10,7 +10,7 @@ from contextlib import closing, contextmanager
 
 import pytest
 import zmq
-from lost_power import faults_that_note_syncs, lose_power
+from hardware.lost_power import faults_that_note_syncs, lose_power
 from node_processes import BOTH_ENGINES, NodeProcesses, eventually
 from replicas import details
 

@@ -5,7 +5,7 @@ test_etcd_watch.py.
 import asyncio
 from typing import Any
 
-from watch_systems import QUIET_S, System
+from services.watch_systems import QUIET_S, System
 
 from metastore.api.protocol.messages import election, lock, rpc
 

@@ -6,7 +6,7 @@ import shutil
 from collections.abc import Callable, Sequence
 
 from fault_runs.machines import Machines, NodeFailed
-from lost_power import log_files
+from hardware.lost_power import log_files
 from node_processes import eventually
 
 from metastore.client import Client

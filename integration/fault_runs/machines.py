@@ -9,8 +9,8 @@ import shutil
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
+from hardware.small_disks import DiskRefused, SmallDisk
 from node_processes import NodeProcesses, eventually
-from small_disks import DiskRefused, SmallDisk
 
 from metastore.testing.links import Link
 from metastore.testing.node_process import NodeFailed

@@ -12,7 +12,7 @@ from collections import Counter, defaultdict
 from collections.abc import Mapping
 from typing import Any
 
-from fault_runs.growth import Sample, sample, sample_of_status
+from fault_runs.checks.growth import Sample, sample, sample_of_status
 from fault_runs.machines import Machines
 
 from metastore.client.command.local.status import ask_all

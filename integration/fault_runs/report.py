@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
-from fault_runs.growth import Trend
+from fault_runs.checks.growth import Trend
 
 PROBLEMS_SHOWN = 10
 

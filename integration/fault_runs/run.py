@@ -15,11 +15,8 @@ from multiprocessing.connection import Connection
 from multiprocessing.context import SpawnProcess
 from pathlib import Path
 
-from fault_runs import judging
-from fault_runs.auditor import Auditor
-from fault_runs.client_process import STOP, STOP_LOAD, WATCHERS_EACH
-from fault_runs.client_process import main as client_main
-from fault_runs.ending import (
+from fault_runs.checks import judging
+from fault_runs.checks.ending import (
     Summaries,
     check_again,
     check_guarded,
@@ -27,13 +24,16 @@ from fault_runs.ending import (
     final_state,
     guarded_count,
 )
+from fault_runs.clients.auditor import Auditor
+from fault_runs.clients.client_process import STOP, STOP_LOAD, WATCHERS_EACH
+from fault_runs.clients.client_process import main as client_main
+from fault_runs.clients.recipe_users import check_recipes
+from fault_runs.clients.workers import Plan
 from fault_runs.machines import Machines
 from fault_runs.monitor import Monitor
 from fault_runs.nemesis import Nemesis
-from fault_runs.recipe_users import check_recipes
 from fault_runs.report import Report
 from fault_runs.schedule import storms
-from fault_runs.workers import Plan
 from node_processes import eventually
 
 from metastore.client import Client

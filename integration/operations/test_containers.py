@@ -15,8 +15,8 @@ from typing import Any
 import kubernetes_validate
 import pytest
 import yaml
-from containers import ROOT, Container, Image, build, instructions
 from node_processes import eventually
+from operator_tools.containers import ROOT, Container, Image, build, instructions
 
 from metastore.node.settings.schema import schema
 from metastore.node.settings.sources import load

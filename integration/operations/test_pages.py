@@ -9,10 +9,10 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+from hardware.small_disks import DiskRefused, SmallDisk
 from node_processes import FAULTY_NODE, eventually
-from operated_cluster import ROOT, OperatedCluster, operated_cluster, steps_of
-from small_disks import DiskRefused, SmallDisk
-from systemctl import UNITS
+from operator_tools.operated_cluster import ROOT, OperatedCluster, operated_cluster, steps_of
+from operator_tools.systemctl import UNITS
 
 from metastore.client import Client
 

@@ -1,6 +1,6 @@
 """Defines a fault: one changed source line, its effect, and the test that must detect it.
 
-The faults are listed in faults_*.py. copies.py applies a fault to a copy of the tree, and trying.py
+The faults are listed in catalog/. copies.py applies a fault to a copy of the tree, and trying.py
 runs its test there. This module runs nothing.
 """
 

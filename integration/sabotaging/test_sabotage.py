@@ -16,7 +16,7 @@ import pytest
 from environment import PACKAGE_FOLDERS, ROOT
 from rich.console import Console
 from sabotaging import session
-from sabotaging.all_faults import FAULTS
+from sabotaging.catalog.all_faults import FAULTS
 from sabotaging.copies import Copy
 from sabotaging.faults import AREAS, Fault, Misfit, problems, sabotaged
 from sabotaging.trying import Case, Outcome, Report, Result, Running, Verdict, try_fault

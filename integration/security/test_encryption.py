@@ -8,8 +8,8 @@ import secrets
 from collections.abc import Callable
 from pathlib import Path
 
-import capture
 import pytest
+from hardware import capture
 from node_keys import Keyring
 from node_processes import SOCKETS, NodeProcesses, eventually
 from replicas import snapshots_received, wait_for_same_hash

@@ -13,10 +13,10 @@ from pathlib import Path
 import pytest
 import zmq
 from click.testing import CliRunner
-from load import Written, start_writers
 from node_keys import Grant, Keyring, check_logged_once, plaintext_member, refusals_logged
 from node_processes import NodeProcesses, eventually
 from replicas import details, snapshots_received, wait_for_same_hash
+from workloads.load import Written, start_writers
 
 from metastore.client import Client, PermissionDenied, Unavailable, ops
 from metastore.client.command.main import cli

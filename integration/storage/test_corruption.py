@@ -10,8 +10,8 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from altered_replicas import alter
 from gateways import GatewayCluster, is_healthy
+from hardware.altered_replicas import alter
 from member_states import wait_registered
 from node_processes import BOTH_ENGINES, NodeProcesses, eventually
 from replicas import at_node, details, wait_applied

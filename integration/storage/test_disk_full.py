@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 from failed_starts import last_line
+from hardware.small_disks import DiskRefused, SmallDisk
 from lagging_followers import all_hold_the_same
 from node_processes import BOTH_ENGINES, NodeProcesses, eventually
-from small_disks import DiskRefused, SmallDisk
 
 from metastore.client import Client
 from metastore.client.errors import MetastoreError

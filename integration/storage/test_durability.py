@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable
 
 import pytest
-from lost_power import log_files
+from hardware.lost_power import log_files
 from node_processes import BOTH_ENGINES, NodeProcesses, eventually
 
 from metastore.client import Client

@@ -20,10 +20,10 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
-import memory_limit
 import pytest
-from filling import fill, some_are_right
+from hardware import memory_limit
 from node_processes import NodeProcesses, ask_status, eventually
+from workloads.filling import fill, some_are_right
 
 from metastore.client import Client
 

@@ -6,9 +6,9 @@ The same tests without syncs must detect lost writes. Otherwise the tests would 
 from collections.abc import Callable, Sequence
 
 import pytest
-from load import Writer, Written, start_writers
-from lost_power import faults_that_note_syncs, lose_power
+from hardware.lost_power import faults_that_note_syncs, lose_power
 from node_processes import BOTH_ENGINES, NodeProcesses, eventually
+from workloads.load import Writer, Written, start_writers
 
 WRITES_AT_LEAST = 100
 CHUNKS, WRITES_A_CHUNK = 5, 200

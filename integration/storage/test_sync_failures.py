@@ -5,7 +5,7 @@ the affected writes. It must be able to start again.
 from collections.abc import Callable
 
 import pytest
-from lost_power import faults_that_note_syncs, lose_power
+from hardware.lost_power import faults_that_note_syncs, lose_power
 from node_processes import BOTH_ENGINES, NodeProcesses
 
 from metastore.client import Client

@@ -9,7 +9,7 @@ from queue import Queue
 
 import pytest
 from founding import founders
-from open_directories import copy_open_directory
+from hardware.open_directories import copy_open_directory
 
 from metastore.engines.contract import LogRecord
 from metastore.node.membership.member_record import MemberRecord

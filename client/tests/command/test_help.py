@@ -22,7 +22,7 @@ from metastore.client.command.terminal.forwarding import ForwardingCommand
 from metastore.client.command.terminal.printing import write_table
 from metastore.node.exit_codes import ExitCode as NodeExitCode
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 GUIDE = ROOT / "docs" / "guide"
 WIDTHS = (80, 120)
 # Commands without -o. They only confirm what they did, and the exit code says the same.

@@ -15,7 +15,7 @@ from metastore.client.command.local import folders, layout, processes, status
 from metastore.client.command.local.layout import ClusterLayout, LayoutFailed, NodeLayout
 from metastore.client.command.local.session import LaunchFailed, Session
 
-STUB = Path(__file__).parent / "stub_node.py"
+STUB = Path(__file__).parents[1] / "stub_node.py"
 Make = Callable[[str], Session]
 
 

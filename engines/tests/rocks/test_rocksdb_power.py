@@ -12,10 +12,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from open_directories import copy_open_directory
+from hardware.open_directories import copy_open_directory
+from rocks.test_rocksdb_crashes import counted, counter_of, entry
 from rocks_crashes import CutDriver, CutFiles, Power, PowerLoss
 from rocksdb_files import newest_wal
-from test_rocksdb_crashes import counted, counter_of, entry
 
 from metastore.engines.rocksdb.binding import Write
 from metastore.engines.rocksdb.opening import open_database

@@ -11,8 +11,8 @@ import time
 from collections.abc import Callable
 
 import pytest
-from load import Written, start_writers, terms
 from node_processes import BOTH_ENGINES, NodeProcesses
+from workloads.load import Written, start_writers, terms
 
 ROUNDS = int(os.environ.get("METASTORE_CRASH_ROUNDS", "3"))
 SEED = int(os.environ.get("METASTORE_CRASH_SEED", "1"))

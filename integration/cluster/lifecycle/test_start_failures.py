@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import pytest
 from failed_starts import last_line
-from lost_power import log_files
+from hardware.lost_power import log_files
 from node_processes import BOTH_ENGINES, NodeProcesses
 
 from metastore.node.exit_codes import ExitCode

@@ -1,6 +1,6 @@
 """Scenarios for test_etcdctl.py, part 3: users, roles and permissions.
 
-Part 1 (etcdctl_keys.py) describes the format. At the end, the scenarios delete their users and
+Part 1 (key_scenarios.py) describes the format. At the end, the scenarios delete their users and
 disable authentication.
 """
 

@@ -1,6 +1,6 @@
 """Scenarios for test_etcdctl.py, part 2: endpoints, members, alarms and snapshots.
 
-Part 1 (etcdctl_keys.py) describes the format. Each scenario undoes its changes to the cluster at
+Part 1 (key_scenarios.py) describes the format. Each scenario undoes its changes to the cluster at
 its end.
 """
 

@@ -1,6 +1,6 @@
 """Runs scenarios with etcdctl against one cluster and returns its output.
 
-etcdctl_keys.py describes the format of scenarios. etcdctl_words.py replaces the parts of the output
+key_scenarios.py describes the format of scenarios. words.py replaces the parts of the output
 that differ between clusters.
 """
 
@@ -16,8 +16,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from command_line.words import Cluster, Member, Words, protobuf
 from etcd_tools import BINARIES
-from etcdctl_words import Cluster, Member, Words, protobuf
 from node_processes import eventually
 
 PROGRAMS = {"3.5": BINARIES / "etcdctl", "3.4": Path("/usr/bin/etcdctl")}

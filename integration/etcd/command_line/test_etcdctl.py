@@ -1,6 +1,6 @@
 """Runs all commands of an unchanged etcdctl. Their output must be the same as with a real etcd.
 
-The scenarios are in etcdctl_keys.py, etcdctl_cluster.py and etcdctl_access.py. They share one
+The scenarios are in key_scenarios.py, etcdctl_cluster.py and etcdctl_access.py. They share one
 cluster of three nodes for each engine, and one cluster of real etcd members.
 """
 
@@ -12,12 +12,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from command_line.access_scenarios import ACCESS
+from command_line.cluster_scenarios import CLUSTER
+from command_line.key_scenarios import KEYS
+from command_line.runs import PROGRAMS, Outcome, Run, made_by, post, steps_of
+from command_line.systems import NamedNodes
 from etcd_tools import done, run
-from etcdctl_access import ACCESS
-from etcdctl_cluster import CLUSTER
-from etcdctl_keys import KEYS
-from etcdctl_runs import PROGRAMS, Outcome, Run, made_by, post, steps_of
-from etcdctl_systems import NamedNodes
 from gateways import EtcdCluster
 from node_processes import eventually
 

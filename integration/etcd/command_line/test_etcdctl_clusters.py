@@ -11,11 +11,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from command_line.cluster_scenarios import FULL
+from command_line.runs import Outcome, Run, steps_of
+from command_line.systems import GrowingEtcd, GrowingNodes, NamedNodes
 from etcd_process import EtcdProcess
 from etcd_tools import BINARIES, all_keys, done, run
-from etcdctl_cluster import FULL
-from etcdctl_runs import Outcome, Run, steps_of
-from etcdctl_systems import GrowingEtcd, GrowingNodes, NamedNodes
 from gateways import GatewayCluster, is_healthy
 from node_processes import LOOPBACK, eventually
 

@@ -4,7 +4,7 @@ import re
 from collections.abc import Callable, Iterator
 
 import pytest
-from browser import CHROMIUM, running_browser
+from operator_tools.browser import CHROMIUM, running_browser
 
 from metastore.testing import LocalCluster
 

@@ -11,11 +11,11 @@ from typing import Any
 import grpc
 import pytest
 import zmq
-from auth_steps import LIAR, NOBODY, add, change, everything, get, give, log_in
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 from etcd_process import EtcdProcess
 from node_processes import NodeProcesses
+from services.auth_steps import LIAR, NOBODY, add, change, everything, get, give, log_in
 
 from metastore.api.access.authenticator import INVALID_TOKEN, Authenticator
 from metastore.api.calls import ApiError, Caller, Method, methods

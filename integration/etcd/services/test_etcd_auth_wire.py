@@ -14,10 +14,10 @@ from typing import Any
 
 import grpc
 import pytest
-from auth_steps import LIAR, NOBODY, READ, WRITE, add, change, get, give, grant
 from etcd_process import EtcdProcess
 from google.protobuf import json_format
 from node_processes import BOTH_ENGINES
+from services.auth_steps import LIAR, NOBODY, READ, WRITE, add, change, get, give, grant
 
 from metastore.api.protocol.messages import pool, rpc
 

@@ -15,8 +15,8 @@ import grpc
 import pytest
 import zmq
 from etcd_process import EtcdProcess
-from kv_requests import EVERYTHING, MANY, Drawing, Request, limits, many_keys, oddities
 from node_processes import BOTH_ENGINES, NodeProcesses
+from services.kv_requests import EVERYTHING, MANY, Drawing, Request, limits, many_keys, oddities
 
 from metastore.api.calls import ApiError, Caller, Method, methods
 from metastore.api.node_client import NodeClient

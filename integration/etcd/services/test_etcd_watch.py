@@ -12,8 +12,8 @@ import pytest
 from etcd_process import EtcdProcess
 from line_scenarios import LINES
 from node_processes import NodeProcesses
-from watch_scenarios import WATCHES
-from watch_systems import Etcd, Ours, System
+from services.watch_scenarios import WATCHES
+from services.watch_systems import Etcd, Ours, System
 
 Scenario = Callable[[System], Awaitable[Any]]
 

@@ -13,7 +13,7 @@ import pytest
 from etcd_process import EtcdProcess
 from gateways import GatewayCluster
 from prometheus_client.parser import text_string_to_metric_families
-from web_requests import QUIRKS, REQUESTS, b64, key
+from services.web_requests import QUIRKS, REQUESTS, b64, key
 
 ANSWER_S = 10
 

@@ -11,13 +11,13 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 
 import pytest
-from compared_systems import Answer, Etcd, Node
 from etcd_process import EtcdProcess
 from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_state_machine_as_test
 from node_processes import NodeProcesses
-from operations_drawn import (
+from services.compared_systems import Answer, Etcd, Node
+from services.operations_drawn import (
     EVERYTHING,
     Drawn,
     Placing,

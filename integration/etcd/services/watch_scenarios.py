@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
 
-from watch_systems import QUIET_S, System, Talk
+from services.watch_systems import QUIET_S, System, Talk
 
 from metastore.api.protocol.messages import rpc
 

@@ -14,12 +14,12 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-from fault_runs import judging
-from fault_runs.auditor import Auditor
-from fault_runs.fenced_register import accesses
-from fault_runs.growth import trends
-from fault_runs.guarding import Holding, check_lock
-from fault_runs.holders import GUARDED, LEASES
+from fault_runs.checks import judging
+from fault_runs.checks.growth import trends
+from fault_runs.checks.guarding import Holding, check_lock
+from fault_runs.clients.auditor import Auditor
+from fault_runs.clients.fenced_register import accesses
+from fault_runs.clients.holders import GUARDED, LEASES
 from fault_runs.machines import Machines
 from fault_runs.monitor import Monitor, check_terms
 from fault_runs.nemesis import Nemesis

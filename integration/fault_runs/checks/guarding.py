@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 
-from fault_runs.fenced_register import Access
+from fault_runs.clients.fenced_register import Access
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,12 +12,12 @@ import traceback
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from fault_runs.auditor import NAME as AUDITOR
-from fault_runs.client_process import WATCHERS_EACH
-from fault_runs.linearizable import check_values
-from fault_runs.order import Round, check_order
+from fault_runs.checks.linearizable import check_values
+from fault_runs.checks.order import Round, check_order
+from fault_runs.clients.auditor import NAME as AUDITOR
+from fault_runs.clients.client_process import WATCHERS_EACH
+from fault_runs.clients.watchers import SUFFIX
 from fault_runs.records import Change, Operation, read_lines, read_operations, write_lines
-from fault_runs.watchers import SUFFIX
 
 NICE = 15
 LOOK_S = 0.5

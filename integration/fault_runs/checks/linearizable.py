@@ -6,7 +6,7 @@ This check uses only the values. order.py uses the revisions.
 
 from collections.abc import Sequence
 
-from fault_runs.as_history import as_history
+from fault_runs.checks.as_history import as_history
 from fault_runs.records import Operation
 
 from metastore.histories.search.linearizability import check_linearizability

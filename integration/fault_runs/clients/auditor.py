@@ -12,6 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
 
+from fault_runs.clients.registers import seen
 from fault_runs.records import (
     END_KEY,
     PAIR,
@@ -22,7 +23,6 @@ from fault_runs.records import (
     round_folder,
     write_lines,
 )
-from fault_runs.registers import seen
 
 from metastore.client import Client, MetastoreError, prefix_range
 

@@ -12,12 +12,12 @@ from collections.abc import Callable
 from multiprocessing.connection import Connection
 from pathlib import Path
 
-from fault_runs.holders import Leases, LockHolder
-from fault_runs.recipe_users import JobWorker, Planner
-from fault_runs.registers import Counter, Registers
-from fault_runs.round_log import RoundLog
-from fault_runs.watchers import Watcher
-from fault_runs.workers import Plan, Shared, Worker
+from fault_runs.clients.holders import Leases, LockHolder
+from fault_runs.clients.recipe_users import JobWorker, Planner
+from fault_runs.clients.registers import Counter, Registers
+from fault_runs.clients.round_log import RoundLog
+from fault_runs.clients.watchers import Watcher
+from fault_runs.clients.workers import Plan, Shared, Worker
 
 from metastore.client import Client
 

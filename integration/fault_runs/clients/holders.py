@@ -5,8 +5,8 @@ import json
 import time
 from typing import Any
 
-from fault_runs.fenced_register import FencedRegister, StaleToken
-from fault_runs.workers import Worker
+from fault_runs.clients.fenced_register import FencedRegister, StaleToken
+from fault_runs.clients.workers import Worker
 
 from metastore.client import Lease, Lock, create_revision, ops
 from metastore.client.errors import ClientMisused, LeaseLost, MetastoreError, OutcomeUnknown

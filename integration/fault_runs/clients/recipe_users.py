@@ -10,9 +10,9 @@ from collections.abc import Collection, Iterable, Sequence
 from pathlib import Path
 from typing import Any
 
-from fault_runs.guarding import Holding, check_holdings
+from fault_runs.checks.guarding import Holding, check_holdings
+from fault_runs.clients.workers import Worker
 from fault_runs.records import read_lines
-from fault_runs.workers import Worker
 
 from metastore.client import Client, Leadership
 from metastore.client.errors import MetastoreError, TimedOut

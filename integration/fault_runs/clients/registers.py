@@ -5,8 +5,8 @@ counters.
 from collections.abc import Sequence
 from typing import Any
 
+from fault_runs.clients.workers import Worker
 from fault_runs.records import PAIR, REGISTERS, Operation, Seen, Version, prefix_of
-from fault_runs.workers import Worker
 
 from metastore.client import ops, value, version
 from metastore.client.results import BatchResult, KeyValue, RangeResult

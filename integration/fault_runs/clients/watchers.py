@@ -7,8 +7,8 @@ import traceback
 from collections import defaultdict
 from typing import Any
 
+from fault_runs.clients.workers import Shared
 from fault_runs.records import END_KEY, PREFIX, Change, round_folder, round_of, write_lines
-from fault_runs.workers import Shared
 
 from metastore.client import Client, Event, MetastoreError, Watch
 

@@ -15,8 +15,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from fault_runs.clients.round_log import OVER, RoundLog
 from fault_runs.records import FAILURE, SUCCESS, UNKNOWN, Operation
-from fault_runs.round_log import OVER, RoundLog
 
 from metastore.client import Client
 from metastore.client.errors import MetastoreError, OutcomeUnknown, Unavailable

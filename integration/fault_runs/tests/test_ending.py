@@ -5,7 +5,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from fault_runs.ending import check_guarded, check_locks, check_logs
+from fault_runs.checks.ending import check_guarded, check_locks, check_logs
 from fault_runs.monitor import Monitor, check_terms, term_bound
 from fault_runs.report import Report
 

@@ -3,9 +3,9 @@
 from pathlib import Path
 
 import pytest
-from fault_runs.fenced_register import Access, FencedRegister, StaleToken, accesses
-from fault_runs.growth import MORE_MAX, SAMPLES_MIN, WARM_UP_SHARE, Sample, trends
-from fault_runs.guarding import Holding, check_lock
+from fault_runs.checks.growth import MORE_MAX, SAMPLES_MIN, WARM_UP_SHARE, Sample, trends
+from fault_runs.checks.guarding import Holding, check_lock
+from fault_runs.clients.fenced_register import Access, FencedRegister, StaleToken, accesses
 
 GOOD = [Holding("a", 5, 0.0, 1.0), Holding("b", 7, 2.0, 3.0), Holding("a", 9, 4.0, 4.0)]
 

@@ -3,7 +3,7 @@
 from dataclasses import replace
 from typing import Any
 
-from fault_runs.linearizable import check_values
+from fault_runs.checks.linearizable import check_values
 from fault_runs.records import FAILURE, SUCCESS, UNKNOWN, Operation, Version
 
 

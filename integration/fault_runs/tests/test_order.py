@@ -3,7 +3,7 @@
 from dataclasses import replace
 from typing import Any
 
-from fault_runs.order import Round, check_order
+from fault_runs.checks.order import Round, check_order
 from fault_runs.records import FAILURE, SUCCESS, UNKNOWN, Change, Operation, Version
 
 

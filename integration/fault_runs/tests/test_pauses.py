@@ -13,9 +13,9 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 
 import pytest
-from load import Written, start_writers, terms
 from node_processes import NodeProcesses, eventually
 from replicas import at_node, paused, wait_for_same_hash
+from workloads.load import Written, start_writers, terms
 
 from metastore.client import Client, MetastoreError, OutcomeUnknown
 from metastore.testing.links import Link, links

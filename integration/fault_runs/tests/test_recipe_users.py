@@ -1,7 +1,7 @@
 """The checks of the recipes find lost and doubled jobs."""
 
 import pytest
-from fault_runs.recipe_users import ADDED, DONE, DOUBTFUL, check_jobs
+from fault_runs.clients.recipe_users import ADDED, DONE, DOUBTFUL, check_jobs
 
 ONE = [ADDED, "a/1"]
 

@@ -10,10 +10,10 @@ import threading
 from collections.abc import Callable
 
 import pytest
-from load import terms
-from lost_power import faults_that_note_syncs, lose_power
+from hardware.lost_power import faults_that_note_syncs, lose_power
 from node_processes import BOTH_ENGINES, NodeProcesses
 from replicas import wait_for_same_hash
+from workloads.load import terms
 
 from metastore.client import Client
 

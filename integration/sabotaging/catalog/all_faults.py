@@ -1,30 +1,30 @@
 """All faults of all lists, in the order of the areas."""
 
+from sabotaging.catalog.client.calls import CLIENT
+from sabotaging.catalog.client.connections import CONNECTIONS
+from sabotaging.catalog.client.locks import LINE
+from sabotaging.catalog.client.pipeline import PIPELINE
+from sabotaging.catalog.client.recipes import RECIPES
+from sabotaging.catalog.costs import COSTS
+from sabotaging.catalog.engines_log import ENGINES_LOG
+from sabotaging.catalog.engines_state import ENGINES_STATE
+from sabotaging.catalog.files import FILES
+from sabotaging.catalog.gateway import GATEWAY
+from sabotaging.catalog.keys import KEYS
+from sabotaging.catalog.node.answers import ANSWERS
+from sabotaging.catalog.node.checking import CHECKING
+from sabotaging.catalog.node.core_log import CORE_LOG
+from sabotaging.catalog.node.core_votes import CORE_VOTES
+from sabotaging.catalog.node.forwarding import FORWARDING
+from sabotaging.catalog.node.foundings import FOUNDINGS
+from sabotaging.catalog.node.members import MEMBERS
+from sabotaging.catalog.node.offline import OFFLINE
+from sabotaging.catalog.node.operating import OPERATOR
+from sabotaging.catalog.node.reads import READS
+from sabotaging.catalog.node.recovery import RECOVERY
+from sabotaging.catalog.node.runtime import NODE
+from sabotaging.catalog.transport import TRANSPORT
 from sabotaging.faults import Fault
-from sabotaging.faults_answers import ANSWERS
-from sabotaging.faults_checking import CHECKING
-from sabotaging.faults_client import CLIENT
-from sabotaging.faults_connections import CONNECTIONS
-from sabotaging.faults_core_log import CORE_LOG
-from sabotaging.faults_core_votes import CORE_VOTES
-from sabotaging.faults_costs import COSTS
-from sabotaging.faults_engines_log import ENGINES_LOG
-from sabotaging.faults_engines_state import ENGINES_STATE
-from sabotaging.faults_files import FILES
-from sabotaging.faults_forwarding import FORWARDING
-from sabotaging.faults_foundings import FOUNDINGS
-from sabotaging.faults_gateway import GATEWAY
-from sabotaging.faults_keys import KEYS
-from sabotaging.faults_locks import LINE
-from sabotaging.faults_members import MEMBERS
-from sabotaging.faults_node import NODE
-from sabotaging.faults_offline import OFFLINE
-from sabotaging.faults_operator import OPERATOR
-from sabotaging.faults_pipeline import PIPELINE
-from sabotaging.faults_reads import READS
-from sabotaging.faults_recipes import RECIPES
-from sabotaging.faults_recovery import RECOVERY
-from sabotaging.faults_transport import TRANSPORT
 
 FAULTS: tuple[Fault, ...] = (
     *(*CORE_VOTES, *CORE_LOG),

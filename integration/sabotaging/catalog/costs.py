@@ -21,7 +21,7 @@ COSTS: tuple[Fault, ...] = (
             "minutes."
         ),
         caught_by=(
-            "engines/tests/test_rocksdb_steps.py::"
+            "engines/tests/rocks/test_rocksdb_steps.py::"
             "test_compaction_of_new_keys_does_not_visit_rows_deleted_by_earlier_compactions"
         ),
     ),
@@ -32,7 +32,7 @@ COSTS: tuple[Fault, ...] = (
         after="options = _read_options(end)",
         breaks="A read at an old revision becomes slower with every deleted version.",
         caught_by=(
-            "engines/tests/test_rocksdb_steps.py::"
+            "engines/tests/rocks/test_rocksdb_steps.py::"
             "test_looking_up_a_new_key_at_an_old_revision_visits_few_deleted_versions"
         ),
     ),
@@ -44,7 +44,7 @@ COSTS: tuple[Fault, ...] = (
         inside="OverlaidFamily.read",
         breaks="Each read of the first item in a queue visits all items that were removed before.",
         caught_by=(
-            "engines/tests/test_rocksdb_steps.py::"
+            "engines/tests/rocks/test_rocksdb_steps.py::"
             "test_reading_the_holder_of_a_lock_does_not_visit_the_keys_of_former_holders"
         ),
     ),
@@ -55,7 +55,7 @@ COSTS: tuple[Fault, ...] = (
         after="pieces = [(start, end)]",
         breaks="A transaction on a much used lock visits the keys of all former holders.",
         caught_by=(
-            "engines/tests/test_rocksdb_steps.py::"
+            "engines/tests/rocks/test_rocksdb_steps.py::"
             "test_reads_between_the_writes_of_a_batch_do_not_visit_the_keys_of_former_holders"
         ),
     ),
@@ -67,7 +67,7 @@ COSTS: tuple[Fault, ...] = (
         inside="OverlaidFamily.set",
         breaks="Range reads do not return a key that was written.",
         caught_by=(
-            "engines/tests/test_rocksdb_steps.py::"
+            "engines/tests/rocks/test_rocksdb_steps.py::"
             "test_reading_the_holder_of_a_lock_does_not_visit_the_keys_of_former_holders"
         ),
     ),
@@ -78,7 +78,7 @@ COSTS: tuple[Fault, ...] = (
         after="pass",
         breaks="After a compaction of millions of versions, the node stops for seconds.",
         caught_by=(
-            "engines/tests/test_memory_records.py::"
+            "engines/tests/memory/test_memory_records.py::"
             "test_changes_are_freed_slice_by_slice_and_not_all_at_once"
         ),
     ),
@@ -89,7 +89,7 @@ COSTS: tuple[Fault, ...] = (
         after="newest = dict(enumerate(changes[start:last]))",
         breaks="The time to compact a key grows with the square of its number of versions.",
         caught_by=(
-            "engines/tests/test_memory_records.py::"
+            "engines/tests/memory/test_memory_records.py::"
             "test_a_compaction_slice_removes_the_versions_of_a_key_in_one_step"
         ),
     ),
@@ -100,7 +100,7 @@ COSTS: tuple[Fault, ...] = (
         after="place += 1",
         breaks="Each put on a lease with many keys stops every node for a moment.",
         caught_by=(
-            "engines/tests/test_auth_guard.py::"
+            "engines/tests/state/test_auth_guard.py::"
             "test_a_put_on_a_lease_does_not_check_every_key_of_the_lease"
         ),
     ),
@@ -111,7 +111,7 @@ COSTS: tuple[Fault, ...] = (
         after="if False:",
         breaks="All nodes stop serving requests until the last key is deleted.",
         caught_by=(
-            "node/tests/test_large_writes.py::"
+            "node/tests/serving/test_large_writes.py::"
             "test_a_request_that_would_delete_too_many_keys_is_refused"
         ),
     ),
@@ -124,7 +124,7 @@ COSTS: tuple[Fault, ...] = (
             "Every replica builds gigabytes of replies, and builds them again after each restart."
         ),
         caught_by=(
-            "engines/tests/test_contract_costs.py::"
+            "engines/tests/contract/test_contract_costs.py::"
             "test_lists_of_leases_or_users_in_a_write_request_have_a_read_cost"
         ),
     ),
@@ -135,7 +135,7 @@ COSTS: tuple[Fault, ...] = (
         after='return b""',
         breaks="With thousands of watches, a node spends all its time on these comparisons.",
         caught_by=(
-            "engines/tests/test_range_index.py::"
+            "engines/tests/reading/test_range_index.py::"
             "test_finding_the_ranges_of_a_key_does_not_examine_all_ranges"
         ),
     ),
@@ -146,7 +146,7 @@ COSTS: tuple[Fault, ...] = (
         after="list(self._state.all_facts()),",
         breaks="With many leases, the node sends no heartbeats for half a second.",
         caught_by=(
-            "engines/tests/test_snapshot_writing.py::"
+            "engines/tests/snapshots/test_snapshot_writing.py::"
             "test_snapshots_and_digests_encode_leases_and_sessions_in_a_background_thread"
         ),
     ),
@@ -157,7 +157,7 @@ COSTS: tuple[Fault, ...] = (
         after="if False:",
         breaks="When the lease ends, all its keys are deleted in one long step.",
         caught_by=(
-            "node/tests/test_large_writes.py::"
+            "node/tests/serving/test_large_writes.py::"
             "test_a_lease_gets_only_as_many_keys_as_can_be_deleted_at_once"
         ),
     ),
@@ -168,7 +168,7 @@ COSTS: tuple[Fault, ...] = (
         after="if False:",
         breaks="The nodes serve no requests until all keys of these leases are deleted.",
         caught_by=(
-            "node/tests/test_leader_tasks.py::"
+            "node/tests/services/test_leader_tasks.py::"
             "test_one_entry_expires_only_leases_with_a_limited_number_of_keys"
         ),
     ),
@@ -180,7 +180,7 @@ COSTS: tuple[Fault, ...] = (
         after="pass",
         breaks="A read with a small limit takes longer, the larger the range is.",
         caught_by=(
-            "engines/tests/test_rocksdb_steps.py::"
+            "engines/tests/rocks/test_rocksdb_steps.py::"
             "test_a_range_that_is_read_in_pages_is_counted_once"
         ),
     ),
@@ -195,7 +195,7 @@ COSTS: tuple[Fault, ...] = (
             "node for up to a second."
         ),
         caught_by=(
-            "engines/tests/test_rocksdb_driver.py::"
+            "engines/tests/rocks/test_rocksdb_driver.py::"
             "test_the_database_is_flushed_before_a_checkpoint_is_created"
         ),
     ),
@@ -206,7 +206,7 @@ COSTS: tuple[Fault, ...] = (
         after="return 0",
         breaks="A leader that counts a million keys sends no heartbeats during this time.",
         caught_by=(
-            "engines/tests/test_contract_costs.py::"
+            "engines/tests/contract/test_contract_costs.py::"
             "test_a_large_range_is_counted_in_slices_while_clients_write"
         ),
     ),
@@ -220,7 +220,7 @@ COSTS: tuple[Fault, ...] = (
             "starts again and again."
         ),
         caught_by=(
-            "engines/tests/test_contract_costs.py::"
+            "engines/tests/contract/test_contract_costs.py::"
             "test_a_request_that_counts_many_ranges_is_answered"
         ),
     ),
@@ -231,7 +231,7 @@ COSTS: tuple[Fault, ...] = (
         after="if False:",
         breaks="A leader that skips a million newer keys sends no heartbeats during this time.",
         caught_by=(
-            "engines/tests/test_contract_costs.py::"
+            "engines/tests/contract/test_contract_costs.py::"
             "test_a_page_of_an_old_revision_is_read_in_slices_if_most_keys_are_newer"
         ),
     ),
@@ -242,7 +242,7 @@ COSTS: tuple[Fault, ...] = (
         after="pass",
         breaks="A read of a large range gets no reply.",
         caught_by=(
-            "node/tests/test_store_reader.py::"
+            "node/tests/serving/test_store_reader.py::"
             "test_a_count_that_takes_several_turns_delays_no_other_read"
         ),
     ),
@@ -253,7 +253,7 @@ COSTS: tuple[Fault, ...] = (
         after="passed = list(versions)",
         breaks="A page with keys that are written often stops the node for a second.",
         caught_by=(
-            "engines/tests/test_rocksdb_steps.py::"
+            "engines/tests/rocks/test_rocksdb_steps.py::"
             "test_a_read_of_an_old_revision_skips_most_versions_of_a_key"
         ),
     ),
@@ -264,7 +264,7 @@ COSTS: tuple[Fault, ...] = (
         after="for record in list(versions):",
         breaks="During a comparison, all nodes can run out of memory at the same time.",
         caught_by=(
-            "engines/tests/test_long_histories.py::"
+            "engines/tests/contract/test_long_histories.py::"
             "test_hashes_and_digests_are_computed_without_holding_all_versions_of_a_key"
         ),
     ),
@@ -275,7 +275,7 @@ COSTS: tuple[Fault, ...] = (
         after="pass",
         breaks="A range read in pages stops the node for seconds at each page.",
         caught_by=(
-            "engines/tests/test_contract_costs.py::"
+            "engines/tests/contract/test_contract_costs.py::"
             "test_a_range_that_is_read_in_pages_at_an_old_revision_is_read_once"
         ),
     ),
@@ -286,7 +286,7 @@ COSTS: tuple[Fault, ...] = (
         after="pass",
         breaks="Clients get a number of keys that is too low.",
         caught_by=(
-            "engines/tests/test_rocksdb_steps.py::"
+            "engines/tests/rocks/test_rocksdb_steps.py::"
             "test_a_range_that_is_read_in_pages_is_counted_once"
         ),
     ),
@@ -297,7 +297,7 @@ COSTS: tuple[Fault, ...] = (
         after="if False:",
         breaks="A large delete delays all requests twice: on the leader, then on the followers.",
         caught_by=(
-            "node/tests/test_effects.py::"
+            "node/tests/loop/test_effects.py::"
             "test_new_entries_are_sent_before_committed_ones_are_applied"
         ),
     ),
@@ -308,7 +308,7 @@ COSTS: tuple[Fault, ...] = (
         after="if isinstance(message, AppendEntries) and message.entries:",
         breaks="The leader waits for a quorum until its followers have applied large entries.",
         caught_by=(
-            "node/tests/test_effects.py::test_an_acknowledgement_is_sent_before_entries_are_applied"
+            "node/tests/loop/test_effects.py::test_an_acknowledgement_is_sent_before_entries_are_applied"
         ),
     ),
     Fault(
@@ -318,7 +318,7 @@ COSTS: tuple[Fault, ...] = (
         after="INFLIGHT_BYTES_MAX = 64 << 20",
         breaks="All clients wait for almost a second while a node joins.",
         caught_by=(
-            "integration/simulator/tests/test_catching_up.py::"
+            "integration/simulator/tests/scenarios/test_catching_up.py::"
             "test_a_leader_sends_a_large_backlog_in_small_portions"
         ),
     ),
@@ -331,7 +331,7 @@ COSTS: tuple[Fault, ...] = (
             "The thread that writes the snapshot holds Python's global lock, and all requests wait."
         ),
         caught_by=(
-            "engines/tests/test_snapshot_format.py::test_writing_a_snapshot_pauses_after_each_block"
+            "engines/tests/snapshots/test_snapshot_format.py::test_writing_a_snapshot_pauses_after_each_block"
         ),
     ),
     Fault(
@@ -356,7 +356,7 @@ COSTS: tuple[Fault, ...] = (
         before="if node.reads.pending.must_ask:",
         after="if False:",
         breaks="Now and then a read takes 200 ms, although the cluster is idle.",
-        caught_by="integration/simulator/tests/test_latency.py::test_no_request_waits_for_a_tick",
+        caught_by="integration/simulator/tests/scenarios/test_latency.py::test_no_request_waits_for_a_tick",
     ),
     Fault(
         name="a snapshot of the memory engine is always written at full speed",
@@ -364,7 +364,7 @@ COSTS: tuple[Fault, ...] = (
         before="lambda seconds: self._work.pause(SLOW_PAUSE_S if may_be_slow() else seconds),",
         after="self._work.pause,",
         breaks="Puts lose 40 % of their speed while a large store writes a snapshot.",
-        caught_by="engines/tests/test_contract_snapshots.py::"
+        caught_by="engines/tests/contract/test_contract_snapshots.py::"
         "test_a_slow_snapshot_pauses_longer_until_it_must_hurry",
     ),
     Fault(
@@ -373,7 +373,7 @@ COSTS: tuple[Fault, ...] = (
         before="is_next_due = self._is_due(self._store.last_applied - index)",
         after="is_next_due = False",
         breaks="Under heavy writes, the log and the history grow far beyond their limits.",
-        caught_by="node/tests/test_snapshots.py::test_a_save_is_slow_until_the_next_one_is_due",
+        caught_by="node/tests/storage/test_snapshots.py::test_a_save_is_slow_until_the_next_one_is_due",
     ),
     Fault(
         name="a backup waits for a slow snapshot",
@@ -381,6 +381,6 @@ COSTS: tuple[Fault, ...] = (
         before="self._is_awaited = True",
         after="pass",
         breaks="A backup of a large store starts a minute late.",
-        caught_by="node/tests/test_snapshots.py::test_a_save_is_not_slow_while_a_backup_waits",
+        caught_by="node/tests/storage/test_snapshots.py::test_a_save_is_not_slow_while_a_backup_waits",
     ),
 )

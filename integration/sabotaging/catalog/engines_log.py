@@ -13,7 +13,7 @@ ENGINES_LOG: tuple[Fault, ...] = (
         after="pass",
         breaks="After a power loss, acknowledged writes are missing (A3).",
         caught_by=(
-            "engines/tests/test_log_failures.py::"
+            "engines/tests/memory/test_log_failures.py::"
             "test_no_synced_entry_is_lost_in_a_power_failure_at_any_step"
         ),
     ),
@@ -27,7 +27,7 @@ ENGINES_LOG: tuple[Fault, ...] = (
             "A2)."
         ),
         caught_by=(
-            "engines/tests/test_log_recovery.py::"
+            "engines/tests/memory/test_log_recovery.py::"
             "test_a_commit_index_beyond_the_end_of_the_log_is_lowered_with_one_warning"
         ),
     ),
@@ -38,7 +38,7 @@ ENGINES_LOG: tuple[Fault, ...] = (
         after="raise StorageFailed(str(error)) from error",
         breaks="The next sync can succeed although data of the failed sync are lost (A9).",
         caught_by=(
-            "engines/tests/test_log_failures.py::"
+            "engines/tests/memory/test_log_failures.py::"
             "test_the_log_refuses_all_calls_after_a_failed_write_or_sync"
         ),
     ),
@@ -53,7 +53,7 @@ ENGINES_LOG: tuple[Fault, ...] = (
             "(A14)."
         ),
         caught_by=(
-            "engines/tests/test_log_failures.py::"
+            "engines/tests/memory/test_log_failures.py::"
             "test_no_synced_entry_is_lost_in_a_power_failure_at_any_step"
         ),
     ),
@@ -65,7 +65,7 @@ ENGINES_LOG: tuple[Fault, ...] = (
         after="pass",
         breaks="After a power loss, entries before the next segment can be missing (A7).",
         caught_by=(
-            "engines/tests/test_log_failures.py::"
+            "engines/tests/memory/test_log_failures.py::"
             "test_the_log_syncs_the_old_segment_before_starting_a_new_one"
         ),
     ),
@@ -79,7 +79,7 @@ ENGINES_LOG: tuple[Fault, ...] = (
         after="while len(self._segments) > 1:",
         breaks="Entries after the snapshot are lost (A14).",
         caught_by=(
-            "engines/tests/test_log_recovery.py::"
+            "engines/tests/memory/test_log_recovery.py::"
             "test_compaction_keeps_every_segment_that_holds_an_entry_after_the_snapshot"
         ),
     ),
@@ -90,7 +90,7 @@ ENGINES_LOG: tuple[Fault, ...] = (
         after="pass",
         breaks="After a power loss, a segment in the middle of the log can be missing (A10).",
         caught_by=(
-            "engines/tests/test_log_failures.py::"
+            "engines/tests/memory/test_log_failures.py::"
             "test_no_synced_entry_is_lost_if_only_some_unsynced_pages_reach_the_disk"
         ),
     ),
@@ -102,7 +102,7 @@ ENGINES_LOG: tuple[Fault, ...] = (
         after="pass",
         breaks="After a power loss, the log can contain a segment without a valid start (A10).",
         caught_by=(
-            "engines/tests/test_log_failures.py::"
+            "engines/tests/memory/test_log_failures.py::"
             "test_the_log_syncs_the_old_segment_before_starting_a_new_one"
         ),
     ),
@@ -113,7 +113,7 @@ ENGINES_LOG: tuple[Fault, ...] = (
         after="pass",
         breaks="A power loss can remove a whole segment, although its entries were synced (A10).",
         caught_by=(
-            "engines/tests/test_log_failures.py::"
+            "engines/tests/memory/test_log_failures.py::"
             "test_no_synced_entry_is_lost_in_a_power_failure_at_any_step"
         ),
     ),
@@ -126,7 +126,7 @@ ENGINES_LOG: tuple[Fault, ...] = (
             "The next start does not find the entries that were appended after this record (A7)."
         ),
         caught_by=(
-            "engines/tests/test_log_tail.py::"
+            "engines/tests/memory/test_log_tail.py::"
             "test_an_entry_appended_after_a_repair_is_recovered_at_the_next_start"
         ),
     ),
@@ -141,7 +141,7 @@ ENGINES_LOG: tuple[Fault, ...] = (
             "(A3)."
         ),
         caught_by=(
-            "engines/tests/test_log_failures.py::"
+            "engines/tests/memory/test_log_failures.py::"
             "test_recovered_entries_are_durable_even_if_a_killed_process_never_synced_them"
         ),
     ),
@@ -154,7 +154,9 @@ ENGINES_LOG: tuple[Fault, ...] = (
             "The node removes acknowledged entries from its log instead of reporting the damage "
             "(A8)."
         ),
-        caught_by=("engines/tests/test_log_tail.py::test_a_lost_page_of_synced_entries_is_refused"),
+        caught_by=(
+            "engines/tests/memory/test_log_tail.py::test_a_lost_page_of_synced_entries_is_refused"
+        ),
     ),
     Fault(
         name="any damage in the newest segment is treated as an incomplete write",
@@ -163,7 +165,7 @@ ENGINES_LOG: tuple[Fault, ...] = (
         after="if end == 0 or not is_last:",
         breaks="One flipped bit removes all entries after it (A8).",
         caught_by=(
-            "engines/tests/test_log_tail.py::"
+            "engines/tests/memory/test_log_tail.py::"
             "test_a_flipped_byte_before_the_last_record_is_refused_with_file_and_position"
         ),
     ),
@@ -174,7 +176,7 @@ ENGINES_LOG: tuple[Fault, ...] = (
         after="del self.entries[index - self.first_index : index - self.first_index + 1]",
         breaks="The node can win an election with a log that no other node has (etcd#22442; A12).",
         caught_by=(
-            "engines/tests/test_log_recovery.py::"
+            "engines/tests/memory/test_log_recovery.py::"
             "test_overwritten_entries_are_not_recovered_after_a_compaction"
         ),
     ),
@@ -185,7 +187,7 @@ ENGINES_LOG: tuple[Fault, ...] = (
         after="clamped = max(commit, self.snapshot.index)",
         breaks="The node does not start, or votes as if it still had the lost entries (A4).",
         caught_by=(
-            "engines/tests/test_log_recovery.py::"
+            "engines/tests/memory/test_log_recovery.py::"
             "test_a_commit_index_beyond_the_end_of_the_log_is_lowered_with_one_warning"
         ),
     ),
@@ -196,7 +198,7 @@ ENGINES_LOG: tuple[Fault, ...] = (
         after="pass",
         breaks="The node can win an election with a log that no other node has (etcd#22442; A12).",
         caught_by=(
-            "engines/tests/test_rocksdb_log.py::"
+            "engines/tests/rocks/test_rocksdb_log.py::"
             "test_overwriting_an_entry_removes_all_later_entries_in_the_same_batch"
         ),
     ),
@@ -207,7 +209,7 @@ ENGINES_LOG: tuple[Fault, ...] = (
         after="pass",
         breaks="The log after the snapshot contains entries that were never committed (D2).",
         caught_by=(
-            "engines/tests/test_rocksdb_log.py::"
+            "engines/tests/rocks/test_rocksdb_log.py::"
             "test_a_snapshot_that_conflicts_with_the_log_removes_all_old_entries"
         ),
     ),
@@ -218,7 +220,7 @@ ENGINES_LOG: tuple[Fault, ...] = (
         after="self._take_entries(entries, apart := []) or self._driver.write(apart)",
         breaks="After a crash, the log can contain an entry without the term it came with (A5).",
         caught_by=(
-            "engines/tests/test_rocksdb_log.py::"
+            "engines/tests/rocks/test_rocksdb_log.py::"
             "test_term_and_vote_are_one_value_in_the_same_batch_as_the_entries"
         ),
     ),
@@ -229,7 +231,7 @@ ENGINES_LOG: tuple[Fault, ...] = (
         after="if len(payload) < bytes_min:",
         breaks="The node applies a damaged entry (A8).",
         caught_by=(
-            "engines/tests/test_rocksdb_log.py::"
+            "engines/tests/rocks/test_rocksdb_log.py::"
             "test_recovery_refuses_an_intact_entry_that_is_stored_under_another_index"
         ),
     ),
@@ -240,7 +242,7 @@ ENGINES_LOG: tuple[Fault, ...] = (
         after="if False:",
         breaks="The node starts with a gap in its log (A8).",
         caught_by=(
-            "engines/tests/test_rocksdb_log.py::test_recovery_refuses_damaged_and_missing_rows"
+            "engines/tests/rocks/test_rocksdb_log.py::test_recovery_refuses_damaged_and_missing_rows"
         ),
     ),
     Fault(
@@ -251,7 +253,7 @@ ENGINES_LOG: tuple[Fault, ...] = (
         after="pass",
         breaks="A power loss can undo a compaction that the node treats as complete (A14).",
         caught_by=(
-            "engines/tests/test_rocksdb_log.py::"
+            "engines/tests/rocks/test_rocksdb_log.py::"
             "test_an_append_does_not_sync_and_a_compaction_and_a_recovery_do"
         ),
     ),

@@ -13,7 +13,7 @@ ENGINES_STATE: tuple[Fault, ...] = (
         after="pass",
         breaks="After a power loss, the log continues from a state that no longer exists (D5).",
         caught_by=(
-            "engines/tests/test_snapshot_files.py::"
+            "engines/tests/memory/test_snapshot_files.py::"
             "test_a_power_loss_at_any_step_of_installing_leaves_the_old_or_the_new_state"
         ),
     ),
@@ -24,7 +24,7 @@ ENGINES_STATE: tuple[Fault, ...] = (
         after="pass",
         breaks="After a power loss, the node has the new log with the old state (A10, D5).",
         caught_by=(
-            "engines/tests/test_snapshot_files.py::"
+            "engines/tests/memory/test_snapshot_files.py::"
             "test_a_power_loss_at_any_step_of_installing_leaves_the_old_or_the_new_state"
         ),
     ),
@@ -35,7 +35,7 @@ ENGINES_STATE: tuple[Fault, ...] = (
         after="if False:",
         breaks="A node can install a damaged snapshot as its state (A8).",
         caught_by=(
-            "engines/tests/test_snapshot_format.py::"
+            "engines/tests/snapshots/test_snapshot_format.py::"
             "test_an_intact_block_of_another_snapshot_is_refused"
         ),
     ),
@@ -46,7 +46,7 @@ ENGINES_STATE: tuple[Fault, ...] = (
         after="self._files.open_read(path).close()",
         breaks="No other node can install the damaged file, and a backup of it is useless.",
         caught_by=(
-            "engines/tests/test_contract_snapshots.py::"
+            "engines/tests/contract/test_contract_snapshots.py::"
             "test_a_damaged_snapshot_file_is_not_exported_and_the_next_file_is_intact"
         ),
     ),
@@ -57,7 +57,7 @@ ENGINES_STATE: tuple[Fault, ...] = (
         after="if False:",
         breaks="The node returns to an older state, in which acknowledged writes are missing (D1).",
         caught_by=(
-            "engines/tests/test_contract_snapshots.py::test_a_snapshot_behind_the_state_is_refused"
+            "engines/tests/contract/test_contract_snapshots.py::test_a_snapshot_behind_the_state_is_refused"
         ),
     ),
     Fault(
@@ -70,7 +70,7 @@ ENGINES_STATE: tuple[Fault, ...] = (
             "(A13)."
         ),
         caught_by=(
-            "engines/tests/test_contract.py::"
+            "engines/tests/contract/test_contract.py::"
             "test_a_store_refuses_an_entry_that_does_not_follow_the_last_applied_one"
         ),
     ),
@@ -87,7 +87,7 @@ ENGINES_STATE: tuple[Fault, ...] = (
             "(A13)."
         ),
         caught_by=(
-            "engines/tests/test_rocksdb_crashes.py::"
+            "engines/tests/rocks/test_rocksdb_crashes.py::"
             "test_the_applied_index_matches_the_stored_data_after_a_crash_at_any_step"
         ),
     ),
@@ -98,7 +98,7 @@ ENGINES_STATE: tuple[Fault, ...] = (
         after="self._driver.write(writes)",
         breaks="After a restart, the node has the old state with the new log (D5).",
         caught_by=(
-            "engines/tests/test_contract_snapshots.py::"
+            "engines/tests/contract/test_contract_snapshots.py::"
             "test_an_installed_snapshot_replaces_the_state_and_is_kept_after_a_restart"
         ),
     ),
@@ -108,7 +108,7 @@ ENGINES_STATE: tuple[Fault, ...] = (
         before="self._failure = str(failure)",
         breaks="The state in memory can be ahead of the database (A9).",
         caught_by=(
-            "engines/tests/test_rocksdb_crashes.py::"
+            "engines/tests/rocks/test_rocksdb_crashes.py::"
             "test_a_failed_write_stops_the_store_until_the_store_is_opened_again"
         ),
     ),
@@ -121,7 +121,7 @@ ENGINES_STATE: tuple[Fault, ...] = (
             "entries (A14)."
         ),
         caught_by=(
-            "engines/tests/test_rocksdb_kept.py::"
+            "engines/tests/rocks/test_rocksdb_kept.py::"
             "test_a_snapshot_gets_its_final_name_after_the_database_is_synced"
         ),
     ),
@@ -135,7 +135,7 @@ ENGINES_STATE: tuple[Fault, ...] = (
             "installation (D5)."
         ),
         caught_by=(
-            "engines/tests/test_rocksdb_crashes.py::"
+            "engines/tests/rocks/test_rocksdb_crashes.py::"
             "test_an_interrupted_snapshot_install_leaves_the_old_or_the_new_state"
         ),
     ),
@@ -146,7 +146,7 @@ ENGINES_STATE: tuple[Fault, ...] = (
         after="if False:",
         breaks="The client gets an incomplete result without an error (F6).",
         caught_by=(
-            "engines/tests/test_ranges.py::"
+            "engines/tests/reading/test_ranges.py::"
             "test_the_compacted_revision_is_the_oldest_that_can_be_read"
         ),
     ),
@@ -160,7 +160,7 @@ ENGINES_STATE: tuple[Fault, ...] = (
             "revisions."
         ),
         caught_by=(
-            "engines/tests/test_mvcc.py::"
+            "engines/tests/state/test_mvcc.py::"
             "test_a_delete_removes_all_keys_of_its_range_in_one_revision"
         ),
     ),
@@ -170,7 +170,7 @@ ENGINES_STATE: tuple[Fault, ...] = (
         before="refusal = refusal or _range_problem(keys, operations)",
         breaks="An invalid transaction fails halfway, and its first writes remain.",
         caught_by=(
-            "engines/tests/test_transactions.py::"
+            "engines/tests/state/test_transactions.py::"
             "test_an_invalid_operation_in_the_chosen_branch_refuses_the_transaction"
         ),
     ),
@@ -181,7 +181,7 @@ ENGINES_STATE: tuple[Fault, ...] = (
         after="CompareTarget.CREATE: MOD,",
         breaks="After a change of a lock's value, transactions that depend on the lock fail (F5).",
         caught_by=(
-            "engines/tests/test_transactions.py::test_each_target_compares_with_each_operator"
+            "engines/tests/state/test_transactions.py::test_each_target_compares_with_each_operator"
         ),
     ),
     Fault(
@@ -191,7 +191,7 @@ ENGINES_STATE: tuple[Fault, ...] = (
         after="pass",
         breaks="The key is deleted when the old lease ends.",
         caught_by=(
-            "engines/tests/test_mvcc.py::test_a_key_is_attached_only_to_the_lease_of_its_last_put"
+            "engines/tests/state/test_mvcc.py::test_a_key_is_attached_only_to_the_lease_of_its_last_put"
         ),
     ),
     Fault(
@@ -200,7 +200,7 @@ ENGINES_STATE: tuple[Fault, ...] = (
         before="if internal[0] == entry.term:",
         after="if True:",
         breaks="A lease that was renewed at the new leader can end (F3).",
-        caught_by="engines/tests/test_leases.py::test_a_deposed_leader_cannot_let_a_lease_expire",
+        caught_by="engines/tests/state/test_leases.py::test_a_deposed_leader_cannot_let_a_lease_expire",
     ),
     Fault(
         name="a lease expires although it was renewed after the leader's check",
@@ -209,7 +209,7 @@ ENGINES_STATE: tuple[Fault, ...] = (
         after="if found is not None:",
         breaks="The client got a successful reply to the renewal, but its keys are deleted (F3).",
         caught_by=(
-            "engines/tests/test_leases.py::"
+            "engines/tests/state/test_leases.py::"
             "test_a_lease_renewed_since_its_expiry_was_proposed_does_not_expire"
         ),
     ),
@@ -220,7 +220,7 @@ ENGINES_STATE: tuple[Fault, ...] = (
         after="if 0 < remaining_s:",
         breaks="If the leader changes often, the lease never expires (F4).",
         caught_by=(
-            "engines/tests/test_leases.py::"
+            "engines/tests/state/test_leases.py::"
             "test_a_lease_checkpoint_never_extends_a_lease_and_is_ignored_after_a_renewal"
         ),
     ),
@@ -230,7 +230,7 @@ ENGINES_STATE: tuple[Fault, ...] = (
         before="self._keys.delete_keys(found.keys)",
         after="pass",
         breaks="The lock of a crashed program is never released (F5).",
-        caught_by="engines/tests/test_leases.py::test_the_expiry_of_a_lease_deletes_its_keys",
+        caught_by="engines/tests/state/test_leases.py::test_the_expiry_of_a_lease_deletes_its_keys",
     ),
     Fault(
         name="a repeated command does not get its stored reply",
@@ -239,7 +239,7 @@ ENGINES_STATE: tuple[Fault, ...] = (
         after="kept = None",
         breaks="The command is applied twice (§6.3 of the dissertation; G1).",
         caught_by=(
-            "engines/tests/test_sessions.py::"
+            "engines/tests/state/test_sessions.py::"
             "test_a_repeated_command_gets_its_first_reply_and_changes_nothing"
         ),
     ),
@@ -250,7 +250,7 @@ ENGINES_STATE: tuple[Fault, ...] = (
         after="return None",
         breaks="A late copy of an answered command is applied a second time (G1).",
         caught_by=(
-            "engines/tests/test_sessions.py::"
+            "engines/tests/state/test_sessions.py::"
             "test_a_command_whose_reply_the_client_has_already_received_is_refused"
         ),
     ),
@@ -260,7 +260,7 @@ ENGINES_STATE: tuple[Fault, ...] = (
         before="self.sessions.reply_facts(),",
         breaks="After the installation of a snapshot, a repeated command is applied twice (G1).",
         caught_by=(
-            "engines/tests/test_sessions.py::"
+            "engines/tests/state/test_sessions.py::"
             "test_session_replies_and_their_size_are_kept_after_a_reload"
         ),
     ),
@@ -271,7 +271,7 @@ ENGINES_STATE: tuple[Fault, ...] = (
         after="pass",
         breaks="The session of an active client can end while unused sessions remain (G1).",
         caught_by=(
-            "engines/tests/test_sessions.py::test_a_repeated_command_counts_as_a_use_of_its_session"
+            "engines/tests/state/test_sessions.py::test_a_repeated_command_counts_as_a_use_of_its_session"
         ),
     ),
     Fault(
@@ -281,7 +281,7 @@ ENGINES_STATE: tuple[Fault, ...] = (
         after="self._table = self._all_operations",
         breaks="The store grows until the disk is full (I2).",
         caught_by=(
-            "engines/tests/test_alarms.py::test_the_nospace_alarm_refuses_puts_and_lease_grants"
+            "engines/tests/state/test_alarms.py::test_the_nospace_alarm_refuses_puts_and_lease_grants"
         ),
     ),
     Fault(
@@ -291,7 +291,7 @@ ENGINES_STATE: tuple[Fault, ...] = (
         after="pass",
         breaks="Transactions can enlarge the store until the disk is full (I2).",
         caught_by=(
-            "engines/tests/test_alarms.py::test_the_nospace_alarm_refuses_puts_and_lease_grants"
+            "engines/tests/state/test_alarms.py::test_the_nospace_alarm_refuses_puts_and_lease_grants"
         ),
     ),
     Fault(
@@ -300,7 +300,7 @@ ENGINES_STATE: tuple[Fault, ...] = (
         before="watch.position = position",
         breaks="The watch gets the same part of the history again and again (F6).",
         caught_by=(
-            "engines/tests/test_watch_table.py::"
+            "engines/tests/reading/test_watch_table.py::"
             "test_ready_watches_share_a_slice_of_the_history_and_return_to_the_queue"
         ),
     ),
@@ -310,7 +310,7 @@ ENGINES_STATE: tuple[Fault, ...] = (
         before="self._fall_behind(revision)",
         breaks="After the installation of a snapshot, watches miss the changes in between (F6).",
         caught_by=(
-            "engines/tests/test_watch_table.py::"
+            "engines/tests/reading/test_watch_table.py::"
             "test_synced_watches_catch_up_from_the_history_after_a_gap_in_published_events"
         ),
     ),
@@ -322,7 +322,7 @@ ENGINES_STATE: tuple[Fault, ...] = (
         inside="OverlaidFamily._on_gap",
         breaks="Range reads miss a key, and replicas delete different keys.",
         caught_by=(
-            "engines/tests/test_rocksdb_overlay.py::"
+            "engines/tests/rocks/test_rocksdb_overlay.py::"
             "test_a_gap_found_by_a_scan_does_not_hide_a_row_of_the_unwritten_batch"
         ),
     ),

@@ -45,7 +45,7 @@ FILES: tuple[Fault, ...] = (
             "After a restart, a tool of another user can no longer read the identity of the node."
         ),
         caught_by=(
-            "node/tests/test_identity.py::test_a_start_keeps_the_permissions_of_the_identity_file"
+            "node/tests/storage/test_identity.py::test_a_start_keeps_the_permissions_of_the_identity_file"
         ),
     ),
     Fault(
@@ -66,7 +66,7 @@ FILES: tuple[Fault, ...] = (
         after="process = subprocess.Popen(command, env=environment)",
         breaks="Other users cannot read the files that the command creates for them.",
         caught_by=(
-            "client/tests/test_coordination_commands.py::"
+            "client/tests/command/test_coordination_commands.py::"
             "test_the_command_under_a_lock_inherits_the_umask_of_the_caller"
         ),
     ),
@@ -77,7 +77,7 @@ FILES: tuple[Fault, ...] = (
         after="return False",
         breaks="The program that reads from the FIFO waits and never gets the backup.",
         caught_by=(
-            "client/tests/test_outputs.py::"
+            "client/tests/command/test_outputs.py::"
             "test_a_backup_can_be_written_to_a_fifo_without_replacing_the_fifo"
         ),
     ),
@@ -88,7 +88,7 @@ FILES: tuple[Fault, ...] = (
         after="is_output = False",
         breaks="A backup that is written to a pipe is damaged.",
         caught_by=(
-            "client/tests/test_outputs.py::"
+            "client/tests/command/test_outputs.py::"
             "test_a_backup_to_the_standard_output_prints_its_messages_to_the_standard_error"
         ),
     ),
@@ -99,7 +99,7 @@ FILES: tuple[Fault, ...] = (
         after="if not path.exists():",
         breaks="`metastore verify` hangs, or reports an intact backup as damaged.",
         caught_by=(
-            "client/tests/test_outputs.py::"
+            "client/tests/command/test_outputs.py::"
             "test_a_fifo_as_input_is_refused_since_it_can_be_read_only_once"
         ),
         hangs=True,
@@ -113,7 +113,7 @@ FILES: tuple[Fault, ...] = (
         after="return True",
         breaks="An operator replaces a healthy node because a file belongs to another user.",
         caught_by=(
-            "node/tests/test_offline_verify.py::"
+            "node/tests/offline/test_offline_verify.py::"
             "test_a_file_that_cannot_be_read_is_not_reported_as_damaged"
         ),
     ),
@@ -123,7 +123,9 @@ FILES: tuple[Fault, ...] = (
         before="kind = StorageDamaged if _NO_FILE in text else type(error)",
         after="kind = type(error)",
         breaks="`metastore verify` does not report that a data directory is incomplete.",
-        caught_by=("node/tests/test_offline_verify_rocksdb.py::test_a_missing_manifest_is_damage"),
+        caught_by=(
+            "node/tests/offline/test_offline_verify_rocksdb.py::test_a_missing_manifest_is_damage"
+        ),
     ),
     Fault(
         name="a data directory that was read only in part is reported as intact",
@@ -132,7 +134,7 @@ FILES: tuple[Fault, ...] = (
         after="if False:",
         breaks="`metastore verify` exits with 0 although it could not read the log.",
         caught_by=(
-            "client/tests/test_offline_commands.py::"
+            "client/tests/command/test_offline_commands.py::"
             "test_an_unreadable_file_causes_exit_code_3_and_is_not_reported_as_damaged"
         ),
     ),
@@ -157,7 +159,7 @@ FILES: tuple[Fault, ...] = (
             "cannot be recovered."
         ),
         caught_by=(
-            "node/tests/test_offline_recover.py::"
+            "node/tests/offline/test_offline_recover.py::"
             "test_recover_keeps_an_intact_copy_of_the_old_directory"
         ),
     ),
@@ -168,7 +170,7 @@ FILES: tuple[Fault, ...] = (
         after="return 0",
         breaks="`metastore put KEY -` replaces the value with an empty value.",
         caught_by=(
-            "client/tests/test_closed_streams.py::"
+            "client/tests/command/test_closed_streams.py::"
             "test_put_stores_nothing_if_the_standard_input_is_closed"
         ),
     ),
@@ -179,7 +181,7 @@ FILES: tuple[Fault, ...] = (
         after="",
         breaks="`metastore put a b >&-` stores the value and ends with a traceback.",
         caught_by=(
-            "client/tests/test_closed_streams.py::"
+            "client/tests/command/test_closed_streams.py::"
             "test_commands_succeed_with_a_closed_standard_output"
         ),
     ),
@@ -190,7 +192,7 @@ FILES: tuple[Fault, ...] = (
         after="raise",
         breaks="`metastore --help | head -1` ends with the exit code of an error.",
         caught_by=(
-            "client/tests/test_closed_streams.py::"
+            "client/tests/command/test_closed_streams.py::"
             "test_a_command_exits_silently_with_141_if_its_output_pipe_is_closed"
         ),
     ),
@@ -204,7 +206,7 @@ FILES: tuple[Fault, ...] = (
             "as damaged."
         ),
         caught_by=(
-            "node/tests/test_offline_verify.py::"
+            "node/tests/offline/test_offline_verify.py::"
             "test_a_state_that_is_too_large_for_the_memory_is_not_reported_as_damaged"
         ),
     ),

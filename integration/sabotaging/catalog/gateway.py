@@ -32,7 +32,7 @@ GATEWAY: tuple[Fault, ...] = (
         after="check = link.check(caller, Need.READ, key, body.range_end, level=ReadLevel.LEASE)",
         breaks="Without a majority, clients cannot start or reopen watches.",
         caught_by=(
-            "api/services/tests/test_watch_requests.py::"
+            "api/services/tests/watch/test_watch_requests.py::"
             "test_the_permission_for_the_smallest_key_is_checked_if_a_watch_has_no_key"
         ),
     ),
@@ -43,7 +43,7 @@ GATEWAY: tuple[Fault, ...] = (
         after="elif False:",
         breaks="A slow client gets no more events of its other watches, without an error.",
         caught_by=(
-            "api/services/tests/test_watch_readers.py::"
+            "api/services/tests/watch/test_watch_readers.py::"
             "test_a_reopened_watch_without_missed_events_does_not_keep_others_closed"
         ),
     ),
@@ -87,7 +87,7 @@ GATEWAY: tuple[Fault, ...] = (
         after="pass",
         breaks="Clients never open a canceled watch again, so they miss all later events.",
         caught_by=(
-            "api/services/tests/test_watch_requests.py::"
+            "api/services/tests/watch/test_watch_requests.py::"
             "test_an_unavailable_permission_check_ends_the_stream_instead_of_the_watch"
         ),
     ),
@@ -162,7 +162,7 @@ GATEWAY: tuple[Fault, ...] = (
         after="return self",
         breaks="The gateway of a node that listens on all interfaces never reaches its node.",
         caught_by=(
-            "node/tests/test_settings_of_gateway.py::"
+            "node/tests/starting/test_settings_of_gateway.py::"
             "test_the_settings_of_the_gateway_are_passed_as_command_line_options"
         ),
     ),
@@ -172,7 +172,7 @@ GATEWAY: tuple[Fault, ...] = (
         before="if not value:",
         after="if False:",
         breaks="`metastore etcd` refuses an empty ETCD_CLIENT_CERT_AUTH, which etcd ignores.",
-        caught_by="client/tests/test_etcd_flags.py::test_empty_variables_count_as_unset",
+        caught_by="client/tests/launchers/test_etcd_flags.py::test_empty_variables_count_as_unset",
     ),
     Fault(
         name="a permission that the own node denies is not checked again by the leader",
@@ -305,7 +305,7 @@ GATEWAY: tuple[Fault, ...] = (
         after="pass",
         breaks="The watch of a slow reader ends as compacted, although no event is missing.",
         caught_by=(
-            "api/services/tests/test_watch_readers.py::"
+            "api/services/tests/watch/test_watch_readers.py::"
             "test_a_closed_watch_is_reopened_at_its_first_unread_event"
         ),
     ),
@@ -316,7 +316,7 @@ GATEWAY: tuple[Fault, ...] = (
         after="if False:",
         breaks="After a failover, a progress request is answered late or never.",
         caught_by=(
-            "client/tests/test_watch_revisions.py::"
+            "client/tests/coordination/test_watch_revisions.py::"
             "test_a_progress_request_is_repeated_after_a_reconnect"
         ),
     ),
@@ -345,7 +345,7 @@ GATEWAY: tuple[Fault, ...] = (
         inside="PageServer._read_overview",
         breaks="With users, everybody can see the addresses and the state of all nodes.",
         caught_by=(
-            "integration/etcd/test_dashboard.py::"
+            "integration/etcd/dashboard/test_dashboard.py::"
             "test_with_users_each_request_needs_a_token_and_only_root_transfers_the_leadership"
         ),
     ),
@@ -356,7 +356,7 @@ GATEWAY: tuple[Fault, ...] = (
         inside="PageServer._transfer",
         breaks="Users without the role root can interrupt all writes.",
         caught_by=(
-            "integration/etcd/test_dashboard.py::"
+            "integration/etcd/dashboard/test_dashboard.py::"
             "test_with_users_each_request_needs_a_token_and_only_root_transfers_the_leadership"
         ),
     ),

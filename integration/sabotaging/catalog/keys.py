@@ -14,7 +14,7 @@ KEYS: tuple[Fault, ...] = (
             "A client that uses the id of a former client receives the watch events of that client."
         ),
         caught_by=(
-            "transport/tests/test_connection_ids.py::test_connection_ids_are_not_predictable"
+            "transport/tests/sockets/test_connection_ids.py::test_connection_ids_are_not_predictable"
         ),
     ),
     Fault(
@@ -26,7 +26,7 @@ KEYS: tuple[Fault, ...] = (
             "Another client can use the same id later and receive the replies to the first client."
         ),
         caught_by=(
-            "transport/tests/test_connection_ids.py::"
+            "transport/tests/sockets/test_connection_ids.py::"
             "test_with_keys_a_client_that_sets_its_own_routing_id_is_refused_with_the_reason"
         ),
     ),
@@ -40,7 +40,7 @@ KEYS: tuple[Fault, ...] = (
             "again."
         ),
         caught_by=(
-            "transport/tests/test_strangers_at_a_place.py::"
+            "transport/tests/peers/test_strangers_at_a_place.py::"
             "test_a_peer_is_reached_after_another_program_answered_at_its_only_address"
         ),
     ),
@@ -54,7 +54,7 @@ KEYS: tuple[Fault, ...] = (
             "tried."
         ),
         caught_by=(
-            "transport/tests/test_strangers_at_a_place.py::"
+            "transport/tests/peers/test_strangers_at_a_place.py::"
             "test_a_program_that_never_disconnects_does_not_block_the_next_address_of_a_peer"
         ),
     ),
@@ -64,7 +64,7 @@ KEYS: tuple[Fault, ...] = (
         before="yield from order",
         breaks="In a large cluster with a key for each node, some nodes never receive a snapshot.",
         caught_by=(
-            "transport/tests/test_key_search.py::"
+            "transport/tests/encryption/test_key_search.py::"
             "test_every_key_is_tried_once_even_after_the_time_limit"
         ),
     ),
@@ -78,7 +78,7 @@ KEYS: tuple[Fault, ...] = (
             "key."
         ),
         caught_by=(
-            "transport/tests/test_key_search.py::"
+            "transport/tests/encryption/test_key_search.py::"
             "test_the_next_snapshot_begins_with_the_key_that_the_receiver_had_last"
         ),
     ),
@@ -89,7 +89,7 @@ KEYS: tuple[Fault, ...] = (
         after="if True:",
         breaks="With a stolen key, the status can be read until the connection closes.",
         caught_by=(
-            "transport/tests/test_status.py::"
+            "transport/tests/sockets/test_status.py::"
             "test_a_revoked_key_gets_permission_denied_on_its_open_connection"
         ),
     ),
@@ -103,7 +103,7 @@ KEYS: tuple[Fault, ...] = (
             "(D6)."
         ),
         caught_by=(
-            "transport/tests/test_snapshot_receiver.py::"
+            "transport/tests/snapshots/test_snapshot_receiver.py::"
             "test_the_receiver_does_not_read_the_partial_file_again_for_a_new_offer"
         ),
     ),
@@ -124,7 +124,9 @@ KEYS: tuple[Fault, ...] = (
         before="return following != (self._working_key if self._working_key in keys else keys[0])",
         after="return following != self._working_key",
         breaks="The client tries the remaining keys again and again without a pause.",
-        caught_by=("client/tests/test_keys.py::test_a_removed_server_key_is_not_tried_again"),
+        caught_by=(
+            "client/tests/connections/test_keys.py::test_a_removed_server_key_is_not_tried_again"
+        ),
     ),
     Fault(
         name="the node does not give the status socket the list of valid keys",

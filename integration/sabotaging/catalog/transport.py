@@ -5,7 +5,7 @@ References such as (H1) name scenarios in integration/README.md.
 
 from sabotaging.faults import Fault
 
-MUTE = "transport/tests/test_mute_connections.py::"
+MUTE = "transport/tests/peers/test_mute_connections.py::"
 
 TRANSPORT: tuple[Fault, ...] = (
     Fault(
@@ -15,7 +15,7 @@ TRANSPORT: tuple[Fault, ...] = (
         after="self._stop_receiver.close(0)",
         breaks="A node whose status thread fails hangs instead of ending with the error.",
         caught_by=(
-            "transport/tests/test_socket_thread.py::"
+            "transport/tests/sockets/test_socket_thread.py::"
             "test_a_thread_can_be_closed_while_it_reports_its_error"
         ),
     ),
@@ -29,7 +29,7 @@ TRANSPORT: tuple[Fault, ...] = (
             "address."
         ),
         caught_by=(
-            "transport/tests/test_host_names.py::"
+            "transport/tests/sockets/test_host_names.py::"
             "test_after_an_address_that_did_not_answer_the_next_one_is_tried"
         ),
     ),
@@ -40,7 +40,7 @@ TRANSPORT: tuple[Fault, ...] = (
         after="if False:",
         breaks="While a DNS server does not reply, all connections of a node are blocked.",
         caught_by=(
-            "transport/tests/test_host_names.py::"
+            "transport/tests/sockets/test_host_names.py::"
             "test_nodes_exchange_messages_while_a_dns_server_does_not_answer"
         ),
     ),
@@ -53,7 +53,7 @@ TRANSPORT: tuple[Fault, ...] = (
             "If another node gets the old IP address of a peer, the peer is never reached again."
         ),
         caught_by=(
-            "transport/tests/test_host_names.py::"
+            "transport/tests/sockets/test_host_names.py::"
             "test_a_peer_is_reached_though_its_name_led_to_another_node_before"
         ),
     ),
@@ -64,7 +64,7 @@ TRANSPORT: tuple[Fault, ...] = (
         after="pass",
         breaks="A member that was added while no file descriptors were free is never reached.",
         caught_by=(
-            "transport/tests/test_without_descriptors.py::"
+            "transport/tests/sockets/test_without_descriptors.py::"
             "test_a_peer_address_set_during_a_lack_of_file_descriptors_is_connected_later"
         ),
     ),
@@ -75,7 +75,7 @@ TRANSPORT: tuple[Fault, ...] = (
         after="socket.setsockopt(zmq.IPV6, int(address.is_ipv6))",
         breaks="A node that listens on all interfaces cannot be reached over IPv6.",
         caught_by=(
-            "transport/tests/test_host_names.py::"
+            "transport/tests/sockets/test_host_names.py::"
             "test_a_socket_on_all_interfaces_accepts_ipv4_and_ipv6"
         ),
     ),
@@ -86,7 +86,7 @@ TRANSPORT: tuple[Fault, ...] = (
         after="if False:",
         breaks="Votes and acknowledgements from before the restart count for the new process (H3).",
         caught_by=(
-            "transport/tests/test_peer_handshake.py::"
+            "transport/tests/peers/test_peer_handshake.py::"
             "test_an_old_incarnation_is_refused_after_a_message_of_a_newer_one"
         ),
     ),
@@ -97,7 +97,7 @@ TRANSPORT: tuple[Fault, ...] = (
         after="if False:",
         breaks="A node that lost its data can vote a second time in one term (E3).",
         caught_by=(
-            "transport/tests/test_peer_handshake.py::"
+            "transport/tests/peers/test_peer_handshake.py::"
             "test_a_new_directory_in_the_record_replaces_the_old_one_and_resets_the_incarnation"
         ),
     ),
@@ -108,7 +108,7 @@ TRANSPORT: tuple[Fault, ...] = (
         after="if False:",
         breaks="Nodes of two clusters elect a common leader (H6).",
         caught_by=(
-            "transport/tests/test_peer_handshake.py::"
+            "transport/tests/peers/test_peer_handshake.py::"
             "test_an_invalid_or_unknown_sender_is_refused_with_the_reason"
         ),
     ),
@@ -122,7 +122,7 @@ TRANSPORT: tuple[Fault, ...] = (
             "one (E8)."
         ),
         caught_by=(
-            "transport/tests/test_peer_handshake.py::"
+            "transport/tests/peers/test_peer_handshake.py::"
             "test_an_invalid_or_unknown_sender_is_refused_with_the_reason"
         ),
     ),
@@ -133,7 +133,7 @@ TRANSPORT: tuple[Fault, ...] = (
         after="if False:",
         breaks="The removed node waits without end instead of stopping (E5).",
         caught_by=(
-            "transport/tests/test_peer_handshake.py::"
+            "transport/tests/peers/test_peer_handshake.py::"
             "test_a_member_that_is_removed_is_no_longer_accepted"
         ),
     ),
@@ -144,7 +144,7 @@ TRANSPORT: tuple[Fault, ...] = (
         after="pass",
         breaks="The counters do not show that messages were lost (H1).",
         caught_by=(
-            "transport/tests/test_peer_transport.py::"
+            "transport/tests/peers/test_peer_transport.py::"
             "test_nothing_queues_for_a_peer_that_was_never_there"
         ),
     ),
@@ -155,7 +155,7 @@ TRANSPORT: tuple[Fault, ...] = (
         after='return ""',
         breaks="The leader continues as if the peer had received the message (H1).",
         caught_by=(
-            "transport/tests/test_peer_transport.py::"
+            "transport/tests/peers/test_peer_transport.py::"
             "test_nothing_queues_for_a_peer_that_was_never_there"
         ),
     ),
@@ -166,7 +166,7 @@ TRANSPORT: tuple[Fault, ...] = (
         after="pass",
         breaks="When the peer returns, it receives many outdated messages (H2).",
         caught_by=(
-            "transport/tests/test_peer_transport.py::"
+            "transport/tests/peers/test_peer_transport.py::"
             "test_nothing_queues_for_a_peer_that_was_never_there"
         ),
     ),
@@ -179,7 +179,7 @@ TRANSPORT: tuple[Fault, ...] = (
             "Damage is detected only at the end of the file, and the whole file is sent again (D6)."
         ),
         caught_by=(
-            "transport/tests/test_snapshot_receiver.py::test_a_damaged_chunk_is_requested_again"
+            "transport/tests/snapshots/test_snapshot_receiver.py::test_a_damaged_chunk_is_requested_again"
         ),
     ),
     Fault(
@@ -189,7 +189,7 @@ TRANSPORT: tuple[Fault, ...] = (
         after="if active is None:",
         breaks="A late chunk of one file is written into another file (D6).",
         caught_by=(
-            "transport/tests/test_snapshot_receiver.py::"
+            "transport/tests/snapshots/test_snapshot_receiver.py::"
             "test_a_late_chunk_of_another_transfer_is_ignored"
         ),
     ),
@@ -199,7 +199,7 @@ TRANSPORT: tuple[Fault, ...] = (
         before="and size == len(data) - _REQUEST.size",
         breaks="A frame with a wrong length field is accepted as a request (H8).",
         caught_by=(
-            "transport/tests/test_envelope.py::"
+            "transport/tests/protocol/test_envelope.py::"
             "test_a_request_with_a_wrong_length_field_is_malformed"
         ),
     ),
@@ -210,7 +210,7 @@ TRANSPORT: tuple[Fault, ...] = (
         after="if False:",
         breaks="The consistency of the read is undefined (H8).",
         caught_by=(
-            "transport/tests/test_envelope.py::test_an_invalid_frame_from_a_client_is_malformed"
+            "transport/tests/protocol/test_envelope.py::test_an_invalid_frame_from_a_client_is_malformed"
         ),
     ),
     Fault(
@@ -247,7 +247,7 @@ TRANSPORT: tuple[Fault, ...] = (
         before="is_settled = now - self._dialed_at >= SETTLED_S and self._has_answered",
         after="is_settled = self._has_answered",
         breaks="A node that has lost its data can win an election before it learns of the loss.",
-        caught_by="transport/tests/test_mute_connections.py::"
+        caught_by="transport/tests/peers/test_mute_connections.py::"
         "test_a_new_connection_looks_for_a_refusal_at_every_tick",
     ),
     Fault(
@@ -257,7 +257,7 @@ TRANSPORT: tuple[Fault, ...] = (
         after="pass",
         inside="PolledSocket.send",
         breaks="A client misses a reply until the next message arrives.",
-        caught_by="transport/tests/test_poller.py::"
+        caught_by="transport/tests/sockets/test_poller.py::"
         "test_a_send_that_consumes_the_signal_of_a_message_does_not_hide_it",
     ),
     Fault(
@@ -266,7 +266,7 @@ TRANSPORT: tuple[Fault, ...] = (
         before="self.pollable.was_used = True",
         after="pass",
         breaks="A node misses a request until the next one arrives.",
-        caught_by="transport/tests/test_poller.py::"
+        caught_by="transport/tests/sockets/test_poller.py::"
         "test_a_reply_that_consumes_the_signal_of_a_request_does_not_hide_it",
     ),
     Fault(
@@ -276,7 +276,7 @@ TRANSPORT: tuple[Fault, ...] = (
         after="pass",
         inside="PolledSocket.receive_all",
         breaks="After a burst, a node stops reading the socket.",
-        caught_by="transport/tests/test_poller.py::"
+        caught_by="transport/tests/sockets/test_poller.py::"
         "test_messages_that_a_receiver_has_left_end_the_next_wait",
     ),
     Fault(
@@ -285,7 +285,7 @@ TRANSPORT: tuple[Fault, ...] = (
         before="self.was_used = result or self.awaits_room",
         after="self.was_used = result",
         breaks="A client with a full queue sends late.",
-        caught_by="transport/tests/test_poller.py::"
+        caught_by="transport/tests/sockets/test_poller.py::"
         "test_a_wait_ends_when_a_full_socket_has_room_again",
     ),
 )

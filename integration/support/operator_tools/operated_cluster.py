@@ -17,9 +17,9 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-import systemctl
+from operator_tools import systemctl
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 GUIDE = ROOT / "docs" / "guide" / "three-machines.md"
 UNITS = ROOT / "deploy" / "systemd"
 NODES = (1, 2, 3)

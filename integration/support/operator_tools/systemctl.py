@@ -16,7 +16,7 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-from service_notifications import notifications
+from operator_tools.service_notifications import notifications
 
 START_S_MAX = 60.0
 STOP_S_MAX = 30.0

@@ -9,7 +9,7 @@ revision.
 import threading
 from collections import deque
 
-from filling import key_of
+from workloads.filling import key_of
 
 from metastore.client import Client, ops
 

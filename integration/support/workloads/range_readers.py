@@ -9,8 +9,8 @@ from concurrent.futures import ThreadPoolExecutor
 from threading import Barrier
 from typing import NamedTuple
 
-from filling import key_of
-from moving_keys import MARK, Moved
+from workloads.filling import key_of
+from workloads.moving_keys import MARK, Moved
 
 from metastore.client import AnswerTooLarge, Client, KeyValue
 from metastore.client.keys import prefix_range

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 import structlog
 from certificates import Authority
-from test_status import DETAILS, LEADING, started
+from monitoring.test_status import DETAILS, LEADING, started
 
 from metastore.engines.contract import RaftStatus
 from metastore.node.monitoring import metrics_server

@@ -17,7 +17,7 @@ from data_directories import (
     make_directory,
 )
 from founding import founders
-from open_directories import copy_open_directory
+from hardware.open_directories import copy_open_directory
 
 from metastore.engines.contract import StorageDamaged
 from metastore.node import logs, opening

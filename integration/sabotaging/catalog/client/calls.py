@@ -5,12 +5,12 @@ Letters with a number, such as G1, are scenarios in integration/README.md.
 
 from sabotaging.faults import Fault
 
-ARGUMENTS = "client/tests/test_arguments.py::"
-DROPPING = "client/tests/test_dropping.py::"
-FORKS = "client/tests/test_forks.py::"
-LEASE = "client/tests/test_lease.py::"
-PICKLING = "client/tests/test_pickling.py::"
-TARGET = "client/tests/test_target.py::"
+ARGUMENTS = "client/tests/calls/test_arguments.py::"
+DROPPING = "client/tests/connections/test_dropping.py::"
+FORKS = "client/tests/connections/test_forks.py::"
+LEASE = "client/tests/coordination/test_lease.py::"
+PICKLING = "client/tests/calls/test_pickling.py::"
+TARGET = "client/tests/calls/test_target.py::"
 
 CLIENT: tuple[Fault, ...] = (
     Fault(
@@ -61,7 +61,7 @@ CLIENT: tuple[Fault, ...] = (
         before="if news.get_loop() is not asyncio.get_running_loop():",
         after="if False:",
         breaks="The watch never wakes its reader there, so the reader gets no events (F6).",
-        caught_by="client/tests/test_aio_watch.py::"
+        caught_by="client/tests/aio/test_aio_watch.py::"
         "test_a_watch_cannot_be_used_in_another_event_loop",
     ),
     Fault(
@@ -70,7 +70,7 @@ CLIENT: tuple[Fault, ...] = (
         before="if error.errno not in (zmq.EAGAIN, zmq.EFSM):",
         after="if error.errno != zmq.EAGAIN:",
         breaks="`metastore status` ends with a traceback instead of the reason.",
-        caught_by="client/tests/test_keys.py::"
+        caught_by="client/tests/connections/test_keys.py::"
         "test_a_status_connection_refused_before_the_request_was_sent_reports_the_reason",
     ),
     Fault(
@@ -102,7 +102,7 @@ CLIENT: tuple[Fault, ...] = (
             "Some of many simultaneous writes time out, although the cluster serves them one after "
             "another."
         ),
-        caught_by="client/tests/test_aio_turns.py::"
+        caught_by="client/tests/aio/test_aio_turns.py::"
         "test_the_time_limit_of_a_queued_write_starts_when_the_write_can_be_sent",
     ),
     Fault(
@@ -173,7 +173,7 @@ CLIENT: tuple[Fault, ...] = (
         before="return min(default_s, max(timeout_s, GRANT_S_MIN))",
         after="return default_s",
         breaks="If no node runs, a lock with a limit of one second fails only after five seconds.",
-        caught_by="client/tests/test_locks.py::"
+        caught_by="client/tests/coordination/test_locks.py::"
         "test_the_timeout_of_a_lock_also_limits_the_lease_grant_if_no_node_runs",
     ),
     Fault(

@@ -2,16 +2,16 @@
 
 from sabotaging.faults import Fault
 
-CALLS = "client/tests/test_client.py::"
-CLOSING = "client/tests/test_closing.py::"
-DROPPING = "client/tests/test_dropping.py::"
-FORKS = "client/tests/test_forks.py::"
-NUMBERING = "client/tests/test_numbering.py::"
-RESTORED = "client/tests/test_restored_clusters.py::"
-SILENCE = "client/tests/test_silence.py::"
-SESSIONS = "client/tests/test_sessions.py::"
-WATCH = "client/tests/test_watch.py::"
-WATCH_REVISIONS = "client/tests/test_watch_revisions.py::"
+CALLS = "client/tests/calls/test_client.py::"
+CLOSING = "client/tests/connections/test_closing.py::"
+DROPPING = "client/tests/connections/test_dropping.py::"
+FORKS = "client/tests/connections/test_forks.py::"
+NUMBERING = "client/tests/connections/test_numbering.py::"
+RESTORED = "client/tests/connections/test_restored_clusters.py::"
+SILENCE = "client/tests/connections/test_silence.py::"
+SESSIONS = "client/tests/connections/test_sessions.py::"
+WATCH = "client/tests/coordination/test_watch.py::"
+WATCH_REVISIONS = "client/tests/coordination/test_watch_revisions.py::"
 
 CONNECTIONS: tuple[Fault, ...] = (
     Fault(
@@ -21,7 +21,7 @@ CONNECTIONS: tuple[Fault, ...] = (
         after="return True",
         breaks="The cluster may apply the write twice (G1).",
         caught_by=(
-            "client/tests/test_client.py::"
+            "client/tests/calls/test_client.py::"
             "test_without_a_session_a_write_without_an_answer_is_unknown_and_never_repeated"
         ),
     ),
@@ -49,7 +49,7 @@ CONNECTIONS: tuple[Fault, ...] = (
         after="elif failure.code == ErrorCode.OUTCOME_UNKNOWN:",
         breaks="The cluster may apply the write twice (G1).",
         caught_by=(
-            "client/tests/test_client.py::"
+            "client/tests/calls/test_client.py::"
             "test_without_a_session_a_write_without_an_answer_is_unknown_and_never_repeated"
         ),
     ),
@@ -93,7 +93,7 @@ CONNECTIONS: tuple[Fault, ...] = (
             "twice (G1)."
         ),
         caught_by=(
-            "client/tests/test_sessions.py::"
+            "client/tests/connections/test_sessions.py::"
             "test_the_outcome_is_unknown_if_the_session_expired_and_the_reply_was_lost"
         ),
     ),
@@ -125,7 +125,7 @@ CONNECTIONS: tuple[Fault, ...] = (
             "delivered (F6)."
         ),
         caught_by=(
-            "client/tests/test_watch_revisions.py::"
+            "client/tests/coordination/test_watch_revisions.py::"
             "test_a_progress_report_between_fragments_does_not_skip_their_events"
         ),
     ),
@@ -137,7 +137,7 @@ CONNECTIONS: tuple[Fault, ...] = (
         after="pass",
         breaks="Some events of this revision are delivered twice (F6).",
         caught_by=(
-            "client/tests/test_watch_revisions.py::"
+            "client/tests/coordination/test_watch_revisions.py::"
             "test_events_of_an_incomplete_revision_are_not_duplicated_after_a_reconnect"
         ),
     ),
@@ -157,7 +157,7 @@ CONNECTIONS: tuple[Fault, ...] = (
         after="self.next_revision = max(self.next_revision, frame.revision + 2)",
         breaks="The watch does not deliver one of the changes (F6).",
         caught_by=(
-            "client/tests/test_watch.py::test_a_watch_resumes_at_another_node_when_its_node_fails"
+            "client/tests/coordination/test_watch.py::test_a_watch_resumes_at_another_node_when_its_node_fails"
         ),
     ),
     Fault(
@@ -179,7 +179,7 @@ CONNECTIONS: tuple[Fault, ...] = (
             "change (F6)."
         ),
         caught_by=(
-            "client/tests/test_watch.py::"
+            "client/tests/coordination/test_watch.py::"
             "test_a_watch_omits_changes_that_the_client_has_already_seen_in_a_reply"
         ),
     ),
@@ -189,7 +189,7 @@ CONNECTIONS: tuple[Fault, ...] = (
         before="next(iter(self._waiting)).notify()",
         after="pass",
         breaks="The other threads wait for replies that have already arrived.",
-        caught_by="client/tests/test_driver_thread.py::"
+        caught_by="client/tests/aio/test_driver_thread.py::"
         "test_a_thread_that_times_out_passes_the_io_on_to_another_waiting_thread",
     ),
     Fault(
@@ -198,7 +198,7 @@ CONNECTIONS: tuple[Fault, ...] = (
         before="if is_within(self):",
         after="if False:",
         breaks="A program that closes its client in a signal handler hangs.",
-        caught_by="client/tests/test_closing.py::"
+        caught_by="client/tests/connections/test_closing.py::"
         "test_a_signal_handler_can_close_the_client_while_a_watch_waits",
         hangs=True,
     ),
@@ -227,7 +227,7 @@ CONNECTIONS: tuple[Fault, ...] = (
         before="elif self.watching.must_wait(call, now):",
         after="elif False:",
         breaks="The watch can miss a change that the program made after it created the watch.",
-        caught_by="client/tests/test_aio_watch.py::"
+        caught_by="client/tests/aio/test_aio_watch.py::"
         "test_calls_wait_until_an_earlier_watch_is_accepted_but_keep_alives_do_not",
     ),
     Fault(
@@ -259,7 +259,7 @@ CONNECTIONS: tuple[Fault, ...] = (
         after="call = connection.waiting.pop(reply.request_id, None)",
         breaks="A write ends with an unknown outcome, although a slow node has confirmed it.",
         caught_by=(
-            "client/tests/test_silence.py::test_a_late_reply_ends_a_call_that_was_sent_again"
+            "client/tests/connections/test_silence.py::test_a_late_reply_ends_a_call_that_was_sent_again"
         ),
     ),
     Fault(
@@ -293,7 +293,7 @@ CONNECTIONS: tuple[Fault, ...] = (
         before="if not _is_patched():",
         after="if True:",
         breaks="A program with gevent stops until the call has ended.",
-        caught_by="client/tests/test_greenlets.py::test_a_call_that_waits_lets_other_greenlets_run",
+        caught_by="client/tests/connections/test_greenlets.py::test_a_call_that_waits_lets_other_greenlets_run",
     ),
     Fault(
         name="a client never connects to a cluster that was restored from a backup",
@@ -340,7 +340,7 @@ CONNECTIONS: tuple[Fault, ...] = (
         ),
         after="if True:",
         breaks="The log names the failed node as the current leader.",
-        caught_by="client/tests/test_discovery.py::"
+        caught_by="client/tests/connections/test_discovery.py::"
         "test_a_failed_leader_that_a_follower_still_names_is_not_logged_as_found",
     ),
 )

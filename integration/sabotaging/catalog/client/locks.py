@@ -5,8 +5,8 @@ References such as (F5) name scenarios in integration/README.md.
 
 from sabotaging.faults import Fault
 
-LOCKS = "client/tests/test_locks.py::"
-ON_LEASES = "client/tests/test_locks_on_leases.py::"
+LOCKS = "client/tests/coordination/test_locks.py::"
+ON_LEASES = "client/tests/coordination/test_locks_on_leases.py::"
 
 LINE: tuple[Fault, ...] = (
     Fault(
@@ -15,7 +15,9 @@ LINE: tuple[Fault, ...] = (
         before="return await asyncio.shield(task)",
         after="return await task",
         breaks="Other clients wait for the lock until its lease expires.",
-        caught_by=("client/tests/test_aio_locks.py::test_a_cancelled_release_still_frees_the_lock"),
+        caught_by=(
+            "client/tests/aio/test_aio_locks.py::test_a_cancelled_release_still_frees_the_lock"
+        ),
     ),
     Fault(
         name="a waiting client gets the lock although its own queue entry is gone",
@@ -122,7 +124,7 @@ LINE: tuple[Fault, ...] = (
             "A program that relies on `on_lost` continues to work while another client holds the "
             "lock (F5)."
         ),
-        caught_by="client/tests/test_lease.py::test_a_callback_reports_that_a_lease_is_lost",
+        caught_by="client/tests/coordination/test_lease.py::test_a_callback_reports_that_a_lease_is_lost",
     ),
     Fault(
         name="a lock is not released when its object is garbage-collected",
@@ -138,7 +140,7 @@ LINE: tuple[Fault, ...] = (
         before="_stop(process, remaining_s)",
         after="_stop(process, 0.0)",
         breaks="The command can work for some seconds while another client holds the lock (F5).",
-        caught_by="client/tests/test_coordination_commands.py::"
+        caught_by="client/tests/command/test_coordination_commands.py::"
         "test_the_command_is_stopped_before_another_client_can_get_the_lock",
     ),
     Fault(

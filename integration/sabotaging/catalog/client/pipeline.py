@@ -2,8 +2,8 @@
 
 from sabotaging.faults import Fault
 
-CALLS = "client/tests/test_client.py::"
-PIPELINE = "client/tests/test_pipeline.py::"
+CALLS = "client/tests/calls/test_client.py::"
+PIPELINE = "client/tests/calls/test_pipeline.py::"
 
 PIPELINE: tuple[Fault, ...] = (
     Fault(
@@ -13,7 +13,7 @@ PIPELINE: tuple[Fault, ...] = (
         after="if True:",
         breaks="A program with a thousand pending requests has a thousand threads.",
         caught_by=(
-            "client/tests/test_dropping.py::test_all_pipelines_of_a_client_share_one_thread"
+            "client/tests/connections/test_dropping.py::test_all_pipelines_of_a_client_share_one_thread"
         ),
     ),
     Fault(
@@ -38,7 +38,7 @@ PIPELINE: tuple[Fault, ...] = (
         before="if has_waited and now - self._progress_at > limit_s / 2:",
         after="if False:",
         breaks="A program with many requests waits for minutes instead of seconds.",
-        caught_by="integration/simulator/tests/test_clients_inside.py::"
+        caught_by="integration/simulator/tests/clients/test_clients_inside.py::"
         "test_a_pipeline_to_an_unresponsive_cluster_waits_for_only_one_timeout",
     ),
     Fault(

@@ -13,7 +13,7 @@ ANSWERS: tuple[Fault, ...] = (
             "missing (I1)."
         ),
         caught_by=(
-            "client/tests/test_reading.py::"
+            "client/tests/calls/test_reading.py::"
             "test_all_pages_of_a_scan_read_one_revision_and_request_no_count"
         ),
     ),
@@ -27,7 +27,7 @@ ANSWERS: tuple[Fault, ...] = (
             "(I1)."
         ),
         caught_by=(
-            "node/tests/test_store_reader.py::"
+            "node/tests/serving/test_store_reader.py::"
             "test_large_reads_are_refused_while_too_many_bytes_are_unsent"
         ),
     ),
@@ -38,7 +38,7 @@ ANSWERS: tuple[Fault, ...] = (
         after="elif False:",
         breaks="A few clients that request pages and do not read them fill the node's memory (I1).",
         caught_by=(
-            "transport/tests/test_unsent_replies.py::"
+            "transport/tests/sockets/test_unsent_replies.py::"
             "test_a_client_that_reads_no_replies_gets_no_more_while_other_clients_do"
         ),
     ),
@@ -52,7 +52,7 @@ ANSWERS: tuple[Fault, ...] = (
             "During many long reads, the leader sends no heartbeats, and another node is elected "
             "(I1)."
         ),
-        caught_by="node/tests/test_store_reader.py::test_reads_that_take_long_wait_for_later_turns",
+        caught_by="node/tests/serving/test_store_reader.py::test_reads_that_take_long_wait_for_later_turns",
     ),
     Fault(
         name="a read-only transaction may compare any number of keys",
@@ -64,7 +64,7 @@ ANSWERS: tuple[Fault, ...] = (
             "(I1)."
         ),
         caught_by=(
-            "engines/tests/test_response_budget.py::"
+            "engines/tests/reading/test_response_budget.py::"
             "test_keys_compared_by_a_transaction_count_towards_the_budget"
         ),
     ),
@@ -79,7 +79,7 @@ ANSWERS: tuple[Fault, ...] = (
             "meanwhile (I1)."
         ),
         caught_by=(
-            "engines/tests/test_response_budget.py::"
+            "engines/tests/reading/test_response_budget.py::"
             "test_a_reply_over_the_budget_of_bytes_or_keys_is_refused"
         ),
     ),

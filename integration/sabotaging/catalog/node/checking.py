@@ -29,7 +29,7 @@ CHECKING: tuple[Fault, ...] = (
         after="return []",
         breaks="A damaged replica continues to serve clients (I5).",
         caught_by=(
-            "node/tests/test_checking.py::test_a_replica_that_differs_from_the_majority_is_fenced"
+            "node/tests/consistency/test_checking.py::test_a_replica_that_differs_from_the_majority_is_fenced"
         ),
     ),
     Fault(
@@ -53,7 +53,7 @@ CHECKING: tuple[Fault, ...] = (
             "pace (I5)."
         ),
         caught_by=(
-            "engines/tests/test_digests.py::test_the_same_log_gives_the_same_digest_at_every_index"
+            "engines/tests/snapshots/test_digests.py::test_the_same_log_gives_the_same_digest_at_every_index"
         ),
     ),
     Fault(
@@ -63,7 +63,7 @@ CHECKING: tuple[Fault, ...] = (
         after="if member is None:",
         breaks="The fence of a replica that no longer exists is never removed (I5).",
         caught_by=(
-            "node/tests/test_checking.py::"
+            "node/tests/consistency/test_checking.py::"
             "test_the_fence_of_a_replica_is_removed_after_its_data_directory_was_replaced"
         ),
     ),
@@ -74,7 +74,7 @@ CHECKING: tuple[Fault, ...] = (
         after="pass",
         breaks="The only replica with wrong data can become the leader (I5).",
         caught_by=(
-            "node/tests/test_checking_clients.py::"
+            "node/tests/consistency/test_checking_clients.py::"
             "test_a_replica_starts_no_elections_while_it_is_fenced"
         ),
     ),
@@ -88,7 +88,7 @@ CHECKING: tuple[Fault, ...] = (
             "member never gets it."
         ),
         caught_by=(
-            "node/tests/test_snapshots.py::"
+            "node/tests/storage/test_snapshots.py::"
             "test_damage_that_is_found_while_a_snapshot_is_sent_stops_the_node"
         ),
     ),
@@ -99,7 +99,7 @@ CHECKING: tuple[Fault, ...] = (
         after="if False:",
         breaks="The node continues with data that it cannot read, and its log grows without limit.",
         caught_by=(
-            "node/tests/test_loop_items.py::"
+            "node/tests/loop/test_loop_items.py::"
             "test_a_store_that_cannot_be_read_stops_the_node_with_the_same_error"
         ),
     ),
@@ -112,7 +112,7 @@ CHECKING: tuple[Fault, ...] = (
             "Replicas of a later release apply the entry, so the replicas differ from then on (I3)."
         ),
         caught_by=(
-            "engines/tests/test_state.py::"
+            "engines/tests/state/test_state.py::"
             "test_an_entry_with_an_operation_of_a_later_release_raises_entry_unreadable"
         ),
     ),
@@ -126,7 +126,7 @@ CHECKING: tuple[Fault, ...] = (
             "restart (I3)."
         ),
         caught_by=(
-            "node/tests/test_request_handler.py::"
+            "node/tests/serving/test_request_handler.py::"
             "test_a_write_that_the_leader_cannot_decode_is_refused_and_not_proposed"
         ),
     ),
@@ -136,7 +136,7 @@ CHECKING: tuple[Fault, ...] = (
         before="and 0 <= flags < _FLAGS_END",
         breaks="Only replicas of a later release apply the flag, so the replicas differ (I3).",
         caught_by=(
-            "engines/tests/test_state.py::"
+            "engines/tests/state/test_state.py::"
             "test_an_entry_with_an_operation_of_a_later_release_raises_entry_unreadable[flag]"
         ),
     ),
@@ -150,7 +150,7 @@ CHECKING: tuple[Fault, ...] = (
             "installs none."
         ),
         caught_by=(
-            "node/tests/test_snapshots_received.py::"
+            "node/tests/storage/test_snapshots_received.py::"
             "test_a_store_that_fails_while_it_prepares_a_snapshot_stops_the_node"
         ),
     ),

@@ -6,7 +6,7 @@ integration/README.md.
 
 from sabotaging.faults import Fault
 
-_LISTENERS = "node/raft/tests/test_commit_listeners.py::"
+_LISTENERS = "node/raft/tests/replication/test_commit_listeners.py::"
 
 CORE_LOG: tuple[Fault, ...] = (
     Fault(
@@ -34,7 +34,7 @@ CORE_LOG: tuple[Fault, ...] = (
         after="if False:",
         breaks="After a planned stop, the survivor can lack acknowledged writes.",
         caught_by=(
-            "integration/simulator/tests/test_commit_index.py::"
+            "integration/simulator/tests/scenarios/test_commit_index.py::"
             "test_the_successor_of_a_stopped_leader_has_all_acknowledged_writes"
         ),
     ),
@@ -45,7 +45,7 @@ CORE_LOG: tuple[Fault, ...] = (
         after="pass",
         breaks="After the loss of acknowledged writes, the nodes have different data for ever.",
         caught_by=(
-            "node/raft/tests/test_replication.py::"
+            "node/raft/tests/replication/test_replication.py::"
             "test_a_follower_stops_if_the_leader_contradicts_a_committed_entry"
         ),
     ),
@@ -56,7 +56,7 @@ CORE_LOG: tuple[Fault, ...] = (
         after="pass",
         breaks="A follower that lost unsynced entries in a power loss never gets them again.",
         caught_by=(
-            "integration/simulator/tests/test_unsynced_logs.py::"
+            "integration/simulator/tests/scenarios/test_unsynced_logs.py::"
             "test_a_follower_that_lost_its_power_gets_the_missing_entries"
         ),
     ),
@@ -67,7 +67,7 @@ CORE_LOG: tuple[Fault, ...] = (
         after="if index <= self.commit_index or not term:",
         breaks="A committed entry can be overwritten (§5.4.2, Figure 8; C1).",
         caught_by=(
-            "node/raft/tests/test_paper_safety.py::"
+            "node/raft/tests/replication/test_paper_safety.py::"
             "test_only_entries_of_the_leaders_term_commit_by_counting_replicas"
         ),
     ),
@@ -80,7 +80,7 @@ CORE_LOG: tuple[Fault, ...] = (
             "The follower can apply entries of an old leader that were never committed (§5.3; C2)."
         ),
         caught_by=(
-            "node/raft/tests/test_paper_replication.py::"
+            "node/raft/tests/replication/test_paper_replication.py::"
             "test_a_follower_commits_no_further_than_the_message_covers"
         ),
     ),
@@ -91,7 +91,7 @@ CORE_LOG: tuple[Fault, ...] = (
         after="conflict = prev_index + 1 if entries else 0",
         breaks="A late duplicate removes entries that were acknowledged (Figure 2, rule 3; C3).",
         caught_by=(
-            "node/raft/tests/test_replication.py::"
+            "node/raft/tests/replication/test_replication.py::"
             "test_a_late_duplicate_of_an_append_keeps_the_entries_after_it"
         ),
     ),
@@ -102,7 +102,7 @@ CORE_LOG: tuple[Fault, ...] = (
         after="return self.commit_index",
         breaks="After a crash, the state machine can be ahead of the node's own log.",
         caught_by=(
-            "node/raft/tests/test_limits.py::"
+            "node/raft/tests/interface/test_limits.py::"
             "test_entries_are_applied_only_after_they_are_durable_on_this_node"
         ),
     ),
@@ -115,7 +115,7 @@ CORE_LOG: tuple[Fault, ...] = (
             "The follower acknowledges entries that it has not compared with the leader's log (C4)."
         ),
         caught_by=(
-            "node/raft/tests/test_core.py::"
+            "node/raft/tests/interface/test_core.py::"
             "test_an_outdated_append_is_answered_with_the_commit_index"
         ),
     ),
@@ -125,7 +125,7 @@ CORE_LOG: tuple[Fault, ...] = (
         before="raft.pending_change_index = pending_change_index",
         breaks="Two configuration changes can be in progress at the same time (§6; E1).",
         caught_by=(
-            "node/raft/tests/test_membership.py::"
+            "node/raft/tests/membership/test_membership.py::"
             "test_a_second_change_is_replaced_by_an_empty_entry_until_the_first_is_applied"
         ),
     ),
@@ -135,7 +135,7 @@ CORE_LOG: tuple[Fault, ...] = (
         before="self.pending_change_index = self.log.last_index",
         breaks="The leader can start a second change before the first one is applied (E1).",
         caught_by=(
-            "node/raft/tests/test_membership.py::"
+            "node/raft/tests/membership/test_membership.py::"
             "test_a_new_leader_appends_no_change_before_it_has_applied_all_inherited_entries"
         ),
     ),
@@ -149,7 +149,7 @@ CORE_LOG: tuple[Fault, ...] = (
             "must be the first."
         ),
         caught_by=(
-            "node/raft/tests/test_core.py::"
+            "node/raft/tests/interface/test_core.py::"
             "test_advance_returns_the_own_acknowledgement_then_the_write_then_the_apply_reply"
         ),
     ),
@@ -163,7 +163,7 @@ CORE_LOG: tuple[Fault, ...] = (
             "confirmed."
         ),
         caught_by=(
-            "node/raft/tests/test_carrying_out.py::"
+            "node/raft/tests/interface/test_carrying_out.py::"
             "test_the_core_handles_its_own_acknowledgement_before_the_write_and_apply_replies"
         ),
     ),
@@ -174,7 +174,7 @@ CORE_LOG: tuple[Fault, ...] = (
         after="recently_active=False,",
         breaks="The next quorum check deposes the leader that has just added the peer.",
         caught_by=(
-            "node/raft/tests/test_membership.py::"
+            "node/raft/tests/membership/test_membership.py::"
             "test_a_leader_does_not_step_down_because_a_new_node_has_not_replied_yet"
         ),
     ),
@@ -188,7 +188,7 @@ CORE_LOG: tuple[Fault, ...] = (
             "stops."
         ),
         caught_by=(
-            "node/raft/tests/test_flow_control.py::"
+            "node/raft/tests/replication/test_flow_control.py::"
             "test_an_acknowledgement_frees_all_messages_up_to_its_index"
         ),
     ),
@@ -201,7 +201,7 @@ CORE_LOG: tuple[Fault, ...] = (
             "again."
         ),
         caught_by=(
-            "node/raft/tests/test_replication.py::"
+            "node/raft/tests/replication/test_replication.py::"
             "test_a_commit_index_whose_message_may_be_lost_is_sent_again_after_a_heartbeat"
         ),
     ),
@@ -212,7 +212,7 @@ CORE_LOG: tuple[Fault, ...] = (
         after="self.flow_paused = True",
         breaks="The first entries for this follower wait for the next heartbeat.",
         caught_by=(
-            "node/raft/tests/test_replication.py::test_an_empty_append_does_not_pause_a_probe"
+            "node/raft/tests/replication/test_replication.py::test_an_empty_append_does_not_pause_a_probe"
         ),
     ),
     Fault(
@@ -221,7 +221,7 @@ CORE_LOG: tuple[Fault, ...] = (
         before="draft.progress[node_id].is_learner = True",
         breaks="The demoted node can still start elections.",
         caught_by=(
-            "node/raft/tests/test_changes.py::"
+            "node/raft/tests/membership/test_changes.py::"
             "test_a_voter_demoted_in_a_joint_change_becomes_a_learner_when_the_change_ends"
         ),
     ),
@@ -231,7 +231,7 @@ CORE_LOG: tuple[Fault, ...] = (
         before="or raft.log.last_applied < raft.pending_change_index",
         breaks="The proposal is refused, and the leader appends a useless empty entry instead.",
         caught_by=(
-            "node/raft/tests/test_joint_consensus.py::"
+            "node/raft/tests/membership/test_joint_consensus.py::"
             "test_a_joint_configuration_is_not_left_before_its_own_change_is_applied"
         ),
     ),
@@ -242,7 +242,7 @@ CORE_LOG: tuple[Fault, ...] = (
         after="if own_term < term:",
         breaks="An entry that was never written to disk counts as durable (the ABA problem; C4).",
         caught_by=(
-            "node/raft/tests/test_unstable.py::"
+            "node/raft/tests/log/test_unstable.py::"
             "test_a_late_write_of_a_replaced_entry_is_reported_and_ignored"
         ),
     ),
@@ -255,7 +255,7 @@ CORE_LOG: tuple[Fault, ...] = (
             "A new entry with the same index and term may not be on disk yet (the ABA problem; C4)."
         ),
         caught_by=(
-            "node/raft/tests/test_async_storage.py::"
+            "node/raft/tests/interface/test_async_storage.py::"
             "test_a_write_confirmed_in_a_later_term_does_not_make_its_entries_stable"
         ),
     ),
@@ -265,7 +265,7 @@ CORE_LOG: tuple[Fault, ...] = (
         before="self.offset_in_progress = min(self.offset_in_progress, first)",
         breaks="After a restart, the node has the entries of the old leader.",
         caught_by=(
-            "node/raft/tests/test_unstable.py::"
+            "node/raft/tests/log/test_unstable.py::"
             "test_new_entries_replace_overlapping_ones_and_lower_the_in_progress_mark"
         ),
     ),
@@ -276,7 +276,7 @@ CORE_LOG: tuple[Fault, ...] = (
         after="commit = commit_index",
         breaks="The follower can commit entries that differ from the leader's entries (§5.3).",
         caught_by=(
-            "node/raft/tests/test_paper_replication.py::"
+            "node/raft/tests/replication/test_paper_replication.py::"
             "test_a_heartbeat_commits_no_entries_that_the_leader_has_not_matched"
         ),
     ),
@@ -287,7 +287,7 @@ CORE_LOG: tuple[Fault, ...] = (
         after="if snapshot.index == raft.log.commit_index:",
         breaks="A snapshot that is sent twice removes acknowledged entries (D1).",
         caught_by=(
-            "node/raft/tests/test_snapshots.py::test_an_outdated_snapshot_does_not_change_the_log"
+            "node/raft/tests/log/test_snapshots.py::test_an_outdated_snapshot_does_not_change_the_log"
         ),
     ),
     Fault(
@@ -297,7 +297,7 @@ CORE_LOG: tuple[Fault, ...] = (
         after="if False:",
         breaks="Acknowledged entries after the snapshot are lost (§7, step 6; D1).",
         caught_by=(
-            "node/raft/tests/test_snapshots.py::"
+            "node/raft/tests/log/test_snapshots.py::"
             "test_a_snapshot_that_the_log_already_contains_does_not_replace_the_log"
         ),
     ),
@@ -310,7 +310,7 @@ CORE_LOG: tuple[Fault, ...] = (
             "After an old acknowledgement, the leader sends the same snapshot again and again (D2)."
         ),
         caught_by=(
-            "node/raft/tests/test_snapshots.py::"
+            "node/raft/tests/log/test_snapshots.py::"
             "test_an_acknowledgement_below_the_snapshot_index_does_not_end_the_transfer"
         ),
     ),
@@ -324,7 +324,7 @@ CORE_LOG: tuple[Fault, ...] = (
             "in 2015; E1)."
         ),
         caught_by=(
-            "node/raft/tests/test_change_readiness.py::"
+            "node/raft/tests/membership/test_change_readiness.py::"
             "test_a_leader_that_has_committed_nothing_in_its_term_may_not_propose_a_change"
         ),
     ),
@@ -335,7 +335,7 @@ CORE_LOG: tuple[Fault, ...] = (
         after="if rejected > self.next_index - 1:",
         breaks="The leader repeats entries that the follower already has (§5.3).",
         caught_by=(
-            "node/raft/tests/test_progress.py::test_a_rejection_moves_next_back_unless_it_is_stale"
+            "node/raft/tests/replication/test_progress.py::test_a_rejection_moves_next_back_unless_it_is_stale"
         ),
     ),
     Fault(
@@ -348,7 +348,7 @@ CORE_LOG: tuple[Fault, ...] = (
             "all others."
         ),
         caught_by=(
-            "node/raft/tests/test_async_storage.py::"
+            "node/raft/tests/interface/test_async_storage.py::"
             "test_a_witness_receives_entries_only_after_a_voter_with_data_has_stored_them"
         ),
     ),

@@ -14,7 +14,7 @@ CORE_VOTES: tuple[Fault, ...] = (
         after="or raft.leader_id == NO_NODE",
         breaks="Two leaders can be elected in one term (§5.2, Election Safety; A1).",
         caught_by=(
-            "node/raft/tests/test_paper_elections.py::"
+            "node/raft/tests/elections/test_paper_elections.py::"
             "test_a_server_votes_for_at_most_one_candidate_in_a_term"
         ),
     ),
@@ -25,7 +25,7 @@ CORE_VOTES: tuple[Fault, ...] = (
         after="or raft.voted_for == NO_NODE",
         breaks="A late candidate gets votes in a term that already has a leader (§5.2; B3).",
         caught_by=(
-            "node/raft/tests/test_paper_elections.py::"
+            "node/raft/tests/elections/test_paper_elections.py::"
             "test_a_server_that_follows_the_leader_of_a_term_grants_no_vote_in_that_term"
         ),
     ),
@@ -36,7 +36,7 @@ CORE_VOTES: tuple[Fault, ...] = (
         after="if False:",
         breaks="The node counts votes with an outdated configuration (etcd#12133; E1).",
         caught_by=(
-            "node/raft/tests/test_membership.py::"
+            "node/raft/tests/membership/test_membership.py::"
             "test_a_node_with_a_committed_but_unapplied_change_does_not_campaign"
         ),
     ),
@@ -53,7 +53,7 @@ CORE_VOTES: tuple[Fault, ...] = (
             "B6)."
         ),
         caught_by=(
-            "node/raft/tests/test_check_quorum.py::"
+            "node/raft/tests/elections/test_check_quorum.py::"
             "test_replies_of_learners_do_not_count_in_the_quorum_check"
         ),
     ),
@@ -67,7 +67,7 @@ CORE_VOTES: tuple[Fault, ...] = (
             "(§3.10)."
         ),
         caught_by=(
-            "node/raft/tests/test_transfer.py::"
+            "node/raft/tests/elections/test_transfer.py::"
             "test_the_target_of_a_leadership_transfer_campaigns_without_a_pre_vote"
         ),
     ),
@@ -81,7 +81,7 @@ CORE_VOTES: tuple[Fault, ...] = (
             "fails (§4.2.3)."
         ),
         caught_by=(
-            "node/raft/tests/test_check_quorum.py::"
+            "node/raft/tests/elections/test_check_quorum.py::"
             "test_a_leadership_transfer_needs_no_pre_vote_and_bypasses_the_lease"
         ),
     ),
@@ -92,7 +92,7 @@ CORE_VOTES: tuple[Fault, ...] = (
         after="pass",
         breaks="While a cluster is migrated to PreVote, it can remain without a leader (B5).",
         caught_by=(
-            "node/raft/tests/test_prevote.py::"
+            "node/raft/tests/elections/test_prevote.py::"
             "test_a_cluster_that_migrates_to_pre_vote_can_elect_a_leader"
         ),
     ),
@@ -105,7 +105,7 @@ CORE_VOTES: tuple[Fault, ...] = (
             "A leader that lacks committed entries can be elected (§5.4.1, Leader Completeness)."
         ),
         caught_by=(
-            "node/raft/tests/test_paper_safety.py::"
+            "node/raft/tests/replication/test_paper_safety.py::"
             "test_a_voter_denies_its_vote_if_its_own_log_is_more_up_to_date"
         ),
     ),
@@ -116,7 +116,7 @@ CORE_VOTES: tuple[Fault, ...] = (
         after="self.votes[node_id] = granted",
         breaks="A delayed reply can change the result of an election (B1).",
         caught_by=(
-            "node/raft/tests/test_configuration.py::test_only_the_first_vote_of_a_node_counts"
+            "node/raft/tests/membership/test_configuration.py::test_only_the_first_vote_of_a_node_counts"
         ),
     ),
     Fault(
@@ -126,7 +126,7 @@ CORE_VOTES: tuple[Fault, ...] = (
         after="results = {majority_vote(voters, votes)}",
         breaks="The old and the new majority can elect one leader each (§6).",
         caught_by=(
-            "node/raft/tests/test_joint_consensus.py::"
+            "node/raft/tests/membership/test_joint_consensus.py::"
             "test_an_election_in_a_joint_configuration_needs_both_majorities"
         ),
     ),
@@ -137,7 +137,7 @@ CORE_VOTES: tuple[Fault, ...] = (
         after="return majority_commit(voters, match)",
         breaks="An entry counts as committed although the old majority has not stored it (§6).",
         caught_by=(
-            "node/raft/tests/test_two_removals.py::"
+            "node/raft/tests/membership/test_two_removals.py::"
             "test_the_old_majority_still_counts_until_the_joint_configuration_is_left"
         ),
     ),
@@ -148,7 +148,7 @@ CORE_VOTES: tuple[Fault, ...] = (
         after="return indexes[size // 2]",
         breaks="Two halves of the cluster can commit different entries (§5.3).",
         caught_by=(
-            "node/raft/tests/test_quorum.py::test_an_index_is_committed_when_a_majority_holds_it"
+            "node/raft/tests/membership/test_quorum.py::test_an_index_is_committed_when_a_majority_holds_it"
         ),
     ),
     Fault(
@@ -159,7 +159,7 @@ CORE_VOTES: tuple[Fault, ...] = (
         after="self.leader_id = self.voted_for = NO_NODE",
         breaks="The node can vote for a second candidate in the same term (B3).",
         caught_by=(
-            "node/raft/tests/test_paper_elections.py::"
+            "node/raft/tests/elections/test_paper_elections.py::"
             "test_a_server_votes_for_at_most_one_candidate_in_a_term"
         ),
     ),
@@ -170,7 +170,7 @@ CORE_VOTES: tuple[Fault, ...] = (
         after="pass",
         breaks="Clients wait for this leader in vain or get old data from it (§6.2; B7).",
         caught_by=(
-            "node/raft/tests/test_check_quorum.py::test_a_leader_without_replies_steps_down"
+            "node/raft/tests/elections/test_check_quorum.py::test_a_leader_without_replies_steps_down"
         ),
     ),
     Fault(
@@ -180,7 +180,7 @@ CORE_VOTES: tuple[Fault, ...] = (
         after="if type(message) in PROMISES and message.to == self.id:",
         breaks="After a power loss, a node can vote a second time in the same term (§5.2; A1).",
         caught_by=(
-            "node/raft/tests/test_async_storage.py::test_a_vote_is_sent_only_after_it_is_written"
+            "node/raft/tests/interface/test_async_storage.py::test_a_vote_is_sent_only_after_it_is_written"
         ),
     ),
     Fault(
@@ -192,7 +192,7 @@ CORE_VOTES: tuple[Fault, ...] = (
             "After a power loss, the vote is missing, and the node can vote again in this term "
             "(A1)."
         ),
-        caught_by="node/raft/tests/test_core.py::test_a_vote_alone_needs_a_sync",
+        caught_by="node/raft/tests/interface/test_core.py::test_a_vote_alone_needs_a_sync",
     ),
     Fault(
         name="a new leader serves reads before its first commit",
@@ -201,7 +201,7 @@ CORE_VOTES: tuple[Fault, ...] = (
         after="if False:",
         breaks="A read can miss a write that was already acknowledged (§6.4; F1).",
         caught_by=(
-            "node/raft/tests/test_read_index.py::"
+            "node/raft/tests/reads/test_read_index.py::"
             "test_a_new_leader_answers_no_read_before_it_commits_in_its_term"
         ),
     ),
@@ -212,7 +212,7 @@ CORE_VOTES: tuple[Fault, ...] = (
         after="self.pending.append(PendingRead(self.sequence - 1, read_index, request))",
         breaks="A deposed leader can serve a read with old data (F2).",
         caught_by=(
-            "node/raft/tests/test_read_index.py::"
+            "node/raft/tests/reads/test_read_index.py::"
             "test_late_heartbeat_replies_do_not_confirm_later_reads"
         ),
     ),
@@ -225,7 +225,7 @@ CORE_VOTES: tuple[Fault, ...] = (
         after="return raft.ticks - raft.reads.lease_tick <= raft.config.election_timeout_ticks * 2",
         breaks="Another leader can be elected while the old one still serves reads (§6.4.1).",
         caught_by=(
-            "node/raft/tests/test_leases.py::"
+            "node/raft/tests/reads/test_leases.py::"
             "test_a_lease_ends_before_the_followers_may_elect_another_leader"
         ),
     ),
@@ -238,7 +238,7 @@ CORE_VOTES: tuple[Fault, ...] = (
             "(§3.10, §6.4.1)."
         ),
         caught_by=(
-            "node/raft/tests/test_leases.py::"
+            "node/raft/tests/reads/test_leases.py::"
             "test_a_leader_has_no_lease_during_a_leadership_transfer"
         ),
     ),
@@ -251,7 +251,7 @@ CORE_VOTES: tuple[Fault, ...] = (
             "reads."
         ),
         caught_by=(
-            "node/raft/tests/test_leases.py::"
+            "node/raft/tests/reads/test_leases.py::"
             "test_a_change_of_the_configuration_ends_the_lease_until_the_new_quorum_answers"
         ),
     ),
@@ -265,7 +265,7 @@ CORE_VOTES: tuple[Fault, ...] = (
             "return (C6)."
         ),
         caught_by=(
-            "node/raft/tests/test_leases.py::"
+            "node/raft/tests/reads/test_leases.py::"
             "test_a_removed_leader_needs_a_reply_of_the_remaining_voter_to_confirm_a_read"
         ),
     ),

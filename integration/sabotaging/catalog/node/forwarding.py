@@ -5,8 +5,8 @@ References such as (G1) name scenarios in integration/README.md.
 
 from sabotaging.faults import Fault
 
-HOP = "node/tests/test_forwarding.py::"
-DETOUR = "client/tests/test_detours.py::"
+HOP = "node/tests/serving/test_forwarding.py::"
+DETOUR = "client/tests/connections/test_detours.py::"
 
 FORWARDING: tuple[Fault, ...] = (
     Fault(

@@ -17,7 +17,7 @@ FOUNDINGS: tuple[Fault, ...] = (
         after="step = 1",
         breaks="The other nodes accept both copies, so one node can vote twice in one term.",
         caught_by=(
-            "node/tests/test_identity.py::test_two_copies_of_a_directory_get_different_incarnations"
+            "node/tests/storage/test_identity.py::test_two_copies_of_a_directory_get_different_incarnations"
         ),
     ),
     Fault(
@@ -27,7 +27,7 @@ FOUNDINGS: tuple[Fault, ...] = (
         after="if False:",
         breaks="Writes to a member that lost its disk and was started without --join are lost.",
         caught_by=(
-            "integration/simulator/tests/test_foundings.py::"
+            "integration/simulator/tests/scenarios/test_foundings.py::"
             "test_an_empty_single_node_cluster_stops_if_members_of_the_real_cluster_reach_it"
         ),
     ),
@@ -52,7 +52,7 @@ FOUNDINGS: tuple[Fault, ...] = (
         after="if False:",
         breaks="Two different logs with the same indexes and terms are treated as the same log.",
         caught_by=(
-            "transport/tests/test_peer_handshake.py::"
+            "transport/tests/peers/test_peer_handshake.py::"
             "test_only_a_node_with_a_log_of_the_same_founding_is_accepted"
         ),
     ),
@@ -63,7 +63,7 @@ FOUNDINGS: tuple[Fault, ...] = (
         after="return self.origin == other.origin",
         breaks="After all disks were emptied one by one, the old log and the new one are mixed.",
         caught_by=(
-            "transport/tests/test_peer_handshake.py::"
+            "transport/tests/peers/test_peer_handshake.py::"
             "test_only_a_node_with_a_log_of_the_same_founding_is_accepted"
         ),
     ),
@@ -74,7 +74,7 @@ FOUNDINGS: tuple[Fault, ...] = (
         after="pass",
         breaks="Nodes of two different foundings accept each other until one of them restarts.",
         caught_by=(
-            "transport/tests/test_peer_transport_foundings.py::"
+            "transport/tests/peers/test_peer_transport_foundings.py::"
             "test_a_peer_whose_founding_has_diverged_is_refused_on_the_open_connection"
         ),
     ),
@@ -98,7 +98,7 @@ FOUNDINGS: tuple[Fault, ...] = (
         after="if True:",
         breaks="The node with the only copy of the data does not start any more.",
         caught_by=(
-            "node/membership/tests/test_registration_answers.py::"
+            "node/membership/tests/registration/test_registration_answers.py::"
             "test_a_node_with_a_log_keeps_trying_if_all_other_nodes_belong_to_another_cluster"
         ),
     ),
@@ -123,7 +123,7 @@ FOUNDINGS: tuple[Fault, ...] = (
             "node."
         ),
         caught_by=(
-            "node/tests/test_recovery.py::"
+            "node/tests/storage/test_recovery.py::"
             "test_a_founding_seal_that_is_committed_but_not_applied_is_found_at_the_start"
         ),
     ),
@@ -136,7 +136,7 @@ FOUNDINGS: tuple[Fault, ...] = (
             "If the node was started alone by mistake, the writes that it acknowledges are lost."
         ),
         caught_by=(
-            "node/tests/test_lone_voter.py::"
+            "node/tests/loop/test_lone_voter.py::"
             "test_a_sole_voter_contacts_the_other_members_in_its_settings_before_it_leads"
         ),
     ),
@@ -147,7 +147,7 @@ FOUNDINGS: tuple[Fault, ...] = (
         after="if False:",
         breaks="Clients find two clusters with the same name.",
         caught_by=(
-            "node/tests/test_lone_voter.py::"
+            "node/tests/loop/test_lone_voter.py::"
             "test_a_sole_voter_stops_if_another_cluster_with_the_same_name_has_a_leader"
         ),
     ),
@@ -158,7 +158,7 @@ FOUNDINGS: tuple[Fault, ...] = (
         after="if False:",
         breaks="If the other members start later, clients find two clusters with the same name.",
         caught_by=(
-            "integration/simulator/tests/test_foundings.py::"
+            "integration/simulator/tests/scenarios/test_foundings.py::"
             "test_a_node_that_bootstrapped_its_own_cluster_stops_when_the_other_members_start"
         ),
     ),
@@ -169,7 +169,7 @@ FOUNDINGS: tuple[Fault, ...] = (
         after="if False:",
         breaks="A sole voter that was started alone by mistake never finds the other members.",
         caught_by=(
-            "node/membership/tests/test_registration_answers.py::"
+            "node/membership/tests/registration/test_registration_answers.py::"
             "test_a_search_by_a_leader_finds_another_founding"
         ),
     ),
@@ -180,7 +180,7 @@ FOUNDINGS: tuple[Fault, ...] = (
         after="return Asked(error)  # type: ignore[arg-type]",
         breaks="A cluster of one node stops if another cluster uses an address from its settings.",
         caught_by=(
-            "node/membership/tests/test_registration_answers.py::"
+            "node/membership/tests/registration/test_registration_answers.py::"
             "test_a_search_reports_lost_data_and_removal_but_no_other_refusal"
         ),
     ),
@@ -202,7 +202,7 @@ FOUNDINGS: tuple[Fault, ...] = (
         after='source = b""',
         breaks="Nodes with different data form one cluster.",
         caught_by=(
-            "node/tests/test_offline_restore_members.py::"
+            "node/tests/offline/test_offline_restore_members.py::"
             "test_only_members_restored_from_the_same_file_belong_together"
         ),
     ),
@@ -216,7 +216,7 @@ FOUNDINGS: tuple[Fault, ...] = (
             "distinguished."
         ),
         caught_by=(
-            "node/tests/test_offline_recover.py::"
+            "node/tests/offline/test_offline_recover.py::"
             "test_two_recoveries_of_the_same_data_create_two_different_clusters"
         ),
     ),

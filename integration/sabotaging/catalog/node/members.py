@@ -17,7 +17,7 @@ MEMBERS: tuple[Fault, ...] = (
             "acknowledged writes (E3)."
         ),
         caught_by=(
-            "node/membership/tests/test_planning.py::"
+            "node/membership/tests/planning/test_planning.py::"
             "test_registering_a_member_with_a_different_data_directory_is_refused"
         ),
     ),
@@ -40,7 +40,7 @@ MEMBERS: tuple[Fault, ...] = (
         after="if False:",
         breaks="Some members refuse the node because of its removal, and others accept it (E5).",
         caught_by=(
-            "node/membership/tests/test_planning.py::test_a_removed_node_cannot_be_added_again"
+            "node/membership/tests/planning/test_planning.py::test_a_removed_node_cannot_be_added_again"
         ),
     ),
     Fault(
@@ -49,7 +49,7 @@ MEMBERS: tuple[Fault, ...] = (
         before="if node_id in membership.removed:",
         after="if False:",
         breaks="A removed node becomes a member again when it restarts (E5).",
-        caught_by="node/membership/tests/test_planning.py::test_a_removed_node_cannot_join_again",
+        caught_by="node/membership/tests/planning/test_planning.py::test_a_removed_node_cannot_join_again",
     ),
     Fault(
         name="the next membership change clears the list of removed ids",
@@ -69,7 +69,7 @@ MEMBERS: tuple[Fault, ...] = (
         after="if False:",
         breaks="Writes can wait until the new voter has caught up.",
         caught_by=(
-            "node/membership/tests/test_planning.py::test_a_learner_that_is_behind_is_not_promoted"
+            "node/membership/tests/planning/test_planning.py::test_a_learner_that_is_behind_is_not_promoted"
         ),
     ),
     Fault(
@@ -79,7 +79,7 @@ MEMBERS: tuple[Fault, ...] = (
         after="if False:",
         breaks="The cluster stops, and cannot undo the change without a quorum.",
         caught_by=(
-            "node/membership/tests/test_planning_voters.py::"
+            "node/membership/tests/planning/test_planning_voters.py::"
             "test_a_quorum_refusal_lists_the_missing_voters"
         ),
     ),
@@ -120,7 +120,7 @@ MEMBERS: tuple[Fault, ...] = (
         after="entry",
         breaks="The witness stores user data, which it must never have.",
         caught_by=(
-            "node/tests/test_witness.py::"
+            "node/tests/storage/test_witness.py::"
             "test_a_witness_receives_entries_without_data_and_other_nodes_complete_entries"
         ),
     ),
@@ -145,7 +145,7 @@ MEMBERS: tuple[Fault, ...] = (
             "shorter."
         ),
         caught_by=(
-            "node/raft/tests/test_async_storage.py::"
+            "node/raft/tests/interface/test_async_storage.py::"
             "test_a_leader_being_removed_sends_entries_to_a_witness_after_another_voter_has_them"
         ),
     ),
@@ -156,7 +156,7 @@ MEMBERS: tuple[Fault, ...] = (
         after="if False:",
         breaks="The remaining voters ignore this leader, so no write is committed.",
         caught_by=(
-            "node/raft/tests/test_witnesses.py::"
+            "node/raft/tests/membership/test_witnesses.py::"
             "test_a_node_being_removed_is_not_elected_with_only_the_vote_of_a_witness"
         ),
     ),
@@ -170,7 +170,7 @@ MEMBERS: tuple[Fault, ...] = (
             "old address."
         ),
         caught_by=(
-            "integration/simulator/tests/test_moved_nodes.py::"
+            "integration/simulator/tests/scenarios/test_moved_nodes.py::"
             "test_a_cluster_of_two_voters_elects_a_leader_after_one_voter_changed_its_addresses"
         ),
     ),
@@ -181,7 +181,7 @@ MEMBERS: tuple[Fault, ...] = (
         after="if False:",
         breaks="`metastore backup --local` reports success, but the backup is empty.",
         caught_by=(
-            "node/tests/test_node.py::"
+            "node/tests/loop/test_node.py::"
             "test_a_witness_refuses_watches_and_backups_because_it_has_no_data"
         ),
     ),
@@ -192,7 +192,7 @@ MEMBERS: tuple[Fault, ...] = (
         after="self.watches.refuse_all(self.fence.reason)",
         breaks="A client waits for events that this node never has.",
         caught_by=(
-            "node/tests/test_node.py::"
+            "node/tests/loop/test_node.py::"
             "test_a_witness_refuses_watches_and_backups_because_it_has_no_data"
         ),
     ),
@@ -214,7 +214,7 @@ MEMBERS: tuple[Fault, ...] = (
         after="pass",
         breaks="After the preferred node restarts, all clients wait until it has applied its log.",
         caught_by=(
-            "node/tests/test_loop_items.py::test_a_peer_that_reports_a_backlog_is_unfit_to_lead"
+            "node/tests/loop/test_loop_items.py::test_a_peer_that_reports_a_backlog_is_unfit_to_lead"
         ),
     ),
     Fault(
@@ -235,7 +235,7 @@ MEMBERS: tuple[Fault, ...] = (
         after="elif False:",
         breaks="A delete of a million keys enters the log and blocks every node.",
         caught_by=(
-            "node/tests/test_large_writes.py::"
+            "node/tests/serving/test_large_writes.py::"
             "test_a_new_leader_checks_writes_only_after_it_has_applied_all_older_entries"
         ),
     ),
@@ -246,7 +246,7 @@ MEMBERS: tuple[Fault, ...] = (
         after="if True:",
         breaks="Members of an earlier release stop at the entry (I3).",
         caught_by=(
-            "node/tests/test_new_operations.py::"
+            "node/tests/serving/test_new_operations.py::"
             "test_an_operation_of_a_later_cluster_version_does_not_reach_the_log"
         ),
     ),
@@ -257,7 +257,7 @@ MEMBERS: tuple[Fault, ...] = (
         after="if False:",
         breaks="Members of an earlier release stop at the entry (I3).",
         caught_by=(
-            "node/tests/test_new_operations.py::"
+            "node/tests/serving/test_new_operations.py::"
             "test_an_operation_of_a_later_cluster_version_does_not_reach_the_log"
         ),
     ),

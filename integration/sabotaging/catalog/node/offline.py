@@ -16,7 +16,7 @@ OFFLINE: tuple[Fault, ...] = (
             "(A14)."
         ),
         caught_by=(
-            "node/tests/test_rocksdb_log_check.py::test_a_founder_with_an_empty_log_is_refused"
+            "node/tests/storage/test_rocksdb_log_check.py::test_a_founder_with_an_empty_log_is_refused"
         ),
     ),
     Fault(
@@ -26,7 +26,7 @@ OFFLINE: tuple[Fault, ...] = (
         after="if is_empty:",
         breaks="`verify` reports no damage after the loss of all data.",
         caught_by=(
-            "node/tests/test_rocksdb_log_check.py::test_a_founder_with_an_empty_log_is_refused"
+            "node/tests/storage/test_rocksdb_log_check.py::test_a_founder_with_an_empty_log_is_refused"
         ),
     ),
     Fault(
@@ -36,7 +36,7 @@ OFFLINE: tuple[Fault, ...] = (
         after="directory.check_log(path)",
         breaks="A node that lost its database starts as a new node, without its earlier votes.",
         caught_by=(
-            "node/tests/test_rocksdb_log_check.py::"
+            "node/tests/storage/test_rocksdb_log_check.py::"
             "test_a_node_with_snapshots_but_without_its_database_is_refused"
         ),
     ),
@@ -49,7 +49,7 @@ OFFLINE: tuple[Fault, ...] = (
             "not name."
         ),
         caught_by=(
-            "node/tests/test_rocksdb_log_check.py::"
+            "node/tests/storage/test_rocksdb_log_check.py::"
             "test_files_that_a_cut_manifest_does_not_name_are_not_deleted"
         ),
     ),
@@ -60,7 +60,7 @@ OFFLINE: tuple[Fault, ...] = (
         after='if state := "":',
         breaks="The operator does not notice that the node is already the only member.",
         caught_by=(
-            "client/tests/test_offline_commands.py::"
+            "client/tests/command/test_offline_commands.py::"
             "test_recover_reports_a_recovered_node_even_if_a_later_step_fails"
         ),
     ),
@@ -71,7 +71,7 @@ OFFLINE: tuple[Fault, ...] = (
         after="facts = reader.facts()",
         breaks="The only member starts no election, so the cluster has no leader.",
         caught_by=(
-            "node/tests/test_offline_recover.py::"
+            "node/tests/offline/test_offline_recover.py::"
             "test_the_recovery_plan_names_a_fenced_node_and_recover_removes_the_fence"
         ),
     ),
@@ -82,7 +82,7 @@ OFFLINE: tuple[Fault, ...] = (
         after="path = target.with_name(target.name + UNFINISHED)",
         breaks="One backup fails, or damages the other one after its success was reported.",
         caught_by=(
-            "client/tests/test_backups.py::"
+            "client/tests/calls/test_backups.py::"
             "test_a_failed_backup_does_not_damage_a_concurrent_backup_to_the_same_file"
         ),
     ),
@@ -93,7 +93,7 @@ OFFLINE: tuple[Fault, ...] = (
         after="pass",
         breaks="The backup lacks leases and users that were already acknowledged.",
         caught_by=(
-            "client/tests/test_backups.py::test_a_current_backup_waits_until_the_node_has_caught_up"
+            "client/tests/calls/test_backups.py::test_a_current_backup_waits_until_the_node_has_caught_up"
         ),
     ),
     Fault(

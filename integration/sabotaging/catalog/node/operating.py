@@ -21,7 +21,7 @@ OPERATOR: tuple[Fault, ...] = (
         after="patience_ticks = timeout_ticks",
         breaks="Every election causes a false alarm for the operator.",
         caught_by=(
-            "node/tests/test_health.py::test_a_running_election_is_not_logged_as_a_lost_quorum"
+            "node/tests/monitoring/test_health.py::test_a_running_election_is_not_logged_as_a_lost_quorum"
         ),
     ),
     Fault(
@@ -31,7 +31,7 @@ OPERATOR: tuple[Fault, ...] = (
         after="pass",
         breaks="A cluster that the next failure would stop is reported as healthy.",
         caught_by=(
-            "client/tests/test_health.py::test_the_verdict_states_the_problem_and_its_severity"
+            "client/tests/calls/test_health.py::test_the_verdict_states_the_problem_and_its_severity"
         ),
     ),
     Fault(
@@ -41,7 +41,7 @@ OPERATOR: tuple[Fault, ...] = (
         after="pass",
         breaks="Clients write to two clusters, and the status reports one healthy cluster.",
         caught_by=(
-            "client/tests/test_health.py::test_the_verdict_states_the_problem_and_its_severity"
+            "client/tests/calls/test_health.py::test_the_verdict_states_the_problem_and_its_severity"
         ),
     ),
     Fault(
@@ -51,7 +51,7 @@ OPERATOR: tuple[Fault, ...] = (
         after="possible = replacement",
         breaks="After the loss of a majority, the status advises a command that cannot work.",
         caught_by=(
-            "client/tests/test_health.py::"
+            "client/tests/calls/test_health.py::"
             "test_replacing_a_missing_node_is_advised_only_while_the_cluster_has_a_leader"
         ),
     ),
@@ -62,7 +62,7 @@ OPERATOR: tuple[Fault, ...] = (
         after="level = logging.WARNING",
         breaks="A healthy cluster logs warnings at every start.",
         caught_by=(
-            "transport/tests/test_handshake_monitor.py::"
+            "transport/tests/encryption/test_handshake_monitor.py::"
             "test_a_plaintext_client_is_refused_counted_and_logged_and_the_others_are_served"
         ),
     ),
@@ -73,7 +73,7 @@ OPERATOR: tuple[Fault, ...] = (
         after="return",
         breaks="A monitoring script does not detect that an operator must act.",
         caught_by=(
-            "client/tests/test_commands.py::"
+            "client/tests/command/test_commands.py::"
             "test_status_lists_every_node_and_reports_nodes_that_do_not_answer"
         ),
     ),
@@ -84,7 +84,7 @@ OPERATOR: tuple[Fault, ...] = (
         after='return float(ctx.obj["timeout_s"])',
         breaks="With a stopped node, the command takes five seconds instead of half a second.",
         caught_by=(
-            "client/tests/test_commands.py::"
+            "client/tests/command/test_commands.py::"
             "test_status_does_not_wait_for_stopped_nodes_one_after_the_other"
         ),
     ),
@@ -106,7 +106,7 @@ OPERATOR: tuple[Fault, ...] = (
         after="pass",
         breaks="`metastore watch jobs/ | head -1` ends only at the next change.",
         caught_by=(
-            "client/tests/test_coordination_commands.py::"
+            "client/tests/command/test_coordination_commands.py::"
             "test_watch_exits_with_141_as_soon_as_its_output_pipe_is_closed"
         ),
     ),
@@ -117,7 +117,7 @@ OPERATOR: tuple[Fault, ...] = (
         after="and last >= oldest",
         breaks="After the copy of a machine was stopped, operators search for it in vain.",
         caught_by=(
-            "transport/tests/test_peer_transport_foundings.py::"
+            "transport/tests/peers/test_peer_transport_foundings.py::"
             "test_a_node_id_that_two_running_processes_use_is_reported_until_one_of_them_stops"
         ),
     ),
@@ -127,7 +127,9 @@ OPERATOR: tuple[Fault, ...] = (
         before="elif is_debug:",
         after="else:",
         breaks="A busy node spends processor time on text that is never used.",
-        caught_by=("node/tests/test_logs.py::test_an_event_below_the_log_level_is_not_formatted"),
+        caught_by=(
+            "node/tests/monitoring/test_logs.py::test_an_event_below_the_log_level_is_not_formatted"
+        ),
     ),
     Fault(
         name="a repeated event is logged each time",
@@ -136,7 +138,7 @@ OPERATOR: tuple[Fault, ...] = (
         after="if True:",
         breaks="While the disk is slow, repeated warnings hide all other messages in the log.",
         caught_by=(
-            "node/tests/test_health.py::"
+            "node/tests/monitoring/test_health.py::"
             "test_slow_syncs_are_logged_immediately_and_then_once_a_minute_with_their_count"
         ),
     ),
@@ -147,7 +149,7 @@ OPERATOR: tuple[Fault, ...] = (
         after="elif since is not None:",
         breaks="The log contains the return of a follower that still sends no messages.",
         caught_by=(
-            "node/tests/test_health.py::test_a_leader_logs_a_lost_follower_once_and_its_return"
+            "node/tests/monitoring/test_health.py::test_a_leader_logs_a_lost_follower_once_and_its_return"
         ),
     ),
     Fault(
@@ -157,7 +159,7 @@ OPERATOR: tuple[Fault, ...] = (
         after="if not missing:",
         breaks="Services that systemd starts after the node cannot connect to the gateway.",
         caught_by=(
-            "node/tests/test_service_state.py::"
+            "node/tests/monitoring/test_service_state.py::"
             "test_a_node_with_an_etcd_gateway_is_ready_only_when_the_gateway_is_ready"
         ),
     ),
@@ -168,7 +170,7 @@ OPERATOR: tuple[Fault, ...] = (
         after='return ""',
         breaks="A rolling restart stops the next node too early, and the quorum is lost.",
         caught_by=(
-            "node/tests/test_readiness.py::"
+            "node/tests/monitoring/test_readiness.py::"
             "test_a_node_is_ready_when_it_has_applied_the_commit_index_of_the_leader"
         ),
     ),
@@ -179,7 +181,7 @@ OPERATOR: tuple[Fault, ...] = (
         after='return ""',
         breaks="A rolling restart continues although a node without its data has just stopped.",
         caught_by=(
-            "node/tests/test_readiness.py::"
+            "node/tests/monitoring/test_readiness.py::"
             "test_a_node_that_the_leader_may_still_refuse_is_not_ready"
         ),
     ),
@@ -190,7 +192,7 @@ OPERATOR: tuple[Fault, ...] = (
         after="self._ticks_left = self._limit_ticks",
         breaks="A rolling restart stops the next node before this one has all entries.",
         caught_by=(
-            "node/tests/test_readiness.py::"
+            "node/tests/monitoring/test_readiness.py::"
             "test_a_node_that_needed_long_asks_again_what_it_lacks_meanwhile"
         ),
     ),

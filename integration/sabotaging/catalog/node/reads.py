@@ -6,7 +6,7 @@ integration/README.md.
 
 from sabotaging.faults import Fault
 
-_PLAYS = "integration/simulator/tests/test_stale_reads.py::"
+_PLAYS = "integration/simulator/tests/scenarios/test_stale_reads.py::"
 
 READS: tuple[Fault, ...] = (
     Fault(
@@ -19,7 +19,7 @@ READS: tuple[Fault, ...] = (
             "(A1)."
         ),
         caught_by=(
-            "node/tests/test_effects.py::"
+            "node/tests/loop/test_effects.py::"
             "test_a_candidate_requests_votes_only_after_its_own_vote_is_durable"
         ),
     ),

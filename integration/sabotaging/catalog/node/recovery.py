@@ -15,7 +15,7 @@ RECOVERY: tuple[Fault, ...] = (
             "acknowledged writes (A9)."
         ),
         caught_by=(
-            "engines/tests/test_log_failures.py::"
+            "engines/tests/memory/test_log_failures.py::"
             "test_entries_recovered_after_a_failed_sync_are_not_lost_in_a_power_failure"
         ),
     ),
@@ -26,7 +26,7 @@ RECOVERY: tuple[Fault, ...] = (
         before="raise",
         breaks="The node reports a missing file instead of the disk error (D5).",
         caught_by=(
-            "transport/tests/test_partial_file.py::test_a_file_that_could_not_be_synced_is_deleted"
+            "transport/tests/snapshots/test_partial_file.py::test_a_file_that_could_not_be_synced_is_deleted"
         ),
     ),
     Fault(
@@ -36,7 +36,7 @@ RECOVERY: tuple[Fault, ...] = (
         after="committed_index = store.last_applied",
         breaks="The node uses an old list of voters and can elect a second leader (E1).",
         caught_by=(
-            "node/tests/test_recovery.py::"
+            "node/tests/storage/test_recovery.py::"
             "test_a_membership_change_that_precedes_another_one_in_the_log_counts_as_committed"
         ),
     ),
@@ -48,7 +48,7 @@ RECOVERY: tuple[Fault, ...] = (
         after="return",
         breaks="After a restart, the last remaining node requests the votes of removed nodes (E2).",
         caught_by=(
-            "node/tests/test_commit_index_on_disk.py::"
+            "node/tests/loop/test_commit_index_on_disk.py::"
             "test_the_commit_index_of_a_membership_change_is_written_immediately"
         ),
     ),
@@ -60,7 +60,7 @@ RECOVERY: tuple[Fault, ...] = (
         breaks=(
             "After a power loss, the last remaining node requests the votes of removed nodes (E2)."
         ),
-        caught_by="node/tests/test_disk.py::test_a_commit_index_that_must_be_durable_is_synced",
+        caught_by="node/tests/loop/test_disk.py::test_a_commit_index_that_must_be_durable_is_synced",
     ),
     Fault(
         name="a new lease with a reused id is not distinguished from the old lease",
@@ -69,7 +69,7 @@ RECOVERY: tuple[Fault, ...] = (
         after="self._leases.add(lease, ttl_s)",
         breaks="The expiry of the old lease ends the new lease (F4).",
         caught_by=(
-            "engines/tests/test_leases.py::"
+            "engines/tests/state/test_leases.py::"
             "test_an_expiry_of_a_revoked_lease_does_not_end_a_new_lease_with_the_same_id"
         ),
     ),

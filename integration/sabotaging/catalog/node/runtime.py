@@ -13,7 +13,7 @@ NODE: tuple[Fault, ...] = (
         before="self._sync()",
         breaks="After a power loss, an acknowledged write is missing (A3).",
         caught_by=(
-            "node/tests/test_disk.py::"
+            "node/tests/loop/test_disk.py::"
             "test_a_commit_index_alone_needs_no_sync_but_a_term_or_vote_does"
         ),
     ),
@@ -24,7 +24,7 @@ NODE: tuple[Fault, ...] = (
         after="is_promise = hard_state[:1] != self._term_and_vote[:1]",
         breaks="After a power loss, a node can vote twice in one term (A1).",
         caught_by=(
-            "node/tests/test_disk.py::"
+            "node/tests/loop/test_disk.py::"
             "test_a_commit_index_alone_needs_no_sync_but_a_term_or_vote_does"
         ),
     ),
@@ -35,7 +35,7 @@ NODE: tuple[Fault, ...] = (
         after="self._dirty |= job.snapshot is not None",
         breaks="After a power loss, an acknowledged write is missing (A3).",
         caught_by=(
-            "node/tests/test_disk.py::test_a_failed_sync_reports_the_failure_and_never_the_append"
+            "node/tests/loop/test_disk.py::test_a_failed_sync_reports_the_failure_and_never_the_append"
         ),
     ),
     Fault(
@@ -45,7 +45,7 @@ NODE: tuple[Fault, ...] = (
         after="pass",
         breaks="The node continues to run, but writes nothing to disk (A9, H7).",
         caught_by=(
-            "node/tests/test_disk.py::test_a_failed_sync_reports_the_failure_and_never_the_append"
+            "node/tests/loop/test_disk.py::test_a_failed_sync_reports_the_failure_and_never_the_append"
         ),
     ),
     Fault(
@@ -55,7 +55,7 @@ NODE: tuple[Fault, ...] = (
         after="state = message.hard_state",
         breaks="After a restart, the node counts votes with an old list of voters (E1).",
         caught_by=(
-            "node/tests/test_commit_index_on_disk.py::"
+            "node/tests/loop/test_commit_index_on_disk.py::"
             "test_a_commit_index_received_without_entries_is_written_with_the_next_entry"
         ),
     ),
@@ -65,7 +65,7 @@ NODE: tuple[Fault, ...] = (
         before="if state is not None and (state.term, state.voted_for) != self._term_and_vote:",
         after="if state is not None and not message.entries and False:",
         breaks="After a restart, the node can vote twice in one term (A1).",
-        caught_by="node/tests/test_promises.py::test_a_vote_is_sent_only_after_it_is_durable",
+        caught_by="node/tests/loop/test_promises.py::test_a_vote_is_sent_only_after_it_is_durable",
     ),
     Fault(
         name="a reply is sent while earlier entries are still being written",
@@ -74,7 +74,7 @@ NODE: tuple[Fault, ...] = (
         after="if self._promises_nothing(message):",
         breaks="The node acknowledges entries that are not durable yet (A3).",
         caught_by=(
-            "node/tests/test_promises.py::"
+            "node/tests/loop/test_promises.py::"
             "test_a_commit_index_is_acknowledged_after_the_disk_has_reported_earlier_entries"
         ),
     ),
@@ -85,7 +85,7 @@ NODE: tuple[Fault, ...] = (
         after="if True:",
         breaks="A client gets the result of another client's write (G2).",
         caught_by=(
-            "node/tests/test_effects.py::"
+            "node/tests/loop/test_effects.py::"
             "test_a_request_is_refused_if_an_entry_of_another_term_replaced_its_entry"
         ),
     ),
@@ -96,7 +96,7 @@ NODE: tuple[Fault, ...] = (
         after="return found[1], True",
         breaks="A write that was never applied is acknowledged (G2).",
         caught_by=(
-            "node/tests/test_pending_proposals.py::"
+            "node/tests/serving/test_pending_proposals.py::"
             "test_take_reports_the_requests_of_an_entry_as_replaced_if_the_term_differs"
         ),
     ),
@@ -107,7 +107,7 @@ NODE: tuple[Fault, ...] = (
         after="pass",
         breaks="The first events of a watch on a follower come a heartbeat interval late.",
         caught_by=(
-            "integration/simulator/tests/test_commit_index.py::"
+            "integration/simulator/tests/scenarios/test_commit_index.py::"
             "test_the_first_event_of_a_watch_on_a_follower_does_not_wait_for_a_heartbeat"
         ),
     ),
@@ -118,7 +118,7 @@ NODE: tuple[Fault, ...] = (
         after="return False",
         breaks="The node can elect a leader without writes that the node itself acknowledged (A4).",
         caught_by=(
-            "node/tests/test_lost_tail.py::"
+            "node/tests/loop/test_lost_tail.py::"
             "test_a_node_with_lost_entries_refuses_vote_requests_and_requests_to_lead"
         ),
     ),
@@ -129,7 +129,7 @@ NODE: tuple[Fault, ...] = (
         after="if True:",
         breaks="The node can become leader without writes that it acknowledged itself (A4).",
         caught_by=(
-            "node/tests/test_lost_tail.py::"
+            "node/tests/loop/test_lost_tail.py::"
             "test_a_node_with_lost_entries_starts_no_election_without_a_leader"
         ),
     ),
@@ -140,7 +140,7 @@ NODE: tuple[Fault, ...] = (
         after="return hard_state, commit",
         breaks="A node that lost committed entries votes as if its log were complete (A4).",
         caught_by=(
-            "node/tests/test_recovery.py::"
+            "node/tests/storage/test_recovery.py::"
             "test_a_commit_index_beyond_the_end_of_the_log_is_reduced_with_a_warning"
         ),
     ),
@@ -151,7 +151,7 @@ NODE: tuple[Fault, ...] = (
         after="if False:",
         breaks="The node has lost its votes, and can vote twice in one term (E3).",
         caught_by=(
-            "node/tests/test_recovery.py::test_a_start_with_a_snapshot_but_without_a_log_is_refused"
+            "node/tests/storage/test_recovery.py::test_a_start_with_a_snapshot_but_without_a_log_is_refused"
         ),
     ),
     Fault(
@@ -161,7 +161,7 @@ NODE: tuple[Fault, ...] = (
         after="term = base.term",
         breaks="A vote from the old term counts in the new term (A1).",
         caught_by=(
-            "node/tests/test_recovery.py::test_the_vote_is_cleared_if_the_snapshot_has_a_later_term"
+            "node/tests/storage/test_recovery.py::test_the_vote_is_cleared_if_the_snapshot_has_a_later_term"
         ),
     ),
     Fault(
@@ -173,7 +173,7 @@ NODE: tuple[Fault, ...] = (
             "After a crash during a snapshot installation, the log does not match the state (D5)."
         ),
         caught_by=(
-            "node/tests/test_recovery_durable.py::"
+            "node/tests/storage/test_recovery_durable.py::"
             "test_the_log_begins_at_the_stored_state_if_its_entries_conflict_with_that_state"
         ),
     ),
@@ -184,7 +184,7 @@ NODE: tuple[Fault, ...] = (
         after="pass",
         breaks="The lease of a stopped client never expires (F4).",
         caught_by=(
-            "node/tests/test_lease_clock.py::"
+            "node/tests/services/test_lease_clock.py::"
             "test_the_checkpoints_of_the_node_itself_do_not_extend_a_lease"
         ),
     ),
@@ -195,7 +195,7 @@ NODE: tuple[Fault, ...] = (
         after="if True:",
         breaks="A lease expires before its time to live is over (F4).",
         caught_by=(
-            "node/tests/test_lease_clock.py::test_a_renewed_lease_has_its_full_time_to_live_again"
+            "node/tests/services/test_lease_clock.py::test_a_renewed_lease_has_its_full_time_to_live_again"
         ),
     ),
     Fault(
@@ -205,7 +205,7 @@ NODE: tuple[Fault, ...] = (
         after="if core.role is not Role.LEADER:",
         breaks="A lease expires although the old leader had confirmed its renewal (F3).",
         caught_by=(
-            "node/tests/test_leader_tasks.py::"
+            "node/tests/services/test_leader_tasks.py::"
             "test_a_new_leader_waits_until_an_entry_of_its_term_is_applied"
         ),
     ),
@@ -216,7 +216,7 @@ NODE: tuple[Fault, ...] = (
         after="if is_on and (not quota or size < quota):",
         breaks="The cluster accepts and refuses writes in turns (I2).",
         caught_by=(
-            "node/tests/test_leader_tasks.py::"
+            "node/tests/services/test_leader_tasks.py::"
             "test_the_quota_alarm_is_raised_above_the_quota_and_cleared_well_below_it"
         ),
     ),
@@ -227,7 +227,7 @@ NODE: tuple[Fault, ...] = (
         after="if applied.index < index:",
         breaks="No lease expires until the log is as long as before.",
         caught_by=(
-            "node/tests/test_leader_tasks.py::"
+            "node/tests/services/test_leader_tasks.py::"
             "test_an_expiry_that_was_pending_in_an_earlier_term_is_proposed_again"
         ),
     ),
@@ -238,7 +238,7 @@ NODE: tuple[Fault, ...] = (
         after="pass",
         breaks="While the disk is slow, the log fills with copies of one entry.",
         caught_by=(
-            "node/tests/test_leader_tasks.py::"
+            "node/tests/services/test_leader_tasks.py::"
             "test_an_expiry_is_not_proposed_again_before_its_entry_is_applied"
         ),
     ),
@@ -255,7 +255,7 @@ NODE: tuple[Fault, ...] = (
             "(F2)."
         ),
         caught_by=(
-            "node/tests/test_pending_reads.py::"
+            "node/tests/serving/test_pending_reads.py::"
             "test_a_read_that_arrives_later_is_not_served_by_an_earlier_confirmation"
         ),
     ),
@@ -266,7 +266,7 @@ NODE: tuple[Fault, ...] = (
         after="while self._confirmed:",
         breaks="The read misses writes that were acknowledged before it (F1).",
         caught_by=(
-            "node/tests/test_pending_reads.py::test_a_read_waits_until_its_index_is_applied_here"
+            "node/tests/serving/test_pending_reads.py::test_a_read_waits_until_its_index_is_applied_here"
         ),
     ),
     Fault(
@@ -276,7 +276,7 @@ NODE: tuple[Fault, ...] = (
         after="if batch is not None:",
         breaks="A replaced leader returns old data (F2).",
         caught_by=(
-            "node/tests/test_pending_reads.py::"
+            "node/tests/serving/test_pending_reads.py::"
             "test_a_late_reply_for_earlier_reads_confirms_no_others"
         ),
     ),
@@ -287,7 +287,7 @@ NODE: tuple[Fault, ...] = (
         after="self._replies.refuse(unknown, ErrorCode.UNAVAILABLE, reason)",
         breaks="A client repeats a write that was already applied (G1, G2).",
         caught_by=(
-            "node/tests/test_request_handler.py::"
+            "node/tests/serving/test_request_handler.py::"
             "test_give_up_ends_proposed_writes_as_unknown_and_refuses_waiting_writes"
         ),
     ),
@@ -298,7 +298,7 @@ NODE: tuple[Fault, ...] = (
         after="has_lease = level == ReadLevel.LEASE",
         breaks="A replaced leader returns old data (F2).",
         caught_by=(
-            "node/tests/test_request_handler_to_read.py::"
+            "node/tests/serving/test_request_handler_to_read.py::"
             "test_a_lease_read_without_a_lease_waits_for_a_quorum"
         ),
     ),
@@ -309,7 +309,7 @@ NODE: tuple[Fault, ...] = (
         after="keep_from = trailing",
         breaks="A slow follower needs one snapshot after another, and never catches up (D7).",
         caught_by=(
-            "node/tests/test_snapshots.py::"
+            "node/tests/storage/test_snapshots.py::"
             "test_entries_that_follow_a_snapshot_under_way_to_a_peer_are_kept"
         ),
     ),
@@ -320,7 +320,7 @@ NODE: tuple[Fault, ...] = (
         after="if False:",
         breaks="Entries are deleted although no snapshot contains them (A14).",
         caught_by=(
-            "node/tests/test_snapshots.py::"
+            "node/tests/storage/test_snapshots.py::"
             "test_a_failed_save_compacts_nothing_and_is_tried_again_later"
         ),
     ),
@@ -334,7 +334,7 @@ NODE: tuple[Fault, ...] = (
             "are lost."
         ),
         caught_by=(
-            "node/raft/tests/test_witnesses.py::"
+            "node/raft/tests/membership/test_witnesses.py::"
             "test_a_node_that_the_member_list_marks_as_a_witness_starts_no_election"
         ),
     ),
@@ -344,6 +344,6 @@ NODE: tuple[Fault, ...] = (
         before="self._must_sync |= is_promise",
         after="pass",
         breaks="After a power loss, one term can have two leaders.",
-        caught_by="node/tests/test_disk.py::test_a_vote_is_synced_in_every_mode",
+        caught_by="node/tests/loop/test_disk.py::test_a_vote_is_synced_in_every_mode",
     ),
 )

@@ -1,6 +1,6 @@
 """Both engines on a disk that is killed, loses power, fails and fills up, by seeds (A3, A5, A13).
 
-    METASTORE_CRASH_SEEDS=5000 pytest integration/simulator/tests/test_engine_crashes.py
+    METASTORE_CRASH_SEEDS=5000 pytest integration/simulator/tests/disks/test_engine_crashes.py
 
 plays more; the message of a failure names the seed, which METASTORE_CRASH_SEED=N plays alone.
 """

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from open_directories import copy_open_directory
+from hardware.open_directories import copy_open_directory
 
 from metastore.engines.contract import StorageFailed
 from metastore.engines.rocksdb.binding import Binding, Row

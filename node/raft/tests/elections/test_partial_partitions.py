@@ -23,7 +23,7 @@ from link_graphs import (
     up_to_renumbering,
     who_reaches_a_quorum,
 )
-from sabotaged_elections import leaders_for_life
+from sabotaged.elections import leaders_for_life
 from seeds import TIMEOUT_SECONDS, run_seeds
 from timed_network import ELECTION_TIMEOUT_TICKS, Broken, TimedNetwork, cluster
 

@@ -12,7 +12,7 @@ from itertools import combinations_with_replacement, product
 from typing import Any
 
 import pytest
-from sabotaged_elections import pre_votes_with_the_voters_term, silence_on_old_pre_votes
+from sabotaged.elections import pre_votes_with_the_voters_term, silence_on_old_pre_votes
 from timed_network import AS_A_NODE, ELECTION_TIMEOUT_TICKS, Broken, Server, TimedNetwork
 
 from metastore.node.raft.model import HardState

@@ -13,7 +13,7 @@ from typing import NamedTuple
 import pytest
 from change_group import changes
 from raft_server import entries_of
-from sabotaged_elections import silence_on_old_pre_votes
+from sabotaged.elections import silence_on_old_pre_votes
 from timed_network import AS_A_NODE, ELECTION_TIMEOUT_TICKS, Broken, Server, TimedNetwork
 
 from metastore.node.raft.model import (

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from sabotaged_elections import heartbeats_leave_the_timer, leaders_for_life
+from sabotaged.elections import heartbeats_leave_the_timer, leaders_for_life
 from timed_network import ELECTION_TIMEOUT_TICKS, Broken, TimedNetwork, cluster
 
 from metastore.node.raft.model import Role

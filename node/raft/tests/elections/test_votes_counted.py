@@ -2,7 +2,7 @@
 
 import pytest
 from raft_server import grant, refuse
-from sabotaged_elections import (
+from sabotaged.elections import (
     every_answer_is_another_vote,
     one_grant_for_each_vote,
     stepping_down_frees_the_vote,

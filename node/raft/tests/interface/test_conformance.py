@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 from conformance.runner import run_file
 
-DATA = Path(__file__).resolve().parent / "data"
-SCRIPT = Path(__file__).resolve().parents[3] / "scripts" / "raft_conformance.py"
+DATA = Path(__file__).resolve().parents[1] / "data"
+SCRIPT = Path(__file__).resolve().parents[4] / "scripts" / "raft_conformance.py"
 FILES = sorted(DATA.rglob("*.txt"))
 
 

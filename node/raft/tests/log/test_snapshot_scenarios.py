@@ -8,14 +8,14 @@ from member_network import Broken, MemberNetwork
 from member_server import MemberServer
 from raft_network import Network
 from raft_server import Server
-from sabotaged_log import (
+from sabotaged.log import (
     a_longer_log_refuses_snapshots,
     an_entry_in_its_place_is_the_snapshot,
     read_errors_are_overlooked,
     snapshots_leave_the_members,
     snapshots_replace_every_log,
 )
-from sabotaged_members import Hasty
+from sabotaged.members import Hasty
 
 from metastore.node.raft.messages import AppendEntries, InstallSnapshot, Message
 from metastore.node.raft.model import ConfigurationState, Entry, HardState, Snapshot

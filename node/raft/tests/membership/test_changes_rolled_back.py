@@ -8,7 +8,7 @@ old configuration has to be restored.
 import pytest
 from member_network import Broken, MemberNetwork, MemberServer
 from member_server import Stage
-from sabotaged_members import Hasty
+from sabotaged.members import Hasty
 
 from metastore.node.raft.model import EntryType, Transition
 

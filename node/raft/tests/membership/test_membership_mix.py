@@ -4,7 +4,7 @@ import pytest
 from member_checks import LOST, Broken
 from member_server import MemberServer
 from membership_mix import Mix
-from sabotaged_members import Hasty, Unsynced
+from sabotaged.members import Hasty, Unsynced
 from seeds import TIMEOUT_SECONDS, run_seeds
 
 pytestmark = pytest.mark.timeout(TIMEOUT_SECONDS)

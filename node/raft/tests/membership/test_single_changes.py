@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from member_checks import LOST
 from member_network import Broken, MemberNetwork
-from sabotaged_members import AtOnce
+from sabotaged.members import AtOnce
 
 
 def two_leaders_add_a_member_each(**settings: Any) -> MemberNetwork:

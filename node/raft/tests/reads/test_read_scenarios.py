@@ -2,7 +2,7 @@
 
 import pytest
 from raft_network import Network, Server
-from sabotaged_log import (
+from sabotaged.log import (
     every_answer_confirms_the_newest_read,
     fresh_leaders_know_what_is_committed,
 )

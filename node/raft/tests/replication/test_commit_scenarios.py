@@ -9,7 +9,7 @@ from change_group import changes
 from in_office import progress_of
 from raft_network import Network
 from raft_server import Server, entries_of
-from sabotaged_log import (
+from sabotaged.log import (
     acknowledgements_beyond_the_log,
     acknowledgements_of_any_term,
     commits_what_was_not_compared,

@@ -5,7 +5,7 @@ counting replicas. Entry 2 is the first entry of each leader.
 import pytest
 from member_checks import LOST
 from member_network import Broken, MemberNetwork
-from sabotaged_log import old_terms_commit_by_counting
+from sabotaged.log import old_terms_commit_by_counting
 
 
 def stand_until_elected(network: MemberNetwork, node_id: int) -> None:

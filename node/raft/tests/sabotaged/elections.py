@@ -1,7 +1,7 @@
 """Functions that each disable one protection of elections, for twin tests. Contains no tests.
 
 Each function takes pytest's `monkeypatch`, and its docstring describes the wrong behaviour.
-sabotaged_log.py contains those for the log. sabotaged_members.py contains members that do not
+sabotaged/log.py contains those for the log. sabotaged/members.py contains members that do not
 follow their core.
 """
 

@@ -2,7 +2,7 @@
 Contains no tests.
 
 Each function takes pytest's `monkeypatch`, and its docstring describes the wrong behaviour.
-sabotaged_elections.py contains those for elections.
+sabotaged/elections.py contains those for elections.
 """
 
 from collections.abc import Sequence

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 import pytest
-from terminals import Terminals, blocks
+from operator_tools.terminals import Terminals, blocks
 
 from metastore.client.command.local import layout, processes
 from metastore.testing.ports import LOOPBACK
