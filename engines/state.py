@@ -82,7 +82,7 @@ class State:
         self._alarm_operations = AlarmOperations(self.alarms, self.keys)
         self._guard = Authorizer(self.auth, self.leases.keys_of)
         self._changed: dict[bytes, bytes | None] | None = None
-        self._scalars_told = self._scalars()
+        self._stored_scalars = self._scalars()
         # The position in the log: (index of the entry, counter within the entry). _next_place never
         # returns the same position twice.
         self._index = 0
@@ -284,7 +284,7 @@ class State:
         self._changed = {} if wanted else None
         for table in (self.leases, self.sessions, self.auth):
             table.changed_facts = self._changed
-        self._scalars_told = self._scalars()
+        self._stored_scalars = self._scalars()
 
     def take_changed_facts(self) -> dict[bytes, bytes | None]:
         """Returns the facts that changed since the last call, with their current values. The value
@@ -293,8 +293,8 @@ class State:
         if self._changed is not None:
             self._changed.clear()
         scalars = self._scalars()
-        if scalars != self._scalars_told:
-            changed[SCALARS_FACT] = self._scalars_told = scalars
+        if scalars != self._stored_scalars:
+            changed[SCALARS_FACT] = self._stored_scalars = scalars
         return changed
 
     def _scalars(self) -> bytes:

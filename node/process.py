@@ -71,12 +71,12 @@ def _run(settings: Settings, manager: ServiceManager) -> ExitCode:
         loop = opening.make_loop(settings, directory, store, raft_log, security, logger)
         directory.note_log()
         gc_tuning.leave_out_what_is_there()
-        signals.tell(loop.request_stop)
+        signals.forward_to(loop.request_stop)
         if settings.metrics:
             stack.enter_context(opening.make_metrics_server(settings, loop, logger))
         if settings.etcd:
             gateway = opening.make_gateway(settings, security, loop, logger, service.on_gateway)
-            signals.tell(stack.enter_context(gateway).request_stop)
+            signals.forward_to(stack.enter_context(gateway).request_stop)
         opening.log_start(settings, directory, logger, is_new=is_new)
         check_directory = opening.directory_check(directory)
 
@@ -108,7 +108,7 @@ class StopSignals:
         self._is_stop_requested = False
         self._previous_handlers: dict[signal.Signals, Any] = {}
 
-    def tell(self, request_stop: Callable[[], None]) -> None:
+    def forward_to(self, request_stop: Callable[[], None]) -> None:
         """Adds a function that requests a stop, to be called at the first signal.
 
         If the first signal has already arrived, the function is called at once."""

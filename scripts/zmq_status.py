@@ -27,15 +27,15 @@ def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description="Show the RaftStatus of nodes.")
     parser.add_argument("endpoints", nargs="+", metavar="ENDPOINT", help="tcp://HOST:PORT")
     parser.add_argument("--json", action="store_true", help="one JSON object per node and line")
-    parser.add_argument("--watch", action="store_true", help="again every second, until Ctrl-C")
+    parser.add_argument("--watch", action="store_true", help="repeat every second, until Ctrl-C")
     parser.add_argument(
-        "--full", action="store_true", help="everything a node says of itself (with --json)"
+        "--full", action="store_true", help="the whole status of each node (with --json)"
     )
     parser.add_argument(
         "--key-file",
         default=os.environ.get("METASTORE_CLIENT_KEY_FILE"),
         metavar="PATH",
-        help="our key, for nodes that use keys [env METASTORE_CLIENT_KEY_FILE]",
+        help="the client's key, for nodes that use keys [env METASTORE_CLIENT_KEY_FILE]",
     )
     parser.add_argument(
         "--server-key",

@@ -24,7 +24,7 @@ from metastore.transport.errors import KeyFileInvalid
 
 WHAT_TO_DO = """\
 {file} holds the secret half. It is for its owner alone: keep it like the data itself.
-Above stands the public half, which may be told to everybody (in a shell, in single quotes).
+The line above is the public key. It is no secret (in a shell, put it in single quotes).
   Of a node:   add it to [nodes] keys in every node's access file and to the clients' server keys,
                and start the node with --key-file {file} --access-file FILE.
   Of a client: add it to [clients.NAME] keys in every node's access file,

@@ -201,7 +201,7 @@ class WatchManager:
         stream.error = error
         stream.endpoint = ""
         self._forget(stream)
-        stream.tell()
+        stream.notify()
 
     def _detach(self, stream: WatchState, trouble: str, retry_at: float) -> None:
         stream.detach(trouble, retry_at)

@@ -93,7 +93,7 @@ class WatchState:
         if not self.next_revision:
             self.next_revision = max(frame.revision, self.known_revision) + 1
             self.first_revision = self.next_revision
-        self.tell()
+        self.notify()
 
     def on_events(self, frame: watch_frames.Events, events: Sequence[WatchEvent]) -> int:
         """Processes a frame with its decoded events. Returns the credit that must be sent back
@@ -112,7 +112,7 @@ class WatchState:
         if not all_events:
             return 1
         self._batches.append(Batch(frame.revision, all_events))
-        self.tell()
+        self.notify()
         return 0
 
     def _on_progress(self, revision: int) -> None:
@@ -131,13 +131,13 @@ class WatchState:
         if self._batches and not self._batches[-1].events:
             self._batches.pop()
         self._batches.append(Batch(revision, ()))
-        self.tell()
+        self.notify()
 
     def ask_sign(self) -> None:
         """Delivers the next progress notification, even if the watch was created without them."""
         self.wants_sign = True
 
-    def tell(self) -> None:
+    def notify(self) -> None:
         if self.on_news is not None:
             self.on_news()
 

@@ -111,11 +111,15 @@ class Replay:
             missing = f"{self.snapshot.index + 1} to {self.first_index - 1}"
             raise Impossible(f"entries {missing} are in no segment and in no snapshot")
         term, voted_for, commit = self.hard_state
-        said = list(warnings)
+        all_warnings = list(warnings)
         if commit > self.last_index:
-            said.append(f"commit index {commit} is past the log, taken back to {self.last_index}")
+            all_warnings.append(
+                f"commit index {commit} is past the log, taken back to {self.last_index}"
+            )
         # All entries in a snapshot are committed, even if the last hard state has a lower commit
         # index.
         clamped = max(min(commit, self.last_index), self.snapshot.index)
         hard_state = (term, voted_for, clamped)
-        return RecoveredLog(hard_state, self.snapshot, tuple(self.entries), tuple(said), commit)
+        return RecoveredLog(
+            hard_state, self.snapshot, tuple(self.entries), tuple(all_warnings), commit
+        )

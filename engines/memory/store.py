@@ -250,7 +250,7 @@ class MemoryStore(StateStore):
         work ends, because compacted versions would be missing from the frozen records."""
         keys = self._state.keys
 
-        def work_in_peace() -> T:
+        def work_without_compaction() -> T:
             try:
                 return work()
             finally:
@@ -263,7 +263,7 @@ class MemoryStore(StateStore):
 
         with self._pauses_lock:
             keys.compaction_pauses += 1
-        self._work.start(name, work_in_peace, done)
+        self._work.start(name, work_without_compaction, done)
 
     def _write_snapshot(self, meta: SnapshotMeta, write: Callable[[], None]) -> Exception | None:
         try:

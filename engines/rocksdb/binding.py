@@ -172,8 +172,8 @@ class Binding(Protocol):
 def translated(doing: str, error: Exception) -> StorageDamaged | StorageFailed:
     """Returns the exception to raise in place of a binding's exception. Only RocksDB's message
     shows whether data is damaged, because the exception types of the bindings do not."""
-    said = f"{doing}: {error}"
-    return StorageDamaged(said) if "Corruption" in str(error) else StorageFailed(said)
+    text = f"{doing}: {error}"
+    return StorageDamaged(text) if "Corruption" in str(error) else StorageFailed(text)
 
 
 Opener: TypeAlias = Callable[[Path, bool, int, int], Binding]

@@ -116,7 +116,7 @@ def decode_store_meta(data: bytes) -> StoreMeta:
     """Raises StorageDamaged if `data` is not encoded metadata of a store."""
     fields = _unpack(data)
     if type(fields) is not tuple or tuple(map(type, fields)) != (int, int, bytes, int):
-        raise StorageDamaged(f"the database does not tell what was applied to it: {data[:64]!r}")
+        raise StorageDamaged(f"the database has no valid applied index: {data[:64]!r}")
     index, term, configuration, live_keys = fields
     return StoreMeta(SnapshotMeta(index, term, configuration), live_keys)
 

@@ -150,7 +150,7 @@ class Watcher(Worker):
                 self._next_revision = self.seen[-1][0] + 1
 
 
-class Keeper(Worker):
+class LeaseRenewer(Worker):
     """Keeps one lease alive. `answers` contains the TTLs from the responses, or 0 if the lease was
     lost.
     """

@@ -17,7 +17,7 @@ from failover_clients import (
     TIMED_OUT,
     EtcdChannel,
     EtcdctlWatch,
-    Keeper,
+    LeaseRenewer,
     LockWaiter,
     Watcher,
     Writer,
@@ -88,7 +88,7 @@ class Clients:
         self.channel = EtcdChannel(endpoints)
         stack.callback(self.channel.close)
         start = self.channel.put(b"begin", b"") + 1
-        self.holder, self.second = Keeper(endpoints, TTL_S), Keeper(endpoints, TTL_S)
+        self.holder, self.second = LeaseRenewer(endpoints, TTL_S), LeaseRenewer(endpoints, TTL_S)
         self.channel.put(b"kept", b"", lease=self.holder.lease)
         request = locks.LockRequest(name=LOCK, lease=self.holder.lease)
         self.lock_key = self.channel.call("Lock/Lock", request).key
@@ -186,21 +186,21 @@ def without_majority(endpoint: str, others: list[int]) -> dict[str, Any]:
         channel = EtcdChannel([endpoint])
         stack.callback(channel.close)
         watcher = Watcher([endpoint], PREFIX, channel.put(b"begin", b"") + 1)
-        keeper = Keeper([endpoint], ttl_s=600)
-        for worker in (keeper, watcher):
+        renewer = LeaseRenewer([endpoint], ttl_s=600)
+        for worker in (renewer, watcher):
             worker.start()
             stack.callback(worker.stop)
-        eventually("the lease is kept alive", lambda: keeper.answers)
+        eventually("the lease is kept alive", lambda: renewer.answers)
         with asleep(others):
-            told = answers_of(channel, keeper.lease)
-            for worker in (keeper, watcher):
+            told = answers_of(channel, renewer.lease)
+            for worker in (renewer, watcher):
                 eventually("the stream ends", lambda worker=worker: NO_LEADER in worker.refusals)
         revision = eventually("writes resume", lambda: channel.put_or_none(PREFIX, b""))
         told["read back"] = channel.all_keys(PREFIX)[0].mod_revision == revision
         eventually("the watch resumes", lambda: watcher.seen == [(revision, PREFIX)])
-        renewed = len(keeper.answers)
-        eventually("renewals too", lambda: len(keeper.answers) > renewed)
-        assert keeper.broken + watcher.broken == []
+        renewed = len(renewer.answers)
+        eventually("renewals too", lambda: len(renewer.answers) > renewed)
+        assert renewer.broken + watcher.broken == []
         return told
 
 

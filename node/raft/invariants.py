@@ -71,7 +71,9 @@ def _check_progress(raft: RaftState, node: int, progress: Progress) -> None:
         invariant(progress.next_index <= raft.log.last_index + 1, f"{name} is past our end")
     if progress.state is not ProgressState.REPLICATE:
         invariant(progress.inflights.count == 0, f"{name} has appends in flight")
-    invariant(progress.sent_commit <= raft.log.commit_index, f"{name} was told too much")
+    invariant(
+        progress.sent_commit <= raft.log.commit_index, f"{name} got a commit index that is too high"
+    )
 
 
 def _check_not_leader(raft: RaftState) -> None:

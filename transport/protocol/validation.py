@@ -100,7 +100,7 @@ def _check_credentials(headers: Sequence[Any], operation: Sequence[Any]) -> None
     to check passwords and tokens, but must never return them to a user."""
     is_secret = operation[1] == auth_ops.AuthAction.CREDENTIALS
     if is_secret and any(header[0] == AS for header in headers):
-        raise MalformedRequest("credentials are not told in a user's name")
+        raise MalformedRequest("credentials cannot be read in a user's name")
 
 
 def _is_simple(operation: Any) -> bool:

@@ -308,7 +308,8 @@ COSTS: tuple[Fault, ...] = (
         after="if isinstance(message, AppendEntries) and message.entries:",
         breaks="The leader waits for a quorum until its followers have applied large entries.",
         caught_by=(
-            "node/tests/loop/test_effects.py::test_an_acknowledgement_is_sent_before_entries_are_applied"
+            "node/tests/loop/test_effects.py::"
+            "test_an_acknowledgement_is_sent_before_entries_are_applied"
         ),
     ),
     Fault(
@@ -331,7 +332,8 @@ COSTS: tuple[Fault, ...] = (
             "The thread that writes the snapshot holds Python's global lock, and all requests wait."
         ),
         caught_by=(
-            "engines/tests/snapshots/test_snapshot_format.py::test_writing_a_snapshot_pauses_after_each_block"
+            "engines/tests/snapshots/test_snapshot_format.py::"
+            "test_writing_a_snapshot_pauses_after_each_block"
         ),
     ),
     Fault(
@@ -356,7 +358,8 @@ COSTS: tuple[Fault, ...] = (
         before="if node.reads.pending.must_ask:",
         after="if False:",
         breaks="Now and then a read takes 200 ms, although the cluster is idle.",
-        caught_by="integration/simulator/tests/scenarios/test_latency.py::test_no_request_waits_for_a_tick",
+        caught_by="integration/simulator/tests/scenarios/test_latency.py::"
+        "test_no_request_waits_for_a_tick",
     ),
     Fault(
         name="a snapshot of the memory engine is always written at full speed",
@@ -373,7 +376,8 @@ COSTS: tuple[Fault, ...] = (
         before="is_next_due = self._is_due(self._store.last_applied - index)",
         after="is_next_due = False",
         breaks="Under heavy writes, the log and the history grow far beyond their limits.",
-        caught_by="node/tests/storage/test_snapshots.py::test_a_save_is_slow_until_the_next_one_is_due",
+        caught_by="node/tests/storage/test_snapshots.py::"
+        "test_a_save_is_slow_until_the_next_one_is_due",
     ),
     Fault(
         name="a backup waits for a slow snapshot",
@@ -381,6 +385,7 @@ COSTS: tuple[Fault, ...] = (
         before="self._is_awaited = True",
         after="pass",
         breaks="A backup of a large store starts a minute late.",
-        caught_by="node/tests/storage/test_snapshots.py::test_a_save_is_not_slow_while_a_backup_waits",
+        caught_by="node/tests/storage/test_snapshots.py::"
+        "test_a_save_is_not_slow_while_a_backup_waits",
     ),
 )

@@ -242,7 +242,8 @@ ENGINES_LOG: tuple[Fault, ...] = (
         after="if False:",
         breaks="The node starts with a gap in its log (A8).",
         caught_by=(
-            "engines/tests/rocks/test_rocksdb_log.py::test_recovery_refuses_damaged_and_missing_rows"
+            "engines/tests/rocks/test_rocksdb_log.py::"
+            "test_recovery_refuses_damaged_and_missing_rows"
         ),
     ),
     Fault(

@@ -57,7 +57,8 @@ ENGINES_STATE: tuple[Fault, ...] = (
         after="if False:",
         breaks="The node returns to an older state, in which acknowledged writes are missing (D1).",
         caught_by=(
-            "engines/tests/contract/test_contract_snapshots.py::test_a_snapshot_behind_the_state_is_refused"
+            "engines/tests/contract/test_contract_snapshots.py::"
+            "test_a_snapshot_behind_the_state_is_refused"
         ),
     ),
     Fault(
@@ -191,7 +192,8 @@ ENGINES_STATE: tuple[Fault, ...] = (
         after="pass",
         breaks="The key is deleted when the old lease ends.",
         caught_by=(
-            "engines/tests/state/test_mvcc.py::test_a_key_is_attached_only_to_the_lease_of_its_last_put"
+            "engines/tests/state/test_mvcc.py::"
+            "test_a_key_is_attached_only_to_the_lease_of_its_last_put"
         ),
     ),
     Fault(
@@ -200,7 +202,8 @@ ENGINES_STATE: tuple[Fault, ...] = (
         before="if internal[0] == entry.term:",
         after="if True:",
         breaks="A lease that was renewed at the new leader can end (F3).",
-        caught_by="engines/tests/state/test_leases.py::test_a_deposed_leader_cannot_let_a_lease_expire",
+        caught_by="engines/tests/state/test_leases.py::"
+        "test_a_deposed_leader_cannot_let_a_lease_expire",
     ),
     Fault(
         name="a lease expires although it was renewed after the leader's check",
@@ -271,7 +274,8 @@ ENGINES_STATE: tuple[Fault, ...] = (
         after="pass",
         breaks="The session of an active client can end while unused sessions remain (G1).",
         caught_by=(
-            "engines/tests/state/test_sessions.py::test_a_repeated_command_counts_as_a_use_of_its_session"
+            "engines/tests/state/test_sessions.py::"
+            "test_a_repeated_command_counts_as_a_use_of_its_session"
         ),
     ),
     Fault(
@@ -281,7 +285,8 @@ ENGINES_STATE: tuple[Fault, ...] = (
         after="self._table = self._all_operations",
         breaks="The store grows until the disk is full (I2).",
         caught_by=(
-            "engines/tests/state/test_alarms.py::test_the_nospace_alarm_refuses_puts_and_lease_grants"
+            "engines/tests/state/test_alarms.py::"
+            "test_the_nospace_alarm_refuses_puts_and_lease_grants"
         ),
     ),
     Fault(
@@ -291,7 +296,8 @@ ENGINES_STATE: tuple[Fault, ...] = (
         after="pass",
         breaks="Transactions can enlarge the store until the disk is full (I2).",
         caught_by=(
-            "engines/tests/state/test_alarms.py::test_the_nospace_alarm_refuses_puts_and_lease_grants"
+            "engines/tests/state/test_alarms.py::"
+            "test_the_nospace_alarm_refuses_puts_and_lease_grants"
         ),
     ),
     Fault(

@@ -45,7 +45,8 @@ FILES: tuple[Fault, ...] = (
             "After a restart, a tool of another user can no longer read the identity of the node."
         ),
         caught_by=(
-            "node/tests/storage/test_identity.py::test_a_start_keeps_the_permissions_of_the_identity_file"
+            "node/tests/storage/test_identity.py::"
+            "test_a_start_keeps_the_permissions_of_the_identity_file"
         ),
     ),
     Fault(

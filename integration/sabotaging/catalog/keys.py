@@ -14,7 +14,8 @@ KEYS: tuple[Fault, ...] = (
             "A client that uses the id of a former client receives the watch events of that client."
         ),
         caught_by=(
-            "transport/tests/sockets/test_connection_ids.py::test_connection_ids_are_not_predictable"
+            "transport/tests/sockets/test_connection_ids.py::"
+            "test_connection_ids_are_not_predictable"
         ),
     ),
     Fault(

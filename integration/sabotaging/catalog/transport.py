@@ -179,7 +179,8 @@ TRANSPORT: tuple[Fault, ...] = (
             "Damage is detected only at the end of the file, and the whole file is sent again (D6)."
         ),
         caught_by=(
-            "transport/tests/snapshots/test_snapshot_receiver.py::test_a_damaged_chunk_is_requested_again"
+            "transport/tests/snapshots/test_snapshot_receiver.py::"
+            "test_a_damaged_chunk_is_requested_again"
         ),
     ),
     Fault(
@@ -210,7 +211,8 @@ TRANSPORT: tuple[Fault, ...] = (
         after="if False:",
         breaks="The consistency of the read is undefined (H8).",
         caught_by=(
-            "transport/tests/protocol/test_envelope.py::test_an_invalid_frame_from_a_client_is_malformed"
+            "transport/tests/protocol/test_envelope.py::"
+            "test_an_invalid_frame_from_a_client_is_malformed"
         ),
     ),
     Fault(

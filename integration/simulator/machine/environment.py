@@ -164,7 +164,7 @@ class SimulatedSockets:
     ) -> None:
         self.peers, self.clients = peers, clients
         self.sender, self.receiver = sender, receiver
-        self.handshakes = OpenDoor()
+        self.handshakes = NoAuthenticator()
 
     def with_ports(self, addresses: Sequence[str]) -> tuple[str, str, str, str]:
         peer, client, status, snapshot = addresses
@@ -175,7 +175,7 @@ class SimulatedSockets:
             part.close()
 
 
-class OpenDoor:
+class NoAuthenticator:
     """Replaces the authentication of clients. No keys are checked."""
 
     def counters(self) -> dict[str, Any]:

@@ -1,5 +1,5 @@
 """Fixtures for the tests of node/access. Also adds this folder to sys.path, so that the tests can
-import `doors`."""
+import `admitting`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pytest
 from metastore.node.access.file import AccessFile
 
 if TYPE_CHECKING:
-    from doors import Door
+    from admitting import Admitter
 
 _HERE = str(Path(__file__).resolve().parent)
 if _HERE not in sys.path:
@@ -21,15 +21,15 @@ if _HERE not in sys.path:
 
 
 @pytest.fixture
-def door() -> Door:
-    from doors import Door
+def admitter() -> Admitter:
+    from admitting import Admitter
 
-    return Door()
+    return Admitter()
 
 
 @pytest.fixture
 def access(tmp_path: Path) -> AccessFile:
-    from doors import NODE, TEXT
+    from admitting import NODE, TEXT
 
     path = tmp_path / "access.toml"
     path.write_text(TEXT)

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 import pytest
-from doors import BUSY, FULL, GET, IDLE_TICKS, JOB, NODE, OPS, PUT, WEB, A, B, C, Door
+from admitting import BUSY, FULL, GET, IDLE_TICKS, JOB, NODE, OPS, PUT, WEB, A, Admitter, B, C
 
 from metastore.node.access import admission as gates
 from metastore.node.access.file import AccessFile
@@ -16,21 +16,23 @@ from metastore.transport.protocol.watch_frames import Cancel, Credit, ProgressRe
 
 @pytest.mark.parametrize("frame", [GET, Hello(1, 0), BackupRequest(1), Fetch(1, 1, 0, 1)])
 def test_the_number_of_pending_requests_is_limited_for_each_connection(
-    door: Door, frame: ClientFrame
+    admitter: Admitter, frame: ClientFrame
 ) -> None:
-    assert [door.comes(A, frame) for _ in range(5)] == [None, None, None, BUSY, BUSY]
-    assert door.comes(B, frame) is None
-    door.admission.ended(A, 2)
-    assert [door.comes(A, frame) for _ in range(3)] == [None, None, BUSY]
-    assert door.refused == {"(anybody)": {"in_flight": 3}}
+    assert [admitter.comes(A, frame) for _ in range(5)] == [None, None, None, BUSY, BUSY]
+    assert admitter.comes(B, frame) is None
+    admitter.admission.ended(A, 2)
+    assert [admitter.comes(A, frame) for _ in range(3)] == [None, None, BUSY]
+    assert admitter.refused == {"(anybody)": {"in_flight": 3}}
 
 
 @pytest.mark.parametrize(
     "frame", [Watch(1, b"k", b"", 0, 0, 1), Credit(1, 1), Cancel(1), ProgressRequest(1)]
 )
-def test_watch_frames_do_not_count_as_pending_requests(door: Door, frame: ClientFrame) -> None:
-    assert [door.comes(A, frame) for _ in range(9)] == [None] * 9
-    assert door.comes(A) is None
+def test_watch_frames_do_not_count_as_pending_requests(
+    admitter: Admitter, frame: ClientFrame
+) -> None:
+    assert [admitter.comes(A, frame) for _ in range(9)] == [None] * 9
+    assert admitter.comes(A) is None
 
 
 @pytest.mark.parametrize("frame", [PUT, Watch(1, b"other", b"", 0, 0, 1)])
@@ -38,116 +40,116 @@ def test_the_reply_to_a_refused_frame_does_not_free_a_pending_request(
     access: AccessFile, frame: ClientFrame
 ) -> None:
     """Otherwise, a client could raise its limit with forbidden requests."""
-    door = Door(access)
-    assert [door.comes(A, GET, WEB) for _ in range(3)] == [None] * 3
+    admitter = Admitter(access)
+    assert [admitter.comes(A, GET, WEB) for _ in range(3)] == [None] * 3
     for _ in range(3):
-        assert door.comes(A, frame, WEB) is not None
-    assert door.comes(A, GET, WEB) == BUSY
+        assert admitter.comes(A, frame, WEB) is not None
+    assert admitter.comes(A, GET, WEB) == BUSY
 
 
 def test_the_reply_to_a_frame_with_a_foreign_key_does_not_free_a_pending_request(
     access: AccessFile,
 ) -> None:
-    door = Door(access)
-    assert [door.comes(A, GET, WEB) for _ in range(3)] == [None] * 3
-    assert door.comes(A, GET, OPS)[1] == gates.FOREIGN_KEY
-    assert door.comes(A, GET, WEB) == BUSY
+    admitter = Admitter(access)
+    assert [admitter.comes(A, GET, WEB) for _ in range(3)] == [None] * 3
+    assert admitter.comes(A, GET, OPS)[1] == gates.FOREIGN_KEY
+    assert admitter.comes(A, GET, WEB) == BUSY
 
 
-def test_surplus_replies_do_not_raise_the_limit_of_pending_requests(door: Door) -> None:
-    assert door.comes(A) is None
-    door.admission.ended(A, 9)
-    door.admission.ended(B, 9)
-    assert [door.comes(A) for _ in range(4)] == [None, None, None, BUSY]
+def test_surplus_replies_do_not_raise_the_limit_of_pending_requests(admitter: Admitter) -> None:
+    assert admitter.comes(A) is None
+    admitter.admission.ended(A, 9)
+    admitter.admission.ended(B, 9)
+    assert [admitter.comes(A) for _ in range(4)] == [None, None, None, BUSY]
 
 
-def test_sent_replies_free_pending_requests(door: Door) -> None:
+def test_sent_replies_free_pending_requests(admitter: Admitter) -> None:
     sent: list[tuple[bytes, int]] = []
 
     def reply(identity: bytes, frames: Sequence[bytes]) -> bool:
         sent.append((identity, len(frames)))
         return True
 
-    assert [door.comes(A) for _ in range(3)] == [None] * 3
-    assert door.admission.answering(reply)(A, [encode_results_frame(5, b"")] * 2) is True
+    assert [admitter.comes(A) for _ in range(3)] == [None] * 3
+    assert admitter.admission.answering(reply)(A, [encode_results_frame(5, b"")] * 2) is True
     assert sent == [(A, 2)]
-    assert [door.comes(A) for _ in range(3)] == [None, None, BUSY]
+    assert [admitter.comes(A) for _ in range(3)] == [None, None, BUSY]
 
 
-def test_a_refused_frame_gets_an_error_reply_with_its_request_id(door: Door) -> None:
-    assert [door.admission.refuses(A, GET, "") for _ in range(4)] == [False, False, False, True]
-    assert door.answers == [(A, Error(GET.request_id, BUSY[0], BUSY[1], 0))]
+def test_a_refused_frame_gets_an_error_reply_with_its_request_id(admitter: Admitter) -> None:
+    assert [admitter.admission.refuses(A, GET, "") for _ in range(4)] == [False, False, False, True]
+    assert admitter.answers == [(A, Error(GET.request_id, BUSY[0], BUSY[1], 0))]
 
 
 # Connections
 
 
-def test_one_connection_too_many_is_refused_until_another_is_idle(door: Door) -> None:
-    assert door.is_done(A)
-    door.ticks(IDLE_TICKS // 2)
-    assert door.is_done(B)
-    assert door.comes(C) == FULL
-    assert door.is_done(A)  # this connection is already counted
-    door.ticks(IDLE_TICKS)
-    assert door.comes(C) == FULL
-    door.ticks(1)
-    assert door.connections == 0
-    assert door.is_done(C)
-    assert door.refused == {"(anybody)": {"connections": 2}}
+def test_one_connection_too_many_is_refused_until_another_is_idle(admitter: Admitter) -> None:
+    assert admitter.is_done(A)
+    admitter.ticks(IDLE_TICKS // 2)
+    assert admitter.is_done(B)
+    assert admitter.comes(C) == FULL
+    assert admitter.is_done(A)  # this connection is already counted
+    admitter.ticks(IDLE_TICKS)
+    assert admitter.comes(C) == FULL
+    admitter.ticks(1)
+    assert admitter.connections == 0
+    assert admitter.is_done(C)
+    assert admitter.refused == {"(anybody)": {"connections": 2}}
 
 
-def test_every_frame_keeps_its_connection_from_becoming_idle(door: Door) -> None:
-    assert door.is_done(A)
+def test_every_frame_keeps_its_connection_from_becoming_idle(admitter: Admitter) -> None:
+    assert admitter.is_done(A)
     for frame in (GET, Credit(1, 1), Hello(1, 0)):
-        door.ticks(IDLE_TICKS)
-        assert door.is_done(A, frame)
-    assert door.connections == 1
+        admitter.ticks(IDLE_TICKS)
+        assert admitter.is_done(A, frame)
+    assert admitter.connections == 1
 
 
-def test_a_connection_with_a_pending_request_or_a_watch_is_not_idle(door: Door) -> None:
-    assert door.comes(A) is None
-    assert door.is_done(B)
-    door.watching.add(B)
-    door.ticks(3 * IDLE_TICKS)
-    assert door.comes(C) == FULL
-    door.admission.ended(A)
-    door.watching.clear()
-    door.ticks(1)
-    assert door.connections == 0
+def test_a_connection_with_a_pending_request_or_a_watch_is_not_idle(admitter: Admitter) -> None:
+    assert admitter.comes(A) is None
+    assert admitter.is_done(B)
+    admitter.watching.add(B)
+    admitter.ticks(3 * IDLE_TICKS)
+    assert admitter.comes(C) == FULL
+    admitter.admission.ended(A)
+    admitter.watching.clear()
+    admitter.ticks(1)
+    assert admitter.connections == 0
 
 
 def test_the_connection_limit_does_not_apply_to_nodes_of_the_cluster(access: AccessFile) -> None:
-    door = Door(access)
-    assert door.is_done(A, GET, WEB)
-    assert door.is_done(B, GET, JOB)
-    assert door.comes(C, Hello(1, 0), OPS) == FULL
-    assert door.is_done(b"D", Hello(1, 0), NODE)
-    assert door.refused == {"ops": {"connections": 1}}
+    admitter = Admitter(access)
+    assert admitter.is_done(A, GET, WEB)
+    assert admitter.is_done(B, GET, JOB)
+    assert admitter.comes(C, Hello(1, 0), OPS) == FULL
+    assert admitter.is_done(b"D", Hello(1, 0), NODE)
+    assert admitter.refused == {"ops": {"connections": 1}}
 
 
 def test_each_tick_checks_some_connections_and_all_are_checked_within_the_idle_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(gates, "LOOKED_AT", 1)
-    door = Door(connections_max=200)
+    admitter = Admitter(connections_max=200)
     for number in range(200):
-        assert door.is_done(b"%d" % number)
-    door.ticks(IDLE_TICKS)
-    assert door.connections == 200
-    door.ticks(1)
-    assert 190 < door.connections < 200
-    door.ticks(IDLE_TICKS)
-    assert door.connections == 0
+        assert admitter.is_done(b"%d" % number)
+    admitter.ticks(IDLE_TICKS)
+    assert admitter.connections == 200
+    admitter.ticks(1)
+    assert 190 < admitter.connections < 200
+    admitter.ticks(IDLE_TICKS)
+    assert admitter.connections == 0
 
 
 def test_a_connection_in_use_does_not_prevent_the_idle_check_of_others(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(gates, "LOOKED_AT", 1)
-    door = Door()
-    assert door.is_done(A)
-    assert door.is_done(B)
-    door.watching.add(A)
-    door.ticks(IDLE_TICKS + 2)
-    assert door.connections == 1
-    assert door.is_done(C)
+    admitter = Admitter()
+    assert admitter.is_done(A)
+    assert admitter.is_done(B)
+    admitter.watching.add(A)
+    admitter.ticks(IDLE_TICKS + 2)
+    assert admitter.connections == 1
+    assert admitter.is_done(C)

@@ -20,9 +20,9 @@ def commit_index_on_disk(node: Runtime) -> int:
 def test_a_commit_index_received_without_entries_is_written_with_the_next_entry(
     make_runtime: MakeRuntime,
 ) -> None:
-    # Scenario E1 with a restart (node/raft/tests/membership/test_single_changes.py). Without the commit index,
-    # the node's disk has a membership change but not the commit of the previous one. The node then
-    # uses an old configuration in elections.
+    # Scenario E1 with a restart (node/raft/tests/membership/test_single_changes.py). Without the
+    # commit index, the node's disk has a membership change but not the commit of the previous one.
+    # The node then uses an old configuration in elections.
     node = make_runtime((1, 2, 3))
     node.step(append([normal(2, put(b"a"))], commit=1))
     node.settle()

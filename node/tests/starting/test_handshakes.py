@@ -46,18 +46,18 @@ def listening(
     made: list[tuple[HandshakeAuthenticator, Any]] = []
 
     def listen(security: NodeSecurity | None) -> tuple[HandshakeAuthenticator, Any, str]:
-        door = HandshakeAuthenticator(context, security, no_death)
-        curve = door.curve(CLIENT_DOMAIN)
+        authenticator = HandshakeAuthenticator(context, security, no_death)
+        curve = authenticator.curve(CLIENT_DOMAIN)
         router, address = open_router(context, "tcp://127.0.0.1:*", curve=curve, **SIZES)
-        door.start()
-        made.append((door, router))
-        return door, router, address
+        authenticator.start()
+        made.append((authenticator, router))
+        return authenticator, router, address
 
     yield listen
-    for door, router in made:
+    for authenticator, router in made:
         close_router(router)
-        door.close()
-        door.close()
+        authenticator.close()
+        authenticator.close()
 
 
 def says(context: Any, address: str, keys: Keys | None, text: bytes) -> Any:
@@ -80,11 +80,11 @@ def heard(router: Any) -> bytes:
 def test_a_node_without_keys_accepts_unencrypted_connections(
     context: Any, listening: Callable[..., tuple[HandshakeAuthenticator, Any, str]]
 ) -> None:
-    door, router, address = listening(None)
-    assert (door.curve(CLIENT_DOMAIN), door.for_peers()) == (None, None)
+    authenticator, router, address = listening(None)
+    assert (authenticator.curve(CLIENT_DOMAIN), authenticator.for_peers()) == (None, None)
     client = says(context, address, None, b"in clear")
     assert heard(router) == b"in clear"
-    assert door.counters() == {}
+    assert authenticator.counters() == {}
     client.close(0)
 
 
@@ -93,14 +93,14 @@ def test_only_clients_with_a_key_in_the_access_file_are_accepted_and_refusals_ar
     listening: Callable[..., tuple[HandshakeAuthenticator, Any, str]],
     security: NodeSecurity,
 ) -> None:
-    door, router, address = listening(security)
+    authenticator, router, address = listening(security)
     stranger = says(context, address, STRANGER, b"let me in")
     plain = says(context, address, None, b"in clear")
     reasons: dict[str, int] = {}
     poller = zmq.Poller()
     while len(reasons) < 2:
         poller.poll(5)
-        reasons = door.counters().get(CLIENT_DOMAIN, {})
+        reasons = authenticator.counters().get(CLIENT_DOMAIN, {})
     assert any("not in the access file" in reason for reason in reasons)
     assert any("plaintext" in reason for reason in reasons)
     client = says(context, address, WEB, b"it is me")
@@ -115,8 +115,8 @@ def test_connections_between_nodes_accept_only_the_keys_of_nodes(
     listening: Callable[..., tuple[HandshakeAuthenticator, Any, str]],
     security: NodeSecurity,
 ) -> None:
-    door, _, _ = listening(security)
-    peers = door.for_peers()
+    authenticator, _, _ = listening(security)
+    peers = authenticator.for_peers()
     assert peers is not None
     assert (peers.keys, peers.server_keys) == (OWN, [OWN.public])
     assert (peers.is_allowed(OWN.public), peers.is_allowed(WEB.public)) == (True, False)

@@ -191,7 +191,7 @@ IMPATIENT = """
 import os, signal
 from metastore.node.process import StopSignals
 with StopSignals() as signals:
-    signals.tell(lambda: os.write(1, b"asked\\n"))
+    signals.forward_to(lambda: os.write(1, b"asked\\n"))
     signal.raise_signal(signal.SIGTERM)
     signal.raise_signal(signal.SIGTERM)
     os.write(1, b"still here\\n")

@@ -87,6 +87,6 @@ def test_a_request_for_credentials_on_behalf_of_a_user_is_refused() -> None:
     asked = READING[AuthAction.CREDENTIALS]
     for headers in ([as_user("u", 1)], [(13, 1, 1, 1), as_user("root", 1)]):
         for between in ([], [put(b"k", b"v")]):
-            with pytest.raises(MalformedRequest, match="not told in a user's name"):
+            with pytest.raises(MalformedRequest, match="cannot be read in a user's name"):
                 decode_request(encode_request([*headers, *between, asked]))
     assert decode_request(encode_request([(13, 1, 1, 1), asked]))

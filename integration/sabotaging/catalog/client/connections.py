@@ -157,7 +157,8 @@ CONNECTIONS: tuple[Fault, ...] = (
         after="self.next_revision = max(self.next_revision, frame.revision + 2)",
         breaks="The watch does not deliver one of the changes (F6).",
         caught_by=(
-            "client/tests/coordination/test_watch.py::test_a_watch_resumes_at_another_node_when_its_node_fails"
+            "client/tests/coordination/test_watch.py::"
+            "test_a_watch_resumes_at_another_node_when_its_node_fails"
         ),
     ),
     Fault(
@@ -259,7 +260,8 @@ CONNECTIONS: tuple[Fault, ...] = (
         after="call = connection.waiting.pop(reply.request_id, None)",
         breaks="A write ends with an unknown outcome, although a slow node has confirmed it.",
         caught_by=(
-            "client/tests/connections/test_silence.py::test_a_late_reply_ends_a_call_that_was_sent_again"
+            "client/tests/connections/test_silence.py::"
+            "test_a_late_reply_ends_a_call_that_was_sent_again"
         ),
     ),
     Fault(
@@ -293,7 +295,8 @@ CONNECTIONS: tuple[Fault, ...] = (
         before="if not _is_patched():",
         after="if True:",
         breaks="A program with gevent stops until the call has ended.",
-        caught_by="client/tests/connections/test_greenlets.py::test_a_call_that_waits_lets_other_greenlets_run",
+        caught_by="client/tests/connections/test_greenlets.py::"
+        "test_a_call_that_waits_lets_other_greenlets_run",
     ),
     Fault(
         name="a client never connects to a cluster that was restored from a backup",

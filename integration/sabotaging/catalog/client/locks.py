@@ -124,7 +124,8 @@ LINE: tuple[Fault, ...] = (
             "A program that relies on `on_lost` continues to work while another client holds the "
             "lock (F5)."
         ),
-        caught_by="client/tests/coordination/test_lease.py::test_a_callback_reports_that_a_lease_is_lost",
+        caught_by="client/tests/coordination/test_lease.py::"
+        "test_a_callback_reports_that_a_lease_is_lost",
     ),
     Fault(
         name="a lock is not released when its object is garbage-collected",

@@ -13,7 +13,8 @@ PIPELINE: tuple[Fault, ...] = (
         after="if True:",
         breaks="A program with a thousand pending requests has a thousand threads.",
         caught_by=(
-            "client/tests/connections/test_dropping.py::test_all_pipelines_of_a_client_share_one_thread"
+            "client/tests/connections/test_dropping.py::"
+            "test_all_pipelines_of_a_client_share_one_thread"
         ),
     ),
     Fault(

@@ -52,7 +52,8 @@ ANSWERS: tuple[Fault, ...] = (
             "During many long reads, the leader sends no heartbeats, and another node is elected "
             "(I1)."
         ),
-        caught_by="node/tests/serving/test_store_reader.py::test_reads_that_take_long_wait_for_later_turns",
+        caught_by="node/tests/serving/test_store_reader.py::"
+        "test_reads_that_take_long_wait_for_later_turns",
     ),
     Fault(
         name="a read-only transaction may compare any number of keys",

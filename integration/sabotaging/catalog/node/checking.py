@@ -29,7 +29,8 @@ CHECKING: tuple[Fault, ...] = (
         after="return []",
         breaks="A damaged replica continues to serve clients (I5).",
         caught_by=(
-            "node/tests/consistency/test_checking.py::test_a_replica_that_differs_from_the_majority_is_fenced"
+            "node/tests/consistency/test_checking.py::"
+            "test_a_replica_that_differs_from_the_majority_is_fenced"
         ),
     ),
     Fault(
@@ -53,7 +54,8 @@ CHECKING: tuple[Fault, ...] = (
             "pace (I5)."
         ),
         caught_by=(
-            "engines/tests/snapshots/test_digests.py::test_the_same_log_gives_the_same_digest_at_every_index"
+            "engines/tests/snapshots/test_digests.py::"
+            "test_the_same_log_gives_the_same_digest_at_every_index"
         ),
     ),
     Fault(

@@ -212,7 +212,8 @@ CORE_LOG: tuple[Fault, ...] = (
         after="self.flow_paused = True",
         breaks="The first entries for this follower wait for the next heartbeat.",
         caught_by=(
-            "node/raft/tests/replication/test_replication.py::test_an_empty_append_does_not_pause_a_probe"
+            "node/raft/tests/replication/test_replication.py::"
+            "test_an_empty_append_does_not_pause_a_probe"
         ),
     ),
     Fault(
@@ -287,7 +288,8 @@ CORE_LOG: tuple[Fault, ...] = (
         after="if snapshot.index == raft.log.commit_index:",
         breaks="A snapshot that is sent twice removes acknowledged entries (D1).",
         caught_by=(
-            "node/raft/tests/log/test_snapshots.py::test_an_outdated_snapshot_does_not_change_the_log"
+            "node/raft/tests/log/test_snapshots.py::"
+            "test_an_outdated_snapshot_does_not_change_the_log"
         ),
     ),
     Fault(
@@ -335,7 +337,8 @@ CORE_LOG: tuple[Fault, ...] = (
         after="if rejected > self.next_index - 1:",
         breaks="The leader repeats entries that the follower already has (§5.3).",
         caught_by=(
-            "node/raft/tests/replication/test_progress.py::test_a_rejection_moves_next_back_unless_it_is_stale"
+            "node/raft/tests/replication/test_progress.py::"
+            "test_a_rejection_moves_next_back_unless_it_is_stale"
         ),
     ),
     Fault(

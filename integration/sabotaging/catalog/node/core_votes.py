@@ -116,7 +116,8 @@ CORE_VOTES: tuple[Fault, ...] = (
         after="self.votes[node_id] = granted",
         breaks="A delayed reply can change the result of an election (B1).",
         caught_by=(
-            "node/raft/tests/membership/test_configuration.py::test_only_the_first_vote_of_a_node_counts"
+            "node/raft/tests/membership/test_configuration.py::"
+            "test_only_the_first_vote_of_a_node_counts"
         ),
     ),
     Fault(
@@ -148,7 +149,8 @@ CORE_VOTES: tuple[Fault, ...] = (
         after="return indexes[size // 2]",
         breaks="Two halves of the cluster can commit different entries (§5.3).",
         caught_by=(
-            "node/raft/tests/membership/test_quorum.py::test_an_index_is_committed_when_a_majority_holds_it"
+            "node/raft/tests/membership/test_quorum.py::"
+            "test_an_index_is_committed_when_a_majority_holds_it"
         ),
     ),
     Fault(
@@ -170,7 +172,8 @@ CORE_VOTES: tuple[Fault, ...] = (
         after="pass",
         breaks="Clients wait for this leader in vain or get old data from it (§6.2; B7).",
         caught_by=(
-            "node/raft/tests/elections/test_check_quorum.py::test_a_leader_without_replies_steps_down"
+            "node/raft/tests/elections/test_check_quorum.py::"
+            "test_a_leader_without_replies_steps_down"
         ),
     ),
     Fault(
@@ -180,7 +183,8 @@ CORE_VOTES: tuple[Fault, ...] = (
         after="if type(message) in PROMISES and message.to == self.id:",
         breaks="After a power loss, a node can vote a second time in the same term (§5.2; A1).",
         caught_by=(
-            "node/raft/tests/interface/test_async_storage.py::test_a_vote_is_sent_only_after_it_is_written"
+            "node/raft/tests/interface/test_async_storage.py::"
+            "test_a_vote_is_sent_only_after_it_is_written"
         ),
     ),
     Fault(

@@ -17,7 +17,8 @@ FOUNDINGS: tuple[Fault, ...] = (
         after="step = 1",
         breaks="The other nodes accept both copies, so one node can vote twice in one term.",
         caught_by=(
-            "node/tests/storage/test_identity.py::test_two_copies_of_a_directory_get_different_incarnations"
+            "node/tests/storage/test_identity.py::"
+            "test_two_copies_of_a_directory_get_different_incarnations"
         ),
     ),
     Fault(

@@ -40,7 +40,8 @@ MEMBERS: tuple[Fault, ...] = (
         after="if False:",
         breaks="Some members refuse the node because of its removal, and others accept it (E5).",
         caught_by=(
-            "node/membership/tests/planning/test_planning.py::test_a_removed_node_cannot_be_added_again"
+            "node/membership/tests/planning/test_planning.py::"
+            "test_a_removed_node_cannot_be_added_again"
         ),
     ),
     Fault(
@@ -49,7 +50,8 @@ MEMBERS: tuple[Fault, ...] = (
         before="if node_id in membership.removed:",
         after="if False:",
         breaks="A removed node becomes a member again when it restarts (E5).",
-        caught_by="node/membership/tests/planning/test_planning.py::test_a_removed_node_cannot_join_again",
+        caught_by="node/membership/tests/planning/test_planning.py::"
+        "test_a_removed_node_cannot_join_again",
     ),
     Fault(
         name="the next membership change clears the list of removed ids",
@@ -69,7 +71,8 @@ MEMBERS: tuple[Fault, ...] = (
         after="if False:",
         breaks="Writes can wait until the new voter has caught up.",
         caught_by=(
-            "node/membership/tests/planning/test_planning.py::test_a_learner_that_is_behind_is_not_promoted"
+            "node/membership/tests/planning/test_planning.py::"
+            "test_a_learner_that_is_behind_is_not_promoted"
         ),
     ),
     Fault(
@@ -214,7 +217,8 @@ MEMBERS: tuple[Fault, ...] = (
         after="pass",
         breaks="After the preferred node restarts, all clients wait until it has applied its log.",
         caught_by=(
-            "node/tests/loop/test_loop_items.py::test_a_peer_that_reports_a_backlog_is_unfit_to_lead"
+            "node/tests/loop/test_loop_items.py::"
+            "test_a_peer_that_reports_a_backlog_is_unfit_to_lead"
         ),
     ),
     Fault(

@@ -16,7 +16,8 @@ OFFLINE: tuple[Fault, ...] = (
             "(A14)."
         ),
         caught_by=(
-            "node/tests/storage/test_rocksdb_log_check.py::test_a_founder_with_an_empty_log_is_refused"
+            "node/tests/storage/test_rocksdb_log_check.py::"
+            "test_a_founder_with_an_empty_log_is_refused"
         ),
     ),
     Fault(
@@ -26,7 +27,8 @@ OFFLINE: tuple[Fault, ...] = (
         after="if is_empty:",
         breaks="`verify` reports no damage after the loss of all data.",
         caught_by=(
-            "node/tests/storage/test_rocksdb_log_check.py::test_a_founder_with_an_empty_log_is_refused"
+            "node/tests/storage/test_rocksdb_log_check.py::"
+            "test_a_founder_with_an_empty_log_is_refused"
         ),
     ),
     Fault(
@@ -93,7 +95,8 @@ OFFLINE: tuple[Fault, ...] = (
         after="pass",
         breaks="The backup lacks leases and users that were already acknowledged.",
         caught_by=(
-            "client/tests/calls/test_backups.py::test_a_current_backup_waits_until_the_node_has_caught_up"
+            "client/tests/calls/test_backups.py::"
+            "test_a_current_backup_waits_until_the_node_has_caught_up"
         ),
     ),
     Fault(

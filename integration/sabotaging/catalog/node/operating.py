@@ -21,7 +21,8 @@ OPERATOR: tuple[Fault, ...] = (
         after="patience_ticks = timeout_ticks",
         breaks="Every election causes a false alarm for the operator.",
         caught_by=(
-            "node/tests/monitoring/test_health.py::test_a_running_election_is_not_logged_as_a_lost_quorum"
+            "node/tests/monitoring/test_health.py::"
+            "test_a_running_election_is_not_logged_as_a_lost_quorum"
         ),
     ),
     Fault(
@@ -31,7 +32,8 @@ OPERATOR: tuple[Fault, ...] = (
         after="pass",
         breaks="A cluster that the next failure would stop is reported as healthy.",
         caught_by=(
-            "client/tests/calls/test_health.py::test_the_verdict_states_the_problem_and_its_severity"
+            "client/tests/calls/test_health.py::"
+            "test_the_verdict_states_the_problem_and_its_severity"
         ),
     ),
     Fault(
@@ -41,7 +43,8 @@ OPERATOR: tuple[Fault, ...] = (
         after="pass",
         breaks="Clients write to two clusters, and the status reports one healthy cluster.",
         caught_by=(
-            "client/tests/calls/test_health.py::test_the_verdict_states_the_problem_and_its_severity"
+            "client/tests/calls/test_health.py::"
+            "test_the_verdict_states_the_problem_and_its_severity"
         ),
     ),
     Fault(
@@ -149,7 +152,8 @@ OPERATOR: tuple[Fault, ...] = (
         after="elif since is not None:",
         breaks="The log contains the return of a follower that still sends no messages.",
         caught_by=(
-            "node/tests/monitoring/test_health.py::test_a_leader_logs_a_lost_follower_once_and_its_return"
+            "node/tests/monitoring/test_health.py::"
+            "test_a_leader_logs_a_lost_follower_once_and_its_return"
         ),
     ),
     Fault(

@@ -26,7 +26,8 @@ RECOVERY: tuple[Fault, ...] = (
         before="raise",
         breaks="The node reports a missing file instead of the disk error (D5).",
         caught_by=(
-            "transport/tests/snapshots/test_partial_file.py::test_a_file_that_could_not_be_synced_is_deleted"
+            "transport/tests/snapshots/test_partial_file.py::"
+            "test_a_file_that_could_not_be_synced_is_deleted"
         ),
     ),
     Fault(
@@ -60,7 +61,8 @@ RECOVERY: tuple[Fault, ...] = (
         breaks=(
             "After a power loss, the last remaining node requests the votes of removed nodes (E2)."
         ),
-        caught_by="node/tests/loop/test_disk.py::test_a_commit_index_that_must_be_durable_is_synced",
+        caught_by="node/tests/loop/test_disk.py::"
+        "test_a_commit_index_that_must_be_durable_is_synced",
     ),
     Fault(
         name="a new lease with a reused id is not distinguished from the old lease",

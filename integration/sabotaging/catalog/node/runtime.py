@@ -35,7 +35,8 @@ NODE: tuple[Fault, ...] = (
         after="self._dirty |= job.snapshot is not None",
         breaks="After a power loss, an acknowledged write is missing (A3).",
         caught_by=(
-            "node/tests/loop/test_disk.py::test_a_failed_sync_reports_the_failure_and_never_the_append"
+            "node/tests/loop/test_disk.py::"
+            "test_a_failed_sync_reports_the_failure_and_never_the_append"
         ),
     ),
     Fault(
@@ -45,7 +46,8 @@ NODE: tuple[Fault, ...] = (
         after="pass",
         breaks="The node continues to run, but writes nothing to disk (A9, H7).",
         caught_by=(
-            "node/tests/loop/test_disk.py::test_a_failed_sync_reports_the_failure_and_never_the_append"
+            "node/tests/loop/test_disk.py::"
+            "test_a_failed_sync_reports_the_failure_and_never_the_append"
         ),
     ),
     Fault(
@@ -151,7 +153,8 @@ NODE: tuple[Fault, ...] = (
         after="if False:",
         breaks="The node has lost its votes, and can vote twice in one term (E3).",
         caught_by=(
-            "node/tests/storage/test_recovery.py::test_a_start_with_a_snapshot_but_without_a_log_is_refused"
+            "node/tests/storage/test_recovery.py::"
+            "test_a_start_with_a_snapshot_but_without_a_log_is_refused"
         ),
     ),
     Fault(
@@ -161,7 +164,8 @@ NODE: tuple[Fault, ...] = (
         after="term = base.term",
         breaks="A vote from the old term counts in the new term (A1).",
         caught_by=(
-            "node/tests/storage/test_recovery.py::test_the_vote_is_cleared_if_the_snapshot_has_a_later_term"
+            "node/tests/storage/test_recovery.py::"
+            "test_the_vote_is_cleared_if_the_snapshot_has_a_later_term"
         ),
     ),
     Fault(
@@ -195,7 +199,8 @@ NODE: tuple[Fault, ...] = (
         after="if True:",
         breaks="A lease expires before its time to live is over (F4).",
         caught_by=(
-            "node/tests/services/test_lease_clock.py::test_a_renewed_lease_has_its_full_time_to_live_again"
+            "node/tests/services/test_lease_clock.py::"
+            "test_a_renewed_lease_has_its_full_time_to_live_again"
         ),
     ),
     Fault(
@@ -266,7 +271,8 @@ NODE: tuple[Fault, ...] = (
         after="while self._confirmed:",
         breaks="The read misses writes that were acknowledged before it (F1).",
         caught_by=(
-            "node/tests/serving/test_pending_reads.py::test_a_read_waits_until_its_index_is_applied_here"
+            "node/tests/serving/test_pending_reads.py::"
+            "test_a_read_waits_until_its_index_is_applied_here"
         ),
     ),
     Fault(

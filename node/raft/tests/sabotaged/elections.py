@@ -61,7 +61,7 @@ def pre_votes_with_the_voters_term(patch: pytest.MonkeyPatch) -> None:
 
 
 def leaders_for_life(patch: pytest.MonkeyPatch) -> None:
-    """Lets a leader stay in office without replies from a quorum. The leases of its followers are
+    """Lets a leader go on leading without replies from a quorum. The leases of its followers are
     unchanged.
     """
 

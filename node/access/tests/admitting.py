@@ -42,7 +42,7 @@ role = "admin"
 """
 
 
-class Door:
+class Admitter:
     """A RequestAdmission, and the parts of the loop that it needs."""
 
     def __init__(self, access: AccessFile | None = None, connections_max: int = 2) -> None:
