@@ -24,7 +24,6 @@ from metastore.client.command.local.layout import random_ports
 
 STARTUP_S = 30.0
 RESTART_S = 120.0
-A_MOMENT_S = 0.001  # enough for one request
 LOOPBACK = "127.0.0.1"
 
 
@@ -233,8 +232,9 @@ class MetaStore:
         kill(self._processes)
         started = time.monotonic()
         self._processes = start_all(self._commands)
-        load.wait_for_leader(self._endpoints, RESTART_S)
-        load.run(self._endpoints, "get", 1, 1, A_MOMENT_S)
+        leader = load.wait_for_leader(self._endpoints, RESTART_S)
+        with Client(leader) as client:  # repeats the read while the leader applies its log
+            client.get(load.key_of(0), timeout_s=RESTART_S)
         return time.monotonic() - started
 
     def stop(self) -> None:
