@@ -7,6 +7,8 @@ writes belong to no session, because etcd also has no sessions.
 
 import time
 from collections.abc import Callable, Sequence
+from itertools import chain
+from typing import cast
 
 import zmq
 
@@ -136,8 +138,7 @@ def run_paced(
     before, as with h2load."""
     leader = wait_for_leader(endpoints, 10)
     context: Context = zmq.Context()
-    sockets = []
-    poller = zmq.Poller()
+    sockets: list[PolledSocket] = []
     latencies_ms: list[float] = []
     count = round(per_second * seconds)
     try:
@@ -145,23 +146,24 @@ def run_paced(
             socket = context.socket(zmq.DEALER)
             socket.linger = 0
             socket.connect(leader)
-            poller.register(socket, zmq.POLLIN)
-            sockets.append(socket)
+            sockets.append(PolledSocket(socket))
             socket.send(envelope.encode_request_frame(0, 0, REQUESTS["get"](0, VALUE)))
-        for socket in sockets:
-            socket.recv_multipart()
+        for polled in sockets:
+            polled.socket.recv_multipart()
+        poller = Poller(sockets)
         started, sent = time.monotonic(), 0
         while len(latencies_ms) < count:
             now = time.monotonic()
             while sent < count and started + sent / per_second <= now:
                 request = REQUESTS[kind](sent * 7919 % KEYS, VALUE)
                 frame = envelope.encode_request_frame(sent, 0, request)
-                sockets[sent % clients].send(frame)
+                sockets[sent % clients].send([frame])
                 sent += 1
             due_s = started + sent / per_second - now if sent < count else 10.0
-            for socket, _ in poller.poll(max(0, due_s * 1000)):
+            # The wait lasts whole milliseconds. A busy wait would take a processor from the nodes.
+            for polled in cast("list[PolledSocket]", poller.wait(due_s)):
                 now = time.monotonic()
-                for reply in socket.recv_multipart():
+                for reply in chain.from_iterable(polled.receive_all(receive)):
                     frame = envelope.decode_node_frame(reply)
                     if isinstance(frame, envelope.Error):
                         raise RuntimeError(f"the node refused: {frame.code}: {frame.message}")
@@ -169,8 +171,8 @@ def run_paced(
                     latencies_ms.append((now - due_at) * 1000)
         return latencies_ms
     finally:
-        for socket in sockets:
-            socket.close(0)
+        for polled in sockets:
+            polled.socket.close(0)
         context.term()
 
 
