@@ -280,7 +280,7 @@ def check_folders(sources: Sequence[Source]) -> Iterator[str]:
     counts = Counter(
         str(source.path.parent)
         for source in sources
-        if source.path.name not in ("__init__.py", "conftest.py")
+        if source.path.suffix == ".py" and source.path.stem not in ("__init__", "conftest")
     )
     for folder, count in sorted(counts.items()):
         if count > MODULES_MAX and folder not in LARGE_FOLDERS:

@@ -18,7 +18,6 @@ MODULES_MAX = 15  # in one package
 # Package with more modules -> reason
 LARGE_FOLDERS = {
     "node/raft": "one idea in one place: each module is a section of the paper",
-    "scripts": "commands that people type, so their paths must be short",
 }
 LINE_COLUMNS_MAX = 100
 
