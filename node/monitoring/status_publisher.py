@@ -61,8 +61,11 @@ class StatusPublisher:
             self.publish()
 
     def on_turn(self) -> None:
-        """Publishes the Raft status if it has changed."""
+        """Publishes the Raft status if it has changed. After a change of the term, the leader or
+        the role, publishes the details too, because the old ones would contradict the status."""
         facts = self._facts()
-        if facts != self._shown:
+        if facts[:3] != self._shown[:3]:
+            self.publish()
+        elif facts != self._shown:
             self._shown = facts
             self._node.status_board.publish(self._raft_status())

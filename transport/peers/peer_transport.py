@@ -118,7 +118,7 @@ class PeerTransport:
             takes_over=True,  # a peer may reconnect with the routing id of its dead connection
         )
         self._reading = KeyedReading(self._router, security)
-        self.pollable = PolledSocket(self._router)  # only `drain` uses the socket
+        self._polled = PolledSocket(self._router)  # only `drain` uses the socket
 
     # Sending
 
@@ -144,6 +144,10 @@ class PeerTransport:
 
     # Receiving
 
+    @property
+    def pollable(self) -> PolledSocket:
+        return self._polled
+
     def drain(self, budget: int) -> list[tuple[int, bytes]]:
         """Returns the messages that have arrived, as (node id of the sender, payload).
 
@@ -156,7 +160,7 @@ class PeerTransport:
         accepted = self._verifier.accepted
         bytes_left = limits.PEER_DRAIN_BYTES_MAX
         # `range` is first, because zip would otherwise lose the message after the last one.
-        for _, parts in zip(range(budget), self.pollable.receive_all(receive_one), strict=False):
+        for _, parts in zip(range(budget), self._polled.receive_all(receive_one), strict=False):
             sender = accepted.get(parts[1]) if len(parts) == 3 else None
             if sender is None:
                 sender = self._admit_or_none(parts)

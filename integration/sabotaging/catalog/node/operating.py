@@ -222,4 +222,13 @@ OPERATOR: tuple[Fault, ...] = (
             "test_the_longest_log_decides_on_the_successor_if_the_highest_priority_is_far_behind"
         ),
     ),
+    Fault(
+        name="the details of the status follow a new leader only at the next tick",
+        file="node/monitoring/status_publisher.py",
+        before="if facts[:3] != self._shown[:3]:",
+        after="if False:",
+        breaks="The metrics and the health check of a new leader report that there is no leader.",
+        caught_by="integration/simulator/tests/scenarios/test_health.py::"
+        "test_the_status_of_a_new_leader_never_reports_that_there_is_no_leader",
+    ),
 )

@@ -162,3 +162,20 @@ def test_a_resumed_node_logs_its_pause_and_the_verdict_contains_the_pause_tempor
     assert f"node {paused}: this node stood still for " in observed.verdict().summary
     observed.run_for(120.0)
     assert observed.verdict().health is Health.HEALTHY
+
+
+def test_the_status_of_a_new_leader_never_reports_that_there_is_no_leader() -> None:
+    simulation = Simulation(1)
+    cluster = SimulatedCluster(simulation, size=3)
+    cluster.start()
+    leaderless_s = []
+
+    def look(node: Any) -> None:
+        status = node.real.status_board.answer("status")
+        if status["state"] == "leader":
+            leaderless_s.append(status["leaderless_s"])
+
+    cluster.checkers.on_turn = look  # type: ignore[method-assign]
+    simulation.run_for(5)
+    assert leaderless_s
+    assert not any(leaderless_s)
