@@ -90,7 +90,12 @@ def test_a_client_that_sends_too_few_bytes_to_detect_its_protocol_is_disconnecte
 def test_the_timeout_for_first_bytes_does_not_disconnect_active_connections(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(protocol_detection, "FIRST_BYTES_S", 0.05)
+    async def pass_timeout() -> None:
+        """Advances the loop's clock. A short real timeout would also end a slow first request."""
+        loop = asyncio.get_running_loop()
+        clock = loop.time
+        monkeypatch.setattr(loop, "time", lambda: clock() + protocol_detection.FIRST_BYTES_S)
+        await asyncio.sleep(0.001)  # runs after the timers that have become due
 
     async def ask() -> None:
         async with fronted() as fronted_, grpc.aio.insecure_channel(fronted_.target) as channel:
@@ -101,7 +106,7 @@ def test_the_timeout_for_first_bytes_does_not_disconnect_active_connections(
                 assert (await reader.readuntil(b"\r\n\r\n")).startswith(b"HTTP/1.1 200")
                 await reader.read(100)
                 # A timer that was not cancelled would end the connections now.
-                await asyncio.sleep(2 * protocol_detection.FIRST_BYTES_S)
+                await pass_timeout()
             assert fronted_.front.connection_count == 2
             writer.close()
 

@@ -104,7 +104,8 @@ class OperatedCluster:
             (folder / "etc/metastore/metastore.toml").write_text(self.text(text, name))
         for unit in UNITS.glob("*.service"):
             (folder / systemctl.UNITS / unit.name).write_text(self.text(unit.read_text(), name))
-        stand_in = shlex.join([sys.executable, systemctl.__file__, str(folder)])
+        python = ["env", f"PYTHONPATH={Path(__file__).parents[1]}", sys.executable]
+        stand_in = shlex.join([*python, "-m", systemctl.__name__, str(folder)])
         self._add_program(name, "systemctl", f'exec {stand_in} "$@"')
         self._add_program(name, "journalctl", f"tail -n 1 {shlex.quote(str(folder / 'log'))}")
         self._add_program(name, "chown", "exit 0")

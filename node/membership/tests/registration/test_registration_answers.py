@@ -174,7 +174,7 @@ def test_an_address_of_another_cluster_is_skipped(node: Any, asking: Any) -> Non
 def test_registration_continues_if_one_address_is_foreign_and_another_does_not_answer(
     node: Any, asking: Any, log: Recorder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(registration, "PATIENCE_S", 0.1)
+    monkeypatch.setattr(registration, "PATIENCE_S", 1.0)  # the stranger must answer in time
     stranger, later = node(1), free_address()
     stranger.greeting = failed(ErrorCode.WRONG_CLUSTER, "this is cluster 8")
     asked = asking([stranger.address, later])
