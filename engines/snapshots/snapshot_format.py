@@ -25,7 +25,7 @@ from typing import Any, Self, TypeAlias
 
 from metastore.engines.contract import SnapshotMeta
 from metastore.engines.files import Files
-from metastore.engines.records import KEY, MOD, RECORD_OVERHEAD_BYTES, VALUE, KeyValue
+from metastore.engines.records import KEY, MOD, KeyValue, record_bytes
 from metastore.engines.snapshots.background import PAUSE_S
 from metastore.engines.snapshots.hashing import visible
 from metastore.engines.snapshots.snapshot_blocks import BlockReader, encode_blocks
@@ -229,7 +229,7 @@ def _contents(
     meta, footer = header.meta, SnapshotFooter()
     revisions = (header.revision, header.compacted_revision)
     yield _HEADER, (meta.index, meta.term, meta.configuration, *revisions)
-    for records in _record_blocks(header, versions, footer):
+    for records in _in_blocks(_visible_records(header, versions, footer), record_bytes):
         yield _VERSIONS, records
     for orders in _in_blocks(_order_parts(order), _order_bytes):
         yield _ORDER, orders
@@ -238,29 +238,17 @@ def _contents(
     yield _FOOTER, (footer.key_count, footer.version_count, footer.version_bytes)
 
 
-def _record_blocks(
+def _visible_records(
     header: SnapshotHeader, versions: Iterable[KeyValue], footer: SnapshotFooter
-) -> Iterator[list[KeyValue]]:
-    """Yields the visible versions in blocks, and counts them in `footer`. The loop calls no Python
-    function, because it runs for every version of the store."""
-    block: list[KeyValue] = []
-    size_bytes = 0
+) -> Iterator[KeyValue]:
     key: bytes | None = None
     for record in visible(versions, header.compacted_revision, header.revision):
         if record[KEY] != key:
             key = record[KEY]
             footer.key_count += 1
-        block.append(record)
-        size_bytes += len(key) + len(record[VALUE]) + RECORD_OVERHEAD_BYTES
-        if size_bytes >= BLOCK_BYTES or len(block) >= BLOCK_ITEMS_MAX:
-            footer.version_count += len(block)
-            footer.version_bytes += size_bytes
-            yield block
-            block, size_bytes = [], 0
-    if block:
-        footer.version_count += len(block)
-        footer.version_bytes += size_bytes
-        yield block
+        footer.version_count += 1
+        footer.version_bytes += record_bytes(record)
+        yield record
 
 
 def _order_parts(order: Iterable[Order]) -> Iterator[tuple[Any, ...]]:
