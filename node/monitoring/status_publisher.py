@@ -64,8 +64,10 @@ class StatusPublisher:
         """Publishes the Raft status if it has changed. After a change of the term, the leader or
         the role, publishes the details too, because the old ones would contradict the status."""
         facts = self._facts()
+        if facts == self._shown:
+            return
         if facts[:3] != self._shown[:3]:
             self.publish()
-        elif facts != self._shown:
+        else:
             self._shown = facts
             self._node.status_board.publish(self._raft_status())
