@@ -6,7 +6,7 @@
     snapshots/               sends snapshot files between nodes
     status_socket            answers status requests, in its own thread (socket_thread.py)
     sockets                  creates all ZeroMQ sockets; dialing.py and host_names.py connect them
-    poller                   waits for sockets with few system calls
+    poller                   waits until a socket has messages
     addresses, urls          addresses of MetaStore, and URLs of etcd
     metrics/                 the metrics for Prometheus, which nodes and gateways share
     encryption/              checks the keys of connections; refusals.py counts refused ones

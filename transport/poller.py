@@ -1,12 +1,12 @@
 """Waits for ZeroMQ sockets and file descriptors, with one system call in the usual case.
 
-zmq.Poller asks every socket for its state before and after each wait, and each question costs two
+zmq.Poller checks the state of every socket before and after each wait, and each check costs two
 system calls. This module waits for the sockets' file descriptors instead.
 
-Such a descriptor does not show that a message is waiting. It shows only that libzmq has news for
-the socket, and any call on the socket can consume this news. So a socket that was used must be
-asked once before the next wait. Otherwise, the wait would miss its messages (pyzmq#1203).
-PolledSocket records whether this is necessary.
+libzmq signals such a descriptor only when the state of the socket changes, and any call on the
+socket can consume the signal. So a socket that was used must be checked once before the next wait.
+Otherwise, the wait would miss its messages (pyzmq#1203). PolledSocket records whether this check is
+necessary.
 """
 
 import math
@@ -52,7 +52,7 @@ class PolledSocket:
         return bool(events & (_POLLIN | _POLLOUT if self.awaits_room else _POLLIN))
 
     def has_message(self) -> bool:
-        self.was_used = True
+        """Returns whether a message is waiting."""
         result = has_message(self.socket)
         self.was_used = result or self.awaits_room
         return result
@@ -92,15 +92,17 @@ class Poller:
         be returned without a message, for example after a new connection."""
         ready: list[Source] = [s for s in self._sockets if s.was_used and s.is_ready()]
         descriptors = self._readable(0.0 if ready else max(0.0, min(timeout_s, WAIT_S_MAX)))
-        signalled = [self._by_descriptor[descriptor] for descriptor, _ in descriptors]
+        signalled = [self._by_descriptor[descriptor] for descriptor in descriptors]
         return list(dict.fromkeys(ready + signalled)) if ready else signalled
 
-    def _readable(self, timeout_s: float) -> list[tuple[int, int]]:
-        """Waits for the descriptors. Returns (descriptor, events) for each readable one."""
-        return self._poll.poll(math.ceil(timeout_s * 1000))
+    def _readable(self, timeout_s: float) -> Iterable[int]:
+        """Waits for the descriptors, and returns the readable ones."""
+        return dict(self._poll.poll(math.ceil(timeout_s * 1000)))
 
     @cached_property
     def _poll(self) -> "select.poll":
+        """Created at the first use, because eventlet removes `select.poll` (see greenlets.py in
+        client/connections)."""
         poll = select.poll()
         for descriptor in self._by_descriptor:
             poll.register(descriptor, select.POLLIN)

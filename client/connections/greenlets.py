@@ -6,6 +6,7 @@ gevent and eventlet replace the blocking functions of the standard library, for 
 
 import select
 import sys
+from collections.abc import Iterable
 
 from metastore.transport.poller import Poller
 
@@ -13,11 +14,10 @@ from metastore.transport.poller import Poller
 class CooperativePoller(Poller):
     """A Poller during whose wait other greenlets can run, if the program has any."""
 
-    def _readable(self, timeout_s: float) -> list[tuple[int, int]]:
+    def _readable(self, timeout_s: float) -> Iterable[int]:
         if not _is_patched():
             return super()._readable(timeout_s)
-        readable, _, _ = select.select(list(self._by_descriptor), (), (), timeout_s)
-        return [(descriptor, 0) for descriptor in readable]
+        return select.select(list(self._by_descriptor), (), (), timeout_s)[0]
 
 
 def _is_patched() -> bool:

@@ -139,7 +139,6 @@ class SocketPoll:
         self._is_resolving = False
         for channel in self._channels:
             if not channel.dialing.is_under_way:
-                channel.messages.was_used = True
                 channel.dialing.proceed()
                 self._is_resolving |= not channel.dialing.is_under_way
 

@@ -1,4 +1,4 @@
-"""The poller misses no message, although it asks libzmq only about sockets that were used."""
+"""The poller misses no message, although it checks only the sockets that were used."""
 
 import math
 import os
@@ -18,10 +18,10 @@ Pair = tuple[PolledSocket, Any]
 
 
 class CountingSocket(zmq.Socket[bytes]):
-    questions = 0  # about the state of the socket; each costs two system calls
+    checks = 0  # of the state of the socket; each costs two system calls
 
     def getsockopt(self, option: int) -> Any:
-        self.questions += option == zmq.EVENTS
+        self.checks += option == zmq.EVENTS
         return super().getsockopt(option)
 
 
@@ -90,7 +90,7 @@ def test_a_send_that_consumes_the_signal_of_a_message_does_not_hide_it(
     far.send(b"a")
 
     def send_consumes_signal() -> bool:
-        polled.send([b"b"])  # looks for news at most once per millisecond
+        polled.send([b"b"])  # consumes signals at most once per millisecond
         far.recv()
         return not is_signalled(polled)
 
@@ -128,21 +128,21 @@ def test_a_wait_ends_when_a_full_socket_has_room_again(pair: Pair) -> None:
     assert poller.wait(0) == [polled]
 
 
-def test_a_request_costs_two_questions_and_idle_sockets_cost_none(
+def test_a_request_costs_two_checks_and_idle_sockets_cost_none(
     context: zmq.Context[Any],
 ) -> None:
-    """The budget of ZeroMQ calls per turn. zmq.Poller would ask each socket twice per wait."""
+    """The budget of ZeroMQ calls per turn. zmq.Poller would check each socket twice per wait."""
     pairs = [open_pair(context) for _ in range(5)]
     sockets: list[Any] = [polled.socket for polled, _ in pairs]
     poller = Poller([polled for polled, _ in pairs])
     assert poller.wait(0) == []
     polled, far = pairs[0]
-    before = [socket.questions for socket in sockets]
+    before = [socket.checks for socket in sockets]
     far.send(b"request")
     assert poller.wait(0) == [polled]
     assert list(polled.receive_all(receive)) == [[b"request"]]
     assert poller.wait(0) == []
     polled.send([b"reply"])
     assert poller.wait(0) == poller.wait(0) == []
-    asked = [socket.questions - old for socket, old in zip(sockets, before, strict=True)]
-    assert asked == [2, 0, 0, 0, 0]
+    counts = [socket.checks - old for socket, old in zip(sockets, before, strict=True)]
+    assert counts == [2, 0, 0, 0, 0]
