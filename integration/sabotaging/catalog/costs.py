@@ -388,4 +388,13 @@ COSTS: tuple[Fault, ...] = (
         caught_by="node/tests/storage/test_snapshots.py::"
         "test_a_save_is_not_slow_while_a_backup_waits",
     ),
+    Fault(
+        name="a peer without a snapshot file waits for a slow snapshot",
+        file="node/storage/snapshots.py",
+        before="return not (self._is_awaited or self._is_missing or is_next_due)",
+        after="return not (self._is_awaited or is_next_due)",
+        breaks="A follower of a large store catches up a minute late.",
+        caught_by="node/tests/storage/test_snapshots.py::"
+        "test_a_save_is_not_slow_while_a_peer_has_no_file_to_receive",
+    ),
 )

@@ -183,6 +183,20 @@ def test_a_new_snapshot_is_saved_soon_if_a_peer_needs_one_and_there_is_no_file(
     assert node.store.asked == [2]
 
 
+def test_a_save_is_not_slow_while_a_peer_has_no_file_to_receive(node: Node) -> None:
+    sender = Sender()
+    node.apply(11)
+    node.manager.send(message_for(2, to_meta(node.mirror.newest)), ADDRESS, sender)
+    assert node.store.may_be_slow()
+    with pytest.raises(FileNotFoundError):
+        sender.started[0].find_path()
+    assert not node.store.may_be_slow()
+    node.manager.on_saved(node.saved())
+    node.manager.maybe_save()
+    assert node.store.asked == [11, 12]
+    assert not node.store.may_be_slow()
+
+
 def test_a_damaged_snapshot_that_a_peer_needs_is_saved_again_without_new_writes(
     node: Node, tmp_path: Path
 ) -> None:

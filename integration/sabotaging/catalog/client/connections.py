@@ -346,4 +346,13 @@ CONNECTIONS: tuple[Fault, ...] = (
         caught_by="client/tests/connections/test_discovery.py::"
         "test_a_failed_leader_that_a_follower_still_names_is_not_logged_as_found",
     ),
+    Fault(
+        name="a client does not wait for room in a full queue",
+        file="client/connections/sockets.py",
+        before="self.messages.awaits_room = True",
+        after="pass",
+        breaks="The queued requests are sent only after the next reply or timeout.",
+        caught_by="client/tests/connections/test_sockets.py::"
+        "test_a_wait_ends_when_a_full_channel_accepts_messages_again",
+    ),
 )
