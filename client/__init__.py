@@ -149,11 +149,25 @@ __all__ = [
 
 _SUBMODULES = ("aio", "members", "ops")
 _MODULES = (
-    *("errors", "results", "keys", "comparisons", "client", "futures"),
-    *("recipes.lease", "recipes.lock", "recipes.election", "recipes.leader"),
-    *("recipes.work_queue", "recipes.registry", "recipes.mirror"),
-    *("recipes.counter", "recipes.barrier", "replicas.machine", "replicas.replica"),
-    *("watches.watch", "embedding"),  # the last one, because it is the largest
+    "errors",
+    "results",
+    "keys",
+    "comparisons",
+    "client",
+    "futures",
+    "recipes.lease",
+    "recipes.lock",
+    "recipes.election",
+    "recipes.leader",
+    "recipes.work_queue",
+    "recipes.registry",
+    "recipes.mirror",
+    "recipes.counter",
+    "recipes.barrier",
+    "replicas.machine",
+    "replicas.replica",
+    "watches.watch",
+    "embedding",  # the last one, because it is the largest
 )
 
 # Without this handler, Python prints warnings to stderr. The program decides where log messages go.

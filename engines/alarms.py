@@ -37,8 +37,13 @@ _WRITES = tuple(
     map(
         int,
         (
-            *(Op.PUT, Op.DELETE_RANGE, Op.TXN, Op.COMPACT),
-            *(Op.LEASE_GRANT, Op.LEASE_REVOKE, Op.LEASE_EXPIRE),
+            Op.PUT,
+            Op.DELETE_RANGE,
+            Op.TXN,
+            Op.COMPACT,
+            Op.LEASE_GRANT,
+            Op.LEASE_REVOKE,
+            Op.LEASE_EXPIRE,
         ),
     )
 )

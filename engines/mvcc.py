@@ -64,8 +64,18 @@ class KeySpace:
     schema.decode_request. Every new version is appended to `events`, unless `events` is None."""
 
     __slots__ = (
-        *("_get", "_leases", "_old_counts", "_physically_compacted", "_put", "compacted_revision"),
-        *("compaction_pauses", "events", "records", "revision", "room", "size_bytes"),
+        "_get",
+        "_leases",
+        "_old_counts",
+        "_physically_compacted",
+        "_put",
+        "compacted_revision",
+        "compaction_pauses",
+        "events",
+        "records",
+        "revision",
+        "room",
+        "size_bytes",
     )
 
     def __init__(

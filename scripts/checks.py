@@ -16,14 +16,22 @@ from environment import PACKAGE_FOLDERS, ROOT
 from tidy_rules import COMMANDS
 
 FAST_FOLDERS = (
-    *("node", "transport", "engines", "client", "api", "scripts"),
-    *("integration/fuzzing", "integration/sabotaging"),
+    "node",
+    "transport",
+    "engines",
+    "client",
+    "api",
+    "scripts",
+    "integration/fuzzing",
+    "integration/sabotaging",
 )
 
 
 # Without the two random comparisons of the logs with a list, which take a quarter of the time.
 QUICK = (
-    *("node/raft", "engines", "integration/cluster/test_elections.py"),
+    "node/raft",
+    "engines",
+    "integration/cluster/test_elections.py",
     "--ignore=engines/tests/memory/test_log_model.py",
 )
 

@@ -15,8 +15,12 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 PAGES = (
-    *("README.md", "CONTRIBUTING.md", "CHANGELOG.md"),
-    *("docs/**/*.md", "deploy/**/*.md", "integration/README.md"),
+    "README.md",
+    "CONTRIBUTING.md",
+    "CHANGELOG.md",
+    "docs/**/*.md",
+    "deploy/**/*.md",
+    "integration/README.md",
 )
 PICTURES = ("docs/**/*.svg", "docs/**/*.png")
 LISTING = "docs/README.md"

@@ -33,9 +33,19 @@ STANDING_ALONE = {
 }
 
 RAFT_MAY_IMPORT = {
-    *("abc", "bisect", "collections", "collections.abc", "copy", "dataclasses", "enum"),
+    "abc",
+    "bisect",
+    "collections",
+    "collections.abc",
+    "copy",
+    "dataclasses",
+    "enum",
     "functools",
-    *("itertools", "operator", "random", "types", "typing"),
+    "itertools",
+    "operator",
+    "random",
+    "types",
+    "typing",
 }
 # For each folder, the project's modules that it may import, including their submodules.
 MAY_IMPORT = {
@@ -44,18 +54,26 @@ MAY_IMPORT = {
     "node": ("metastore.__version__", "metastore.node", "metastore.engines", "metastore.transport"),
     "engines": (
         "metastore.engines",
-        *("metastore.transport.protocol.schema", "metastore.transport.protocol.auth_ops"),
+        "metastore.transport.protocol.schema",
+        "metastore.transport.protocol.auth_ops",
     ),
     "transport": ("metastore.transport",),
     "client": ("metastore.__version__", "metastore.client", "metastore.transport"),
     "api": ("metastore.api", "metastore.client", "metastore.transport"),
     "histories": ("metastore.histories",),
     "simulator": (
-        *("metastore.simulator", "metastore.histories", "metastore.client"),
-        *("metastore.node", "metastore.engines", "metastore.transport"),
+        "metastore.simulator",
+        "metastore.histories",
+        "metastore.client",
+        "metastore.node",
+        "metastore.engines",
+        "metastore.transport",
     ),
     "testing": (
-        *("metastore.testing", "metastore.simulator", "metastore.histories", "metastore.client"),
+        "metastore.testing",
+        "metastore.simulator",
+        "metastore.histories",
+        "metastore.client",
         "metastore.transport",
     ),
 }
@@ -86,8 +104,18 @@ BEHIND_DOORS = ("metastore.node", "metastore.api", "metastore.engines.contract")
 # The core uses one word for each concept. These are the synonyms to avoid (right column of the
 # glossary).
 BANNED_WORDS = {
-    *("idx", "epoch", "ballot", "acked", "journal", "anchor", "slave", "observer", "standby"),
-    *("barrier", "nonce", "master"),
+    "idx",
+    "epoch",
+    "ballot",
+    "acked",
+    "journal",
+    "anchor",
+    "slave",
+    "observer",
+    "standby",
+    "barrier",
+    "nonce",
+    "master",
 }
 BANNED_NAMES = {"applied_index", "commit_idx", "dump", "checkpoint", "generation"}
 BANNED_MODULES = {"utils", "util", "common", "helpers", "helper", "misc"}

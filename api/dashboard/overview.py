@@ -19,8 +19,18 @@ ANSWER_S = 0.5
 FRESH_S = 0.2  # pages that ask within this time get the same overview
 # Fields of a status that the page shows. The rest can be large.
 _SHOWN = (
-    *("state", "term", "leader_id", "commit", "applied", "version", "engine", "durability"),
-    *("encrypted", "uptime_s", "store", "sync_latency_ms"),
+    "state",
+    "term",
+    "leader_id",
+    "commit",
+    "applied",
+    "version",
+    "engine",
+    "durability",
+    "encrypted",
+    "uptime_s",
+    "store",
+    "sync_latency_ms",
 )
 _SHOWN_OF_MEMBERS = ("name", "role", "state", "peer")
 

@@ -70,7 +70,8 @@ class ConnectionFailed(Exception):
 
     def __init__(self, code: ErrorCode, reason: str) -> None:
         super().__init__(reason)
-        self.code, self.reason = code, reason
+        self.code = code
+        self.reason = reason
 
 
 def encode_frame(kind: int, flags: int, stream_id: int, payload: bytes = b"") -> bytes:

@@ -40,7 +40,8 @@ class CallFailed(Exception):
 
     def __init__(self, code: Status, message: str) -> None:
         super().__init__(message)
-        self.code, self.message = code, message
+        self.code = code
+        self.message = message
 
 
 @dataclass(slots=True)
@@ -54,7 +55,9 @@ class GrpcClient:
     """Connects at the first call, and again after a failed one. `tls` is None for plain text."""
 
     def __init__(self, host: str, port: int, tls: ssl.SSLContext | None) -> None:
-        self._host, self._port, self._tls = host, port, tls
+        self._host = host
+        self._port = port
+        self._tls = tls
         self._socket: socket.socket | None = None
         self._begin()
 

@@ -105,7 +105,11 @@ async def collect_sorted(ask: Ask, operation: Operation) -> Result:
     reads_all = limit <= 0 or order != SortOrder.NONE or any(bounds)
     strips = flags & _KEYS_ONLY and target == SortTarget.VALUE  # the values are needed for sorting
     plain = (
-        *(validation.RANGE, key, range_end, 0 if reads_all else limit + 1, revision),
+        validation.RANGE,
+        key,
+        range_end,
+        0 if reads_all else limit + 1,
+        revision,
         flags & ~_KEYS_ONLY if strips else flags,
     )
     found: list[KeyValue] = []

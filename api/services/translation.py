@@ -34,7 +34,9 @@ MESSAGE_BYTES_MAX = 1536 * 1024 - 18
 SMALL_BYTES = 64  # more than a put or a delete needs besides its key and value
 
 _PUT, _DELETE_RANGE, _RANGE, _FILTERED_RANGE = (
-    *(validation.PUT, validation.DELETE_RANGE, validation.RANGE),
+    validation.PUT,
+    validation.DELETE_RANGE,
+    validation.RANGE,
     validation.FILTERED_RANGE,
 )
 _TXN = validation.TXN
@@ -104,8 +106,10 @@ def to_range(request: Any) -> Operation:
     if not 0 <= order <= _ORDER_MAX or not 0 <= target <= _TARGET_MAX:
         raise _refusal(INVALID_SORT_OPTION)
     bounds = (
-        *(request.min_mod_revision, request.max_mod_revision),
-        *(request.min_create_revision, request.max_create_revision),
+        request.min_mod_revision,
+        request.max_mod_revision,
+        request.min_create_revision,
+        request.max_create_revision,
     )
     return (_FILTERED_RANGE, *plain[1:], order, target, *bounds)
 

@@ -21,7 +21,9 @@ async def convert(backup: Path, target: Path) -> None:
     the call is cancelled, the process has ended before the call returns."""
     process = await asyncio.create_subprocess_exec(
         sys.executable,
-        *(*COMMAND, str(backup), str(target)),
+        *COMMAND,
+        str(backup),
+        str(target),
         stdin=asyncio.subprocess.DEVNULL,
         stdout=asyncio.subprocess.DEVNULL,
         stderr=asyncio.subprocess.PIPE,

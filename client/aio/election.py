@@ -31,7 +31,8 @@ class Election(Standing):
         but the event loop calls `on_lost`, which can be a coroutine function."""
         self._holder = Holder(client.lock_steps(), name, ttl_s, lease, on_lost)
         check_timeout(timeout_s)
-        self._value, self._timeout_s = to_bytes(value, "value"), timeout_s
+        self._value = to_bytes(value, "value")
+        self._timeout_s = timeout_s
 
     async def campaign(
         self, value: str | bytes | None = None, timeout_s: float | None = None

@@ -46,7 +46,8 @@ class ConnectionPool:
         self._detour: Connection | None = None  # to the node that forwards to the leader
         self._avoided = ""  # the endpoint of the last node that could not forward
         # The endpoint of a leader that could not be reached, and when to try it again.
-        self._unreached_leader, self._next_dial_at = "", 0.0
+        self._unreached_leader = ""
+        self._next_dial_at = 0.0
 
     def next_id(self) -> int:
         return next(self._request_ids)

@@ -68,7 +68,8 @@ class SocketChannel:
         except zmq.ZMQError as error:
             self._end(0)
             raise CannotConnect(f"cannot connect: {error}") from error
-        self.messages, self.events = PolledSocket(self.socket), PolledSocket(self.monitor)
+        self.messages = PolledSocket(self.socket)
+        self.events = PolledSocket(self.monitor)
 
     @property
     def name_failure(self) -> str:

@@ -32,7 +32,8 @@ class AsyncBarrier(ProcessBound):
         self._steps = client.lock_steps()
         self._queue = LockQueue(self._steps, to_name(name) + b"/parties")
         self._open_key = self._queue.prefix + b"open"
-        self._parties, self._ttl_s = parties, ttl_s
+        self._parties = parties
+        self._ttl_s = ttl_s
         self._revision = 0  # of the store, at the last look
 
     async def wait(self, timeout_s: float | None = None) -> bool:

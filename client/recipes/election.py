@@ -94,7 +94,8 @@ class Election(Standing):
         check_callback("on_lost", on_lost)
         self._holder = Holder(client.lock_steps(), name, ttl_s, lease, on_lost)
         check_timeout(timeout_s)
-        self._value, self._timeout_s = to_bytes(value, "value"), timeout_s
+        self._value = to_bytes(value, "value")
+        self._timeout_s = timeout_s
 
     def campaign(self, value: str | bytes | None = None, timeout_s: float | None = None) -> bool:
         """Waits until this client is elected, for at most `timeout_s` seconds. Returns False if it

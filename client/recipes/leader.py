@@ -48,7 +48,9 @@ class CampaignLimit:
 
     def __init__(self, steps: Steps, name: str | bytes, timeout_s: float | None) -> None:
         check_timeout(timeout_s)
-        self._steps, self._name, self._timeout_s = steps, name, timeout_s
+        self._steps = steps
+        self._name = name
+        self._timeout_s = timeout_s
         self.restart()
 
     def restart(self) -> None:

@@ -39,7 +39,8 @@ class LockQueue:
     def __init__(self, steps: QueueSteps, name: bytes) -> None:
         self.prefix = name + b"/"
         # [start, end) contains all keys that continue with a hex digit.
-        self.start, self.end = self.prefix + b"0", self.prefix + b"g"
+        self.start = self.prefix + b"0"
+        self.end = self.prefix + b"g"
         self.steps = steps
 
     def key_of(self, lease_id: int) -> bytes:

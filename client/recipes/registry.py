@@ -41,7 +41,8 @@ class AsyncRegistration(ProcessBound):
     def __init__(self, steps: Steps, key: bytes, value: bytes, ttl_s: int) -> None:
         self._steps = steps
         self.key = key
-        self._value, self._ttl_s = value, ttl_s
+        self._value = value
+        self._ttl_s = ttl_s
         self._lease: LeaseState | None = None
         # Includes the leases of failed attempts, whose writes may have been applied.
         self._own_leases: set[int] = set()

@@ -135,7 +135,8 @@ class AsyncQueue(ProcessBound):
         self._steps = client.lock_steps()
         self._ttl_s = ttl_s
         prefix = to_name(name) + b"/"
-        self._jobs, self._taken = prefix + b"jobs/", prefix + b"taken/"
+        self._jobs = prefix + b"jobs/"
+        self._taken = prefix + b"taken/"
         self._range = prefix_range(prefix)
 
     async def put(self, value: str | bytes) -> bytes:

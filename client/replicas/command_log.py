@@ -41,12 +41,15 @@ class Stored:
 class CommandLog:
     def __init__(self, steps: Steps, name: bytes) -> None:
         self._steps = steps
-        self._commands, self._state_key = name + b"/log/commands/", name + b"/log/state"
-        self._parts, self._newest = name + b"/parts/", name + b"/newest"
+        self._commands = name + b"/log/commands/"
+        self._state_key = name + b"/log/state"
+        self._parts = name + b"/parts/"
+        self._newest = name + b"/newest"
         self.range = prefix_range(name + b"/log/")
         self._epoch = 0
         # For the ids of the next commands. Several threads can add commands at the same time.
-        self._source, self._numbers = 0, itertools.count(1)
+        self._source = 0
+        self._numbers = itertools.count(1)
 
     def is_command(self, key: bytes) -> bool:
         return key.startswith(self._commands)

@@ -76,8 +76,15 @@ class FakeCluster:
             return self.infos
         return [
             MemberInfo(
-                *(node_id, "voter", "member", f"tcp://n{node_id}:1", client, status),
-                *(f"tcp://n{node_id}:4", 500 + node_id, 0),
+                node_id,
+                "voter",
+                "member",
+                f"tcp://n{node_id}:1",
+                client,
+                status,
+                f"tcp://n{node_id}:4",
+                500 + node_id,
+                0,
             )
             for node_id, client, status in self.shown()
         ]

@@ -196,7 +196,11 @@ def _of_keys(chance: random.Random, lease: int) -> Operation:
     other = schema.put(key + b"x", b"", lease=lease)
     return chance.choice(
         (
-            *(put, put, put, put, delete),
+            put,
+            put,
+            put,
+            put,
+            delete,
             schema.range_(key, end, limit=2),
             schema.range_(*ALL, revision=chance.randint(0, 40)),
             schema.txn([compare], [put, other], [nested]),

@@ -28,7 +28,8 @@ class Counter(threading.Thread):
 
     def __init__(self, client: Client, key: str) -> None:
         super().__init__(daemon=True)
-        self.client, self.key = client, key
+        self.client = client
+        self.key = key
         self.stopping = threading.Event()
         self.counted = self.unknown = self.succeeded_wrongly = 0
 

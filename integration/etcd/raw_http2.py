@@ -35,8 +35,12 @@ def call_headers(path: bytes) -> bytes:
     return b"".join(
         header(name, value)
         for name, value in (
-            *((b":method", b"POST"), (b":scheme", b"http"), (b":path", path)),
-            *((b":authority", b"x"), (b"content-type", b"application/grpc"), (b"te", b"trailers")),
+            (b":method", b"POST"),
+            (b":scheme", b"http"),
+            (b":path", path),
+            (b":authority", b"x"),
+            (b"content-type", b"application/grpc"),
+            (b"te", b"trailers"),
         )
     )
 

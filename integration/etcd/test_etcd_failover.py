@@ -88,7 +88,8 @@ class Clients:
         self.channel = EtcdChannel(endpoints)
         stack.callback(self.channel.close)
         start = self.channel.put(b"begin", b"") + 1
-        self.holder, self.second = LeaseRenewer(endpoints, TTL_S), LeaseRenewer(endpoints, TTL_S)
+        self.holder = LeaseRenewer(endpoints, TTL_S)
+        self.second = LeaseRenewer(endpoints, TTL_S)
         self.channel.put(b"kept", b"", lease=self.holder.lease)
         request = locks.LockRequest(name=LOCK, lease=self.holder.lease)
         self.lock_key = self.channel.call("Lock/Lock", request).key

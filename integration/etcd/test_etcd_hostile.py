@@ -106,7 +106,8 @@ def test_a_put_above_a_size_limit_is_refused_with_the_error_of_this_limit(target
             (MIB * 3 // 2 + 1, "INVALID_ARGUMENT", "etcdserver: request is too large"),
             (2 * MIB, "INVALID_ARGUMENT", "etcdserver: request is too large"),
             (
-                *(2 * MIB + 1, "RESOURCE_EXHAUSTED"),
+                2 * MIB + 1,
+                "RESOURCE_EXHAUSTED",
                 "grpc: received message larger than max (2097153 vs. 2097152)",
             ),
             (17 * MIB, "RESOURCE_EXHAUSTED", None),

@@ -19,8 +19,11 @@ __all__ = ["Machines", "NodeFailed", "heal_all"]
 
 WRAPPER = Path(__file__).with_name("wall_clock_node.py")
 FAKETIME = (
-    *("/usr/lib/x86_64-linux-gnu/faketime", "/usr/lib/aarch64-linux-gnu/faketime"),
-    *("/usr/lib64/faketime", "/usr/lib/faketime", "/usr/local/lib/faketime"),
+    "/usr/lib/x86_64-linux-gnu/faketime",
+    "/usr/lib/aarch64-linux-gnu/faketime",
+    "/usr/lib64/faketime",
+    "/usr/lib/faketime",
+    "/usr/local/lib/faketime",
 )
 SHARED_MEMORY = Path("/dev/shm")
 DISK_BYTES = 192 << 20

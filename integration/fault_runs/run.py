@@ -159,7 +159,10 @@ class _Running:
     """The parts of a run besides the machines: clients, faults, monitoring and checks."""
 
     def __init__(self, order: Order, machines: Machines, client: Client, say: Say) -> None:
-        self._order, self._machines, self._client, self._say = order, machines, client, say
+        self._order = order
+        self._machines = machines
+        self._client = client
+        self._say = say
         self._history = order.folder / "history"
         self._stopping = threading.Event()
         self._clients = Clients(order, machines.endpoints, time.monotonic())

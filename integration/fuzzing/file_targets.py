@@ -52,7 +52,8 @@ class _InMemory(Files):
     """A directory with one file that contains `data`. Changes are ignored."""
 
     def __init__(self, name: str, data: bytes) -> None:
-        self._name, self._data = name, data
+        self._name = name
+        self._data = data
 
     def names(self, directory: Path) -> list[str]:
         return [self._name]
@@ -250,7 +251,12 @@ join = ["tcp://localhost:1,tcp://h:2"]
 engine = "memory"
 """
 _FLAGS = (
-    *(b"--node-id", b"1", b"--data-dir", b"/tmp/n", b"--join", b"tcp://[::1]:5,tcp://h:6"),
+    b"--node-id",
+    b"1",
+    b"--data-dir",
+    b"/tmp/n",
+    b"--join",
+    b"tcp://[::1]:5,tcp://h:6",
     b"--dial=2=tcp://h:7",
 )
 
@@ -277,21 +283,31 @@ def targets() -> Sequence[Target]:
         Target("log records", logs, lambda parts: _segment(_segment_bytes(parts)), damaged),
         Target("rocksdb log", (_ROCKS_LOG,), _rocks_log, damaged),
         Target(
-            *("rocksdb record", each(encoding.encode_record(KV)), of_one(encoding.decode_record)),
-            *(damaged, lambda record: (encoding.encode_record(record),)),
+            "rocksdb record",
+            each(encoding.encode_record(KV)),
+            of_one(encoding.decode_record),
+            damaged,
+            lambda record: (encoding.encode_record(record),),
         ),
         Target(
-            *("rocksdb meta", each(meta), of_one(encoding.decode_store_meta), damaged),
+            "rocksdb meta",
+            each(meta),
+            of_one(encoding.decode_store_meta),
+            damaged,
             lambda found: (encoding.encode_store_meta(found),),
         ),
         Target(
-            *("rocksdb wal", each(b"", bytes(range(256)) * 200)),
+            "rocksdb wal",
+            each(b"", bytes(range(256)) * 200),
             _from_file(wal_check.find_lost_record_or_none),
         ),
         Target("identity", each(_IDENTITY), _from_file(read_identity), (DataDirectoryForeign,)),
         Target(
-            *("key file", (_key_text(_KEY),), _from_file(curve_keys.read_key_file)),
-            *((KeyFileInvalid,), _key_text),
+            "key file",
+            (_key_text(_KEY),),
+            _from_file(curve_keys.read_key_file),
+            (KeyFileInvalid,),
+            _key_text,
         ),
         Target("access file", each(_ACCESS), _from_file(read_access_file), (AccessInvalid,)),
         Target("settings file", each(_SETTINGS), _from_file(_settings_file), (SettingsInvalid,)),

@@ -24,20 +24,62 @@ _GROWN_MAX = 300  # maximum copies of one array element
 _EDGES = (0, 1, 2, 3, 9, 16, 127, 128, 255, 256, 4096, 65535, 65536, 1 << 31, (1 << 32) - 1)
 _NUMBERS = (*_EDGES, (1 << 63) - 1, 1 << 63, (1 << 64) - 1, -1, -128, -(1 << 63))
 _VALUES: tuple[Any, ...] = (
-    *(None, True, False, 0.5, float("nan"), float("inf"), "", "a", "é" * 40, "\0", b"", b"\0"),
-    *(b"a" * 300, (), (0,), ((),), {}, {"a": 1}, {b"a": ()}),
+    None,
+    True,
+    False,
+    0.5,
+    float("nan"),
+    float("inf"),
+    "",
+    "a",
+    "é" * 40,
+    "\0",
+    b"",
+    b"\0",
+    b"a" * 300,
+    (),
+    (0,),
+    ((),),
+    {},
+    {"a": 1},
+    {b"a": ()},
     msgpack.ExtType(5, b"x"),
     msgpack.Timestamp(0, 0),
 )
 # Headers of arrays, maps, texts and bytes that declare up to 2^32 elements, without the elements.
 _PROMISES = (
-    *(b"\xdd\xff\xff\xff\xff", b"\xdf\xff\xff\xff\xff", b"\xc6\xff\xff\xff\xff"),
-    *(b"\xdb\x7f\xff\xff\xff", b"\xdc\xff\xff", b"\xde\xff\xff", b"\xc9\x40\x00\x00\x00\x01"),
+    b"\xdd\xff\xff\xff\xff",
+    b"\xdf\xff\xff\xff\xff",
+    b"\xc6\xff\xff\xff\xff",
+    b"\xdb\x7f\xff\xff\xff",
+    b"\xdc\xff\xff",
+    b"\xde\xff\xff",
+    b"\xc9\x40\x00\x00\x00\x01",
 )
 # Fragments of the text formats that are parsed: TOML, JSON and command-line flags.
 _WORDS = (
-    *(b'"', b"'", b'"""', b"\\", b"\\ud800", b"\n", b",", b"=", b"[", b"]", b"{", b"}", b"\xff"),
-    *(b"true", b"null", b"1e999", b"-1", b"1" * 5000, b"[a]\n", b"[[a]]\n", b"a.b = 1\n", b"NaN"),
+    b'"',
+    b"'",
+    b'"""',
+    b"\\",
+    b"\\ud800",
+    b"\n",
+    b",",
+    b"=",
+    b"[",
+    b"]",
+    b"{",
+    b"}",
+    b"\xff",
+    b"true",
+    b"null",
+    b"1e999",
+    b"-1",
+    b"1" * 5000,
+    b"[a]\n",
+    b"[[a]]\n",
+    b"a.b = 1\n",
+    b"NaN",
 )
 # Does not contain "a.", because tomllib needs quadratic time for dotted keys. Only operators write
 # such files.
@@ -50,8 +92,16 @@ class Mutator:
     def __init__(self, chance: random.Random) -> None:
         self._chance = chance
         self._of_bytes: Sequence[Callable[[bytes], bytes]] = (
-            *(self._flip, self._set_byte, self._cut, self._drop, self._double, self._insert),
-            *(self._number, self._promise, self._nested, self._pad),
+            self._flip,
+            self._set_byte,
+            self._cut,
+            self._drop,
+            self._double,
+            self._insert,
+            self._number,
+            self._promise,
+            self._nested,
+            self._pad,
         )
 
     def mutate(self, parts: Parts) -> Parts:

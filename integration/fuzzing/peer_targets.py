@@ -98,7 +98,10 @@ _LIFE = frames.life_of(5, 1)
 FORWARDED = (
     frames.encode(
         frames.Requests(
-            *(_LIFE, 3, 1, 2),
+            _LIFE,
+            3,
+            1,
+            2,
             [frames.ForwardedRequest(b"c", "k" * 40, schema.encode_request(((11,),)))],
         )
     ),
@@ -122,8 +125,17 @@ RECEIVER_FRAMES = (
     snapshot_frames.encode_body(FrameKind.DONE, 7),
 )
 _INFO = MemberInfo(
-    *(1, "voter", "member", "tcp://a:1", "tcp://a:2", "tcp://a:3", "tcp://a:4", 5, 0),
-    *("one", "http://a:5,https://a:6"),
+    1,
+    "voter",
+    "member",
+    "tcp://a:1",
+    "tcp://a:2",
+    "tcp://a:3",
+    "tcp://a:4",
+    5,
+    0,
+    "one",
+    "http://a:5,https://a:6",
 )
 _ANSWERS = (
     schema.encode_results(((0, 1, CLUSTER, 6, (_INFO,)),)),
@@ -178,7 +190,7 @@ def _told(told: reports.Report | reports.Wish) -> Parts:
 
 def targets() -> Sequence[Target]:
     one = of_one
-    malformed, damaged = (Malformed,), (RecordDamaged,)
+    malformed = (Malformed,)
     message = (codec.MalformedMessage,)
     verdicts = tuple((HEADERS[0], refusal.value.encode()) for refusal in Refusal)
     return (
@@ -186,39 +198,63 @@ def targets() -> Sequence[Target]:
         Target("admission", (*each(*HEADERS), HEADERS), _judged),
         Target("verdict", verdicts, lambda parts: decode_verdict([*parts]), (ValueError,)),
         Target(
-            *("raft messages", each(*PAYLOADS), one(lambda d: codec.decode_messages(d, SENDER))),
-            *(message, lambda messages: (codec.encode_messages(messages),)),
+            "raft messages",
+            each(*PAYLOADS),
+            one(lambda d: codec.decode_messages(d, SENDER)),
+            message,
+            lambda messages: (codec.encode_messages(messages),),
         ),
         Target("digest reports", each(*REPORTS), one(reports.decode), message, _told),
         Target(
-            *("forwarded requests", each(*FORWARDED), one(frames.decode), message),
+            "forwarded requests",
+            each(*FORWARDED),
+            one(frames.decode),
+            message,
             lambda frame: (frames.encode(frame),),
         ),
         Target("snapshot facts", each(msgpack.packb(_FACTS)), one(_facts), message),
         Target(
-            *("snapshot sender", ((OFFER,), CHUNK)),
-            *(
-                lambda parts: snapshot_frames.decode_sender_frame([*parts]),
-                malformed,
-                _sender_frame,
-            ),
+            "snapshot sender",
+            ((OFFER,), CHUNK),
+            lambda parts: snapshot_frames.decode_sender_frame([*parts]),
+            malformed,
+            _sender_frame,
         ),
         Target(
-            *("snapshot receiver", each(*RECEIVER_FRAMES)),
+            "snapshot receiver",
+            each(*RECEIVER_FRAMES),
             lambda parts: snapshot_frames.decode_receiver_frame([*parts]),
-            *(malformed, _receiver_frame),
+            malformed,
+            _receiver_frame,
         ),
+        *_membership_targets(),
+    )
+
+
+def _membership_targets() -> Sequence[Target]:
+    one = of_one
+    damaged = (RecordDamaged,)
+    return (
         Target(
-            *("members", each(b"", MEMBERSHIP.encode()), one(Membership.decode), damaged),
+            "members",
+            each(b"", MEMBERSHIP.encode()),
+            one(Membership.decode),
+            damaged,
             lambda membership: (membership.encode(),),
         ),
         Target(
-            *("member edits", each(b"", encode_edits(RECORDS, (4, 5))), one(decode_edits), damaged),
+            "member edits",
+            each(b"", encode_edits(RECORDS, (4, 5))),
+            one(decode_edits),
+            damaged,
             lambda edits: (encode_edits(*edits),),
         ),
         Target(
-            *("configuration change", each(b"", _CHANGE.encode()), one(ConfigurationChange.decode)),
-            *((ValueError,), lambda change: (change.encode(),)),
+            "configuration change",
+            each(b"", _CHANGE.encode()),
+            one(ConfigurationChange.decode),
+            (ValueError,),
+            lambda change: (change.encode(),),
         ),
         Target("join answer", each(*_ANSWERS), one(registration_frames.decode_answer_or_none)),
     )

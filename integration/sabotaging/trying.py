@@ -24,8 +24,12 @@ _GRACE_SECONDS = 20.0  # for pytest to start, and to exit after a test's time li
 _OUTPUT_CHARACTERS_SHOWN = 2000
 # Every test that reaches a line of invalid code finds the fault, so such a failure proves nothing.
 _NO_WORKING_CODE = (
-    *("NameError", "UnboundLocalError", "SyntaxError", "IndentationError"),
-    *("ImportError", "ModuleNotFoundError"),
+    "NameError",
+    "UnboundLocalError",
+    "SyntaxError",
+    "IndentationError",
+    "ImportError",
+    "ModuleNotFoundError",
 )
 
 

@@ -22,7 +22,8 @@ class Keyed:
     """A single node with keys, and connections to it."""
 
     def __init__(self, cluster: NodeProcesses, folder: Path, context: zmq.Context[Any]) -> None:
-        self.cluster, self.context = cluster, context
+        self.cluster = cluster
+        self.context = context
         self.keys = new_keys()
         write_key_file(folder / "node.key", self.keys)
         self._access_file = folder / "access.toml"

@@ -68,7 +68,8 @@ class SimulatedCluster:
         # The id of the node whose disk was lost, until the node has recovered; otherwise 0.
         self.lost_disk = 0
         self.lost_directory = 0
-        self._open_engine, self._logger_of = open_engine, logger_of
+        self._open_engine = open_engine
+        self._logger_of = logger_of
         for node_id in self.founders:
             self._add(self._settings(node_id, tuple(map(member_of, self.founders)), ()))
 

@@ -151,8 +151,10 @@ class Writers:
     client."""
 
     def __init__(self, cluster: NodeProcesses, count: int) -> None:
-        self._cluster, self._stopping = cluster, threading.Event()
-        self.written, self.failures = [0] * count, list[Exception]()
+        self._cluster = cluster
+        self._stopping = threading.Event()
+        self.written = [0] * count
+        self.failures = list[Exception]()
         self._threads = [threading.Thread(target=self._write, args=(n,)) for n in range(count)]
         for thread in self._threads:
             thread.start()

@@ -27,8 +27,10 @@ def installed_packages() -> list[dict[str, str]]:
         output = subprocess.run(command, capture_output=True, check=True).stdout.decode()
         rows = [line.split("\t") for line in output.splitlines()]
     except FileNotFoundError:
-        rows = [[p.name, "0", "all", "python", str(p.stat().st_size), str(p)]
-                for p in sorted(Path(os.__file__).parent.glob("*.py"))]  # fmt: skip
+        rows = [
+            [p.name, "0", "all", "python", str(p.stat().st_size), str(p)]
+            for p in sorted(Path(os.__file__).parent.glob("*.py"))
+        ]
     lines = []
     for copy in range(-(-PACKAGES_WANTED // len(rows))):
         for row in rows:

@@ -26,7 +26,8 @@ class EtcdProcess:
         client, peer, health = free_ports(3)
         self.port = client
         self._log = (folder / "etcd.log").open("wb")
-        url, peer_url = f"{scheme}://127.0.0.1:{client}", f"http://127.0.0.1:{peer}"
+        url = f"{scheme}://127.0.0.1:{client}"
+        peer_url = f"http://127.0.0.1:{peer}"
         health_url = f"http://127.0.0.1:{health}"
         command = [str(binary), "--name", "one", "--data-dir", str(folder / "etcd")]
         command += ["--listen-client-urls", url, "--advertise-client-urls", url]

@@ -84,7 +84,8 @@ class EtcdCluster:
 
     def __init__(self, folder: Path, count: int = 3) -> None:
         self._folder = folder
-        self._clients, self._peers = free_ports(count), free_ports(count)
+        self._clients = free_ports(count)
+        self._peers = free_ports(count)
         self._processes: dict[int, subprocess.Popen[bytes]] = {}
         for number in range(count):
             self.start(number)

@@ -104,9 +104,12 @@ class SimulatedCluster:
         The client is closed with the cluster. Its calls wait in simulated time."""
         name = name or f"client {len(self._clients) + 1}"
         client = simulated_client(
-            self.simulation, self._machines.networks.clients, self._machines.endpoints, name,
+            self.simulation,
+            self._machines.networks.clients,
+            self._machines.endpoints,
+            name,
             **options,
-        )  # fmt: skip
+        )
         self._clients.append(client)
         return client
 

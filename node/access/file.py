@@ -48,7 +48,9 @@ class AccessInvalid(Exception):
     def __init__(self, path: object, place: str, expected: str) -> None:
         where = f"{path}: {place}" if place else str(path)
         super().__init__(f"access file {where}: {expected}")
-        self.path, self.place, self.expected = str(path), place, expected
+        self.path = str(path)
+        self.place = place
+        self.expected = expected
 
 
 @dataclass(frozen=True, slots=True)

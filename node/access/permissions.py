@@ -74,8 +74,17 @@ _ROLES: dict[int, AccessRole] = {
         map(
             int,
             (
-                *(Op.RANGE, Op.FILTERED_RANGE, Op.LEASE_TIME_TO_LIVE, Op.LEASES, Op.HASH),
-                *(Op.ALARMS, Op.SESSION, Op.SESSION_OPEN, Op.SESSION_CLOSE, MEMBERS, Op.AS),
+                Op.RANGE,
+                Op.FILTERED_RANGE,
+                Op.LEASE_TIME_TO_LIVE,
+                Op.LEASES,
+                Op.HASH,
+                Op.ALARMS,
+                Op.SESSION,
+                Op.SESSION_OPEN,
+                Op.SESSION_CLOSE,
+                MEMBERS,
+                Op.AS,
             ),
         ),
         AccessRole.READ,
@@ -84,8 +93,12 @@ _ROLES: dict[int, AccessRole] = {
         map(
             int,
             (
-                *(Op.PUT, Op.DELETE_RANGE, Op.TXN),
-                *(Op.LEASE_GRANT, Op.LEASE_REVOKE, Op.LEASE_KEEP_ALIVE),
+                Op.PUT,
+                Op.DELETE_RANGE,
+                Op.TXN,
+                Op.LEASE_GRANT,
+                Op.LEASE_REVOKE,
+                Op.LEASE_KEEP_ALIVE,
             ),
         ),
         AccessRole.WRITE,
@@ -102,8 +115,15 @@ _KEYLESS = frozenset(
     map(
         int,
         (
-            *(Op.LEASE_GRANT, Op.LEASE_KEEP_ALIVE, Op.SESSION, Op.SESSION_OPEN, Op.SESSION_CLOSE),
-            *(Op.ALARMS, MEMBERS, Op.AS, Op.AUTH),
+            Op.LEASE_GRANT,
+            Op.LEASE_KEEP_ALIVE,
+            Op.SESSION,
+            Op.SESSION_OPEN,
+            Op.SESSION_CLOSE,
+            Op.ALARMS,
+            MEMBERS,
+            Op.AS,
+            Op.AUTH,
         ),
     )
 )

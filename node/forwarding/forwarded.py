@@ -46,7 +46,8 @@ class ForwardedClients:
 
     def __init__(self, core: RaftCore, send: Callable[[int, bytes], bool]) -> None:
         """`send(node_id, payload)` sends a payload to a peer."""
-        self._core, self._send = core, send
+        self._core = core
+        self._send = send
         self._senders: dict[int, _Sender] = {}
         self._answers: dict[tuple[int, bytes], list[bytes]] = {}  # by node and life
 

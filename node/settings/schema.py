@@ -44,7 +44,10 @@ class SettingsInvalid(Exception):
 
     def __init__(self, source: str, key: str, value: object, expected: str) -> None:
         super().__init__(f"{source}: {key} = {value!r}: expected {expected}")
-        self.source, self.key, self.value, self.expected = source, key, value, expected
+        self.source = source
+        self.key = key
+        self.value = value
+        self.expected = expected
 
 
 class PackageMissing(SettingsInvalid):

@@ -69,7 +69,8 @@ class Connection:
         self.socket.linger = 0
         self.socket.connect(endpoint)
         self.polled = PolledSocket(self.socket)
-        self._request, self._value = REQUESTS[kind], value
+        self._request = REQUESTS[kind]
+        self._value = value
         self._next = id(self) % KEYS
 
     def send(self, count: int) -> None:

@@ -58,7 +58,10 @@ class Caller:
     """One connection that sends requests of one kind."""
 
     def __init__(self, context: load.Context, kind: Kind, workload: Workload, times: Times) -> None:
-        self._context, self._kind, self._workload, self._times = context, kind, workload, times
+        self._context = context
+        self._kind = kind
+        self._workload = workload
+        self._times = times
         self._sent: dict[int, tuple[float, bytes]] = {}
         self._number = 0
         self.socket: zmq.Socket[bytes] | None = None

@@ -25,9 +25,13 @@ _READING_ACTIONS = frozenset(
     map(
         int,
         (
-            *(AuthAction.STATUS, AuthAction.CREDENTIALS, AuthAction.CHECK),
-            *(AuthAction.USER_GET, AuthAction.USER_LIST),
-            *(AuthAction.ROLE_GET, AuthAction.ROLE_LIST),
+            AuthAction.STATUS,
+            AuthAction.CREDENTIALS,
+            AuthAction.CHECK,
+            AuthAction.USER_GET,
+            AuthAction.USER_LIST,
+            AuthAction.ROLE_GET,
+            AuthAction.ROLE_LIST,
         ),
     )
 )

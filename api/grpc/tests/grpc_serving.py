@@ -112,8 +112,13 @@ def methods_of(echo: Echo) -> list[Method]:
             echo.start_range,
         ),
         Method(
-            *(KV, "RangeStream", rpc.RangeRequest, rpc.RangeStreamResponse),
-            *(False, True, echo.range_stream),
+            KV,
+            "RangeStream",
+            rpc.RangeRequest,
+            rpc.RangeStreamResponse,
+            False,
+            True,
+            echo.range_stream,
         ),
         Method(WATCH, "Watch", rpc.WatchRequest, rpc.WatchResponse, True, True, echo.watch),
     ]

@@ -118,7 +118,10 @@ def test_every_keep_alive_is_answered_once_and_in_order() -> None:
         link.apply((Op.LEASE_GRANT, 8, 30))
         replies = service.lease_keep_alive(requests_of(7, 99, 8, 7, 0), CALLER)
         assert [(reply.ID, reply.TTL) async for reply in replies] == [
-            *((7, 60), (99, 0), (8, 30), (7, 60)),
+            (7, 60),
+            (99, 0),
+            (8, 30),
+            (7, 60),
             (0, 0),
         ]
 

@@ -41,21 +41,36 @@ class Fakes:
         names = ("Range", "Put", "DeleteRange", "Txn")
         unary = [
             Method(
-                *(KV, name, getattr(rpc, f"{name}Request"), getattr(rpc, f"{name}Response")),
-                *(False, False, self._replying(getattr(rpc, f"{name}Response"))),
+                KV,
+                name,
+                getattr(rpc, f"{name}Request"),
+                getattr(rpc, f"{name}Response"),
+                False,
+                False,
+                self._replying(getattr(rpc, f"{name}Response")),
             )
             for name in names
         ]
         return [
             *unary,
             Method(
-                *(LEASE, "LeaseKeepAlive", rpc.LeaseKeepAliveRequest, rpc.LeaseKeepAliveResponse),
-                *(True, True, self.keep_alive),
+                LEASE,
+                "LeaseKeepAlive",
+                rpc.LeaseKeepAliveRequest,
+                rpc.LeaseKeepAliveResponse,
+                True,
+                True,
+                self.keep_alive,
             ),
             Method(WATCH, "Watch", rpc.WatchRequest, rpc.WatchResponse, True, True, self.watch),
             Method(
-                *(MAINTENANCE, "Snapshot", rpc.SnapshotRequest, rpc.SnapshotResponse),
-                *(False, True, self.snapshot),
+                MAINTENANCE,
+                "Snapshot",
+                rpc.SnapshotRequest,
+                rpc.SnapshotResponse,
+                False,
+                True,
+                self.snapshot,
             ),
         ]
 

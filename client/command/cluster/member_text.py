@@ -11,7 +11,15 @@ from metastore.client.member_results import Member
 from metastore.transport.protocol.member_ops import MemberState, Role
 
 COLUMNS = (
-    *("node", "role", "state", "leads", "priority", "peer", "client", "status", "snapshot"),
+    "node",
+    "role",
+    "state",
+    "leads",
+    "priority",
+    "peer",
+    "client",
+    "status",
+    "snapshot",
     "name",
 )
 _NUMBERS = ("node", "priority")

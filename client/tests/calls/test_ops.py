@@ -117,9 +117,18 @@ def test_a_range_uses_the_filtered_operation_only_if_filter_options_are_given() 
     plain = ops.range("a", "b", limit=3, revision=4, keys_only=True, no_count=True)
     assert plain == (Op.RANGE, b"a", b"b", 3, 4, Flag.KEYS_ONLY | Flag.NO_COUNT)
     assert ops.range("a", sort_order="descend", sort_target="mod", max_mod_revision=7) == (
-        *(Op.FILTERED_RANGE, b"a", b"", 0, 0, 0),
-        *(schema.SortOrder.DESCEND, schema.SortTarget.MOD),
-        *(0, 7, 0, 0),
+        Op.FILTERED_RANGE,
+        b"a",
+        b"",
+        0,
+        0,
+        0,
+        schema.SortOrder.DESCEND,
+        schema.SortTarget.MOD,
+        0,
+        7,
+        0,
+        0,
     )
 
 

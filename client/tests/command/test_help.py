@@ -27,9 +27,19 @@ GUIDE = ROOT / "docs" / "guide"
 WIDTHS = (80, 120)
 # Commands without -o. They only confirm what they did, and the exit code says the same.
 CONFIRMING = {
-    *("compact", "transfer", "lease revoke", "convert", "import", "restore", "recover", "load"),
+    "compact",
+    "transfer",
+    "lease revoke",
+    "convert",
+    "import",
+    "restore",
+    "recover",
+    "load",
     *(f"member {name}" for name in ("add", "promote", "remove", "update", "replace")),
-    *("local", "serve", "gateway", "etcd"),  # run nodes; `local` writes cluster.json
+    "local",
+    "serve",
+    "gateway",
+    "etcd",  # run nodes; `local` writes cluster.json
     "dump",  # always prints JSON lines, which `load` reads
     "keygen",  # prints one key
     "new",  # writes files

@@ -5,7 +5,10 @@ from metastore.client.cluster.etcd_endpoints import Place
 
 def test_the_other_three_ports_are_derived_from_the_peer_port() -> None:
     assert Place("h", 2380).addresses == [
-        *("tcp://h:2380", "tcp://h:5380", "tcp://h:8380", "tcp://h:11380")
+        "tcp://h:2380",
+        "tcp://h:5380",
+        "tcp://h:8380",
+        "tcp://h:11380",
     ]
 
 

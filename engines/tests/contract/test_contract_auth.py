@@ -43,8 +43,11 @@ def check_peopled(store: Any) -> None:
     status = read(store, auth(AuthAction.STATUS))
     assert status[2:] == (True, REVISION)
     assert read(store, auth(AuthAction.CREDENTIALS, "u"))[2:] == (
-        *(True, REVISION),
-        *(b"of u", 4, SECRET),
+        True,
+        REVISION,
+        b"of u",
+        4,
+        SECRET,
     )
     assert read(store, auth(AuthAction.USER_LIST))[2] == ("root", "u")
     assert read(store, auth(AuthAction.ROLE_GET, "r"))[2] == ((1, b"k", b""),)

@@ -94,9 +94,11 @@ def test_a_read_at_an_older_revision_returns_the_keys_of_that_revision(keys: Key
     keys.delete_range(delete_range(b"b"))
     assert read(keys, range_(*EVERYTHING)) == ([b"a", b"c"], False, 2)
     assert keys.range(range_(*EVERYTHING, revision=5)) == (
-        *(Code.OK, 8),
+        Code.OK,
+        8,
         [(b"a", b"3", 2, 5, 2, 0), (b"b", b"2", 3, 3, 1, 0), (b"c", b"1", 4, 4, 1, 0)],
-        *(False, 3),
+        False,
+        3,
     )
     assert read(keys, range_(b"b", revision=7)) == ([b"b"], False, 1)
     assert read(keys, range_(b"b", revision=8)) == ([], False, 0)

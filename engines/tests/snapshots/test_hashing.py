@@ -31,8 +31,12 @@ def test_equal_histories_have_equal_hashes() -> None:
 def test_the_hash_depends_on_every_field_of_a_version() -> None:
     record: KeyValue = (b"k", b"v", 2, 3, 4, 5)
     others = [
-        *((b"l", *record[1:]), (b"k", b"w", *record[2:]), (b"k", b"v", 1, 3, 4, 5)),
-        *((b"k", b"v", 2, 4, 4, 5), (b"k", b"v", 2, 3, 5, 5), (b"k", b"v", 2, 3, 4, 6)),
+        (b"l", *record[1:]),
+        (b"k", b"w", *record[2:]),
+        (b"k", b"v", 1, 3, 4, 5),
+        (b"k", b"v", 2, 4, 4, 5),
+        (b"k", b"v", 2, 3, 5, 5),
+        (b"k", b"v", 2, 3, 4, 6),
     ]
     hashes = {hash_versions([kv], 0, 9) for kv in [record, *others]}
     assert len(hashes) == 7

@@ -97,8 +97,13 @@ def corrupt() -> Machine:
 @pytest.mark.parametrize(
     "operation",
     [
-        *(A_PUT, A_DELETE, schema.txn([], [A_PUT]), schema.txn([], [A_RANGE])),
-        *((Op.COMPACT, 2, False), (Op.LEASE_GRANT, 8, 30), (Op.LEASE_REVOKE, 7)),
+        A_PUT,
+        A_DELETE,
+        schema.txn([], [A_PUT]),
+        schema.txn([], [A_RANGE]),
+        (Op.COMPACT, 2, False),
+        (Op.LEASE_GRANT, 8, 30),
+        (Op.LEASE_REVOKE, 7),
     ],
 )
 def test_a_corrupt_cluster_carries_out_no_write(corrupt: Machine, operation: Any) -> None:
@@ -114,8 +119,14 @@ def test_a_corrupt_cluster_carries_out_no_write(corrupt: Machine, operation: Any
 @pytest.mark.parametrize(
     "operation",
     [
-        *(A_RANGE, (Op.LEASE_KEEP_ALIVE, 7), (Op.LEASE_TIME_TO_LIVE, 7, True), (Op.LEASES,)),
-        *((Op.ALARMS,), (Op.SESSION_OPEN, 2), (Op.SESSION_CLOSE, 1), (Op.UNFENCE, 3)),
+        A_RANGE,
+        (Op.LEASE_KEEP_ALIVE, 7),
+        (Op.LEASE_TIME_TO_LIVE, 7, True),
+        (Op.LEASES,),
+        (Op.ALARMS,),
+        (Op.SESSION_OPEN, 2),
+        (Op.SESSION_CLOSE, 1),
+        (Op.UNFENCE, 3),
     ],
 )
 def test_a_corrupt_cluster_allows_reads_lease_renewals_and_session_changes(

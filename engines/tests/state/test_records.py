@@ -170,7 +170,10 @@ def test_a_recreated_key_is_missing_at_the_revision_of_its_deletion(records: Rec
     grave = delete(records, b"k", 3)
     second = put(records, b"k", 4)
     assert [records.get_at(b"k", revision) for revision in (1, 2, 3, 4)] == [
-        *(None, first, grave, second)
+        None,
+        first,
+        grave,
+        second,
     ]
     assert records.select_at(b"", None, 3, 0).records == []
     assert records.select_at(b"", None, 2, 0).records == [first]

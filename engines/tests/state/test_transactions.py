@@ -113,7 +113,9 @@ def test_a_transaction_returns_the_results_of_the_chosen_branch_in_order(keys: K
     no = compare(VERSION, EQUAL, b"a", 1)
     failure = [put(b"c", b"3", prev_kv=True), range_(b"c"), delete_range(b"b")]
     assert keys.txn(txn([no], [put(b"x", b"")], failure)) == (
-        *(Code.OK, 5, False),
+        Code.OK,
+        5,
+        False,
         [
             (Code.OK, 5, None),
             (Code.OK, 5, ((b"c", b"3", 5, 5, 1, 0),), False, 1),
@@ -149,7 +151,9 @@ def test_a_read_of_an_older_revision_does_not_see_the_transaction(keys: KeySpace
 def test_a_nested_transaction_has_no_revision_of_its_own(keys: KeySpace) -> None:
     nested = txn([compare(VERSION, EQUAL, b"a", 7)], (), [put(b"c", b"")])
     assert keys.txn(txn((), [nested])) == (
-        *(Code.OK, 5, True),
+        Code.OK,
+        5,
+        True,
         [(Code.OK, 0, False, [(Code.OK, 5, None)])],
     )
 

@@ -66,7 +66,8 @@ class KeyFolder:
     """A key file and an access file that match. Each method introduces one mistake."""
 
     def __init__(self, folder: Path) -> None:
-        self.key_file, self.access_file = folder / "node.key", folder / "access.toml"
+        self.key_file = folder / "node.key"
+        self.access_file = folder / "access.toml"
         self.keys: Keys = new_keys()
         write_key_file(self.key_file, self.keys)
         self.access_file.write_text(f'[nodes]\nkeys = ["{self.keys.public}"]\n')

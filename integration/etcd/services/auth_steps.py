@@ -69,13 +69,24 @@ HASH_OF_A_CLIENT = "JDJhJDA0JFJMVkJqcG5PVEVOSVdOS0ppSE1OT25zbTN3SGhWMnY1RGhsclBu
 def _people() -> Iterator[Step]:
     yield log_in("root", "r")
     for request in (
-        *(add("", "x"), add("root", "r"), add("root", "r"), add("ann", "a"), add("ben", "b")),
-        *(add("empty"), add("none", options=NO_PASSWORD), add("none2", "x", options=NO_PASSWORD)),
-        *(add("hash", hashedPassword=HASH_OF_A_CLIENT), add("long", "x" * 100), add("nul", "a\0b")),
+        add("", "x"),
+        add("root", "r"),
+        add("root", "r"),
+        add("ann", "a"),
+        add("ben", "b"),
+        add("empty"),
+        add("none", options=NO_PASSWORD),
+        add("none2", "x", options=NO_PASSWORD),
+        add("hash", hashedPassword=HASH_OF_A_CLIENT),
+        add("long", "x" * 100),
+        add("nul", "a\0b"),
     ):
         yield NOBODY, "user_add", request
     for change_ in (
-        *(change("none", "new"), change("nobody", "x"), change("", "x"), change("ben", "b")),
+        change("none", "new"),
+        change("nobody", "x"),
+        change("", "x"),
+        change("ben", "b"),
         change("none2", "", hashedPassword=HASH_OF_A_CLIENT),
     ):
         yield NOBODY, "user_change_password", change_
@@ -84,14 +95,23 @@ def _people() -> Iterator[Step]:
     yield NOBODY, "role_grant_permission", rpc.AuthRoleGrantPermissionRequest(name="reads")
     yield NOBODY, "role_grant_permission", rpc.AuthRoleGrantPermissionRequest(name="nothing")
     for request in (
-        *(grant("reads", READ, b"a", b"c"), grant("reads", READ, b"c", b"e")),
-        *(grant("writes", WRITE, b"w"), grant("all", READWRITE, b"x", _EMPTY)),
-        *(grant("nothing", READ, b"a"), grant("reads", READWRITE, b"q"), grant("", READ, b"a")),
+        grant("reads", READ, b"a", b"c"),
+        grant("reads", READ, b"c", b"e"),
+        grant("writes", WRITE, b"w"),
+        grant("all", READWRITE, b"x", _EMPTY),
+        grant("nothing", READ, b"a"),
+        grant("reads", READWRITE, b"q"),
+        grant("", READ, b"a"),
     ):
         yield NOBODY, "role_grant_permission", request
     for request in (
-        *(give("ann", "reads"), give("ann", "writes"), give("ben", "all"), give("ann", "reads")),
-        *(give("nobody", "reads"), give("ann", "nothing"), give("", "")),
+        give("ann", "reads"),
+        give("ann", "writes"),
+        give("ben", "all"),
+        give("ann", "reads"),
+        give("nobody", "reads"),
+        give("ann", "nothing"),
+        give("", ""),
     ):
         yield NOBODY, "user_grant_role", request
 
@@ -171,26 +191,35 @@ def _without_rights() -> Iterator[Step]:
 
 def _keys(who: str) -> Iterator[Step]:
     for request in (
-        *(
-            get(b"a"),
-            get(b"a", b"e"),
-            get(b"b", b"d"),
-            get(b"a", b"f"),
-            get(b"a", _EMPTY),
-            get(b"w"),
-        ),
-        *(get(b"x", _EMPTY), get(b"x1", b"x2"), get(b"a", serializable=True), get(b"")),
-        *(get(b"w", serializable=True), get(b"a", count_only=True), get(b"z", keys_only=True)),
+        get(b"a"),
+        get(b"a", b"e"),
+        get(b"b", b"d"),
+        get(b"a", b"f"),
+        get(b"a", _EMPTY),
+        get(b"w"),
+        get(b"x", _EMPTY),
+        get(b"x1", b"x2"),
+        get(b"a", serializable=True),
+        get(b""),
+        get(b"w", serializable=True),
+        get(b"a", count_only=True),
+        get(b"z", keys_only=True),
     ):
         yield who, "range", request
     for request in (
-        *(rpc.PutRequest(key=b"w", value=b"1"), rpc.PutRequest(key=b"w", prev_kv=True)),
-        *(rpc.PutRequest(key=b"x1", value=b"1", prev_kv=True), rpc.PutRequest(key=b"a")),
-        *(rpc.PutRequest(key=b""), rpc.PutRequest(key=b"x", lease=99)),
+        rpc.PutRequest(key=b"w", value=b"1"),
+        rpc.PutRequest(key=b"w", prev_kv=True),
+        rpc.PutRequest(key=b"x1", value=b"1", prev_kv=True),
+        rpc.PutRequest(key=b"a"),
+        rpc.PutRequest(key=b""),
+        rpc.PutRequest(key=b"x", lease=99),
     ):
         yield who, "put", request
     for key, range_end, prev_kv in (
-        *((b"w", b"", False), (b"w", b"", True), (b"x", b"y", True), (b"w", b"y", False)),
+        (b"w", b"", False),
+        (b"w", b"", True),
+        (b"x", b"y", True),
+        (b"w", b"y", False),
     ):
         request = rpc.DeleteRangeRequest(key=key, range_end=range_end, prev_kv=prev_kv)
         yield who, "delete_range", request
@@ -198,11 +227,11 @@ def _keys(who: str) -> Iterator[Step]:
     writing = rpc.RequestOp(request_put=rpc.PutRequest(key=b"w", value=b"t"))
     comparing = rpc.Compare(key=b"x", target=0, version=0)
     for txn in (
-        *(rpc.TxnRequest(), rpc.TxnRequest(success=[reading]), rpc.TxnRequest(failure=[writing])),
-        *(
-            rpc.TxnRequest(success=[reading], failure=[writing]),
-            rpc.TxnRequest(compare=[comparing]),
-        ),
+        rpc.TxnRequest(),
+        rpc.TxnRequest(success=[reading]),
+        rpc.TxnRequest(failure=[writing]),
+        rpc.TxnRequest(success=[reading], failure=[writing]),
+        rpc.TxnRequest(compare=[comparing]),
         rpc.TxnRequest(compare=[comparing], success=[reading], failure=[writing]),
     ):
         yield who, "txn", txn

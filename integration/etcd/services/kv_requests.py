@@ -228,10 +228,20 @@ def many_keys() -> Iterator[Request]:
         yield _txn(*[_put(b"m%05d" % n, b"%d" % (n % 7)) for n in range(first, first + 100)])
     many = {"key": b"m", "range_end": b"n"}
     for options in (
-        *({}, {"limit": MANY - 1}, {"limit": MANY}, {"limit": 1000}, {"limit": 1001}),
-        *({"keys_only": True}, {"count_only": True}, {"serializable": True}, {"limit": 7}),
-        *({"sort_order": 2}, {"sort_order": 2, "limit": 1200}, {"sort_target": 1}),
-        *({"min_mod_revision": 5}, {"revision": 3}),
+        {},
+        {"limit": MANY - 1},
+        {"limit": MANY},
+        {"limit": 1000},
+        {"limit": 1001},
+        {"keys_only": True},
+        {"count_only": True},
+        {"serializable": True},
+        {"limit": 7},
+        {"sort_order": 2},
+        {"sort_order": 2, "limit": 1200},
+        {"sort_target": 1},
+        {"min_mod_revision": 5},
+        {"revision": 3},
     ):
         yield "range", rpc.RangeRequest(**many, **options)
     yield "delete_range", rpc.DeleteRangeRequest(**many, prev_kv=True)

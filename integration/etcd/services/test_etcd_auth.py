@@ -167,7 +167,8 @@ async def with_users(gateway: Gateway) -> None:
         *((NOBODY, "user_add", add(name, name[0])) for name in ("root", "ann")),
         (NOBODY, "user_grant_role", give("root", "root")),
         (NOBODY, "auth_enable", rpc.AuthEnableRequest()),
-        *(log_in("root", "r"), log_in("ann", "a")),
+        log_in("root", "r"),
+        log_in("ann", "a"),
     ):
         assert not isinstance(await take(gateway, *step), tuple), step
 

@@ -137,7 +137,8 @@ WITH_A_NAME: Sequence[tuple[str, str, Any]] = (
     (WATCH, "Watch", watching(b"w")),
 )
 KEYS_OF_A_LEASE = (
-    *(LEASE, "LeaseTimeToLive"),
+    LEASE,
+    "LeaseTimeToLive",
     rpc.LeaseTimeToLiveRequest(ID=LEASED, keys=True),
 )
 ALARMS: Sequence[tuple[str, str, Any]] = (

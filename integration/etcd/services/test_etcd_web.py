@@ -124,11 +124,17 @@ def test_the_metrics_include_the_names_that_etcd_dashboards_use(
 ) -> None:
     etcd, ours = (names(system.ask("/metrics", "", "GET")[2]) for system in systems)
     assert {
-        *(b"etcd_server_has_leader", b"etcd_server_is_leader", b"etcd_server_version"),
-        *(b"etcd_server_leader_changes_seen_total", b"etcd_server_proposals_committed_total"),
-        *(b"etcd_mvcc_db_total_size_in_bytes", b"etcd_debugging_mvcc_keys_total"),
-        *(b"etcd_network_client_grpc_received_bytes_total", b"grpc_server_handled_total"),
-        *(b"grpc_server_started_total", b"process_resident_memory_bytes"),
+        b"etcd_server_has_leader",
+        b"etcd_server_is_leader",
+        b"etcd_server_version",
+        b"etcd_server_leader_changes_seen_total",
+        b"etcd_server_proposals_committed_total",
+        b"etcd_mvcc_db_total_size_in_bytes",
+        b"etcd_debugging_mvcc_keys_total",
+        b"etcd_network_client_grpc_received_bytes_total",
+        b"grpc_server_handled_total",
+        b"grpc_server_started_total",
+        b"process_resident_memory_bytes",
     } <= ours & etcd
 
 
@@ -194,7 +200,9 @@ def scenario_with_users(system: System) -> Iterator[Any]:
         tokens.append(json.loads(system.ask("/v3/auth/authenticate", one)[2])["token"])
         yield system.ask_json("/v3/auth/authenticate", {**one, "password": "wrong"})
     for headers in (
-        *({}, {"Authorization": "wrong"}, {"Authorization": f"Bearer {tokens[0]}"}),
+        {},
+        {"Authorization": "wrong"},
+        {"Authorization": f"Bearer {tokens[0]}"},
         *({"Authorization": token} for token in tokens),
         {"Grpc_Metadata_Token": tokens[1]},
         {"Authorization": tokens[1], "Grpc_Metadata_Token": "wrong"},

@@ -201,6 +201,15 @@ async def half_closed(system: System) -> Any:
 
 
 WATCHES = (
-    *(creations, replays, futures, headers_of_events, compactions, cancellations, filters),
-    *(transactions, expirations, progress, half_closed),
+    creations,
+    replays,
+    futures,
+    headers_of_events,
+    compactions,
+    cancellations,
+    filters,
+    transactions,
+    expirations,
+    progress,
+    half_closed,
 )

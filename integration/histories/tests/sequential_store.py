@@ -144,10 +144,14 @@ def drawn_history(chance: random.Random, shape: Shape) -> list[Operation]:
         client = f"c{number}"
         operations.append(
             Operation(
-                client=client, call=call, invoked=invoked, returned=returned,
-                outcome=outcome, result=result,
+                client=client,
+                call=call,
+                invoked=invoked,
+                returned=returned,
+                outcome=outcome,
+                result=result,
             )
-        )  # fmt: skip
+        )
     return operations
 
 

@@ -94,7 +94,8 @@ class Keeping:
     """Keeps a lease alive with events. On a real machine, a thread does this (Lease.renew)."""
 
     def __init__(self, turning: Turning, lease: Lease) -> None:
-        self._turning, self._lease = turning, lease
+        self._turning = turning
+        self._lease = lease
         self._wait(lease.pause_s)
 
     def _wait(self, pause_s: float) -> None:

@@ -48,7 +48,8 @@ class Worker(Agent):
     ) -> None:
         super().__init__(simulation, network, endpoints, name)
         self._drawing = Drawing(self.chance, name, keys_count)
-        self._sightings, self._records = sightings, records
+        self._sightings = sightings
+        self._records = records
         self._pause_s = pause_s
         self._is_stopping = False
 

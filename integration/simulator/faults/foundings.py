@@ -36,9 +36,12 @@ class MistakenNode:
     Violation if the real members accept the node."""
 
     def __init__(self, cluster: SimulatedCluster, node_id: int, chance: random.Random) -> None:
-        self._cluster, self._chance = cluster, chance
+        self._cluster = cluster
+        self._chance = chance
         self._has_ended = False
-        simulation, conditions, links = cluster.simulation, cluster.network, Links()
+        simulation = cluster.simulation
+        conditions = cluster.network
+        links = Links()
         self._separate_networks = Networks(
             PeerNetwork(simulation, conditions, links),
             ClientNetwork(simulation, conditions, links),

@@ -30,7 +30,9 @@ class Nemesis:
         """`skip` contains the numbers of faults to leave out. `tell` is called with a line of text
         when a fault begins and when it ends."""
         self.faults: list[tuple[int, float, str]] = []  # (number, simulated time, description)
-        self._simulation, self._cluster, self._options = simulation, cluster, options
+        self._simulation = simulation
+        self._cluster = cluster
+        self._options = options
         self._chance = simulation.chance("nemesis")
         self._skip = frozenset(skip)
         self._tell = tell

@@ -28,7 +28,8 @@ class Recovery:
     """Both `demand_` methods raise Violation when their time limit has passed."""
 
     def __init__(self, simulation: Simulation, cluster: SimulatedCluster) -> None:
-        self._simulation, self._cluster = simulation, cluster
+        self._simulation = simulation
+        self._cluster = cluster
         self._chance = simulation.chance("recovery")
 
     def demand_progress_of_a_majority(self) -> None:

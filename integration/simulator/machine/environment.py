@@ -104,8 +104,11 @@ class SimulatedDiskThread:
         )
         self.latencies = self._writer.latencies
         self.outstanding = 0
-        self._report, self._disk, self._life = report, disk, life
-        self._on_appending, self._on_durable = on_appending, on_durable
+        self._report = report
+        self._disk = disk
+        self._life = life
+        self._on_appending = on_appending
+        self._on_durable = on_durable
         self._jobs: list[Append | Compact] = []
         # The jobs that are being written; new jobs wait for the next group.
         self._group: list[Append | Compact] = []
@@ -162,8 +165,10 @@ class SimulatedSockets:
         sender: SimulatedSender,
         receiver: SimulatedReceiver,
     ) -> None:
-        self.peers, self.clients = peers, clients
-        self.sender, self.receiver = sender, receiver
+        self.peers = peers
+        self.clients = clients
+        self.sender = sender
+        self.receiver = receiver
         self.handshakes = NoAuthenticator()
 
     def with_ports(self, addresses: Sequence[str]) -> tuple[str, str, str, str]:
@@ -204,9 +209,13 @@ class SimulatedEnvironment:
         self.chance: Chance = chance
         self.clock = self.sleepless_clock = clock
         self.files: Files = disk.files
-        self._node_id, self._networks, self._disk, self._life = node_id, networks, disk, life
+        self._node_id = node_id
+        self._networks = networks
+        self._disk = disk
+        self._life = life
         self._on_arrival = on_arrival
-        self._on_appending, self._on_durable = on_appending, on_durable
+        self._on_appending = on_appending
+        self._on_durable = on_durable
 
     def make_inbox(self) -> SimulatedInbox:
         return SimulatedInbox(self._on_arrival)

@@ -28,7 +28,10 @@ class NameChange:
         added: str | None = None,
         other: "tuple[Directory, NameChange] | None" = None,
     ) -> None:
-        self.node, self.removed, self.added, self.other = node, removed, added, other
+        self.node = node
+        self.removed = removed
+        self.added = added
+        self.other = other
         self.survives = False  # set while the consequences of a loss of power are drawn
 
     def apply(self, names: "dict[str, Node]") -> None:

@@ -20,7 +20,8 @@ class SimulatedFiles(Files):
     operation."""
 
     def __init__(self, tree: FileTree, faults: DiskFaults) -> None:
-        self._tree, self._faults = tree, faults
+        self._tree = tree
+        self._faults = faults
         self._open: dict[int, SimulatedFile] = {}
         self._last_descriptor = 2
 

@@ -83,7 +83,9 @@ class SimulatedNode:
         self.starts = 0
         self.ended_by: BaseException | None = None  # the error that ended the last process, if any
         self._identity = self._new_identity()
-        self._networks, self._processor, self._watchers = networks, processor, watchers
+        self._networks = networks
+        self._processor = processor
+        self._watchers = watchers
         self._open_engine = open_engine
         self._logger = logger if logger is not None else QuietLogger()
         self._rate = 1.0 + self.chance.uniform(-1.0, 1.0) * processor.drift_max

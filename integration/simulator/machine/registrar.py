@@ -40,9 +40,13 @@ class SimulatedRegistrar:
         life: SimulatedProcess,
         machine: int,
     ) -> None:
-        self._cluster_id, self._own_record = cluster_id, own
-        self._addresses, self._report = addresses, report
-        self._network, self._life, self._machine = network, life, machine
+        self._cluster_id = cluster_id
+        self._own_record = own
+        self._addresses = addresses
+        self._report = report
+        self._network = network
+        self._life = life
+        self._machine = machine
         self._request = encode_join(own)
         self._waiting: list[str] = []
         self._reported_addresses: list[str] = []  # addresses of members that other nodes have sent

@@ -49,8 +49,10 @@ class SimulatedDriver(FailStop):
         database.check_log()
         if not read_only and database.is_open:
             raise StorageFailed(f"opening {path}: its lock is held")
-        self._database, self._faults = database, faults
-        self._open_other, self._place = open_other, place
+        self._database = database
+        self._faults = faults
+        self._open_other = open_other
+        self._place = place
         self._is_read_only = read_only
         database.is_open |= not read_only
 

@@ -31,7 +31,8 @@ class _Batch:
     __slots__ = ("changes", "is_synced", "undo", "unkept")
 
     def __init__(self, changes: list[Change], undo: list[Change]) -> None:
-        self.changes, self.undo = changes, undo
+        self.changes = changes
+        self.undo = undo
         self.unkept: set[Family] = set()
         self.is_synced = False
 

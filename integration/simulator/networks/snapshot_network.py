@@ -69,8 +69,10 @@ class SimulatedReceiver:
         self.is_open = True
         self._life = life
         self._admission = PeerVerifier(ids[0], ids[1], {})
-        self._folder, self._disk = folder, disk
-        self._prepare, self._on_received = prepare, on_received
+        self._folder = folder
+        self._disk = disk
+        self._prepare = prepare
+        self._on_received = on_received
         self._network = network
         self._is_busy = False
         self._counts: dict[str, int] = {}

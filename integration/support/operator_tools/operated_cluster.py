@@ -144,7 +144,8 @@ class OperatedCluster:
                 [
                     *self.around.get(f"node{number}", ()),
                     str(self.machine(f"node{number}") / "bin" / "systemctl"),
-                    *("start", "metastore"),
+                    "start",
+                    "metastore",
                 ]
             )
             for number in NODES

@@ -108,7 +108,8 @@ class Terminals:
     """The terminals of one guide, by title. All of them start in `folder`."""
 
     def __init__(self, folder: Path, environment: Mapping[str, str]) -> None:
-        self._folder, self._environment = folder, environment
+        self._folder = folder
+        self._environment = environment
         self._open: dict[str, Terminal] = {}
 
     def lines(self, title: str) -> list[str]:

@@ -26,7 +26,9 @@ class Mover(threading.Thread):
         super().__init__(name=f"mover {number}", daemon=True)
         self.steps: list[tuple[int, bytes, bytes]] = []  # (revision, put, deleted or b"")
         self.failure: Exception | None = None
-        self._client, self._number, self._key_count = client, number, key_count
+        self._client = client
+        self._number = number
+        self._key_count = key_count
         self._stopping = threading.Event()
 
     def run(self) -> None:

@@ -154,7 +154,9 @@ def test_members_that_only_this_machine_reaches_and_unknown_hosts_are_reported(
     settings = load(
         [
             *("--node-id=1", f"--data-dir={tmp_path}", "--insecure"),
-            *(member(1, "127.0.0.1"), member(2, "192.0.2.1"), member(3, "unknown.invalid")),
+            member(1, "127.0.0.1"),
+            member(2, "192.0.2.1"),
+            member(3, "unknown.invalid"),
         ],
         NOTHING,
     )

@@ -106,8 +106,16 @@ def test_the_own_record_of_a_node_contains_its_settings_and_bound_addresses() ->
     settings = load(["--node-id", "4", "--data-dir", "d", "--role", "voter", *named], {})
     own = own_record(settings, ("tcp://d:1", "tcp://d:2", "tcp://d:3", "tcp://d:4"), 99)
     assert own == MemberRecord(
-        *(4, "voter", "tcp://d:1", "tcp://d:2", "tcp://d:3", "tcp://d:4", 99, 0),
-        *("alpha", "http://h:1,https://h:2"),
+        4,
+        "voter",
+        "tcp://d:1",
+        "tcp://d:2",
+        "tcp://d:3",
+        "tcp://d:4",
+        99,
+        0,
+        "alpha",
+        "http://h:1,https://h:2",
     )
 
 

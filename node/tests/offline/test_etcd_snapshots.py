@@ -74,9 +74,14 @@ def grave(key: bytes, revision: int) -> KeyValue:
 
 
 VERSIONS = [
-    *(record(b"a", 2), record(b"a", 5, 2, 2), record(b"a", 9, 3, 2)),
-    *(record(b"b", 5), grave(b"b", 7), record(b"b", 9)),
-    *(record(b"c", 3), grave(b"c", 5)),
+    record(b"a", 2),
+    record(b"a", 5, 2, 2),
+    record(b"a", 9, 3, 2),
+    record(b"b", 5),
+    grave(b"b", 7),
+    record(b"b", 9),
+    record(b"c", 3),
+    grave(b"c", 5),
     record(b"leased", 8, lease=LEASE),
 ]
 ORDER = [(5, [b"c", b"a", b"b"]), (9, [b"b", b"a"])]

@@ -23,9 +23,24 @@ def test_a_valid_url_is_parsed_into_scheme_host_and_port(text: str, url: Url, ad
 @pytest.mark.parametrize(
     "text",
     [
-        *("", "foo", "tcp://h:1", "unix://h:1", "http://h", "http://h:0", "http://h:abc"),
-        *("http://h:99999", "http://:1", "http://h:1/", "http://h:1/x", "http://h:1?x", "http://"),
-        *("http://h:1#x", "http://u@h:1", "http://[::1:1", "http://h h:1", "http://*:1"),
+        "",
+        "foo",
+        "tcp://h:1",
+        "unix://h:1",
+        "http://h",
+        "http://h:0",
+        "http://h:abc",
+        "http://h:99999",
+        "http://:1",
+        "http://h:1/",
+        "http://h:1/x",
+        "http://h:1?x",
+        "http://",
+        "http://h:1#x",
+        "http://u@h:1",
+        "http://[::1:1",
+        "http://h h:1",
+        "http://*:1",
     ],
 )
 def test_an_invalid_url_is_refused(text: str) -> None:

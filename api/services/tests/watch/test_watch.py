@@ -34,7 +34,9 @@ def test_creations_are_answered_in_the_order_of_the_requests() -> None:
         first.accept()
         answers = [await reader.next() for _ in range(3)]
         assert [(a.watch_id, a.created, len(a.events)) for a in answers] == [
-            *((0, True, 0), (1, True, 0), (1, False, 1))
+            (0, True, 0),
+            (1, True, 0),
+            (1, False, 1),
         ]
 
     play(body)

@@ -20,7 +20,8 @@ class Service:
     """One process of the service."""
 
     def __init__(self, client: Client, name: str) -> None:
-        self.client, self.name = client, name
+        self.client = client
+        self.name = name
         self.stopping = threading.Event()
         self.done: list[str] = []  # the jobs that this process has done
 
