@@ -16,7 +16,7 @@ from xprocess import XProcess
 os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
 
 # Test files that are skipped if something is missing on the machine, with a description.
-TOLD = {
+SUMMARIZED = {
     "test_network.py": "tests in network namespaces",
     "test_etcd_clients.py": "tests with client libraries of etcd",
 }
@@ -24,7 +24,7 @@ TOLD = {
 
 def pytest_terminal_summary(terminalreporter: Any) -> None:
     """Prints how many tests of these files passed, failed or were skipped."""
-    for file, what in TOLD.items():
+    for file, what in SUMMARIZED.items():
         counts = {
             outcome: sum(
                 file in report.nodeid
@@ -34,8 +34,8 @@ def pytest_terminal_summary(terminalreporter: Any) -> None:
             for outcome in ("passed", "failed", "skipped")
         }
         if any(counts.values()):
-            told = ", ".join(f"{count} {outcome}" for outcome, count in counts.items())
-            terminalreporter.write_line(f"{what}: {told}")
+            reported = ", ".join(f"{count} {outcome}" for outcome, count in counts.items())
+            terminalreporter.write_line(f"{what}: {reported}")
 
 
 @pytest.fixture

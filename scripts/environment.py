@@ -104,7 +104,9 @@ def prepare(extras: Sequence[str]) -> None:
         all_extras = sorted(set(extras) | set(() if fresh else stamp.get("extras", ())))
         changed = fresh or stamp.get("pyproject") != _pyproject() or all_extras != stamp["extras"]
         started = time.monotonic()
-        _say(f"Preparing .venv ({'installs the packages' if changed else 'new files'}) ... ")
+        _print_progress(
+            f"Preparing .venv ({'installs the packages' if changed else 'new files'}) ... "
+        )
         try:
             _stamp_path().unlink(missing_ok=True)
             if fresh:
@@ -112,9 +114,9 @@ def prepare(extras: Sequence[str]) -> None:
             _install(all_extras, changed)
             _write_stamp(all_extras)
         except PreparationFailed:
-            _say("failed\n")
+            _print_progress("failed\n")
             raise
-        _say(f"done in {time.monotonic() - started:.0f} s\n")
+        _print_progress(f"done in {time.monotonic() - started:.0f} s\n")
 
 
 def _create() -> None:
@@ -220,6 +222,6 @@ def _locked() -> Iterator[None]:
         yield
 
 
-def _say(text: str) -> None:
+def _print_progress(text: str) -> None:
     sys.stderr.write(text)
     sys.stderr.flush()

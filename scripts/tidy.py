@@ -22,9 +22,7 @@ from tidy_rules import (
     BANNED_MODULES,
     BANNED_NAMES,
     BANNED_WORDS,
-    BEHIND_DOORS,
     COMMANDS,
-    DOORS,
     EXAMPLE_PROJECT,
     EXCEPTIONS,
     FILE_LINES_MAX,
@@ -34,10 +32,12 @@ from tidy_rules import (
     LIBRARY,
     LINE_COLUMNS_MAX,
     MAY_IMPORT,
+    MAY_IMPORT_SERVER,
     MODULES_MAX,
     PACKAGE_ROOT,
     POSITIONAL_MAX,
     RAFT_MAY_IMPORT,
+    SERVER_MODULES,
     STANDING_ALONE,
     TESTING,
     UNFINISHED,
@@ -160,7 +160,11 @@ def check_imports(source: Source) -> Iterator[str]:
             module = name.rpartition(".")[0] or name
             if source.is_core and not {name, module} & RAFT_MAY_IMPORT:
                 yield f"the core may not import {name}"
-        elif str(source.path) in DOORS and in_function and name.startswith(BEHIND_DOORS):
+        elif (
+            str(source.path) in MAY_IMPORT_SERVER
+            and in_function
+            and name.startswith(SERVER_MODULES)
+        ):
             continue
         elif not any(name == may or name.startswith(may + ".") for may in MAY_IMPORT[folder]):
             yield f"{folder} may not import {name}"

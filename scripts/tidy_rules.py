@@ -80,7 +80,7 @@ MAY_IMPORT = {
 # Modules of the client that may import the node and the gateway, but only inside functions.
 # `embedding`, `serve`, `etcd` and `gateway` run a node or a gateway. `import_etcd` uses etcd's
 # protocol. The other commands read or write the files of a stopped node (node/offline).
-DOORS = {"client/embedding.py"} | {
+MAY_IMPORT_SERVER = {"client/embedding.py"} | {
     f"client/command/{name}.py"
     for name in (
         "ready",
@@ -100,7 +100,7 @@ DOORS = {"client/embedding.py"} | {
     )
 }
 EXAMPLE_PROJECT = ("client", "command", "new", "project")  # `metastore new` copies these files
-BEHIND_DOORS = ("metastore.node", "metastore.api", "metastore.engines.contract")
+SERVER_MODULES = ("metastore.node", "metastore.api", "metastore.engines.contract")
 # The core uses one word for each concept. These are the synonyms to avoid (right column of the
 # glossary).
 BANNED_WORDS = {

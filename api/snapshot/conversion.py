@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 
 COMMAND = ("-m", "metastore.client.command.main", "convert")
-SAID_BYTES_MAX = 4096  # of the command's error output
+OUTPUT_BYTES_MAX = 4096  # of the command's error output
 
 
 class ConversionFailed(Exception):
@@ -36,5 +36,5 @@ async def convert(backup: Path, target: Path) -> None:
         await asyncio.shield(process.wait())
         raise
     if process.returncode:
-        text = " ".join(error_output[-SAID_BYTES_MAX:].decode(errors="replace").split())
+        text = " ".join(error_output[-OUTPUT_BYTES_MAX:].decode(errors="replace").split())
         raise ConversionFailed(text or f"the conversion ended with {process.returncode}")

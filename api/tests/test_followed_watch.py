@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-import watch_talk
+import scripted_watches
 from scripted_link import READ, cluster_of, eventually, play
 
 from metastore.api import failures
@@ -45,9 +45,9 @@ def frames(cluster: Any, kind: type[Any]) -> list[Any]:
 def test_a_watch_reports_new_events_with_a_callback() -> None:
     async def body(link: NodeClient) -> None:
         follower = await following(link)
-        told = follower.news_count
-        watch_talk.tell(cluster[1], 3, watch_talk.put(b"k", 3))
-        await eventually(lambda: follower.news_count > told)
+        reported = follower.news_count
+        scripted_watches.send_events(cluster[1], 3, scripted_watches.put(b"k", 3))
+        await eventually(lambda: follower.news_count > reported)
         assert [batch.revision for batch in follower.watch.waiting] == [3]
         assert follower.watch.take().revision == 3
         assert not follower.watch.waiting
@@ -67,7 +67,7 @@ def test_a_watch_without_a_reply_and_a_refused_watch_have_different_errors() -> 
             failures.TIMED_OUT,
         )
         request_id = frames(cluster, watch_frames.Watch)[0].request_id
-        cluster[1].tell(watch_frames.encode_canceled(request_id, 0, watch_service.TOO_MANY))
+        cluster[1].push(watch_frames.encode_canceled(request_id, 0, watch_service.TOO_MANY))
         await eventually(lambda: watch.trouble.code is Status.RESOURCE_EXHAUSTED)
         assert watch.trouble.message == failures.TOO_MANY_WATCHES
 
@@ -81,7 +81,9 @@ def test_a_watch_grants_new_credit_after_half_of_its_buffer_was_read() -> None:
         follower = await following(link)
         assert frames(cluster, watch_frames.Watch)[0].credit == CREDIT_FRAMES
         for number in range(CREDIT_FRAMES):
-            watch_talk.tell(cluster[1], 3 + number, watch_talk.put(b"k", 3 + number))
+            scripted_watches.send_events(
+                cluster[1], 3 + number, scripted_watches.put(b"k", 3 + number)
+            )
         await eventually(lambda: len(follower.watch.waiting) == CREDIT_FRAMES)
         for _ in range(CREDIT_FRAMES // 2 - 1):
             follower.watch.take()
@@ -98,7 +100,9 @@ def test_unread_batches_reduce_the_credit_after_a_reconnect() -> None:
     async def body(link: NodeClient) -> None:
         follower = await following(link)
         for number in range(5):
-            watch_talk.tell(cluster[1], 3 + number, watch_talk.put(b"k", 3 + number))
+            scripted_watches.send_events(
+                cluster[1], 3 + number, scripted_watches.put(b"k", 3 + number)
+            )
         await eventually(lambda: len(follower.watch.waiting) == 5)
         cluster[1].break_connections()
         await eventually(lambda: len(frames(cluster, watch_frames.Watch)) == 2)
@@ -112,9 +116,9 @@ def test_unread_batches_reduce_the_credit_after_a_reconnect() -> None:
 def test_the_error_of_a_watch_is_reported_after_its_buffered_events() -> None:
     async def body(link: NodeClient) -> None:
         follower = await following(link)
-        watch_talk.tell(cluster[1], 3, watch_talk.put(b"k", 3))
+        scripted_watches.send_events(cluster[1], 3, scripted_watches.put(b"k", 3))
         request_id = frames(cluster, watch_frames.Watch)[0].request_id
-        cluster[1].tell(watch_frames.encode_canceled(request_id, 9))
+        cluster[1].push(watch_frames.encode_canceled(request_id, 9))
         await eventually(lambda: follower.watch._error is not None)
         assert follower.watch.error is None
         follower.watch.take()
@@ -131,12 +135,12 @@ def test_watches_that_were_closed_together_report_no_more_events() -> None:
         followers = [await following(link, b"%d" % number) for number in range(3)]
         link.close_watches([follower.watch for follower in followers[:2]])
         await eventually(lambda: len(frames(cluster, watch_frames.Cancel)) == 2)
-        told = [follower.news_count for follower in followers]
+        reported = [follower.news_count for follower in followers]
         for number, frame in enumerate(frames(cluster, watch_frames.Watch)):
-            data = watch_frames.encode_event_list([watch_talk.put(b"%d" % number, 3)])
-            cluster[1].tell(watch_frames.encode_events(frame.request_id, 3, data))
+            data = watch_frames.encode_event_list([scripted_watches.put(b"%d" % number, 3)])
+            cluster[1].push(watch_frames.encode_events(frame.request_id, 3, data))
         await eventually(lambda: bool(followers[2].watch.waiting))
-        assert [follower.news_count for follower in followers[:2]] == told[:2]
+        assert [follower.news_count for follower in followers[:2]] == reported[:2]
 
     with cluster_of(1) as cluster:
         play(cluster, body)
@@ -145,14 +149,14 @@ def test_watches_that_were_closed_together_report_no_more_events() -> None:
 def test_a_progress_report_is_returned_once_and_only_if_it_was_requested() -> None:
     async def body(link: NodeClient) -> None:
         follower = await following(link)
-        watch_talk.tell(cluster[1], 3)  # not requested
-        watch_talk.tell(cluster[1], 4, watch_talk.put(b"k", 4))
+        scripted_watches.send_events(cluster[1], 3)  # not requested
+        scripted_watches.send_events(cluster[1], 4, scripted_watches.put(b"k", 4))
         await eventually(lambda: bool(follower.watch.waiting))
         link.ask_progress([follower.watch])
         await eventually(lambda: bool(frames(cluster, watch_frames.ProgressRequest)))
-        watch_talk.tell(cluster[1], 5)
-        watch_talk.tell(cluster[1], 6)
-        watch_talk.tell(cluster[1], 7, watch_talk.put(b"k", 7))
+        scripted_watches.send_events(cluster[1], 5)
+        scripted_watches.send_events(cluster[1], 6)
+        scripted_watches.send_events(cluster[1], 7, scripted_watches.put(b"k", 7))
         await eventually(lambda: len(follower.watch.waiting) == 3)
         assert [batch.revision for batch in follower.watch.waiting] == [4, 5, 7]
 
@@ -163,9 +167,9 @@ def test_a_progress_report_is_returned_once_and_only_if_it_was_requested() -> No
 def test_watches_that_receive_the_same_events_share_one_decoded_copy() -> None:
     async def body(link: NodeClient) -> None:
         followers = [await following(link) for _ in range(2)]
-        data = watch_frames.encode_event_list([watch_talk.put(b"k", 3)])
+        data = watch_frames.encode_event_list([scripted_watches.put(b"k", 3)])
         for frame in frames(cluster, watch_frames.Watch):
-            cluster[1].tell(watch_frames.encode_events(frame.request_id, 3, data))
+            cluster[1].push(watch_frames.encode_events(frame.request_id, 3, data))
         await eventually(lambda: all(follower.watch.waiting for follower in followers))
         first, second = [follower.watch.take().events for follower in followers]
         assert first is second
@@ -202,11 +206,11 @@ def test_a_watch_with_a_too_large_key_is_refused_without_being_sent() -> None:
 def test_the_node_client_stores_the_newest_revision_of_its_replies() -> None:
     async def body(link: NodeClient) -> None:
         caller = Caller()
-        told = await link.ask(caller, schema.put(b"k", b"v"))
-        assert link.revision == told[1]
+        reported = await link.ask(caller, schema.put(b"k", b"v"))
+        assert link.revision == reported[1]
         # This result has the leader id in place of a revision.
         await link.ask(caller, (member_ops.MEMBERS,))
-        assert link.revision == told[1]
+        assert link.revision == reported[1]
 
     with cluster_of(3, leader_id=3) as cluster:
         play(cluster, body, node_id=3)

@@ -323,8 +323,8 @@ def test_the_status_is_read_from_the_node_and_times_out_if_the_node_is_stopped()
 
 def test_the_status_of_another_node_is_read_from_its_own_address() -> None:
     async def body(link: NodeClient) -> None:
-        told = await link.status(5.0, cluster[2].status_address)
-        assert (told["node_id"], (await link.status())["node_id"]) == (2, 1)
+        reported = await link.status(5.0, cluster[2].status_address)
+        assert (reported["node_id"], (await link.status())["node_id"]) == (2, 1)
 
     with cluster_of(2) as cluster:
         play(cluster, body)

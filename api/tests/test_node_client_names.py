@@ -189,21 +189,21 @@ DENIED = [Code.PERMISSION_DENIED, auth_ops.PERMISSION_DENIED]
 
 
 @pytest.mark.parametrize(
-    ("leader_says", "told"),
+    ("leader_reply", "reported"),
     [([0, 1], ""), ([Code.INVALID_ARGUMENT, "no"], "no"), ([14, "no leader"], DENIED[1])],
 )
 def test_a_permission_that_the_own_node_denies_is_checked_again_by_the_leader(
-    leader_says: list[Any], told: str
+    leader_reply: list[Any], reported: str
 ) -> None:
     async def body(link: NodeClient) -> None:
         link.access = FakeAccess(Identity("ann", 4))
         check = link.check(CALLER, auth_ops.Need.READ, b"k", level=ReadLevel.LOCAL)
         (denial,) = await asyncio.gather(check, return_exceptions=True)
-        assert getattr(denial, "message", "") == told
+        assert getattr(denial, "message", "") == reported
         assert [len(cluster[node_id].requests) for node_id in (1, 2)] == [1, 1]
 
     with cluster_of(2) as cluster:
-        answers = iter((DENIED, leader_says))
+        answers = iter((DENIED, leader_reply))
         cluster.answers[Op.AUTH] = lambda operation: next(answers)
         stale(cluster, 4)
         play(cluster, body, node_id=2)

@@ -252,7 +252,9 @@ class _Examination:
             for sentence in answer.get("alarms", ()):
                 raised.setdefault(sentence, []).append(node_id)
         fenced = {node_id for node_id, answer in self._good.items() if _is_fenced(answer)}
-        duplicates = {node_id for node_id in self._good if any(map(_says_twice(node_id), raised))}
+        duplicates = {
+            node_id for node_id in self._good if any(map(_reports_twice(node_id), raised))
+        }
         store_alarms: set[str] = set()
         for sentence, node_ids in raised.items():
             if sentence.startswith(_NO_LEADER) and not self._has_leader:
@@ -308,7 +310,7 @@ class _Examination:
         return f"since {since:%Y-%m-%d %H:%M:%S} UTC ({duration(seconds)})"
 
 
-def _says_twice(node_id: int) -> Callable[[str], bool]:
+def _reports_twice(node_id: int) -> Callable[[str], bool]:
     """Returns whether an alarm reports that two processes use this node id."""
     return lambda sentence: sentence.startswith(f"two processes use the id of node {node_id},")
 

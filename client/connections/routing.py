@@ -371,13 +371,13 @@ class Router:
             self._refuse(call, error)
         self.parked.clear()
         self.watching.close(error)
-        self._say_farewell()
+        self._send_farewell()
         for connection in self.nodes.connections.values():
             for call in connection.waiting.values():
                 error_mapping.end(call, error, "the client was closed")
         self.nodes.close()
 
-    def _say_farewell(self) -> None:
+    def _send_farewell(self) -> None:
         """Closes the session in the cluster, if this is possible without waiting."""
         farewell = self._sessions.farewell_or_none()
         leader = self.nodes.farewell_connection_or_none()

@@ -3,8 +3,8 @@ follows a script.
 
 Each request uses the next act of the node's script. Without an act, the leader serves the request
 and other nodes redirect it. Opening and closing sessions uses no act. Watches are recorded and
-answered with WATCHED; the test itself sends all other frames to them (watch_talk.py). The cluster
-stores the data.
+answered with WATCHED; the test itself sends all other frames to them (scripted_watches.py). The
+cluster stores the data.
 """
 
 from __future__ import annotations
@@ -72,9 +72,9 @@ class FakeNode:
         """Serves all held requests."""
         self._give_order.send(b"release")
 
-    def tell(self, frame: bytes) -> None:
+    def push(self, frame: bytes) -> None:
         """Sends a frame to the client that created the newest watch."""
-        self._give_order.send_multipart([b"tell", frame])
+        self._give_order.send_multipart([b"push", frame])
 
     def break_connections(self) -> None:
         self._give_order.send(b"hang_up")
@@ -100,7 +100,7 @@ class FakeNode:
                 order, *frames = self._orders.recv_multipart()
                 if order == b"stop":
                     break
-                if order == b"tell":
+                if order == b"push":
                     self._send(list(self.watchers.values())[-1], frames[0])
                 elif order == b"hang_up":
                     poller.unregister(self._router)

@@ -6,7 +6,7 @@ For tests over sockets. The tests of the lock and election algorithms alone use 
 import itertools
 from typing import Any
 
-from watch_talk import watches
+from scripted_watches import watches
 
 from metastore.transport.protocol import schema, watch_frames
 
@@ -22,7 +22,7 @@ def play(cluster: Any) -> None:
         applied = success if succeeded else failure
         results = [cluster._apply_to_keys(op) for op in applied]
         if applied and applied[0][0] == schema.Op.DELETE_RANGE:
-            tell_deletion(cluster.leader, key, cluster.revision)
+            send_deletion(cluster.leader, key, cluster.revision)
         return [0, cluster.revision, succeeded, results]
 
     def filtered_range(operation: Any) -> Any:
@@ -36,7 +36,7 @@ def play(cluster: Any) -> None:
         for key in [key for key, kv in cluster.data.items() if kv[5] == operation[1]]:
             del cluster.data[key]
             cluster.revision += 1
-            tell_deletion(cluster.leader, key, cluster.revision)
+            send_deletion(cluster.leader, key, cluster.revision)
         return [0, cluster.revision]
 
     cluster.answers[schema.Op.TXN] = txn
@@ -46,8 +46,8 @@ def play(cluster: Any) -> None:
     cluster.answers[schema.Op.LEASE_REVOKE] = revoke
 
 
-def tell_deletion(node: Any, key: bytes, revision: int) -> None:
+def send_deletion(node: Any, key: bytes, revision: int) -> None:
     for watch in watches(node):
         if watch.key == key:
             events = watch_frames.encode_event_list([((key, b"", 0, revision, 0, 0), None)])
-            node.tell(watch_frames.encode_events(watch.request_id, revision, events))
+            node.push(watch_frames.encode_events(watch.request_id, revision, events))

@@ -96,7 +96,9 @@ def test_fifty_clients_each_read_all_keys_at_one_revision_without_causing_an_ele
     for mover in movers:
         mover.stop()
     after = resident_bytes(cluster)
-    tell(cluster, f"leader {leader}, term {term}, {written} writes meanwhile", before, after)
+    print_figures(
+        cluster, f"leader {leader}, term {term}, {written} writes meanwhile", before, after
+    )
 
     assert (cluster.leader(), cluster.status(leader)["term"]) == (leader, term)
     assert written
@@ -138,7 +140,7 @@ def test_replies_that_clients_do_not_read_use_limited_memory_on_the_node(
             )
         eventually("all have an answer", lambda: replied(cluster, leader) >= CLIENTS * asked)
         after = resident_bytes(cluster)
-        tell(cluster, f"{CLIENTS * asked} answers of {size // MIB} MiB", before, after)
+        print_figures(cluster, f"{CLIENTS * asked} answers of {size // MIB} MiB", before, after)
         assert client.batch([ops.put("small", "one"), ops.get("small")])  # others are served
         kinds = [type(envelope.decode_node_frame(frame)) for frame in idle[0].recv_multipart()]
         assert set(kinds) <= {envelope.Results, envelope.Error}
@@ -154,7 +156,9 @@ def replied(cluster: NodeProcesses, node_id: int) -> int:
     return int(answer.get("counters", {}).get("clients.replied", 0))
 
 
-def tell(cluster: NodeProcesses, what: str, before: dict[int, int], after: dict[int, int]) -> None:
+def print_figures(
+    cluster: NodeProcesses, what: str, before: dict[int, int], after: dict[int, int]
+) -> None:
     """Prints the memory peaks, which are visible in long runs and with `-s`."""
     peaks = ", ".join(f"{before[n] // MIB} -> {after[n] // MIB}" for n in cluster.node_ids)
     sys.stdout.write(f"\n{cluster.engine}: {what}; peaks of the nodes {peaks} MiB\n")

@@ -30,10 +30,10 @@ def agreed(cluster: LocalCluster, *node_ids: int) -> tuple[int, int]:
 
     def found() -> tuple[int, int] | None:
         answers = cluster.statuses(*asked)
-        said = {(answer["leader_id"], answer["term"]) for answer in answers.values()}
-        is_one = len(answers) == len(asked) and len(said) == 1
+        message = {(answer["leader_id"], answer["term"]) for answer in answers.values()}
+        is_one = len(answers) == len(asked) and len(message) == 1
         leading = [n for n, answer in answers.items() if answer["state"] == "leader"]
-        return said.pop() if is_one and leading == [cluster.leader_or_zero()] else None
+        return message.pop() if is_one and leading == [cluster.leader_or_zero()] else None
 
     return cluster.wait_for(f"nodes {asked} agree on a leader", found)
 

@@ -172,8 +172,8 @@ def test_a_cluster_keeps_its_data_after_all_nodes_changed_their_addresses(
         cluster.kill(mover)
         stale = {node_id: cluster.command(node_id) for node_id in cluster.others(mover)}
         cluster.give_ports(mover)
-        told = [word for command in stale.values() for word in command]
-        assert cluster.address(mover, "peer") not in " ".join(told)
+        reported = [word for command in stale.values() for word in command]
+        assert cluster.address(mover, "peer") not in " ".join(reported)
         cluster.start(mover)
         cluster.leader()
         eventually("the record has the new addresses", have_moved)

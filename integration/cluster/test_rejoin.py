@@ -22,25 +22,25 @@ def test_the_status_shows_whether_a_node_is_leader_follower_or_pre_candidate(
         client.put("a", "1")
     commit = cluster.status(leader)["commit"]
     for node_id in cluster.node_ids:
-        told = eventually(
+        reported = eventually(
             f"node {node_id} has applied all",
             lambda node_id=node_id: (  # type: ignore[misc]
                 s if (s := cluster.status(node_id)).get("applied", 0) >= commit else None
             ),
         )
         expected = "leader" if node_id == leader else "follower"
-        assert (told["node_id"], told["leader_id"]) == (node_id, leader)
-        assert told["state"] == expected
-        assert told["applied"] <= told["commit"]
+        assert (reported["node_id"], reported["leader_id"]) == (node_id, leader)
+        assert reported["state"] == expected
+        assert reported["applied"] <= reported["commit"]
     term = cluster.status(leader)["term"]
     alone = cluster.others(leader)[0]
     cluster.kill(*cluster.others(alone))
-    told = eventually(
+    reported = eventually(
         "a node without a majority asks for votes, before it raises its term",
         lambda: s if (s := cluster.status(alone)).get("state") == "pre-candidate" else None,
     )
-    assert (told["term"], told["leader_id"]) == (term, 0)
-    assert told["applied"] == told["commit"] >= commit
+    assert (reported["term"], reported["leader_id"]) == (term, 0)
+    assert reported["applied"] == reported["commit"] >= commit
 
 
 @pytest.mark.long

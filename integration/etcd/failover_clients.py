@@ -187,13 +187,13 @@ class LockWaiter(Worker):
 
 
 class EtcdctlWatch:
-    """A watch through etcdctl, which resumes without help. `told` contains all other output,
+    """A watch through etcdctl, which resumes without help. `other_lines` contains all other output,
     including errors.
     """
 
     def __init__(self, endpoints: Sequence[str], prefix: bytes, start_revision: int) -> None:
         self.seen: list[tuple[int, bytes]] = []
-        self.told: list[str] = []
+        self.other_lines: list[str] = []
         command = [str(BINARIES / "etcdctl"), "--endpoints", ",".join(endpoints)]
         command += ["--dial-timeout", "20s", "watch", prefix.decode(), "--prefix", "-w", "fields"]
         command += ["--rev", str(start_revision)]
@@ -212,7 +212,7 @@ class EtcdctlWatch:
             elif name == '"Key"':
                 key = json.loads(value).encode()
             elif not name.startswith('"'):
-                self.told.append(line)
+                self.other_lines.append(line)
 
     def stop(self) -> None:
         self._process.kill()

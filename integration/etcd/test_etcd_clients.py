@@ -35,17 +35,17 @@ def systems(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[str]]:
     etcds = EtcdCluster(tmp_path_factory.mktemp("etcds"))
     try:
         ours.start_with_gateways()
-        eventually("all members tell their client URLs", lambda: all_tell_urls(ours))
+        eventually("all members tell their client URLs", lambda: all_report_urls(ours))
         yield [",".join(ours.etcd_endpoints), ",".join(etcds.etcd_endpoints)]
     finally:
         ours.end()
         etcds.stop()
 
 
-def all_tell_urls(ours: GatewayCluster) -> bool:
+def all_report_urls(ours: GatewayCluster) -> bool:
     """Checks the member list of each node, because some libraries must find all members in it."""
-    told = [ask(url, "member", "list")["members"] for url in ours.etcd_endpoints]
-    return all(member.get("clientURLs") for members in told for member in members)
+    reported = [ask(url, "member", "list")["members"] for url in ours.etcd_endpoints]
+    return all(member.get("clientURLs") for members in reported for member in members)
 
 
 @pytest.fixture
@@ -99,12 +99,12 @@ def compared(systems: list[str], command: list[str], user: tuple[str, ...], **en
         )
         for endpoints in systems
     ]
-    told = []
+    reported = []
     for name, process in zip(("ours", "etcd"), running, strict=True):
         out, err = process.communicate(timeout=PROGRAM_S)
         assert process.returncode == 0, f"{name}: {err}"
-        told.append(json.loads(out))
-    ours, etcds = told
+        reported.append(json.loads(out))
+    ours, etcds = reported
     assert [step for step in zip(ours, etcds, strict=False) if step[0] != step[1]] == []
     assert len(ours) == len(etcds) > 10
 

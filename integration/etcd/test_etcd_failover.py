@@ -114,7 +114,9 @@ class Clients:
         self.writer.stop()
         for watch in (self.watcher, self.etcdctl):
             # Reads the keys each time, because a write without a reply may still be applied.
-            what = f"{type(watch).__name__} has seen all; etcdctl says {self.etcdctl.told}"
+            what = (
+                f"{type(watch).__name__} has seen all; etcdctl printed {self.etcdctl.other_lines}"
+            )
             eventually(what, lambda watch=watch: watch.seen == self.kept())
         by_key = {key: revision for revision, key in self.kept()}
         acknowledged = self.writer.acknowledged
@@ -193,16 +195,16 @@ def without_majority(endpoint: str, others: list[int]) -> dict[str, Any]:
             stack.callback(worker.stop)
         eventually("the lease is kept alive", lambda: renewer.answers)
         with asleep(others):
-            told = answers_of(channel, renewer.lease)
+            outcomes = answers_of(channel, renewer.lease)
             for worker in (renewer, watcher):
                 eventually("the stream ends", lambda worker=worker: NO_LEADER in worker.refusals)
         revision = eventually("writes resume", lambda: channel.put_or_none(PREFIX, b""))
-        told["read back"] = channel.all_keys(PREFIX)[0].mod_revision == revision
+        outcomes["read back"] = channel.all_keys(PREFIX)[0].mod_revision == revision
         eventually("the watch resumes", lambda: watcher.seen == [(revision, PREFIX)])
         renewed = len(renewer.answers)
         eventually("renewals too", lambda: len(renewer.answers) > renewed)
         assert renewer.broken + watcher.broken == []
-        return told
+        return outcomes
 
 
 @pytest.mark.long
@@ -242,10 +244,10 @@ def test_a_gateway_whose_node_is_paused_uses_other_nodes_for_all_requests_except
     try:
         with asleep([ours.pids[sleeper]]):
             eventually("writes reach the new leader", lambda: channel.put_or_none(PREFIX, b""))
-            told = answers_of(channel, 1)
+            outcomes = answers_of(channel, 1)
             eventually("its streams send clients to others", lambda: NO_LEADER in watcher.refusals)
-        assert [name for name, said in told.items() if said != "an answer"] == ["status"]
-        assert told["status"] == TIMED_OUT
+        assert [name for name, message in outcomes.items() if message != "an answer"] == ["status"]
+        assert outcomes["status"] == TIMED_OUT
         eventually("the watch resumes", lambda: [key for _, key in watcher.seen] == [PREFIX])
         eventually("its own node answers again", lambda: answers_of(channel, 1)["own read"])
     finally:

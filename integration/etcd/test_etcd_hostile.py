@@ -205,9 +205,9 @@ def test_a_thousand_watches_on_one_stream_each_receive_an_event(target: Target) 
             assert {one.watch_id for one in created} == set(range(1000))
             data = rpc.PutRequest(key=b"many", value=b"1").SerializeToString()
             await channel.unary_unary(PUT)(data, timeout=ANSWER_S)
-            told = [await stream.read() for _ in range(1000)]
-            assert {one.watch_id for one in told} == set(range(1000))
-            assert {len(one.events) for one in told} == {1}
+            reported = [await stream.read() for _ in range(1000)]
+            assert {one.watch_id for one in reported} == set(range(1000))
+            assert {len(one.events) for one in reported} == {1}
 
     asyncio.run(asyncio.wait_for(watch(), 60))
 

@@ -233,20 +233,20 @@ def test_invalid_etcd_flags_are_refused_before_the_data_directory_is_created(
     etcds: EtcdLike,
 ) -> None:
     etcds.place("a")
-    for flags, said in (
+    for flags, message in (
         (["--no-such-flag"], "--no-such-flag is not a known flag of etcd"),
         (["--peer-cert-file", "x"], "METASTORE_KEY_FILE"),
         (["--initial-cluster-state", "existing"], "names no other member"),
     ):
         etcds.start("a", *flags)
         assert etcds.processes.pop("a").wait(20) == 2
-        assert said in etcds.log("a")
+        assert message in etcds.log("a")
         assert not (etcds.folder / "a").exists()
 
 
 def test_the_etcd_command_prints_a_version_like_etcd() -> None:
-    said = subprocess.run([*METASTORE, "etcd", "--version"], capture_output=True, check=True)
-    first = said.stdout.decode().splitlines()[0]
+    message = subprocess.run([*METASTORE, "etcd", "--version"], capture_output=True, check=True)
+    first = message.stdout.decode().splitlines()[0]
     assert first.startswith("etcd Version: 3.")
 
 
@@ -339,9 +339,9 @@ def test_ctrl_c_during_the_imports_of_a_gateway_ends_the_process_without_a_trace
         while not loading.stderr.readline().endswith("metastore.api.logs\n"):
             assert loading.poll() is None
         loading.send_signal(signal.SIGINT)
-        said = loading.stderr.read()
+        message = loading.stderr.read()
     assert loading.returncode == -signal.SIGINT
-    assert "KeyboardInterrupt" not in said
+    assert "KeyboardInterrupt" not in message
 
 
 def caller(channel: grpc.Channel) -> Callable[[str, Any, Any], Any]:

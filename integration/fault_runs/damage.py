@@ -84,10 +84,10 @@ class Damage:
         return f"{path.name}, byte {at}"
 
     def _refuses(self, codes: Sequence[int], words: str) -> None:
-        found, said = self._machines.refusal(self.victim)
+        found, message = self._machines.refusal(self.victim)
         text = self._machines.log_of_this_start(self.victim)
         if found not in codes or words not in text:
-            raise NodeFailed(f"node {self.victim}: code {found}, not one of {codes}: {said}")
+            raise NodeFailed(f"node {self.victim}: code {found}, not one of {codes}: {message}")
 
     def _wait_for(self, state: str, *, with_directory: bool = False) -> None:
         def is_so() -> bool:

@@ -194,25 +194,25 @@ class Nemesis:
         leading = [(a["term"], a["node_id"]) for a in answers if a.get("state") == "leader"]
         return int(max(leading)[1]) if leading else otherwise
 
-    def _tell(self, what: str) -> None:
+    def _record(self, what: str) -> None:
         self.story.append((time.monotonic(), what))
 
     def _kill(self, fault: Fault) -> Undo:
         victims = self._choose(fault)
-        self._tell(f"kill -9 of {victims}")
+        self._record(f"kill -9 of {victims}")
         self._machines.kill(*victims)
         self.counts["kills"] += len(victims)
         return self._launch_missing
 
     def _pause(self, fault: Fault) -> Undo:
         victims = {node_id: self._machines.pids[node_id] for node_id in self._choose(fault)}
-        self._tell(f"SIGSTOP of {list(victims)} for {fault.seconds:.1f} s")
+        self._record(f"SIGSTOP of {list(victims)} for {fault.seconds:.1f} s")
         self.counts["pauses"] += len(victims)
         return self._stop_processes(list(victims.values()))
 
     def _pause_client(self, fault: Fault) -> Undo:
         pid = self._client_pids[int(fault.draw * len(self._client_pids))]
-        self._tell(f"SIGSTOP of a client for {fault.seconds:.1f} s")
+        self._record(f"SIGSTOP of a client for {fault.seconds:.1f} s")
         self.counts["pauses of clients"] += 1
         return self._stop_processes([pid])
 
@@ -232,7 +232,7 @@ class Nemesis:
         nodes = self._machines.node_ids
         leader = self._leader_or(nodes[int(fault.draw * len(nodes))])
         pairs = cut_pairs(fault.target, nodes, leader, fault.draw)
-        self._tell(f"partition ({fault.target}): {sorted(pairs)} for {fault.seconds:.1f} s")
+        self._record(f"partition ({fault.target}): {sorted(pairs)} for {fault.seconds:.1f} s")
         self.counts["partitions"] += 1
         cut = [self._machines.peer_links[pair] for pair in pairs]
         for link in cut:
@@ -247,7 +247,7 @@ class Nemesis:
 
     def _on_client_links(self, fault: Fault, what: str, act: Callable[..., None]) -> Undo:
         chosen = self._choose(fault)
-        self._tell(f"{what}: at {chosen} for {fault.seconds:.1f} s")
+        self._record(f"{what}: at {chosen} for {fault.seconds:.1f} s")
         self.counts[what] += 1
         found = [self._machines.client_links[node_id] for node_id in chosen]
         for link in found:
@@ -256,7 +256,7 @@ class Nemesis:
 
     def _jump(self, fault: Fault) -> Undo:
         chosen = self._choose(fault)
-        self._tell(f"the wall clocks of {chosen} jump to {fault.jump_s:+d} s")
+        self._record(f"the wall clocks of {chosen} jump to {fault.jump_s:+d} s")
         self.counts["clock jumps"] += 1
         for node_id in chosen:
             self._machines.set_clock(node_id, fault.jump_s)
@@ -266,7 +266,7 @@ class Nemesis:
         disk = self._machines.disk
         if disk is None or self._ballast is not None:
             return _nothing
-        self._tell(f"the disk of {self._machines.small} is full for {fault.seconds:.1f} s")
+        self._record(f"the disk of {self._machines.small} is full for {fault.seconds:.1f} s")
         self.counts["full disks"] += 1
         self._disk_was_full = True
         self._ballast = disk.inside / "ballast"
@@ -280,14 +280,14 @@ class Nemesis:
             self._ballast = None
 
     def _transfer(self, fault: Fault) -> Undo:
-        self._tell("a transfer of the leadership")
+        self._record("a transfer of the leadership")
         self.counts["transfers"] += 1
         with suppress(MetastoreError):
             self._client.move_leader(timeout_s=3)
         return _nothing
 
     def _restart_all(self, fault: Fault) -> Undo:
-        self._tell("all nodes restart in turn")
+        self._record("all nodes restart in turn")
         self.counts["rolling restarts"] += 1
         for node_id in self._machines.node_ids:
             self.wait_until_working()
@@ -301,7 +301,7 @@ class Nemesis:
     def _damage(self, fault: Fault) -> Undo:
         self.wait_until_working()
         damage = Damage(self._machines, self._client, fault.draw, self._on_replaced)
-        self._tell(f"the log of node {damage.victim} is damaged")
+        self._record(f"the log of node {damage.victim} is damaged")
         try:
             self.counts[damage.inflict_and_mend()] += 1
         except (AssertionError, NodeFailed, MetastoreError) as error:

@@ -70,9 +70,9 @@ def _listed(counts: Mapping[str, int]) -> str:
 
 
 def _trend_line(trend: Trend) -> str:
-    told = [
+    reported = [
         f"{growth.early:.0f} to {growth.late:.0f} {measure} (most {growth.most:.0f})"
         for measure, growth in trend.growths.items()
     ]
     what = "" if trend.is_judged else "; too few samples to judge"
-    return f"{trend.name:<10}  {', '.join(told)}{what}"
+    return f"{trend.name:<10}  {', '.join(reported)}{what}"

@@ -43,9 +43,9 @@ ROUND_S = 5.0
 AUDIT_AGE_S = 45.0
 PACE_S = 0.05
 STOP_S = 90.0  # for clients to finish their work
-TELL_S = 10.0
+PROGRESS_INTERVAL_S = 10.0
 
-Say = Callable[[str], None]
+ShowProgress = Callable[[str], None]
 _SPAWN = multiprocessing.get_context("spawn")
 
 
@@ -114,7 +114,7 @@ class Clients:
                 problems.append(f"{name} died before it could {what}")
         return problems
 
-    def tell(self, order: str) -> list[str]:
+    def send(self, order: str) -> list[str]:
         for pipe in self._pipes.values():
             try:
                 pipe.send(order)
@@ -130,7 +130,7 @@ class Clients:
             self._pipes[name].close()
 
 
-def run(order: Order, say: Say) -> Report:
+def run(order: Order, show_progress: ShowProgress) -> Report:
     """Performs the run and returns its report. All files stay in the order's folder, including
     report.json.
     """
@@ -143,7 +143,7 @@ def run(order: Order, say: Say) -> Report:
         machines.start()
         machines.leader()
         with Client(machines.endpoints, timeout_s=10) as client:
-            running = _Running(order, machines, client, say)
+            running = _Running(order, machines, client, show_progress)
             try:
                 report = running.go()
             finally:
@@ -158,11 +158,13 @@ def run(order: Order, say: Say) -> Report:
 class _Running:
     """The parts of a run besides the machines: clients, faults, monitoring and checks."""
 
-    def __init__(self, order: Order, machines: Machines, client: Client, say: Say) -> None:
+    def __init__(
+        self, order: Order, machines: Machines, client: Client, show_progress: ShowProgress
+    ) -> None:
         self._order = order
         self._machines = machines
         self._client = client
-        self._say = say
+        self._show_progress = show_progress
         self._history = order.folder / "history"
         self._stopping = threading.Event()
         self._clients = Clients(order, machines.endpoints, time.monotonic())
@@ -189,7 +191,7 @@ class _Running:
         self._monitor.start()
         self._auditor.start()
         report.storms = self._storm()
-        self._say("healed; waiting until all is settled and judged")
+        self._show_progress("healed; waiting until all is settled and judged")
         report.problems += self._settle()
         self._monitor.stop()
         (self._history / judging.OVER).touch()
@@ -218,8 +220,8 @@ class _Running:
 
     def _storm(self) -> int:
         """Applies the faults until the time is over. Returns the number of storms."""
-        order, told_at, played = self._order, time.monotonic(), 0
-        end = told_at + order.seconds
+        order, reported_at, played = self._order, time.monotonic(), 0
+        end = reported_at + order.seconds
         timer = threading.Timer(order.seconds, self._stopping.set)
         timer.daemon = True
         timer.start()
@@ -228,9 +230,9 @@ class _Running:
                 break
             self._nemesis.weather(storm)
             played += 1
-            if time.monotonic() - told_at >= TELL_S:
-                told_at = time.monotonic()
-                self._say(self._status_line(end - told_at))
+            if time.monotonic() - reported_at >= PROGRESS_INTERVAL_S:
+                reported_at = time.monotonic()
+                self._show_progress(self._status_line(end - reported_at))
         timer.cancel()
         return played
 
@@ -248,7 +250,7 @@ class _Running:
         """Heals the cluster, then ends the load and all rounds. Returns the problems found."""
         self._nemesis.heal()
         self._nemesis.wait_until_working()
-        problems = self._clients.tell(STOP_LOAD)
+        problems = self._clients.send(STOP_LOAD)
         names = [path.name for path in self._history.glob("round-*")]
         last = max((int(name.removeprefix("round-")) for name in names), default=0)
         self._auditor.finish(last)
@@ -256,7 +258,7 @@ class _Running:
         if self._auditor.is_alive():
             problems.append("the last rounds could not be read and ended")
         problems += self._wait_for_watchers(last)
-        problems += self._clients.tell(STOP)
+        problems += self._clients.send(STOP)
         self._clients.close()
         return problems
 

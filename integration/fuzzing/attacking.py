@@ -87,8 +87,8 @@ class Attack:
             env=environment(),
             start_new_session=True,
         )
-        said = (dataclasses.asdict(self._plan), f"{self._seed}/{self.aborts}")
-        child.stdin.write(json.dumps(said).encode())  # type: ignore[union-attr]
+        message = (dataclasses.asdict(self._plan), f"{self._seed}/{self.aborts}")
+        child.stdin.write(json.dumps(message).encode())  # type: ignore[union-attr]
         child.stdin.close()  # type: ignore[union-attr]
         return child
 

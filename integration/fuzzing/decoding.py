@@ -81,24 +81,26 @@ def run(
     seconds: float,
     seed: int,
     folder: Path,
-    told: Callable[[Counts], None] = lambda counts: None,
+    reported: Callable[[Counts], None] = lambda counts: None,
 ) -> Counts:
     """Tries inputs for `seconds` and returns the counts. Raises Finding at the first problem."""
-    with tempfile.TemporaryFile() as shared, tempfile.TemporaryFile("w+") as said:
+    with tempfile.TemporaryFile() as shared, tempfile.TemporaryFile("w+") as message:
         shared.truncate(STATE.size)
         names = ",".join(targets)
         command = [sys.executable, str(PACKAGES / "fuzzing" / "worker.py"), names, str(seconds)]
         command += [str(seed), str(shared.fileno())]
         worker = subprocess.Popen(
             command,
-            stdout=said,
+            stdout=message,
             pass_fds=(shared.fileno(),),
             env=environment(),
             start_new_session=True,  # Ctrl-C must reach only this process
         )
         with mmap.mmap(shared.fileno(), STATE.size) as state:
             try:
-                return _watch(worker, state, said, list(targets.values()), (seed, folder, told))
+                return _watch(
+                    worker, state, message, list(targets.values()), (seed, folder, reported)
+                )
             finally:
                 worker.kill()
                 worker.wait()
@@ -112,20 +114,20 @@ def environment() -> dict[str, str]:
 def _watch(
     worker: "subprocess.Popen[bytes]",
     state: mmap.mmap,
-    said: IO[str],
+    message: IO[str],
     targets: list[Target],
     run_of: tuple[int, Path, Callable[[Counts], None]],
 ) -> Counts:
-    seed, folder, told = run_of
-    for place, number, counts in _states(worker, state, told):
+    seed, folder, reported = run_of
+    for place, number, counts in _states(worker, state, reported):
         if place < 0:
             return counts
         target = targets[place]
         if worker.returncode is None:
             sentence = f"{target.name}: no end after {HANG_S:.0f} s"
         elif worker.returncode == 1:
-            said.seek(0)
-            text = said.read()
+            message.seek(0)
+            text = message.read()
             sentence = json.loads(text)["what"] if text else f"{target.name}: the worker failed"
         else:
             sentence = f"{target.name}: the process ended with {worker.returncode}"
@@ -134,7 +136,7 @@ def _watch(
 
 
 def _states(
-    worker: "subprocess.Popen[bytes]", state: mmap.mmap, told: Callable[[Counts], None]
+    worker: "subprocess.Popen[bytes]", state: mmap.mmap, reported: Callable[[Counts], None]
 ) -> Iterator[tuple[int, int, Counts]]:
     """Yields once, when the worker has exited or hangs.
 
@@ -147,7 +149,7 @@ def _states(
         now = state[: STATE.size]
         place, number, inputs, accepted = STATE.unpack(now)
         counts = Counts(inputs, accepted)
-        told(counts)
+        reported(counts)
         if returncode is not None:
             yield (-1 if returncode == 0 else place), number, counts
             return

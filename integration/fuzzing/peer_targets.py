@@ -94,19 +94,19 @@ REPORTS = (
     reports.encode(reports.Report(1, 12, 3, b"\x22" * 16)),
     reports.encode(reports.Wish()),
 )
-_LIFE = frames.life_of(5, 1)
+_INSTANCE_ID = frames.instance_id_of(5, 1)
 FORWARDED = (
     frames.encode(
         frames.Requests(
-            _LIFE,
+            _INSTANCE_ID,
             3,
             1,
             2,
             [frames.ForwardedRequest(b"c", "k" * 40, schema.encode_request(((11,),)))],
         )
     ),
-    frames.encode(frames.Answers(_LIFE, [b"frame"])),
-    frames.encode(frames.Lost(_LIFE, 4, 9)),
+    frames.encode(frames.Answers(_INSTANCE_ID, [b"frame"])),
+    frames.encode(frames.Lost(_INSTANCE_ID, 4, 9)),
 )
 HEADERS = tuple(
     encode_header(Header(CLUSTER, SENDER, directory, incarnation, to, founding))
@@ -184,8 +184,8 @@ def _receiver_frame(frame: snapshot_frames.ReceiverFrame) -> Parts:
     return (snapshot_frames.encode_body(kind, *frame),)
 
 
-def _told(told: reports.Report | reports.Wish) -> Parts:
-    return (reports.encode(told),)
+def _report_frame(reported: reports.Report | reports.Wish) -> Parts:
+    return (reports.encode(reported),)
 
 
 def targets() -> Sequence[Target]:
@@ -204,7 +204,7 @@ def targets() -> Sequence[Target]:
             message,
             lambda messages: (codec.encode_messages(messages),),
         ),
-        Target("digest reports", each(*REPORTS), one(reports.decode), message, _told),
+        Target("digest reports", each(*REPORTS), one(reports.decode), message, _report_frame),
         Target(
             "forwarded requests",
             each(*FORWARDED),

@@ -56,9 +56,9 @@ def fuzz(seconds: float, seed: int | None, only: str, folder: Path) -> int:
         return WRONG_ARGUMENTS
     run = _Run(seconds, seed)
     if only != NODES:
-        run.start(lambda: decoding.run(targets, seconds, seed, folder, run.tell_inputs))
+        run.start(lambda: decoding.run(targets, seconds, seed, folder, run.report_inputs))
     if only in ("", NODES):
-        run.start(lambda: _besiege(seconds, seed, run.tell_acts))
+        run.start(lambda: _besiege(seconds, seed, run.report_acts))
     run.show()
     for error in run.errors:
         if not isinstance(error, Finding):
@@ -93,11 +93,11 @@ class _Run:
         self.errors: list[BaseException] = []
         self._is_over = threading.Event()
 
-    def tell_inputs(self, counts: Counts) -> None:
+    def report_inputs(self, counts: Counts) -> None:
         self.counts = counts
         self._check_not_stopped()
 
-    def tell_acts(self, acts: int) -> None:
+    def report_acts(self, acts: int) -> None:
         self.acts = acts
         self._check_not_stopped()
 
@@ -137,6 +137,6 @@ class _Run:
                 thread.join()
 
 
-def _besiege(seconds: float, seed: int, told: Callable[[int], None]) -> None:
+def _besiege(seconds: float, seed: int, reported: Callable[[int], None]) -> None:
     with own_nodes() as targets:
-        siege.besiege(targets, seconds, seed, told)
+        siege.besiege(targets, seconds, seed, reported)

@@ -176,7 +176,7 @@ def besiege(
     targets: Sequence[Target],
     seconds: float,
     seed: int,
-    told: Callable[[int], None] = lambda acts: None,
+    reported: Callable[[int], None] = lambda acts: None,
 ) -> int:
     """Attacks the nodes for `seconds`. Returns the number of hostile acts. Raises Finding if a node
     misbehaves.
@@ -194,7 +194,7 @@ def besiege(
                 is_warm = True
                 for one in besieged:
                     one.has_warmed_up()
-            told(sum(one.attack.acts for one in besieged))
+            reported(sum(one.attack.acts for one in besieged))
         for one in besieged:
             one.check_end()
         return sum(one.attack.acts for one in besieged)

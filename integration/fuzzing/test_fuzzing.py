@@ -199,9 +199,9 @@ def test_a_fuzzer_run_without_findings_prints_its_seed_and_ends(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert session.fuzz(0.5, 1, "header", tmp_path) == session.NOTHING_FOUND
-    said = capsys.readouterr().out
-    assert "nothing found" in said
-    assert "seed 1" in said
+    message = capsys.readouterr().out
+    assert "nothing found" in message
+    assert "seed 1" in message
 
 
 def test_a_saved_fuzzer_input_can_be_replayed(

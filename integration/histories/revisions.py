@@ -32,13 +32,13 @@ FINDINGS_MAX = 10  # one defect usually causes many findings
 
 @dataclass(frozen=True, slots=True)
 class Version:
-    """A key at one revision. `item` is None if the key was deleted. `told_by` is the operation or
-    the name of the watcher that showed it."""
+    """A key at one revision. `item` is None if the key was deleted. `reported_by` is the operation
+    or the name of the watcher that showed it."""
 
     key: str
     revision: int
     item: Item | None
-    told_by: Operation | str
+    reported_by: Operation | str
 
 
 def check_revisions(history: History) -> list[Finding]:
@@ -65,7 +65,7 @@ def known_versions(history: History) -> Iterator[Version]:
     """Yields everything that results and events show about a key at the revision of a change."""
     for operation in history.operations:
         if operation.outcome is Outcome.OK and operation.result is not None:
-            yield from _told_versions(operation)
+            yield from _reported_versions(operation)
     for watch in history.watches:
         for _, batch in watch.batches:
             for change in batch:
@@ -76,7 +76,7 @@ def known_versions(history: History) -> Iterator[Version]:
                 yield Version(change.key, change.mod_revision, item, watch.watcher)
 
 
-def _told_versions(operation: Operation) -> Iterator[Version]:
+def _reported_versions(operation: Operation) -> Iterator[Version]:
     call, result = operation.call, operation.result
     steps = done_steps(call, result) or ()
     answers = result.answers if result is not None else ()
@@ -124,7 +124,7 @@ def _check_numbers(versions: Iterable[Version]) -> Iterator[Finding]:
                 f"version {item.version} at revision {version.revision}, "
                 f"created at {item.create_revision}"
             )
-            yield _finding(version.key, sentence, (version.told_by,))
+            yield _finding(version.key, sentence, (version.reported_by,))
 
 
 def _check_versions(versions: Iterable[Version]) -> Iterator[Finding]:
@@ -137,7 +137,7 @@ def _check_versions(versions: Iterable[Version]) -> Iterator[Finding]:
             sentence = (
                 f"at revision {version.revision} it was {_words(version)}, and {_words(first)}"
             )
-            yield _finding(version.key, sentence, (first.told_by, version.told_by))
+            yield _finding(version.key, sentence, (first.reported_by, version.reported_by))
         elif first.item is not None and first.item.version is None:
             known[place] = version  # this version may contain more numbers
 
@@ -165,7 +165,7 @@ def _check_owners(done: Iterable[Operation], versions: Iterable[Version]) -> Ite
         owner = owners.get(version.revision)
         if owner is not None and version.key not in _written_keys(owner):
             sentence = f"{version.key} changed at revision {version.revision}, of another write"
-            yield _finding(version.key, sentence, (owner, version.told_by))
+            yield _finding(version.key, sentence, (owner, version.reported_by))
 
 
 def _own_revision(operation: Operation) -> int | None:
@@ -213,7 +213,7 @@ def _check_reads(done: Iterable[Operation], versions: Iterable[Version]) -> Iter
             if last > mod:
                 missed = changes[key][last]
                 sentence = f"at revision {upto} it was {_words(missed)}, and was read as of {mod}"
-                yield _finding(key, sentence, (missed.told_by, operation))
+                yield _finding(key, sentence, (missed.reported_by, operation))
 
 
 def _read_items(operation: Operation) -> Iterator[tuple[str, Item]]:
@@ -230,10 +230,10 @@ def _read_items(operation: Operation) -> Iterator[tuple[str, Item]]:
 
 def _check_real_time(done: Iterable[Operation]) -> Iterator[Finding]:
     """Checks that the revision of the store never decreases, over all keys."""
-    told = [o for o in done if o.is_linearizable and o.result and o.result.revision is not None]
-    by_end = sorted(told, key=lambda operation: operation.returned)
+    reported = [o for o in done if o.is_linearizable and o.result and o.result.revision is not None]
+    by_end = sorted(reported, key=lambda operation: operation.returned)
     position, latest, latest_of = 0, -math.inf, None
-    for operation in sorted(told, key=lambda one: one.invoked):
+    for operation in sorted(reported, key=lambda one: one.invoked):
         while position < len(by_end) and by_end[position].returned < operation.invoked:
             revision = _revision(by_end[position])
             if revision > latest:
@@ -261,9 +261,9 @@ def _words(version: Version) -> str:
     )
 
 
-def _finding(subject: str, sentence: str, told_by: Iterable[Operation | str]) -> Finding:
+def _finding(subject: str, sentence: str, reported_by: Iterable[Operation | str]) -> Finding:
     rows = [
         ("", f"watcher {one}", "", "", "") if isinstance(one, str) else row_of(one)
-        for one in told_by
+        for one in reported_by
     ]
     return Finding(CHECKER, subject, sentence, aligned(rows))

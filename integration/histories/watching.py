@@ -141,8 +141,10 @@ def _follows(before: Change, change: Change) -> bool:
 
 def _version_row(version: Version) -> tuple[str, ...]:
     value = "deleted" if version.item is None else quoted(version.item.value)
-    told_by = version.told_by
-    source = f"watcher {told_by}" if isinstance(told_by, str) else f"client {told_by.client}"
+    reported_by = version.reported_by
+    source = (
+        f"watcher {reported_by}" if isinstance(reported_by, str) else f"client {reported_by.client}"
+    )
     return f"revision {version.revision}", version.key, value, f"known from {source}"
 
 

@@ -53,16 +53,16 @@ def test_a_node_that_the_leader_does_not_hear_is_not_ready(tmp_path: Path) -> No
             eventually("node 3 knows the leader", lambda: cluster.status(3).get("leader_id"))
             with pytest.raises(TimeoutError):
                 received.next("READY", NOT_READY_S)
-            told = ready(cluster, 3)
-            assert (told.returncode, told.stderr) == (
+            reported = ready(cluster, 3)
+            assert (reported.returncode, reported.stderr) == (
                 1,
                 "metastore: node 3 waits for the entries that it lacks\n",
             )
             for link in from_node_3.values():
                 link.heal()
             assert received.next("READY", START_S_MAX) == "1"
-            told = ready(cluster, 3)
-            assert told.returncode == 0, told.stderr
+            reported = ready(cluster, 3)
+            assert reported.returncode == 0, reported.stderr
         finally:
             cluster.end()
 
@@ -70,9 +70,9 @@ def test_a_node_that_the_leader_does_not_hear_is_not_ready(tmp_path: Path) -> No
 def test_the_command_reports_a_node_that_does_not_run(
     make_cluster: Callable[..., NodeProcesses],
 ) -> None:
-    told = ready(make_cluster(1), 1)
-    assert (told.returncode, told.stdout) == (3, "")
-    assert "no answer within 2 s" in told.stderr
+    reported = ready(make_cluster(1), 1)
+    assert (reported.returncode, reported.stdout) == (3, "")
+    assert "no answer within 2 s" in reported.stderr
 
 
 @pytest.mark.parametrize(
@@ -98,8 +98,8 @@ def test_a_node_that_hangs_or_cannot_tell_is_not_ready(
         node.start()
         options = ["--node-id", "1", "--data-dir", "unused"]
         command = [sys.executable, "-m", "metastore.client.command.main", "ready", *options]
-        told = subprocess.run(
+        reported = subprocess.run(
             [*command, "--status-bind", f"tcp://127.0.0.1:{port}"], capture_output=True, text=True
         )
         node.join()
-    assert (told.returncode, told.stderr) == (1, f"metastore: {expected}\n")
+    assert (reported.returncode, reported.stderr) == (1, f"metastore: {expected}\n")

@@ -137,8 +137,8 @@ def check_passed(tests: Sequence[str], report: Report) -> None:
     for test in tests:
         results = {case.result for case in report.of(test)}
         if results != {Result.PASSED}:
-            said = ", ".join(sorted(one.value for one in results)) or "not run"
-            raise Misfit(f"{test} without any fault: {said}\n{report.output[-3000:]}")
+            message = ", ".join(sorted(one.value for one in results)) or "not run"
+            raise Misfit(f"{test} without any fault: {message}\n{report.output[-3000:]}")
 
 
 def _place(fault: Fault, root: Path) -> str:

@@ -49,12 +49,14 @@ def test_captured_network_traffic_contains_stored_data_only_without_encryption(
 
     for name in SOCKETS:
         assert any(data for port, data in seen.items() if ports[port] == name), f"nothing of {name}"
-    told = {ports[port] for port, data in seen.items() if tells(data, key) or tells(data, value)}
+    reported = {
+        ports[port] for port, data in seen.items() if reveals(data, key) or reveals(data, value)
+    }
     if ring is None:
-        assert told == set(SOCKETS) - {"status"}, "the same eyes see what is not encrypted"
+        assert reported == set(SOCKETS) - {"status"}, "the same eyes see what is not encrypted"
     else:
-        assert not told
-        assert not any(tells(data, secret) for data in seen.values() for secret in ring.secrets())
+        assert not reported
+        assert not any(reveals(data, secret) for data in seen.values() for secret in ring.secrets())
 
 
 def use(client: Client, key: str, value: str) -> None:
@@ -82,7 +84,7 @@ def join(cluster: NodeProcesses, client: Client, node_id: int) -> None:
     )
 
 
-def tells(data: bytes, marker: str) -> bool:
+def reveals(data: bytes, marker: str) -> bool:
     """Returns whether the data contains a significant part of the marker."""
     pieces = (marker[at : at + PIECE] for at in range(0, len(marker) - PIECE + 1, PIECE))
     return any(piece.encode() in data for piece in pieces)

@@ -39,11 +39,11 @@ def speaker(
         yield transport
 
 
-def say_to(
+def send_to(
     transport: PeerTransport, node_id: int, own_id: int, term: int, commit_index: int
 ) -> None:
     """Sends all kinds of messages that could change the state of a node."""
-    said = (
+    message = (
         Heartbeat(to=node_id, sender=own_id, term=term, commit_index=commit_index),
         AppendEntriesReply(to=node_id, sender=own_id, term=term, index=1 << 30),
         RequestVote(
@@ -57,7 +57,7 @@ def say_to(
     )
     eventually(
         f"node {own_id} speaks to {node_id}",
-        lambda: transport.send(node_id, encode_messages(said)),
+        lambda: transport.send(node_id, encode_messages(message)),
     )
 
 
@@ -81,7 +81,7 @@ def test_messages_from_non_members_and_unknown_data_directories_are_counted_and_
     for node_id, counted_as, reason in ((9, 0, "unknown node"), (impostor, impostor, "lost data")):
         with speaker(cluster, node_id, directory_id=12345) as transport:
             for to in cluster.others(node_id):
-                say_to(transport, to, node_id, HUGE, commit_index=HUGE)
+                send_to(transport, to, node_id, HUGE, commit_index=HUGE)
                 count = functools.partial(refused, cluster, to, counted_as, reason)
                 eventually(f"node {to} refuses {node_id}", count)
     assert cluster.leader() == leader
@@ -99,13 +99,13 @@ def test_a_node_accepts_a_high_term_from_a_member_but_refuses_an_extremely_high_
         with speaker(cluster, 3, 12345, cluster.address(3, "peer")) as transport:
             # A commit index beyond the node's log would stop the node, because the end of its log
             # would seem to be lost.
-            say_to(transport, 1, 3, HUGE, commit_index=0)
+            send_to(transport, 1, 3, HUGE, commit_index=0)
             eventually(
                 "a term beyond all others is counted",
                 lambda: details(cluster, 1).get("counters", {}).get("peers.malformed.3"),
             )
             assert cluster.status(1)["term"] < BEARABLE
-            say_to(transport, 1, 3, BEARABLE, commit_index=0)
+            send_to(transport, 1, 3, BEARABLE, commit_index=0)
             eventually(
                 "a leader of a later term",
                 lambda: cluster.status(cluster.leader([1, 2]))["term"] > BEARABLE,

@@ -20,7 +20,7 @@ from metastore.simulator.violation import Violation as Violation
 
 
 @dataclass(slots=True)
-class _Life:
+class _Progress:
     """The progress of a running node. The numbers may only grow until the process ends."""
 
     term: int = 0
@@ -53,7 +53,7 @@ class StandingCheckers:
         # By (index, term): (previous term, data).
         self._entries: dict[tuple[int, int], tuple[int, bytes]] = {}
         self._states: dict[int, tuple[Any, ...]] = {}  # by applied index: a summary of the state
-        self._lives: dict[int, _Life] = {}
+        self._progress: dict[int, _Progress] = {}
         self._durable: dict[int, _Durable] = {}
         self.emptied: set[int] = set()  # nodes whose disk was replaced with an empty one
         self.rotten: set[int] = set()  # nodes whose disks were damaged
@@ -73,35 +73,37 @@ class StandingCheckers:
             raise Violation(
                 f"node {node.node_id} starts in term {core.term}; term {durable.term} was durable"
             )
-        self._lives[node.node_id] = _Life(core.term, 0, 0, core.role)
+        self._progress[node.node_id] = _Progress(core.term, 0, 0, core.role)
         self.on_turn(node)
 
     def on_turn(self, node: SimulatedNode) -> None:
         real = node.real
-        core, life = real.core, self._lives[node.node_id]
+        core, progress = real.core, self._progress[node.node_id]
         try:
             check_invariants(core.raft)
         except RaftFailed as error:
             raise Violation(f"node {node.node_id}: {error}") from error
-        self._check_growth(node, life)
-        if core.role is Role.LEADER and (life.role is not Role.LEADER or life.term != core.term):
+        self._check_growth(node, progress)
+        if core.role is Role.LEADER and (
+            progress.role is not Role.LEADER or progress.term != core.term
+        ):
             self._check_new_leader(node)
-        if core.commit_index > life.commit_index:
-            self._check_committed(node, life.commit_index)
-        if real.store.last_applied > life.last_applied:
+        if core.commit_index > progress.commit_index:
+            self._check_committed(node, progress.commit_index)
+        if real.store.last_applied > progress.last_applied:
             self._check_state(node)
-        life.term, life.commit_index = core.term, core.commit_index
-        life.last_applied, life.role = real.store.last_applied, core.role
+        progress.term, progress.commit_index = core.term, core.commit_index
+        progress.last_applied, progress.role = real.store.last_applied, core.role
 
-    def _check_growth(self, node: SimulatedNode, life: _Life) -> None:
+    def _check_growth(self, node: SimulatedNode, progress: _Progress) -> None:
         core, applied = node.real.core, node.real.store.last_applied
-        if core.term < life.term:
-            raise Violation(f"node {node.node_id}: term {life.term} went back to {core.term}")
-        if core.commit_index < life.commit_index:
-            text = f"commit index {life.commit_index} went back to {core.commit_index}"
+        if core.term < progress.term:
+            raise Violation(f"node {node.node_id}: term {progress.term} went back to {core.term}")
+        if core.commit_index < progress.commit_index:
+            text = f"commit index {progress.commit_index} went back to {core.commit_index}"
             raise Violation(f"node {node.node_id}: {text}")
-        if applied < life.last_applied:
-            raise Violation(f"node {node.node_id}: applied {life.last_applied}, now {applied}")
+        if applied < progress.last_applied:
+            raise Violation(f"node {node.node_id}: applied {progress.last_applied}, now {applied}")
         if applied > core.commit_index:
             text = f"applied {applied}, of which {core.commit_index} is committed"
             raise Violation(f"node {node.node_id}: {text}")
@@ -213,7 +215,7 @@ class StandingCheckers:
     def on_end(self, node: SimulatedNode, error: BaseException | None) -> None:
         """Checks why a node has ended. A node may end itself only because of a disk error, or
         because it was removed from the cluster."""
-        self._lives.pop(node.node_id, None)
+        self._progress.pop(node.node_id, None)
         if error is None or getattr(error, "is_simulated", False):
             return
         expected: tuple[type[BaseException], ...] = (StorageFailed, OSError, RemovedFromCluster)

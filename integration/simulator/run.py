@@ -73,7 +73,7 @@ class Run:
             options=self.options.settings,
         )
         self._trace = trace
-        self.nemesis = Nemesis(self.simulation, self.cluster, self.options, skip, self._tell)
+        self.nemesis = Nemesis(self.simulation, self.cluster, self.options, skip, self._trace_line)
         self.load = Load(
             self.simulation,
             self.cluster.networks.clients,
@@ -138,7 +138,7 @@ class Run:
         network.delay_s_max = min(network.delay_s_max, 0.01)
         network.snapshot_bytes_per_s = max(network.snapshot_bytes_per_s, 1e6)
 
-    def _tell(self, line: str) -> None:
+    def _trace_line(self, line: str) -> None:
         if self._trace is not None:
             self._trace(self.cluster, line)
 

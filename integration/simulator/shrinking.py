@@ -13,12 +13,12 @@ ATTEMPTS_MAX = 200
 
 
 class Shrinking:
-    """Searches for the smallest failing run of a seed. `tell` is called with a line of text for
+    """Searches for the smallest failing run of a seed. `report` is called with a line of text for
     each smaller run."""
 
-    def __init__(self, seed: int | str, tell: Callable[[str], None] = lambda line: None) -> None:
+    def __init__(self, seed: int | str, report: Callable[[str], None] = lambda line: None) -> None:
         self._seed = seed
-        self._tell = tell
+        self._report = report
         self._attempts = 0
 
     def run(self, options: Options | None = None) -> tuple[Outcome, frozenset[int]]:
@@ -49,7 +49,7 @@ class Shrinking:
                 fewer = skip | set(numbers[start : start + size])
                 smaller = self._play(fewer, outcome.options)
                 if smaller.violation:
-                    self._tell(f"{len(smaller.faults)} faults left: {smaller.violation}")
+                    self._report(f"{len(smaller.faults)} faults left: {smaller.violation}")
                     outcome, skip = smaller, frozenset(fewer)
             size //= 2
         return outcome, skip
@@ -63,6 +63,6 @@ class Shrinking:
         ):
             smaller = self._play(skip, changed)
             if smaller.violation:
-                self._tell(f"smaller still: {changed.describe()}")
+                self._report(f"smaller still: {changed.describe()}")
                 outcome = smaller
         return outcome

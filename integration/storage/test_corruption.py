@@ -34,7 +34,7 @@ def fill(cluster: NodeProcesses, client: Client) -> None:
 
     def all_saved() -> bool:
         nodes = (details(cluster, node_id) for node_id in cluster.node_ids)
-        return all(told.get("log", {}).get("snapshot_index", 0) > 50 for told in nodes)
+        return all(reported.get("log", {}).get("snapshot_index", 0) > 50 for reported in nodes)
 
     eventually("every node has taken a snapshot", all_saved)
 
@@ -123,8 +123,8 @@ def check_the_fence(cluster: NodeProcesses, victim: int) -> None:
         with roaming.watch("fence") as watch:
             roaming.put("fence", "seen")
             assert next(iter(watch)).item.value == b"seen"
-    told = details(cluster, victim)["alarms"]
-    assert any(text.startswith("FENCED: ") for text in told), told
+    reported = details(cluster, victim)["alarms"]
+    assert any(text.startswith("FENCED: ") for text in reported), reported
     assert "this replica is fenced" in cluster.log(victim)
 
 

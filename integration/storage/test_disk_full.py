@@ -60,7 +60,7 @@ def write_until_gone(cluster: NodeProcesses) -> None:
         eventually("the node on the full disk has stopped", is_gone)
 
 
-def says_that_the_disk_is_full(text: str) -> None:
+def assert_reports_a_full_disk(text: str) -> None:
     last = text.strip().splitlines()[-1]
     assert last.startswith("metastore node stopped, exit code 8 (disk_full)")
     assert "No space left on device" in last
@@ -76,7 +76,7 @@ def test_a_node_with_a_full_disk_stops_and_can_restart_when_space_is_free(
     ballast = disk.fill(LEFT_BYTES)
     write_until_gone(cluster)
     assert cluster.wait_gone(FULL) == ExitCode.DISK_FULL
-    says_that_the_disk_is_full(cluster.log(FULL))
+    assert_reports_a_full_disk(cluster.log(FULL))
     cluster.leader(cluster.others(FULL))
     with cluster.client() as client:
         client.put("k/meanwhile", "served")
@@ -127,7 +127,7 @@ def test_a_node_can_restart_after_its_disk_was_full_at_a_chosen_operation(
         cluster.kill(FULL)
     else:
         assert cluster.wait_gone(FULL) == ExitCode.DISK_FULL
-        says_that_the_disk_is_full(cluster.log(FULL))
+        assert_reports_a_full_disk(cluster.log(FULL))
     del cluster.faults[FULL]
     cluster.start(FULL)
     cluster.leader()

@@ -63,7 +63,7 @@ def detail(cluster: NodeProcesses, node_id: int, *path: str) -> Any:
     return answer
 
 
-def tell(text: str) -> None:
+def print_figures(text: str) -> None:
     """Prints a text, which is visible in long runs and with `-s`."""
     sys.stdout.write(f"\n{text}\n")
     sys.stdout.flush()
@@ -79,7 +79,7 @@ class Stopwatch:
         now = time.monotonic()
         seconds, self._since = now - self._since, now
         rate = f", {count / seconds:,.0f}/s" if count else ""
-        tell(f"{what}: {seconds:.2f} s{rate}")
+        print_figures(f"{what}: {seconds:.2f} s{rate}")
 
 
 @pytest.mark.long
@@ -113,7 +113,7 @@ def test_a_rocksdb_node_serves_more_data_than_its_memory_holds(tmp_path: Path) -
             client.put("after", "the restart")
         peak = max(peak, peak_bytes(cluster.pids[1]))
         watch.lap("first reads and a write")
-        tell(f"largest resident size: {peak / MIB:.0f} MiB")
+        print_figures(f"largest resident size: {peak / MIB:.0f} MiB")
         assert peak < cluster.limit_bytes
         assert detail(cluster, 1, "store", "size_bytes") > cluster.limit_bytes
     finally:
@@ -199,7 +199,7 @@ def test_an_empty_node_joins_under_write_load_and_catches_up(
         lambda: detail(cluster, leader, "log", "first_index") > 2,
     )
     term = cluster.status(leader)["term"]
-    tell(f"{engine}: lag before: {lag_ms(cluster, [1, 2])} ms")
+    print_figures(f"{engine}: lag before: {lag_ms(cluster, [1, 2])} ms")
     watch, writers = Stopwatch(), Writers(cluster, WRITERS)
     try:
         cluster.start(3)
@@ -212,7 +212,7 @@ def test_an_empty_node_joins_under_write_load_and_catches_up(
         watch.lap(f"{engine}: an empty node has caught up with {count} keys, under load")
     finally:
         writers.stop()
-    tell(f"{engine}: {sum(writers.written)} writes, lag {lag_ms(cluster, [1, 2, 3])} ms")
+    print_figures(f"{engine}: {sum(writers.written)} writes, lag {lag_ms(cluster, [1, 2, 3])} ms")
     assert not writers.failures
     assert all(writers.written)
     assert (cluster.leader(), cluster.status(leader)["term"]) == (leader, term)

@@ -16,14 +16,14 @@ FULL = "database space exceeded; delete keys and compact, or raise the setting q
 
 def fill(client: Client) -> int:
     """Writes until the store refuses. Returns the number of stored keys."""
-    told: tuple[int, str] | None = None
+    reported: tuple[int, str] | None = None
     for number in range(1_000):
         try:
             client.put(f"fill/{number:04}", VALUE)
         except RequestRefused as error:
-            told = (error.code, str(error))
+            reported = (error.code, str(error))
             break
-    assert told == (Code.RESOURCE_EXHAUSTED, FULL)
+    assert reported == (Code.RESOURCE_EXHAUSTED, FULL)
     return number
 
 

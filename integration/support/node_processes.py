@@ -206,7 +206,7 @@ class NodeProcesses:
             if not runs:
                 self.wait_gone(node_id)
                 last = "\n".join(process.last_lines())
-                raise NodeFailed(f"node {node_id} did not start: it {process.end_told}\n{last}")
+                raise NodeFailed(f"node {node_id} did not start: it {process.exit_text}\n{last}")
             return False
 
         try:

@@ -62,7 +62,7 @@ class NodeProcess:
         return self._child is not None and self._child.poll() is None
 
     @property
-    def end_told(self) -> str:
+    def exit_text(self) -> str:
         """How the last process ended, as text that follows the name of the node."""
         code = self._child.poll() if self._child is not None else self._code
         if code is None:

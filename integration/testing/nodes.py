@@ -146,7 +146,7 @@ class Nodes:
         parts = []
         for node_id in node_ids or self.node_ids:
             process = self._processes[node_id]
-            state = f"runs as process {process.pid}" if process.is_running else process.end_told
+            state = f"runs as process {process.pid}" if process.is_running else process.exit_text
             lines = "".join(f"\n    {line}" for line in process.last_lines())
             parts.append(f"node {node_id} {state}; {process.log_path}{lines}")
         return "\n".join(parts)
@@ -247,7 +247,7 @@ class Nodes:
         check_node_ids(node_ids, self._places)
 
     def _end_of(self, node_id: int) -> str:
-        return self._processes[node_id].end_told
+        return self._processes[node_id].exit_text
 
 
 def _cluster_id(folder: Path) -> str:

@@ -18,7 +18,7 @@ from metastore.transport.protocol.envelope import ErrorCode, ReadLevel, Request,
 
 # Only libzmq creates ids that begin with a zero byte, and all of those have 5 bytes. So the longer
 # ids of this module are unique.
-_IDENTITY = struct.Struct(f">10sQ{frames.LIFE_BYTES}s")
+_IDENTITY = struct.Struct(f">10sQ{frames.INSTANCE_ID_BYTES}s")
 _MARK = b"\0forwarded"
 FRAME_OVERHEAD_BYTES = 256  # maximum size of a payload without the answer in it
 
@@ -34,7 +34,7 @@ class _Sender:
     requests were accepted, or are permanently lost. `is_open` is True if no request from `start` to
     `last` is missing."""
 
-    life: bytes
+    instance_id: bytes
     start: int = 0
     last: int = 0
     is_open: bool = False
@@ -49,7 +49,7 @@ class ForwardedClients:
         self._core = core
         self._send = send
         self._senders: dict[int, _Sender] = {}
-        self._answers: dict[tuple[int, bytes], list[bytes]] = {}  # by node and life
+        self._answers: dict[tuple[int, bytes], list[bytes]] = {}  # by node and instance id
 
     def accept(self, node_id: int, requests: frames.Requests) -> list[ClientMessage]:
         """Returns the requests that must be carried out now.
@@ -66,14 +66,14 @@ class ForwardedClients:
             sender.last = last
             return [
                 ClientMessage(
-                    _IDENTITY.pack(_MARK, node_id, requests.life) + row.client,
+                    _IDENTITY.pack(_MARK, node_id, requests.instance_id) + row.client,
                     Request(requests.first + position, ReadLevel.LINEARIZABLE, row.request),
                     row.user,
                 )
                 for position, row in enumerate(requests.requests)
             ]
         if last > sender.last:  # otherwise, all numbers are already settled
-            lost = frames.Lost(requests.life, sender.last + 1, last)
+            lost = frames.Lost(requests.instance_id, sender.last + 1, last)
             sender.last, sender.is_open = last, False
             self._send(node_id, frames.encode(lost))
         return []
@@ -82,14 +82,14 @@ class ForwardedClients:
         """Returns the state of the sending process. Returns None if an earlier process of this node
         may have accepted the requests already."""
         sender = self._senders.get(node_id)
-        if sender is not None and sender.life == requests.life:
+        if sender is not None and sender.instance_id == requests.instance_id:
             return sender
         # A process never leads in a term in which an earlier process of the same node has led.
         if self._core.role is not Role.LEADER or self._core.term != requests.term:
             return None
         # The transport refuses older processes of the other node, so these requests come from the
         # newest.
-        sender = self._senders[node_id] = _Sender(requests.life)
+        sender = self._senders[node_id] = _Sender(requests.instance_id)
         return sender
 
     def replying(
@@ -101,8 +101,8 @@ class ForwardedClients:
         def reply_or_keep(identity: bytes, answers: Sequence[bytes]) -> Delivery:
             if not is_forwarded(identity):
                 return reply(identity, answers)
-            _, node_id, life = _IDENTITY.unpack_from(identity)
-            self._answers.setdefault((node_id, life), []).extend(answers)
+            _, node_id, instance_id = _IDENTITY.unpack_from(identity)
+            self._answers.setdefault((node_id, instance_id), []).extend(answers)
             return Delivery.SENT
 
         return reply_or_keep
@@ -112,17 +112,17 @@ class ForwardedClients:
         if not self._answers:
             return
         kept, self._answers = self._answers, {}
-        for (node_id, life), answers in kept.items():
+        for (node_id, instance_id), answers in kept.items():
             group: list[bytes] = []
             size_bytes = 0
             for answer in map(_answer_or_error, answers):
                 is_full = size_bytes + len(answer) > PAYLOAD_BYTES_AIM
                 if group and (is_full or len(group) == frames.ROWS_MAX):
-                    self._send(node_id, frames.encode(frames.Answers(life, group)))
+                    self._send(node_id, frames.encode(frames.Answers(instance_id, group)))
                     group, size_bytes = [], 0
                 group.append(answer)
                 size_bytes += len(answer)
-            self._send(node_id, frames.encode(frames.Answers(life, group)))
+            self._send(node_id, frames.encode(frames.Answers(instance_id, group)))
 
 
 def _answer_or_error(answer: bytes) -> bytes:

@@ -44,15 +44,15 @@ class Forwarder:
     def __init__(
         self,
         core: RaftCore,
-        life: bytes,
+        instance_id: bytes,
         replies: Replies,
         send: Callable[[int, bytes], bool],
         heartbeat_ticks: int,
     ) -> None:
-        """`life` identifies this process and no other one. `send(node_id, payload)` sends a payload
-        to a peer and returns whether this was possible."""
+        """`instance_id` identifies this process and no other one. `send(node_id, payload)` sends a
+        payload to a peer and returns whether this was possible."""
         self._core = core
-        self._life = life
+        self._instance_id = instance_id
         self._replies = replies
         self._send = send
         self._leader_silence_ticks_max = HEARTBEATS_MISSED_MAX * heartbeat_ticks
@@ -128,7 +128,7 @@ class Forwarder:
 
     def _send_requests(self, requests: Sequence[ForwardedRequest]) -> bool:
         leader_id, term = self._leader
-        payload = frames.Requests(self._life, term, self._start, self._next_number, requests)
+        payload = frames.Requests(self._instance_id, term, self._start, self._next_number, requests)
         return self._send(leader_id, frames.encode(payload))
 
     def on_tick(self) -> None:
@@ -149,7 +149,7 @@ class Forwarder:
 
     def on_answers(self, answers: frames.Answers) -> None:
         """Sends the leader's answers to the clients. Raises MalformedMessage."""
-        if answers.life != self._life:
+        if answers.instance_id != self._instance_id:
             return  # for an earlier process of this node
         for data in answers.frames:
             try:
@@ -163,7 +163,7 @@ class Forwarder:
 
     def on_lost(self, lost: frames.Lost) -> None:
         """Refuses the requests that the leader has not accepted."""
-        if lost.life != self._life:
+        if lost.instance_id != self._instance_id:
             return
         numbers = [number for number in self._pending if lost.first <= number <= lost.last]
         if lost.last == self._next_number - 1:

@@ -4,9 +4,9 @@ These payloads use the sockets of the peers, but are no Raft messages. No msgpac
 with their first byte. A node of an earlier release counts them as malformed and continues. If any
 bytes are invalid, decoding raises MalformedMessage and no other exception.
 
-    MARK + [1, life, term, start, first, [[client, user, request], ...]]    REQUESTS
-    MARK + [2, life, [frame, ...]]                                          ANSWERS
-    MARK + [3, life, first, last]                                           LOST
+    MARK + [1, instance, term, start, first, [[client, user, request], ...]]    REQUESTS
+    MARK + [2, instance, [frame, ...]]                                          ANSWERS
+    MARK + [3, instance, first, last]                                           LOST
 """
 
 import struct
@@ -20,8 +20,8 @@ from metastore.transport.limits import CLIENT_FRAMES_MAX, PEER_PAYLOAD_BYTES_MAX
 from metastore.transport.protocol.schema import REQUEST_BYTES_MAX
 
 MARK: Final = b"\xc1fwd"
-_LIFE = struct.Struct(">QQ")
-LIFE_BYTES: Final = _LIFE.size
+_INSTANCE_ID = struct.Struct(">QQ")
+INSTANCE_ID_BYTES: Final = _INSTANCE_ID.size
 CLIENT_BYTES_MAX: Final = 255  # maximum size of a ZeroMQ routing id
 USER_CHARACTERS_MAX: Final = 40  # length of a public key in Z85
 ROWS_MAX: Final = CLIENT_FRAMES_MAX  # requests or answers in one payload
@@ -39,7 +39,7 @@ class Requests(NamedTuple):
     """Requests with consecutive numbers from `first` on. A payload without requests asks whether
     all requests before `first` have arrived."""
 
-    life: bytes  # identifies the follower's process
+    instance_id: bytes  # identifies the follower's process
     term: int  # term in which the receiver leads, according to the follower
     start: int  # all requests from this number on were sent to this leader, in order
     first: int
@@ -49,14 +49,14 @@ class Requests(NamedTuple):
 class Answers(NamedTuple):
     """Frames for clients. The request ids in the frames are the numbers of the requests."""
 
-    life: bytes
+    instance_id: bytes
     frames: Sequence[bytes]
 
 
 class Lost(NamedTuple):
     """The requests from `first` to `last`, both included, were not accepted and never will be."""
 
-    life: bytes
+    instance_id: bytes
     first: int
     last: int
 
@@ -64,9 +64,9 @@ class Lost(NamedTuple):
 Forwarded: TypeAlias = Requests | Answers | Lost
 
 
-def life_of(directory_id: int, incarnation: int) -> bytes:
+def instance_id_of(directory_id: int, incarnation: int) -> bytes:
     """Returns the identifier of one process of a node."""
-    return _LIFE.pack(directory_id, incarnation)
+    return _INSTANCE_ID.pack(directory_id, incarnation)
 
 
 def is_forwarded(payload: bytes) -> bool:
@@ -88,9 +88,9 @@ def decode(payload: bytes) -> Forwarded:
     except Exception as error:  # the decoder's own errors have no common base
         raise MalformedMessage(f"not msgpack: {type(error).__name__}") from None
     if type(fields) is not list or len(fields) < 2 or type(fields[1]) is not bytes:
-        raise MalformedMessage("a forwarded payload is an array of kind, life and more")
-    if len(fields[1]) != LIFE_BYTES:
-        raise MalformedMessage(f"a life has {LIFE_BYTES} bytes")
+        raise MalformedMessage("a forwarded payload is an array of kind, instance id and more")
+    if len(fields[1]) != INSTANCE_ID_BYTES:
+        raise MalformedMessage(f"an instance id has {INSTANCE_ID_BYTES} bytes")
     shape = [type(field) for field in fields]
     if shape == [int, bytes, int, int, int, list] and fields[0] == _REQUESTS:
         term, start, first = map(_number, fields[2:5])

@@ -287,9 +287,9 @@ class Node:
             node_id=settings.node_id,
             logger=self.log,
         )
-        life = frames.life_of(identity.directory_id, identity.incarnation)
+        instance_id = frames.instance_id_of(identity.directory_id, identity.incarnation)
         self.forwarder = Forwarder(
-            core, life, self.replies, sockets.peers.send, settings.heartbeat_ticks
+            core, instance_id, self.replies, sockets.peers.send, settings.heartbeat_ticks
         )
         self.forwarded = ForwardedClients(core, sockets.peers.send)
         # Sends a reply to a connection. The admission counts the reply.

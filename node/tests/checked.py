@@ -35,7 +35,7 @@ class Checked:
     def __init__(self, node: Runtime, settings: Settings, **changed: Any) -> None:
         self.node = node
         self.log = Log()
-        self.told: list[tuple[int, Report | Wish]] = []  # messages to peers
+        self.reported: list[tuple[int, Report | Wish]] = []  # messages to peers
         self.digests: Queue[Digest] = Queue()
         self.stopping = False
         changed = {"corruption_check_ms": 100 * settings.tick_ms} | changed
@@ -45,7 +45,7 @@ class Checked:
             node.store,
             node.members,
             node.replies,
-            send=lambda to, payload: self.told.append((to, decode(payload))),
+            send=lambda to, payload: self.reported.append((to, decode(payload))),
             report=self.digests.put,
             logger=self.log,
         )

@@ -119,8 +119,8 @@ class Bench:
             self.watching.tick()
 
     def take(self, client: bytes = b"A") -> list[Any]:
-        """Returns the frames that arrived since the last call, in the form of `said`."""
-        return [said(frame) for frame in self.wire.take(client)]
+        """Returns the frames that arrived since the last call, in the form of `message`."""
+        return [message(frame) for frame in self.wire.take(client)]
 
 
 def commit(store: MemoryStore, operation: Operation) -> None:
@@ -140,7 +140,7 @@ def install(source: MemoryStore, target: MemoryStore, received: Path) -> None:
     target.install_snapshot(meta, received)
 
 
-def said(frame: NodeFrame) -> Any:
+def message(frame: NodeFrame) -> Any:
     """Converts a frame to a tuple that is easy to compare.
 
     The forms are ("watched", id, revision), ("canceled", id, compact revision, reason),

@@ -121,10 +121,10 @@ class Soak:
     """Sends requests and measures replies until the time is over."""
 
     def __init__(
-        self, endpoints: Sequence[str], large_keys: int, say: Callable[[str], None]
+        self, endpoints: Sequence[str], large_keys: int, show_progress: Callable[[str], None]
     ) -> None:
         self._endpoints = endpoints
-        self._say = say
+        self._show_progress = show_progress
         self._context: load.Context = zmq.Context()
         self._poller = zmq.Poller()
         self._workload = Workload(large_keys)
@@ -159,7 +159,7 @@ class Soak:
                         break
                 if now - reported >= REPORT_S:
                     reported = now
-                    self._say(self._line(now - started_at))
+                    self._show_progress(self._line(now - started_at))
         finally:
             for caller, _ in self._callers.values():
                 caller.close()
@@ -229,15 +229,15 @@ class Soak:
         )
 
 
-def run(engine: str, seconds: float, slowest_s: float, say: Callable[[str], None]) -> int:
+def run(engine: str, seconds: float, slowest_s: float, show_progress: Callable[[str], None]) -> int:
     """Runs the soak test. Returns the exit code, which is 1 if a request took longer than
     `slowest_s`.
     """
     with LocalCluster(3, engine=engine, settings=SETTINGS) as cluster:
         endpoints = [cluster.address(node_id, "client") for node_id in cluster.node_ids]
-        soak = Soak(endpoints, _STORES[engine].deleted_keys_max, say)
+        soak = Soak(endpoints, _STORES[engine].deleted_keys_max, show_progress)
         is_over = Event()
-        members = Thread(target=_change_members, args=(cluster, is_over, say))
+        members = Thread(target=_change_members, args=(cluster, is_over, show_progress))
         members.start()
         try:
             soak.run(seconds)
@@ -250,24 +250,28 @@ def run(engine: str, seconds: float, slowest_s: float, say: Callable[[str], None
     for name, times in soak.times.items():
         mean_ms, slowest_ms = times.total_s / max(1, times.count) * 1000, times.slowest_s * 1000
         rate = times.count / seconds
-        say(
+        show_progress(
             f"{name:26} {rate:>9,.1f}/s   mean {mean_ms:>7,.1f} ms   slowest {slowest_ms:>7,.0f} ms"
         )
-    say(f"changes of leader: {soak.elections}; longest turn of each node's loop, ms: {turns}")
+    show_progress(
+        f"changes of leader: {soak.elections}; longest turn of each node's loop, ms: {turns}"
+    )
     too_slow = [name for name, times in soak.times.items() if times.slowest_s > slowest_s]
     if too_slow:
-        say(f"slower than {slowest_s:g} s: {', '.join(too_slow)}")
+        show_progress(f"slower than {slowest_s:g} s: {', '.join(too_slow)}")
     return 1 if too_slow else 0
 
 
-def _change_members(cluster: LocalCluster, is_over: Event, say: Callable[[str], None]) -> None:
+def _change_members(
+    cluster: LocalCluster, is_over: Event, show_progress: Callable[[str], None]
+) -> None:
     """Repeatedly adds a node under load and removes it again. Each new node receives a snapshot."""
     while not is_over.wait(MEMBER_S):
         try:
             started_at = time.monotonic()
             node_id = cluster.add_node()
-            say(f"node {node_id} joined in {time.monotonic() - started_at:.1f} s")
+            show_progress(f"node {node_id} joined in {time.monotonic() - started_at:.1f} s")
             is_over.wait(MEMBER_S / 3)
             cluster.remove_node(node_id)
         except (MetastoreError, TimeoutError) as error:
-            say(f"no change of the members: {error}")
+            show_progress(f"no change of the members: {error}")

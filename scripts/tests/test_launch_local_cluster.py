@@ -48,12 +48,12 @@ def directory(tmp_path: Path) -> Iterator[Path]:
 def read_until(launcher: subprocess.Popen[str], text: str) -> str:
     """Returns the launcher's output up to and including the line that contains the text."""
     assert launcher.stdout is not None
-    said = ""
+    message = ""
     for line in launcher.stdout:
-        said += line
+        message += line
         if text in line:
-            return said
-    pytest.fail(f"the launcher ended without saying {text!r}:\n{said}")
+            return message
+    pytest.fail(f"the launcher ended without saying {text!r}:\n{message}")
 
 
 def test_the_launcher_lists_its_nodes_reports_a_killed_node_and_stops_on_ctrl_c(
@@ -68,11 +68,11 @@ def test_the_launcher_lists_its_nodes_reports_a_killed_node_and_stops_on_ctrl_c(
     )
     with launcher:
         try:
-            said = read_until(launcher, "Ctrl-C stops everything")
-            assert said.count(" follower ") == 2
-            assert said.count(" leader ") == 1
+            message = read_until(launcher, "Ctrl-C stops everything")
+            assert message.count(" follower ") == 2
+            assert message.count(" leader ") == 1
             laid = recorded(directory)
-            assert all(node.client in said and node.status in said for node in laid.nodes)
+            assert all(node.client in message and node.status in message for node in laid.nodes)
             os.kill(laid.node(2).pid, signal.SIGKILL)
             obituary = read_until(launcher, "Start it again")
             assert "node 2 was killed by SIGKILL; the end of" in obituary

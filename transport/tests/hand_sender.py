@@ -30,14 +30,14 @@ class HandSender:
         self.header = header
 
     def offer(self, transfer_id: int = 1, content: bytes = CONTENT, digest: bytes = DIGEST) -> None:
-        self.say(encode_offer(transfer_id, len(content), digest, META))
+        self.send(encode_offer(transfer_id, len(content), digest, META))
 
     def chunk(self, number: int, transfer_id: int = 1, crc32: int | None = None) -> None:
         data = CONTENT[number * CHUNK : (number + 1) * CHUNK]
         check = zlib.crc32(data) if crc32 is None else crc32
-        self.say(encode_body(FrameKind.CHUNK, transfer_id, number * CHUNK, check), data)
+        self.send(encode_body(FrameKind.CHUNK, transfer_id, number * CHUNK, check), data)
 
-    def say(self, *frames: bytes) -> None:
+    def send(self, *frames: bytes) -> None:
         self.socket.send_multipart([self.header, *frames])
 
     def hear(self) -> Any:

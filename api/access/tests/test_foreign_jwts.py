@@ -148,7 +148,7 @@ def test_a_private_key_alone_is_sufficient_to_verify_tokens(method: str, tmp_pat
 
 
 @pytest.mark.parametrize(
-    ("options", "said"),
+    ("options", "message"),
     [
         ("sign-method=ES256,priv-key={}/one,pub-key={}/two.pub", "not the public half"),
         ("sign-method=ES384,priv-key={}/one", "another curve than 256"),
@@ -166,11 +166,11 @@ def test_a_private_key_alone_is_sufficient_to_verify_tokens(method: str, tmp_pat
     ],
 )
 def test_a_jwt_spec_with_unsuitable_keys_or_options_is_refused(
-    options: str, said: str, tmp_path: Path
+    options: str, message: str, tmp_path: Path
 ) -> None:
     for name in ("one", "two"):
         written(tmp_path, name, ec.generate_private_key(ec.SECP256R1()))
-    with pytest.raises(TokenSpecInvalid, match=said):
+    with pytest.raises(TokenSpecInvalid, match=message):
         read_spec("jwt," + options.replace("{}", str(tmp_path)))
 
 

@@ -49,8 +49,8 @@ def test_a_jwt_has_the_claims_of_etcd_and_identifies_its_user_until_it_expires(
         setup = Setup(spec)
         await setup.add_user("ann", "right")
         token = await setup.log_in("ann", "right")
-        told = jwt.decode(token, options={"verify_signature": False})
-        assert told == {"username": "ann", "revision": 6, "exp": 1600}
+        reported = jwt.decode(token, options={"verify_signature": False})
+        assert reported == {"username": "ann", "revision": 6, "exp": 1600}
         setup.now_s += 599
         assert (await setup.identity(token)).user == "ann"
         setup.now_s += 2  # its use has not extended its lifetime
@@ -76,17 +76,17 @@ def test_a_gateway_with_only_the_public_key_accepts_tokens_but_issues_none(
 
 def test_a_jwt_with_another_signing_method_is_refused(tmp_path: Path) -> None:
     tokens = read_spec(keys_of("ES256", tmp_path))
-    told = {"username": "ann", "revision": 6, "exp": 9_999_999_999}
-    unsigned = jwt.encode(told, "", algorithm="none")
+    reported = {"username": "ann", "revision": 6, "exp": 9_999_999_999}
+    unsigned = jwt.encode(reported, "", algorithm="none")
     assert tokens.read_or_none(unsigned, b"") is None
     public = (tmp_path / "pub").read_bytes()
     assert b"PUBLIC" in public
-    forged = jwt.encode(told, "not the key, but as long as one.", algorithm="HS256")
+    forged = jwt.encode(reported, "not the key, but as long as one.", algorithm="HS256")
     assert tokens.read_or_none(forged, b"") is None
 
 
 @pytest.mark.parametrize(
-    ("spec", "said"),
+    ("spec", "message"),
     [
         ("complex", "expected simple or jwt"),
         ("jwt", "sign-method ''"),
@@ -97,8 +97,8 @@ def test_a_jwt_with_another_signing_method_is_refused(tmp_path: Path) -> None:
         ("jwt,sign-method=RS256,ttl=soon", "expected a duration like 10m"),
     ],
 )
-def test_an_invalid_token_spec_is_refused_with_the_reason(spec: str, said: str) -> None:
-    with pytest.raises(TokenSpecInvalid, match=said):
+def test_an_invalid_token_spec_is_refused_with_the_reason(spec: str, message: str) -> None:
+    with pytest.raises(TokenSpecInvalid, match=message):
         read_spec(spec)
 
 

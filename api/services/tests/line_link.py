@@ -41,7 +41,7 @@ class LineLink(EngineLink):
         for kv, _ in events:
             for watch in list(self.watches):
                 if _is_for(watch, kv):
-                    watch.tell(kv[3], (kv, None))
+                    watch.send_events(kv[3], (kv, None))
         return results
 
     def follow_watch(self, *arguments: Any) -> LinkedWatch:

@@ -21,7 +21,7 @@ CALLER = Caller(token="whose")
 GET, ACTIVATE, DEACTIVATE = 0, 1, 2
 VALIDATE, ENABLE, CANCEL = 0, 1, 2
 NONE, NOSPACE, CORRUPT = 0, int(Alarm.NOSPACE), int(Alarm.CORRUPT)
-TOLD = {
+REPORTED = {
     "node_id": 1,
     "leader_id": 2,
     "term": 7,
@@ -37,14 +37,14 @@ TOLD = {
 class Link:
     """Returns the configured replies and records the requests."""
 
-    def __init__(self, **told: Any) -> None:
-        self.told = {**TOLD, **told}
+    def __init__(self, **reported: Any) -> None:
+        self.reported = {**REPORTED, **reported}
         self.alarms: list[int] = []
         self.fenced: list[tuple[int, int]] = []
         self.hashed: Sequence[int] | ApiError = (0, 12, 0, -1, 12)
         self.refusal: ApiError | None = None  # for callers who need a permission
         self.node_id = 1
-        self.leader_id = self.told["leader_id"]
+        self.leader_id = self.reported["leader_id"]
         self.changes: list[Any] = []
         self.moves: list[Any] = []
         self.checks: list[Any] = []
@@ -54,7 +54,7 @@ class Link:
         return rpc.ResponseHeader(member_id=1, revision=revision, raft_term=term or 6)
 
     async def status(self) -> dict[str, Any]:
-        return self.told
+        return self.reported
 
     async def ask(self, caller: Caller, operation: Sequence[Any]) -> Sequence[Any]:
         assert caller is CALLER
@@ -232,7 +232,7 @@ def test_a_snapshot_is_streamed_in_pieces_to_callers_with_permission() -> None:
     ],
 )
 def test_checksums_and_defragment_require_admin_permission(name: str, request_: Any) -> None:
-    for code, text, told in (
+    for code, text, reported in (
         (Status.INVALID_ARGUMENT, USER_EMPTY, (2, "auth: user name is empty")),
         (Status.PERMISSION_DENIED, PERMISSION_DENIED, (2, "auth: permission denied")),
         (Status.UNAUTHENTICATED, INVALID_TOKEN, (2, "auth: invalid auth token")),
@@ -240,7 +240,7 @@ def test_checksums_and_defragment_require_admin_permission(name: str, request_: 
     ):
         link = Link()
         link.refusal = ApiError(code, text)
-        assert fault_of(link, name, request_) == told
+        assert fault_of(link, name, request_) == reported
         # The node checks this itself, because the data is needed most when there is no majority.
         assert link.checks == [(CALLER, Need.ADMIN, ReadLevel.LOCAL)]
         assert link.hash_questions == []

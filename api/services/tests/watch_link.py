@@ -47,23 +47,23 @@ class LinkedWatch:
 
     def accept(self, revision: int = 10) -> None:
         self.is_accepted, self.accepted_revision = True, revision
-        self._tell()
+        self._notify()
 
     def put(self, *revisions: int, value: bytes = b"v") -> None:
         """Sends one batch with an event for each revision."""
         events = [((self.key, value, r, r, 1, 0), None) for r in revisions]
-        self.tell(revisions[-1], *events)
+        self.send_events(revisions[-1], *events)
 
-    def tell(self, revision: int, *events: Any) -> None:
+    def send_events(self, revision: int, *events: Any) -> None:
         """Sends a batch. Without events, it reports progress."""
         self.waiting.append(Batch(revision, events))
-        self._tell()
+        self._notify()
 
     def fail(self, error: ApiError) -> None:
         self._error = error
-        self._tell()
+        self._notify()
 
-    def _tell(self) -> None:
+    def _notify(self) -> None:
         if not self.is_closed:
             self._on_news()
 

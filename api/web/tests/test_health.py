@@ -24,9 +24,9 @@ def run(body: Any) -> None:
     asyncio.run(main())
 
 
-def told(one: Served) -> dict[str, Any]:
-    assert one.node.status_told is not None
-    return one.node.status_told
+def reported(one: Served) -> dict[str, Any]:
+    assert one.node.scripted_status is not None
+    return one.node.scripted_status
 
 
 async def health_of(one: Served, path: str = "/health") -> tuple[int, str, str]:
@@ -65,7 +65,7 @@ def test_health_is_returned_in_the_format_of_etcd() -> None:
 
 def test_without_a_leader_a_node_is_healthy_only_for_serializable_reads() -> None:
     async def body(one: Served) -> None:
-        told(one)["leader_id"] = 0
+        reported(one)["leader_id"] = 0
         one.node.linearizable_fault = LATE
         assert await health_of(one) == (503, "false", "RAFT NO LEADER")
         assert await health_of(one, "/health?serializable=true") == (200, "true", "")
@@ -85,7 +85,7 @@ def test_a_read_that_times_out_makes_the_node_unhealthy() -> None:
 
 def test_a_node_that_does_not_answer_is_unhealthy() -> None:
     async def body(one: Served) -> None:
-        one.node.status_told = None
+        one.node.scripted_status = None
         assert (await health_of(one))[:2] == (503, "false")
         assert (await health_of(one, "/health?serializable=true"))[:2] == (503, "false")
 
@@ -108,7 +108,7 @@ def test_an_alarm_makes_the_node_unhealthy_unless_it_is_excluded(
     alarms: list[str], query: str, reason: str
 ) -> None:
     async def body(one: Served) -> None:
-        told(one)["alarms"] = alarms
+        reported(one)["alarms"] = alarms
         status, is_healthy, found = await health_of(one, f"/health{query}")
         assert (status, is_healthy) == ((503, "false") if reason else (200, "true"))
         assert found == reason
@@ -119,7 +119,7 @@ def test_an_alarm_makes_the_node_unhealthy_unless_it_is_excluded(
 @pytest.mark.parametrize(("fenced", "reason"), [([255], "ALARM CORRUPT"), ([7], "")])
 def test_only_the_fenced_member_itself_is_unhealthy(fenced: list[int], reason: str) -> None:
     async def body(one: Served) -> None:
-        told(one)["fenced"] = fenced
+        reported(one)["fenced"] = fenced
         assert (await health_of(one))[2] == reason
         assert (await one.get("/readyz")).status == (503 if reason else 200)
         assert (await health_of(one, "/health?exclude=CORRUPT"))[2] == ""
@@ -160,8 +160,8 @@ def test_a_node_without_a_quorum_is_live_but_not_ready() -> None:
 
 def test_a_corrupt_node_or_a_learner_is_live_but_not_ready() -> None:
     async def body(one: Served) -> None:
-        told(one)["alarms"] = [CORRUPT]
-        told(one)["configuration"]["learners"] = [255]
+        reported(one)["alarms"] = [CORRUPT]
+        reported(one)["configuration"]["learners"] = [255]
         answer = await one.get("/readyz")
         assert answer.status == 503
         assert b"[-]data_corruption failed: alarm activated: CORRUPT\n" in answer.body
@@ -175,7 +175,7 @@ def test_an_unexpected_exception_fails_only_its_own_request_and_is_logged(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def body(one: Served) -> None:
-        one.node.status_told = {}
+        one.node.scripted_status = {}
         answer = await one.get("/health")
         assert (answer.status, answer.headers["Content-Type"]) == (500, "text/plain; charset=utf-8")
         assert (await one.get("/version")).status == 200
@@ -186,7 +186,7 @@ def test_an_unexpected_exception_fails_only_its_own_request_and_is_logged(
 
 def test_probes_fail_if_the_node_does_not_answer() -> None:
     async def body(one: Served) -> None:
-        one.node.status_told, one.node.fault = None, LATE
+        one.node.scripted_status, one.node.fault = None, LATE
         for path in ("/livez", "/readyz", "/readyz/non_learner", "/readyz/data_corruption"):
             answer = await one.get(path)
             assert answer.status == 503

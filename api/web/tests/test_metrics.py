@@ -76,7 +76,7 @@ def test_the_metrics_of_the_node_have_the_names_of_etcd() -> None:
 
 def test_without_a_reply_of_the_node_the_metrics_report_no_leader_and_no_node_values() -> None:
     async def body(one: Served) -> None:
-        one.node.status_told = None
+        one.node.scripted_status = None
         found = await samples(one)
         assert named(found, "etcd_server_has_leader") == 0
         for name in NUMBERS.keys() - {"etcd_server_has_leader"}:
@@ -88,8 +88,8 @@ def test_without_a_reply_of_the_node_the_metrics_report_no_leader_and_no_node_va
 
 def test_metrics_that_the_node_does_not_report_are_omitted() -> None:
     async def body(one: Served) -> None:
-        assert one.node.status_told is not None
-        one.node.status_told.update(counters={}, histograms={})
+        assert one.node.scripted_status is not None
+        one.node.scripted_status.update(counters={}, histograms={})
         status, _, text = await one.get("/metrics")
         assert status == 200
         for name in (b"etcd_server_proposals_pending", b"etcd_disk_wal_fsync"):
@@ -145,7 +145,7 @@ def test_a_call_whose_client_disconnected_is_counted_as_cancelled() -> None:
 def test_successful_and_failed_health_checks_are_counted() -> None:
     async def body(one: Served) -> None:
         await one.get("/health")
-        one.node.status_told = None
+        one.node.scripted_status = None
         await one.get("/health")
         await one.get("/health")
         found = await samples(one)

@@ -141,14 +141,15 @@ class Fakes:
             self.is_ended.set()
 
 
-class NodeTold:
-    """Replaces the link for health checks. If `status_told` is None, the node does not answer."""
+class ScriptedNode:
+    """Replaces the link for health checks. If `scripted_status` is None, the node does not
+    answer."""
 
     def __init__(self) -> None:
         self.reads: list[Any] = []
         self.fault: ApiError | None = None
         self.linearizable_fault: ApiError | None = None
-        self.status_told: dict[str, Any] | None = {
+        self.scripted_status: dict[str, Any] | None = {
             "node_id": 255,
             "leader_id": 255,
             "term": 2,
@@ -178,9 +179,9 @@ class NodeTold:
         }
 
     async def status(self, timeout_s: float | None = None) -> dict[str, Any]:
-        if self.status_told is None:
+        if self.scripted_status is None:
             raise ApiError(Status.UNAVAILABLE, "etcdserver: request timed out")
-        return self.status_told
+        return self.scripted_status
 
     async def ask_as_gateway(self, operation: Any, *, level: Any, timeout_s: float) -> Any:
         self.reads.append(level)
@@ -264,7 +265,7 @@ class Client:
 
 
 class Served:
-    def __init__(self, app: WebApp, fakes: Fakes, node: NodeTold, port: int) -> None:
+    def __init__(self, app: WebApp, fakes: Fakes, node: ScriptedNode, port: int) -> None:
         self.app = app
         self.fakes = fakes
         self.node = node
@@ -293,7 +294,7 @@ class Served:
 
 @asynccontextmanager
 async def served(**options: Any) -> AsyncIterator[Served]:
-    fakes, node, metrics = Fakes(), NodeTold(), Metrics()
+    fakes, node, metrics = Fakes(), ScriptedNode(), Metrics()
     app = WebApp(fakes.methods(), node, metrics, **options)  # type: ignore[arg-type]
     await app.start()
     server = await asyncio.get_running_loop().create_server(app.make_protocol, "127.0.0.1", 0)

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 from line_play import play
-from watch_talk import watches
+from scripted_watches import watches
 
 from metastore.client import ClientMisused, LeaseLost, TimedOut, aio
 

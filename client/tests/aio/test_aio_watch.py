@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 from aio_running import WAIT_S, eventually, run
-from watch_talk import put, tell, watches
+from scripted_watches import put, send_events, watches
 
 from metastore.client import ClientClosed, ClientMisused, Compacted, Unavailable, aio, ops
 from metastore.client.aio.bridge import Bridge
@@ -28,7 +28,7 @@ def test_a_watch_yields_events_and_ends_when_it_is_closed(cluster: Any) -> None:
 
         reader = asyncio.create_task(read())
         await eventually(lambda: len(watches(node)) == 1)
-        tell(node, 2, put(b"b", 2), put(b"c", 2))
+        send_events(node, 2, put(b"b", 2), put(b"c", 2))
         await eventually(lambda: seen == [b"b", b"c"])
         assert watch.revision == 2
         await watch.close()
@@ -49,8 +49,8 @@ def test_an_asyncio_watch_omits_changes_that_the_client_has_already_seen_in_a_re
         known = (await client.put("a", "old")).revision
         cluster.revision = known - 1
         async with client.watch("a") as watch:
-            tell(node, known, put(b"a", known))
-            tell(node, known + 1, put(b"a", known + 1))
+            send_events(node, known, put(b"a", known))
+            send_events(node, known + 1, put(b"a", known + 1))
             event = await watch.get(WAIT_S)
             assert event is not None
             assert event.item.mod_revision == known + 1
@@ -65,7 +65,7 @@ def test_a_watch_delivers_a_change_made_right_after_its_creation(cluster: Any) -
         await client.put("a", "1")
         watch = client.watch("a")
         revision = (await client.put("a", "2")).revision
-        tell(node, revision, put(b"a", revision))
+        send_events(node, revision, put(b"a", revision))
         event = await watch.get(WAIT_S)
         assert event is not None
         assert event.item.mod_revision == revision
@@ -89,7 +89,7 @@ def test_calls_wait_until_an_earlier_watch_is_accepted_but_keep_alives_do_not(cl
             schema.Op.PUT,
             schema.Op.LEASE_KEEP_ALIVE,
         ]
-        node.tell(watch_frames.encode_watched(watches(node)[0].request_id, 1))
+        node.push(watch_frames.encode_watched(watches(node)[0].request_id, 1))
         await asyncio.gather(*calls)
         await watch.close()
 
@@ -129,8 +129,8 @@ def test_cancelling_the_first_read_does_not_end_a_watch(cluster: Any) -> None:
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(watch.get(), 0.01)
         await eventually(lambda: len(watches(node)) == 1)
-        node.tell(watch_frames.encode_watched(watches(node)[0].request_id, 1))
-        tell(node, 2, put(b"a", 2))
+        node.push(watch_frames.encode_watched(watches(node)[0].request_id, 1))
+        send_events(node, 2, put(b"a", 2))
         await eventually(watch._stream.has_batch)
         async with watch:
             assert watch.revision == 1  # the event is still unread
@@ -147,7 +147,7 @@ def test_a_watch_resumes_after_a_broken_connection_and_yields_revisions(cluster:
     async def body(client: aio.Client) -> None:
         async with client.watch("a", "z", progress=True) as watch:
             revisions = watch.revisions()
-            tell(node, 2, put(b"b", 2), put(b"c", 2))
+            send_events(node, 2, put(b"b", 2), put(b"c", 2))
             first = await anext(revisions)
             assert (first.revision, len(first.events)) == (2, 2)
             node.break_connections()
@@ -157,7 +157,7 @@ def test_a_watch_resumes_after_a_broken_connection_and_yields_revisions(cluster:
             await eventually(
                 lambda: isinstance(node.watch_frames[-1], watch_frames.ProgressRequest)
             )
-            node.tell(watch_frames.encode_events(watches(node)[1].request_id, 7, b""))
+            node.push(watch_frames.encode_events(watches(node)[1].request_id, 7, b""))
             assert (await anext(revisions)).revision == 7
 
     run(cluster, body)
@@ -172,7 +172,7 @@ def test_a_cancelled_reader_loses_no_event(cluster: Any) -> None:
             await asyncio.sleep(0)
             reader.cancel()
             assert await watch.get(0.0) is None
-            tell(node, 2, put(b"b", 2), put(b"c", 2))
+            send_events(node, 2, put(b"b", 2), put(b"c", 2))
             found = [await watch.get(WAIT_S) for _ in range(2)]
             assert [event.item.key for event in found if event] == [b"b", b"c"]
 
@@ -185,7 +185,7 @@ def test_a_read_with_a_zero_timeout_returns_an_event_that_has_arrived(cluster: A
     async def body(client: aio.Client) -> None:
         async with client.watch("a") as watch:
             assert await watch.get(0.0) is None
-            tell(node, 2, put(b"a", 2))
+            send_events(node, 2, put(b"a", 2))
             await eventually(lambda: bool(watch._batches))
             event = await watch.get(0.0)
             assert event is not None
@@ -199,7 +199,7 @@ def test_a_watch_fetches_one_batch_ahead(cluster: Any) -> None:
 
     async def body(client: aio.Client) -> None:
         async with client.watch("a") as watch:
-            tell(node, 2, put(b"a", 2))
+            send_events(node, 2, put(b"a", 2))
             await eventually(lambda: bool(watch._batches))
 
     run(cluster, body)
@@ -212,9 +212,9 @@ def test_a_compacted_asyncio_watch_delivers_earlier_events_before_it_raises_comp
 
     async def body(client: aio.Client) -> None:
         async with client.watch("a", start_revision=3) as watch:
-            tell(node, 4, put(b"a", 4))
-            tell(node, 5, put(b"a", 5))
-            node.tell(watch_frames.encode_canceled(watches(node)[-1].request_id, 9, "compacted"))
+            send_events(node, 4, put(b"a", 4))
+            send_events(node, 5, put(b"a", 5))
+            node.push(watch_frames.encode_canceled(watches(node)[-1].request_id, 9, "compacted"))
             await eventually(lambda: watch._stream.error is not None)
             assert [(await anext(watch)).item.mod_revision for _ in range(2)] == [4, 5]
             for _ in range(2):
@@ -238,7 +238,7 @@ def test_an_event_that_arrives_just_before_a_compaction_is_still_read(
     async def body(client: aio.Client) -> None:
         async with client.watch("a", start_revision=3) as watch:
             monkeypatch.setattr(Bridge, "answer", answer_and_pause)
-            tell(node, 4, put(b"a", 4))
+            send_events(node, 4, put(b"a", 4))
             await eventually(lambda: bool(watch._batches))
             assert (await anext(watch)).item.mod_revision == 4
             # The client thread pauses after its first answer. Another event arrives meanwhile.
@@ -292,7 +292,7 @@ def test_a_garbage_collected_watch_is_cancelled_at_the_node(cluster: Any) -> Non
 
         reader = asyncio.create_task(take_one())
         await eventually(lambda: len(watches(node)) == 1)
-        tell(node, 2, put(b"b", 2))
+        send_events(node, 2, put(b"b", 2))
         await reader
         del reader
         await eventually(lambda: isinstance(node.watch_frames[-1], watch_frames.Cancel))

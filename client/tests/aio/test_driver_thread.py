@@ -4,7 +4,7 @@ import math
 import threading
 from typing import Any
 
-from watch_talk import put, tell
+from scripted_watches import put, send_events
 from watching_clients import WAIT_S, client_of
 
 from metastore.client.connections.system_environment import SystemEnvironment
@@ -40,7 +40,7 @@ def test_a_thread_that_times_out_passes_the_io_on_to_another_waiting_thread(clus
 
         assert driver.wait(is_late_for_the_next, now[0] + WAIT_S)
         hurried.join(WAIT_S)
-        tell(cluster.leader, 3, put(b"a", 3))
+        send_events(cluster.leader, 3, put(b"a", 3))
         patient.join(WAIT_S)
         assert [event.item.key for event in seen] == [b"a"]
 

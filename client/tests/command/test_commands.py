@@ -154,9 +154,13 @@ def test_status_lists_every_node_and_reports_nodes_that_do_not_answer(
     assert rows[1][-2:] == ["witness", cluster[1].status_address]
     verdict = "needs attention: node 1 does not answer"
     assert shown.stdout.splitlines()[-1] == verdict
-    told = json.loads(run(*endpoints, "status", "-o", "json").stdout)
-    assert told["nodes"]["2"]["state"] == "leader"
-    assert (told["health"], told["verdict"], len(told["problems"])) == ("degraded", verdict, 1)
+    reported = json.loads(run(*endpoints, "status", "-o", "json").stdout)
+    assert reported["nodes"]["2"]["state"] == "leader"
+    assert (reported["health"], reported["verdict"], len(reported["problems"])) == (
+        "degraded",
+        verdict,
+        1,
+    )
 
 
 def test_status_reports_a_healthy_cluster(make_cluster: Any, run: Run) -> None:

@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 from click.testing import Result
 from line_play import play
-from watch_talk import tell, watches
+from scripted_watches import send_events, watches
 
 from metastore.client.command import lock
 from metastore.client.command.terminal import interrupts
@@ -91,11 +91,11 @@ def test_watch_prints_events_reconnects_and_exits_on_ctrl_c(cluster: Any) -> Non
     with running(cluster, "watch", "a", "--prefix", "--prev") as process:
         node.wait_for(lambda: len(watches(node)) == 1)
         before = (b"a", b"1", 2, 2, 1, 0)
-        tell(node, 3, ((b"a", b"2", 2, 3, 2, 0), before))
+        send_events(node, 3, ((b"a", b"2", 2, 3, 2, 0), before))
         assert line_of(process) == b"put\ta\t2\t1"
         node.break_connections()
         node.wait_for(lambda: len(watches(node)) == 2)
-        tell(node, 4, ((b"a", b"", 0, 4, 0, 0), None))
+        send_events(node, 4, ((b"a", b"", 0, 4, 0, 0), None))
         assert line_of(process) == b"delete\ta"
         process.send_signal(signal.SIGINT)
         assert errors_of(process) == b""
@@ -106,7 +106,7 @@ def test_watch_exits_with_141_as_soon_as_its_output_pipe_is_closed(cluster: Any)
     node = cluster.leader
     with running(cluster, "watch", "a") as process:
         node.wait_for(lambda: len(watches(node)) == 1)
-        tell(node, 3, ((b"a", b"1", 2, 3, 1, 0), None))
+        send_events(node, 3, ((b"a", b"1", 2, 3, 1, 0), None))
         assert line_of(process) == b"put\ta\t1"
         assert process.stdout is not None
         process.stdout.close()  # no further change follows
@@ -118,7 +118,7 @@ def test_a_watch_with_a_count_ends_by_itself(cluster: Any) -> None:
     node = cluster.leader
     with running(cluster, "watch", "a", "--count", "1") as process:
         node.wait_for(lambda: len(watches(node)) == 1)
-        tell(node, 3, ((b"a", b"1", 2, 3, 1, 0), None))
+        send_events(node, 3, ((b"a", b"1", 2, 3, 1, 0), None))
         assert line_of(process) == b"put\ta\t1"
         assert process.wait(20) == 0
 
@@ -127,12 +127,12 @@ def test_watch_prints_json_and_reports_a_compaction(cluster: Any) -> None:
     node = cluster.leader
     with running(cluster, "watch", "a", "-o", "json", "--rev", "2") as process:
         node.wait_for(lambda: len(watches(node)) == 1)
-        tell(node, 3, ((b"a", b"\xff", 2, 3, 2, 255), (b"a", b"1", 2, 2, 1, 0)))
+        send_events(node, 3, ((b"a", b"\xff", 2, 3, 2, 255), (b"a", b"1", 2, 2, 1, 0)))
         assert json.loads(line_of(process)) == {
             **{"kind": "put", "revision": 3, "key": "a", "value_base64": "/w=="},
             **{"version": 2, "lease": "ff", "previous_value": "1"},
         }
-        node.tell(watch_frames.encode_canceled(watches(node)[-1].request_id, 9, "compacted"))
+        node.push(watch_frames.encode_canceled(watches(node)[-1].request_id, 9, "compacted"))
         assert b"the oldest revision is 9" in errors_of(process)
     assert process.returncode == 1
 

@@ -76,9 +76,9 @@ def test_the_suggested_start_command_includes_key_options_if_the_cluster_uses_ke
 def test_member_list_as_json_contains_every_field(cluster: Any, run: Run) -> None:
     named = info(1)._replace(name="one", client_urls="http://h1:2379,https://h1:2380")
     cluster.infos = [named, info(2)]
-    told = json.loads(run("member", "list", "-o", "json").stdout)
+    reported = json.loads(run("member", "list", "-o", "json").stdout)
     urls = ["http://h1:2379", "https://h1:2380"]
-    assert told == [
+    assert reported == [
         named._asdict() | {"client_urls": urls, "is_leader": True},
         info(2)._asdict() | {"client_urls": [], "is_leader": False},
     ]

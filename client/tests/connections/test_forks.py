@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 from line_store import LineStore, election, lock
-from watch_talk import put, tell
+from scripted_watches import put, send_events
 from watching_clients import WAIT_S, client_of, wait_until
 
 from metastore.client import ClientMisused, aio
@@ -48,7 +48,7 @@ def test_a_watch_refuses_reads_in_a_forked_process_even_if_an_event_has_arrived(
     cluster: Any,
 ) -> None:
     with client_of(cluster.leader) as client, client.watch("a") as watch:
-        tell(cluster.leader, 3, put(b"a", 3))
+        send_events(cluster.leader, 3, put(b"a", 3))
         wait_until(client, watch._stream.has_news)
         assert refusals_in_child(watch.get) == 1
         assert watch.get(0.0) is not None

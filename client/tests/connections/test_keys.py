@@ -153,11 +153,11 @@ class Losses(Discovery):
 
     def __init__(self, endpoint: str) -> None:
         super().__init__([endpoint], False)
-        self.told: list[dict[str, Any]] = []
+        self.reported: list[dict[str, Any]] = []
 
-    def on_lost(self, *arguments: Any, **told: Any) -> None:
-        self.told.append(told)
-        super().on_lost(*arguments, **told)
+    def on_lost(self, *arguments: Any, **reported: Any) -> None:
+        self.reported.append(reported)
+        super().on_lost(*arguments, **reported)
 
 
 def test_the_next_server_key_is_tried_without_a_pause_and_a_working_key_is_remembered(
@@ -171,7 +171,7 @@ def test_the_next_server_key_is_tried_without_a_pause_and_a_working_key_is_remem
         assert driver.wait(lambda: bool(discovery.members), deadline, asks=True)
     finally:
         driver.close()
-    assert discovery.told == [{"is_refusal": True, "pauses": False}]
+    assert discovery.reported == [{"is_refusal": True, "pauses": False}]
     assert ours.curve("elsewhere").server_key == FIRST.public
 
 

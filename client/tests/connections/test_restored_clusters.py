@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from watch_talk import put, tell, watches
+from scripted_watches import put, send_events, watches
 
 from metastore.client import Client, Compacted, OutcomeUnknown
 from metastore.transport.protocol import schema
@@ -74,7 +74,7 @@ def test_a_watch_as_the_first_call_after_a_restore_receives_new_events(cluster: 
         restore(cluster)
         node.watch_frames.clear()
         with client.watch("a") as watch:
-            tell(node, 501, put(b"a", 501))
+            send_events(node, 501, put(b"a", 501))
             event = watch.get(timeout_s=10)
             assert event is not None
             assert event.item.mod_revision == 501

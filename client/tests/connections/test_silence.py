@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 from fake_node import FakeNode
-from watch_talk import put, tell, watches
+from scripted_watches import put, send_events, watches
 
 from metastore.client import Client, PutResult
 from metastore.client.connections import connection, connection_pool, routing
@@ -222,7 +222,7 @@ def test_a_watch_moves_to_another_node_if_a_node_stops_answering(
         reader = in_background(lambda: watch.get(timeout_s=WAIT_S))
         fall_silent(cluster, client)
         cluster[2].wait_for(lambda: len(watches(cluster[2])) == 1)
-        tell(cluster[2], 9, put(b"a", 9))
+        send_events(cluster[2], 9, put(b"a", 9))
         join(reader)
 
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 from fake_node import ARRIVES_S
-from watch_talk import put, tell, watches
+from scripted_watches import put, send_events, watches
 from watching_clients import WAIT_S, client_of, keys, wait_until
 
 from metastore.client import (
@@ -31,8 +31,8 @@ from metastore.transport.protocol.watch_frames import WatchFlag
 def test_puts_and_deletions_are_delivered_as_events_with_the_previous_value(cluster: Any) -> None:
     with client_of(cluster.leader) as client, client.watch("a", prev_kv=True) as watch:
         before = (b"a", b"1", 2, 2, 1, 0)
-        tell(cluster.leader, 3, ((b"a", b"2", 2, 3, 2, 0), before))
-        tell(cluster.leader, 4, ((b"a", b"", 0, 4, 0, 0), None))
+        send_events(cluster.leader, 3, ((b"a", b"2", 2, 3, 2, 0), before))
+        send_events(cluster.leader, 4, ((b"a", b"", 0, 4, 0, 0), None))
         assert watch.get(WAIT_S) == Event(
             "put", KeyValue(b"a", b"2", 2, 3, 2, 0), KeyValue(*before)
         )
@@ -56,12 +56,12 @@ def test_the_options_of_a_watch_are_sent_to_the_node(cluster: Any) -> None:
 def test_a_watch_resumes_after_the_last_revision_when_its_connection_breaks(cluster: Any) -> None:
     node = cluster.leader
     with client_of(node) as client, client.watch("a", "z") as watch:
-        tell(node, 5, put(b"b", 4), put(b"c", 5))
+        send_events(node, 5, put(b"b", 4), put(b"c", 5))
         assert keys(watch, 2) == [b"b", b"c"]
         node.break_connections()
         wait_until(client, lambda: len(watches(node)) == 2)
         assert watches(node)[1].start_revision == 6
-        tell(node, 6, put(b"d", 6))
+        send_events(node, 6, put(b"d", 6))
         assert keys(watch, 1) == [b"d"]
 
 
@@ -69,12 +69,12 @@ def test_a_watch_resumes_at_another_node_when_its_node_fails(make_cluster: Any) 
     cluster = make_cluster(2, leader_id=2)
     with client_of(cluster[1]) as client, client.watch("a", "z") as watch:
         client.known_nodes()
-        tell(cluster[1], 4, put(b"b", 4))
+        send_events(cluster[1], 4, put(b"b", 4))
         assert keys(watch, 1) == [b"b"]
         cluster[1].stop()
         wait_until(client, lambda: len(watches(cluster[2])) == 1)
         assert watches(cluster[2])[0].start_revision == 5
-        tell(cluster[2], 5, put(b"c", 5))
+        send_events(cluster[2], 5, put(b"c", 5))
         assert keys(watch, 1) == [b"c"]
 
 
@@ -99,8 +99,8 @@ def test_a_watch_omits_changes_that_the_client_has_already_seen_in_a_reply(
         client.members()  # this reply contains no revision
         cluster.revision = known - 1  # the node that serves the watch is behind
         with client.watch("a") as watch:
-            tell(node, known, put(b"a", known))
-            tell(node, known + 1, put(b"a", known + 1))
+            send_events(node, known, put(b"a", known))
+            send_events(node, known + 1, put(b"a", known + 1))
             event = watch.get(WAIT_S)
             assert event is not None
             assert event.item.mod_revision == known + 1
@@ -118,8 +118,8 @@ def test_a_watch_without_events_keeps_its_start_revision_after_a_reconnect(clust
 def test_a_compacted_watch_delivers_earlier_events_before_it_raises_compacted(cluster: Any) -> None:
     node = cluster.leader
     with client_of(node) as client, client.watch("a", start_revision=3) as watch:
-        tell(node, 4, put(b"a", 4))
-        node.tell(watch_frames.encode_canceled(watches(node)[-1].request_id, 9, "compacted"))
+        send_events(node, 4, put(b"a", 4))
+        node.push(watch_frames.encode_canceled(watches(node)[-1].request_id, 9, "compacted"))
         wait_until(client, lambda: watch._stream.error is not None)
         assert keys(watch, 1) == [b"a"]
         for _ in range(2):
@@ -154,7 +154,7 @@ def test_a_watch_moves_to_another_node_when_its_node_cancels_the_watch(make_clus
     with client_of(cluster[1]) as client, client.watch("a", start_revision=3) as watch:
         client.known_nodes()
         request_id = watches(cluster[1])[-1].request_id
-        cluster[1].tell(watch_frames.encode_canceled(request_id, 0, "the node is stopping"))
+        cluster[1].push(watch_frames.encode_canceled(request_id, 0, "the node is stopping"))
         wait_until(client, lambda: "the node is stopping" in watch.trouble)
         wait_until(client, lambda: watch.trouble == "")
     assert len(watches(cluster[1])) == len(watches(cluster[2])) == 1
@@ -216,7 +216,7 @@ def test_an_error_reply_to_a_watch_is_raised_to_the_caller(
         thread = threading.Thread(target=make)
         thread.start()
         node.wait_for(lambda: len(watches(node)) == 1)
-        node.tell(envelope.encode_error(watches(node)[0].request_id, code, "not here"))
+        node.push(envelope.encode_error(watches(node)[0].request_id, code, "not here"))
         thread.join(WAIT_S)
     assert [type(failure) for failure in failures] == [error]
     assert "not here" in str(failures[0])
@@ -227,9 +227,9 @@ def test_watches_of_one_connection_get_their_own_events(cluster: Any) -> None:
     with client_of(node) as client, client.watch("a") as first:
         first_id = watches(node)[-1].request_id
         with client.watch("b") as second:
-            tell(node, 5, put(b"b", 5))
+            send_events(node, 5, put(b"b", 5))
             events = watch_frames.encode_event_list([put(b"a", 6)])
-            node.tell(watch_frames.encode_events(first_id, 6, events))
+            node.push(watch_frames.encode_events(first_id, 6, events))
             assert (keys(first, 1), keys(second, 1)) == ([b"a"], [b"b"])
             client.put("c", "1")
     assert len(set(node.watchers.values())) == 1

@@ -3,7 +3,7 @@ returns credit for the events that the program has read."""
 
 from typing import Any
 
-from watch_talk import put, tell, watches
+from scripted_watches import put, send_events, watches
 from watching_clients import client_of, keys, wait_until
 
 from metastore.client import Revision
@@ -14,7 +14,7 @@ from metastore.transport.protocol import watch_frames
 def test_a_watch_resumes_after_the_revision_of_the_last_progress_report(cluster: Any) -> None:
     node = cluster.leader
     with client_of(node) as client, client.watch("a", start_revision=3) as watch:
-        tell(node, 40)
+        send_events(node, 40)
         assert watch.get(0.05) is None
         node.break_connections()
         wait_until(client, lambda: len(watches(node)) == 2)
@@ -24,16 +24,16 @@ def test_a_watch_resumes_after_the_revision_of_the_last_progress_report(cluster:
 def test_a_watch_does_not_deliver_an_event_twice(cluster: Any) -> None:
     node = cluster.leader
     with client_of(node) as client, client.watch("a", "z", start_revision=4) as watch:
-        tell(node, 5, put(b"old", 3), put(b"b", 4), put(b"c", 5))
-        tell(node, 6, put(b"c", 5), put(b"d", 6))
+        send_events(node, 5, put(b"old", 3), put(b"b", 4), put(b"c", 5))
+        send_events(node, 6, put(b"c", 5), put(b"d", 6))
         assert keys(watch, 3) == [b"b", b"c", b"d"]
 
 
 def test_all_events_of_a_revision_are_delivered_together(cluster: Any) -> None:
     node = cluster.leader
     with client_of(node) as client, client.watch("a", "z") as watch:
-        tell(node, 5, put(b"b", 4), put(b"c", 5), put(b"d", 5))
-        tell(node, 7, put(b"e", 7))
+        send_events(node, 5, put(b"b", 4), put(b"c", 5), put(b"d", 5))
+        send_events(node, 7, put(b"e", 7))
         revisions = watch.revisions()
         found = [next(revisions) for _ in range(3)]
     assert [(r.revision, [e.item.key for e in r.events]) for r in found] == [
@@ -48,7 +48,7 @@ def test_a_reader_that_stops_iterating_revisions_continues_at_the_next_revision(
 ) -> None:
     node = cluster.leader
     with client_of(node) as client, client.watch("a", "z") as watch:
-        tell(node, 7, put(b"b", 4), put(b"c", 5), put(b"d", 6), put(b"e", 7), put(b"f", 7))
+        send_events(node, 7, put(b"b", 4), put(b"c", 5), put(b"d", 6), put(b"e", 7), put(b"f", 7))
         assert next(watch.revisions()).revision == watch.revision == 4
         event = watch.get(0.0)  # all of them have arrived
         assert event is not None
@@ -61,10 +61,10 @@ def test_fragments_of_a_revision_are_joined_despite_a_progress_report_in_between
 ) -> None:
     node = cluster.leader
     with client_of(node) as client, client.watch("a", "z") as watch:
-        tell(node, 4, put(b"b", 4), put(b"c", 5), is_fragment=True)
-        tell(node, 4)  # a progress report
+        send_events(node, 4, put(b"b", 4), put(b"c", 5), is_fragment=True)
+        send_events(node, 4)  # a progress report
         assert watch.get(0.05) is None
-        tell(node, 5, put(b"d", 5))
+        send_events(node, 5, put(b"d", 5))
         revisions = watch.revisions()
         assert [len(next(revisions).events) for _ in range(2)] == [1, 2]
 
@@ -83,12 +83,12 @@ def test_events_of_an_incomplete_revision_are_not_duplicated_after_a_reconnect(
 ) -> None:
     node = cluster.leader
     with client_of(node) as client, client.watch("a", "z", start_revision=4) as watch:
-        tell(node, 4, put(b"b", 5), is_fragment=True)
+        send_events(node, 4, put(b"b", 5), is_fragment=True)
         wait_until(client, lambda: bool(watch._stream._fragments))
         node.break_connections()
         wait_until(client, lambda: len(watches(node)) == 2)
         assert watches(node)[1].start_revision == 4
-        tell(node, 5, put(b"b", 5), put(b"c", 5))
+        send_events(node, 5, put(b"b", 5), put(b"c", 5))
         assert keys(watch, 2) == [b"b", b"c"]
 
 
@@ -100,7 +100,7 @@ def test_credit_for_fragments_is_returned_before_the_revision_is_complete(cluste
 
     with client_of(node) as client, client.watch("a", "z"):
         for number in range(3):
-            tell(node, 4, put(b"b%d" % number, 5), is_fragment=True)
+            send_events(node, 4, put(b"b%d" % number, 5), is_fragment=True)
         wait_until(client, lambda: credit() == 3)
 
 
@@ -113,7 +113,7 @@ def test_credit_is_returned_only_for_events_that_were_read(cluster: Any) -> None
 
     with client_of(node) as client, client.watch("a", "z") as watch:
         for number in range(watch_state.CREDIT_FRAMES):
-            tell(node, 5 + number, put(b"b", 5 + number))
+            send_events(node, 5 + number, put(b"b", 5 + number))
         wait_until(client, lambda: len(watch._stream._batches) == watch_state.CREDIT_FRAMES)
         assert credits() == []
         assert len(keys(watch, half)) == half
@@ -128,8 +128,8 @@ def test_a_watch_with_progress_yields_only_the_newest_progress_report(cluster: A
     with client_of(node) as client, client.watch("a", progress=True) as watch:
         watch.ask_progress()
         node.wait_for(lambda: isinstance(node.watch_frames[-1], watch_frames.ProgressRequest))
-        tell(node, 8)
-        tell(node, 9)
+        send_events(node, 8)
+        send_events(node, 9)
         wait_until(client, lambda: watch._stream.next_revision == 10)
         assert next(watch.revisions()) == Revision(9, ())
         assert watch.revision == 9
@@ -147,7 +147,7 @@ def test_a_progress_request_is_repeated_after_a_reconnect(cluster: Any) -> None:
         node.break_connections()
         wait_until(client, lambda: len(watches(node)) == 2)
         node.wait_for(lambda: requests() == 2)
-        tell(node, 9)
+        send_events(node, 9)
         assert next(watch.revisions()) == Revision(9, ())
 
 
@@ -155,11 +155,11 @@ def test_progress_does_not_decrease_after_a_reconnect_to_a_lagging_node(cluster:
     node = cluster.leader
     with client_of(node) as client, client.watch("a", progress=True) as watch:
         revisions = watch.revisions()
-        tell(node, 9)
+        send_events(node, 9)
         assert next(revisions) == Revision(9, ())
         node.break_connections()
         wait_until(client, lambda: len(watches(node)) == 2)
-        tell(node, 5)
+        send_events(node, 5)
         assert next(revisions) == Revision(9, ())
         assert watch.revision == 9
 
@@ -168,10 +168,10 @@ def test_a_watch_resumes_on_a_new_connection_after_malformed_events(cluster: Any
     node = cluster.leader
     with client_of(node) as client, client.watch("a", start_revision=4) as watch:
         request_id = watches(node)[-1].request_id
-        node.tell(watch_frames.encode_events(request_id, 9, b"\xc1"))
+        node.push(watch_frames.encode_events(request_id, 9, b"\xc1"))
         wait_until(client, lambda: len(watches(node)) == 2)
         assert watches(node)[1].start_revision == 4
-        tell(node, 5, put(b"a", 5))
+        send_events(node, 5, put(b"a", 5))
         assert keys(watch, 1) == [b"a"]
 
 

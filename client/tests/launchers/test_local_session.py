@@ -114,9 +114,9 @@ def test_killed_nodes_are_reported_with_the_command_that_restarts_them(
         child.send_signal(signal.SIGKILL)
         child.wait()
     session.watch()  # returns because no node is running
-    said = capsys.readouterr().out
-    assert "node 3 was killed by SIGKILL" in said
-    assert f"--data-dir {session.directory} --start 3" in said
+    message = capsys.readouterr().out
+    assert "node 3 was killed by SIGKILL" in message
+    assert f"--data-dir {session.directory} --start 3" in message
 
 
 def test_stop_also_stops_a_node_that_another_process_started(make: Make, tmp_path: Path) -> None:

@@ -61,11 +61,11 @@ def test_empty_stores_of_all_engines_have_the_same_digest(open_store: OPEN) -> N
 
 def test_a_digest_excludes_the_entries_after_its_check_in_the_same_batch(open_store: OPEN) -> None:
     """The store applies the CHECK and the entries before and after it in one batch."""
-    told: queue.Queue[Any] = queue.Queue()
+    reported: queue.Queue[Any] = queue.Queue()
     store, other = open_store("one"), open_store("other")
-    store.report_digests(told.put)
+    store.report_digests(reported.put)
     store.apply([put_entry(1), LogRecord(TERM, 2, 0, CHECK), put_entry(3, b"w"), put_entry(4)])
-    digest = told.get(timeout=30)
+    digest = reported.get(timeout=30)
     assert (digest.applied.index, digest.applied.term) == (2, TERM)
     other.apply([put_entry(1)])
     assert digest_of(other) == digest
@@ -73,17 +73,17 @@ def test_a_digest_excludes_the_entries_after_its_check_in_the_same_batch(open_st
 
 
 def test_entries_applied_during_the_computation_do_not_change_a_digest(open_store: OPEN) -> None:
-    told: queue.Queue[Any] = queue.Queue()
+    reported: queue.Queue[Any] = queue.Queue()
     store, other = open_store("one"), open_store("other")
     for each in (store, other):
         run_each(each, *(put(b"%04d" % place, b"v") for place in range(1000)))
-    store.report_digests(told.put)
+    store.report_digests(reported.put)
     run_internal(store, (Op.CHECK,))
     run_each(store, *(put(b"%04d" % place, b"w") for place in range(0, 1000, 7)))
     run(store, (Op.COMPACT, store.revision, True))
     while store.compact_step(100):
         pass
-    assert told.get(timeout=30) == digest_of(other)
+    assert reported.get(timeout=30) == digest_of(other)
 
 
 def test_the_digest_is_the_same_after_a_restart_and_a_compaction(open_store: OPEN) -> None:
@@ -109,12 +109,12 @@ def test_a_store_that_installed_a_snapshot_has_the_digest_of_the_source(
 
 
 def test_a_check_entry_of_a_deposed_leader_creates_no_digest(store: Any) -> None:
-    told: queue.Queue[Any] = queue.Queue()
-    store.report_digests(told.put)
+    reported: queue.Queue[Any] = queue.Queue()
+    store.report_digests(reported.put)
     apply_data(store, encode_internal(TERM - 1, [(Op.CHECK,)]), TERM)
     run_internal(store, (Op.CHECK,))
-    assert told.get(timeout=30).applied.index == 2
-    assert told.empty()
+    assert reported.get(timeout=30).applied.index == 2
+    assert reported.empty()
 
 
 def test_a_check_entry_without_a_digest_callback_is_ignored(store: Any) -> None:
@@ -131,23 +131,23 @@ def skip_without_threads(store: Any) -> None:
 def test_a_check_entry_is_ignored_while_another_digest_is_computed(store: Any) -> None:
     """Otherwise, a log with many CHECK entries would start a thread for each of them."""
     skip_without_threads(store)
-    told: queue.Queue[Any] = queue.Queue()
+    reported: queue.Queue[Any] = queue.Queue()
     chance = random.Random(5)
     run_each(store, *(put(chance.randbytes(8), b"") for _ in range(3000)))
-    store.report_digests(told.put)
+    store.report_digests(reported.put)
     first = store.last_applied + 1
     store.apply([LogRecord(TERM, first + place, 0, CHECK) for place in range(20)])
-    assert told.get(timeout=30).applied.index == first
+    assert reported.get(timeout=30).applied.index == first
     assert digest_of(store).applied.index == first + 20
-    assert told.empty()
+    assert reported.empty()
 
 
 def test_closing_a_store_stops_a_digest(open_store: OPEN) -> None:
-    told: queue.Queue[Any] = queue.Queue()
+    reported: queue.Queue[Any] = queue.Queue()
     store = open_store("one")
     skip_without_threads(store)
     run_each(store, *(put(b"%05d" % place, b"") for place in range(3000)))
-    store.report_digests(told.put)
+    store.report_digests(reported.put)
     run_internal(store, (Op.CHECK,))
     open_store("one")  # closes the first store
-    assert told.empty()
+    assert reported.empty()

@@ -52,7 +52,7 @@ def finish_compaction(store: Any, changes_max: int = 2) -> None:
 
 
 @pytest.fixture
-def told(store: Any) -> Any:
+def reported(store: Any) -> Any:
     """Returns a store with the history above."""
     fill(store)
     return store
@@ -74,10 +74,10 @@ def seen_at(store: Any, revision: int) -> Any:
 # Reading old revisions
 
 
-def test_every_revision_can_be_read(told: Any) -> None:
+def test_every_revision_can_be_read(reported: Any) -> None:
     states = [[], [A1], [A1, B1], [A2, B1], [], [A3, C1], [A3, C2]]
-    assert [seen_at(told, revision) for revision in range(1, 8)] == states
-    assert seen_at(told, 8) == (Code.OUT_OF_RANGE, FUTURE_REVISION)
+    assert [seen_at(reported, revision) for revision in range(1, 8)] == states
+    assert seen_at(reported, 8) == (Code.OUT_OF_RANGE, FUTURE_REVISION)
 
 
 def test_a_transaction_reads_its_own_writes_and_creates_one_revision(store: Any) -> None:
@@ -92,10 +92,10 @@ def test_a_transaction_reads_its_own_writes_and_creates_one_revision(store: Any)
 # Events
 
 
-def test_the_history_contains_every_change_with_the_previous_version(told: Any) -> None:
-    assert list(told.history(1, 7)) == EVENTS
-    assert list(told.history(5, 6)) == EVENTS[3:7]
-    assert list(told.history(8, 9)) == []
+def test_the_history_contains_every_change_with_the_previous_version(reported: Any) -> None:
+    assert list(reported.history(1, 7)) == EVENTS
+    assert list(reported.history(5, 6)) == EVENTS[3:7]
+    assert list(reported.history(8, 9)) == []
 
 
 def test_take_events_returns_each_event_once_in_the_order_of_the_history(store: Any) -> None:
@@ -118,48 +118,48 @@ def test_take_events_returns_each_event_once_in_the_order_of_the_history(store: 
 # Compaction
 
 
-def test_the_compacted_revision_can_be_read_but_no_older_revision(told: Any) -> None:
-    assert run(told, compact(4)) == ((Code.OK, 7),)
-    assert told.compacted_revision == 4
+def test_the_compacted_revision_can_be_read_but_no_older_revision(reported: Any) -> None:
+    assert run(reported, compact(4)) == ((Code.OK, 7),)
+    assert reported.compacted_revision == 4
     for _ in range(2):
-        assert seen_at(told, 3) == (Code.OUT_OF_RANGE, COMPACTED)
-        assert [seen_at(told, r) for r in (4, 5, 6, 7)] == [[A2, B1], [], [A3, C1], [A3, C2]]
-        finish_compaction(told)
+        assert seen_at(reported, 3) == (Code.OUT_OF_RANGE, COMPACTED)
+        assert [seen_at(reported, r) for r in (4, 5, 6, 7)] == [[A2, B1], [], [A3, C1], [A3, C2]]
+        finish_compaction(reported)
 
 
-def test_the_history_omits_previous_versions_removed_by_compaction(told: Any) -> None:
-    run(told, compact(4))
-    finish_compaction(told)
-    assert list(told.history(4, 7)) == [(A2, None), *EVENTS[3:]]
+def test_the_history_omits_previous_versions_removed_by_compaction(reported: Any) -> None:
+    run(reported, compact(4))
+    finish_compaction(reported)
+    assert list(reported.history(4, 7)) == [(A2, None), *EVENTS[3:]]
 
 
-def test_compaction_frees_what_cannot_be_read_any_more(told: Any) -> None:
-    before = told.size_bytes
-    run(told, compact(7))
-    finish_compaction(told, changes_max=1)
-    assert told.size_bytes < before
-    assert seen_at(told, 7) == [A3, C2]
-    assert list(told.history(7, 7)) == [(C2, None)]
-    empty_again = told.size_bytes
-    run(told, delete_range(*ALL))
-    run(told, compact(8))
-    finish_compaction(told)
-    run(told, put(b"a", b"1"))
-    run(told, compact(9))
-    finish_compaction(told)
-    assert told.size_bytes < empty_again
-    assert list(told.scan()) == [(b"a", b"1")]
+def test_compaction_frees_what_cannot_be_read_any_more(reported: Any) -> None:
+    before = reported.size_bytes
+    run(reported, compact(7))
+    finish_compaction(reported, changes_max=1)
+    assert reported.size_bytes < before
+    assert seen_at(reported, 7) == [A3, C2]
+    assert list(reported.history(7, 7)) == [(C2, None)]
+    empty_again = reported.size_bytes
+    run(reported, delete_range(*ALL))
+    run(reported, compact(8))
+    finish_compaction(reported)
+    run(reported, put(b"a", b"1"))
+    run(reported, compact(9))
+    finish_compaction(reported)
+    assert reported.size_bytes < empty_again
+    assert list(reported.scan()) == [(b"a", b"1")]
 
 
-def test_a_compaction_proposed_by_the_leader_sets_the_compacted_revision(told: Any) -> None:
-    run_internal(told, compact(6))
-    assert told.compacted_revision == 6
+def test_a_compaction_proposed_by_the_leader_sets_the_compacted_revision(reported: Any) -> None:
+    run_internal(reported, compact(6))
+    assert reported.compacted_revision == 6
 
 
-def test_compaction_at_a_compacted_or_future_revision_is_refused(told: Any) -> None:
-    run(told, compact(4))
-    assert run(told, compact(4)) == ((Code.OUT_OF_RANGE, COMPACTED),)
-    assert run(told, compact(8)) == ((Code.OUT_OF_RANGE, FUTURE_REVISION),)
+def test_compaction_at_a_compacted_or_future_revision_is_refused(reported: Any) -> None:
+    run(reported, compact(4))
+    assert run(reported, compact(4)) == ((Code.OUT_OF_RANGE, COMPACTED),)
+    assert run(reported, compact(8)) == ((Code.OUT_OF_RANGE, FUTURE_REVISION),)
 
 
 # Hashes
@@ -183,13 +183,13 @@ def test_the_hash_depends_only_on_the_versions_that_can_be_read(
     assert hash_of(one, 7) == (Code.OK, 8, *before[2:]), "the past has the same hash as before"
 
 
-def test_a_hash_result_contains_the_compacted_and_the_hashed_revision(told: Any) -> None:
-    result = hash_of(told)
+def test_a_hash_result_contains_the_compacted_and_the_hashed_revision(reported: Any) -> None:
+    result = hash_of(reported)
     assert (result[0], result[1], *result[3:]) == (Code.OK, 7, -1, 7)
-    run(told, compact(4))
-    assert hash_of(told, 6)[3:] == (4, 6)
-    assert hash_of(told, 3) == (Code.OUT_OF_RANGE, COMPACTED)
-    assert hash_of(told, 8) == (Code.OUT_OF_RANGE, FUTURE_REVISION)
+    run(reported, compact(4))
+    assert hash_of(reported, 6)[3:] == (4, 6)
+    assert hash_of(reported, 3) == (Code.OUT_OF_RANGE, COMPACTED)
+    assert hash_of(reported, 8) == (Code.OUT_OF_RANGE, FUTURE_REVISION)
 
 
 # Alarms

@@ -130,7 +130,7 @@ def test_the_log_refuses_calls_before_recovery_and_after_close(disk: Any) -> Non
         log.append([entry(1)], None, None)
 
 
-def long_life(log: WriteAheadLog, promised: dict[str, Any]) -> None:
+def write_roll_and_compact(log: WriteAheadLog, promised: dict[str, Any]) -> None:
     """Appends, overwrites, starts new segments and compacts. `promised` contains what the last sync
     made durable.
     """
@@ -163,7 +163,7 @@ def test_no_synced_entry_is_lost_in_a_power_failure_at_any_step(
         disk.__init__(random.Random(cut_at))
         disk.cut_power_after(cut_at)
         promised: dict[str, Any] = {}
-        if not power_cuts(lambda p=promised: long_life(open_log(disk)[0], p)):
+        if not power_cuts(lambda p=promised: write_roll_and_compact(open_log(disk)[0], p)):
             break
         disk.lose_power(keeps_nothing=True)
         check_promises(open_log(disk)[1], promised)
@@ -177,7 +177,7 @@ def test_no_synced_entry_is_lost_if_only_some_unsynced_pages_reach_the_disk(
         disk.__init__(random.Random(cut_at))
         disk.cut_power_after(cut_at)
         promised: dict[str, Any] = {}
-        if not power_cuts(lambda p=promised: long_life(open_log(disk)[0], p)):
+        if not power_cuts(lambda p=promised: write_roll_and_compact(open_log(disk)[0], p)):
             break
         disk.lose_power()
         check_promises(open_log(disk)[1], promised)

@@ -104,9 +104,9 @@ def test_a_commit_index_is_never_durable_before_the_entries_up_to_this_index(
         log = WriteAheadLog(tmp_path)
         found = log.recover()
         log.close()
-        said, base = found.committed_once, found.snapshot.index
-        assert said <= base + len(found.entries), end
-        assert all(one in committed for one in found.entries if one.index <= said), end
+        message, base = found.committed_once, found.snapshot.index
+        assert message <= base + len(found.entries), end
+        assert all(one in committed for one in found.entries if one.index <= message), end
     assert found.hard_state == (2, 0, 4)
 
 

@@ -69,8 +69,8 @@ def test_a_watch_can_continue_at_the_end_position_of_any_fragment(
     events = [event(b"a", 2), *(event(key, 3) for key in keys), event(b"g", 4)]
     view = View(in_fragments=True)
     pieces = cut(events, view, Position(2), 5)
-    told = [(keys_of(piece), piece.is_fragment, piece.end) for piece in pieces]
-    assert told == [
+    reported = [(keys_of(piece), piece.is_fragment, piece.end) for piece in pieces]
+    assert reported == [
         (b"a", False, (3, 0)),
         (b"bc", True, (3, 2)),
         (b"de", True, (3, 4)),
@@ -79,7 +79,7 @@ def test_a_watch_can_continue_at_the_end_position_of_any_fragment(
     assert [piece.revision for piece in pieces] == [2, 2, 2, 4]
     for number, piece in enumerate(pieces):
         rest = cut(events, view, piece.end, 5)
-        assert [(keys_of(it), it.is_fragment, it.end) for it in rest] == told[number + 1 :]
+        assert [(keys_of(it), it.is_fragment, it.end) for it in rest] == reported[number + 1 :]
 
 
 def test_previous_versions_are_included_only_on_request_and_count_towards_the_size(
@@ -166,7 +166,7 @@ def all_watches() -> WatchTable:
     return made
 
 
-def told(dues: Sequence[PendingEvents]) -> dict[str, tuple[bytes, Position]]:
+def reported(dues: Sequence[PendingEvents]) -> dict[str, tuple[bytes, Position]]:
     return {due.watch.owner: (b"".join(map(keys_of, due.pieces)), due.end) for due in dues}
 
 
@@ -180,7 +180,7 @@ def test_only_synced_watches_get_what_is_published(all_watches: WatchTable) -> N
         all_watches.settle(watch, watch.position)
     assert list(all_watches.ready) == [behind]
     dues = all_watches.publish([event(b"a", 6), event(b"b", 7), event(b"a", 8)], 8)
-    assert told(dues) == {"synced": (b"aba", (9, 0)), "future": (b"a", (9, 0))}
+    assert reported(dues) == {"synced": (b"aba", (9, 0)), "future": (b"a", (9, 0))}
     for due in dues:
         all_watches.settle(due.watch, due.end)
     positions = [all_watches.position_of(w).revision for w in (synced, behind, waiting, other)]
@@ -201,7 +201,7 @@ def test_ready_watches_share_a_slice_of_the_history_and_return_to_the_queue(
         all_watches.settle(watch, watch.position)
     dues, looked_at = all_watches.catch_up(iter(history), 2)
     assert looked_at == 2
-    assert told(dues) == {
+    assert reported(dues) == {
         "first": (b"ab", (5, 0)),
         "within": (b"b", (5, 0)),
         "other": (b"", (5, 0)),
@@ -225,7 +225,7 @@ def test_the_number_of_watches_that_share_a_slice_is_limited(
         watch = all_watches.add(str(number), EVERYTHING, View(), 5, 1)
         all_watches.settle(watch, watch.position)
     dues, _ = all_watches.catch_up([event(b"a", 5)], 9)
-    assert sorted(told(dues)) == ["0", "1", "2"]
+    assert sorted(reported(dues)) == ["0", "1", "2"]
 
 
 def test_equal_watches_at_one_position_share_their_pieces(all_watches: WatchTable) -> None:

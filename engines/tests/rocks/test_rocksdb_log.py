@@ -220,7 +220,7 @@ def changed(value: bytes) -> bytes:
 
 
 @pytest.mark.parametrize(
-    ("family", "place", "change", "said"),
+    ("family", "place", "change", "message"),
     [
         (LOG, 1, changed, "checksum of the entry after 1"),
         (LOG, 1, lambda _: None, "entry 3 of the log follows entry 1"),
@@ -233,7 +233,7 @@ def changed(value: bytes) -> bytes:
     ],
 )
 def test_recovery_refuses_damaged_and_missing_rows(
-    tmp_path: Path, family: str, place: int, change: Callable[[bytes], bytes | None], said: str
+    tmp_path: Path, family: str, place: int, change: Callable[[bytes], bytes | None], message: str
 ) -> None:
     with opened(tmp_path) as driver:
         log, _ = recovered(driver)
@@ -241,7 +241,7 @@ def test_recovery_refuses_damaged_and_missing_rows(
         log.append(entries(2, 4) if snapshot else entries(1, 4), (1, 1, 1), snapshot)
         key, value = list(driver.iterate(family, b"", None))[place]
         driver.write([(family, key, change(value))])
-        with pytest.raises(StorageDamaged, match=said):
+        with pytest.raises(StorageDamaged, match=message):
             RocksLog(driver).recover()
 
 

@@ -110,15 +110,15 @@ def test_a_process_killed_while_it_writes_loses_nothing_that_it_synced(
     with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True) as process:
         if process.stdout is None:
             pytest.fail("the process has no output")
-        said = 0
-        while said < 200:
-            said = int(process.stdout.readline())
+        message = 0
+        while message < 200:
+            message = int(process.stdout.readline())
         process.send_signal(signal.SIGKILL)
         # The rest of the process's output. The last line may be incomplete.
-        said = max([said, *map(int, process.stdout.read().split("\n")[:-1])])
+        message = max([message, *map(int, process.stdout.read().split("\n")[:-1])])
     found = reopened(tmp_path / "data", name)
     last = len(found.entries)
-    assert last >= said
+    assert last >= message
     assert list(found.entries) == entries(1, last)
     assert found.hard_state == (1, 1, last)
 

@@ -187,9 +187,9 @@ def test_writing_a_snapshot_can_be_stopped_and_leaves_no_file(path: Path) -> Non
             yield (b"k%09d" % place, b"", 6, 6, 1, 0)
             place += 1
 
-    told = iter([False, False, False, True])
+    reported = iter([False, False, False, True])
     with pytest.raises(WritingStopped):
-        write_snapshot(path, Files(), HEADER, endless(), (), (), lambda: next(told))
+        write_snapshot(path, Files(), HEADER, endless(), (), (), lambda: next(reported))
     assert not list(path.parent.iterdir())
 
 

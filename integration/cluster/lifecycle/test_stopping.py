@@ -71,13 +71,13 @@ def test_importing_metastore_creates_neither_a_zmq_context_nor_a_thread() -> Non
     assert shown.split() == ["None", "1"]
 
 
-def use(client: Client, endpoints: list[str], told: Any) -> None:
+def use(client: Client, endpoints: list[str], reported: Any) -> None:
     try:
         client.get("before")
     except ClientMisused as error:
-        told.put(str(error))
+        reported.put(str(error))
     with Client(endpoints) as own:
-        told.put(own.put("after", "the fork").revision)
+        reported.put(own.put("after", "the fork").revision)
 
 
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")  # forks beside threads on purpose
@@ -87,13 +87,13 @@ def test_a_forked_process_cannot_use_the_client_of_its_parent_but_can_create_its
     cluster = make_cluster(1)
     cluster.start()
     forking = multiprocessing.get_context("fork")
-    told = forking.SimpleQueue()
+    reported = forking.SimpleQueue()
     with cluster.client() as client:
         revision = client.put("before", "the fork").revision
-        worker = forking.Process(target=use, args=(client, cluster.endpoints, told))
+        worker = forking.Process(target=use, args=(client, cluster.endpoints, reported))
         worker.start()
-        assert "made before a fork; make a new one in the child" in told.get()
-        assert told.get() == revision + 1
+        assert "made before a fork; make a new one in the child" in reported.get()
+        assert reported.get() == revision + 1
         worker.join()
         assert worker.exitcode == 0
         found = client.get("after")

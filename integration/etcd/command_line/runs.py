@@ -128,7 +128,7 @@ class Run:
         if step.startswith("POST "):
             _, path, fields = self._fill(step).split(" ", 2)
             answer = post(self._cluster.members[0].client, path, json.loads(fields))
-            yield Outcome(step, 0, self._words.tell(json.dumps(answer)), "")
+            yield Outcome(step, 0, self._words.normalize(json.dumps(answer)), "")
         elif words["command"] == "end" or step.startswith("end "):
             lines = int(step[4:].rstrip("|") or 0)
             yield self._beside.pop(0).ended(self._words, lines)
@@ -250,5 +250,5 @@ class _Started:
         out, err = self.output("stdout"), self.output("stderr")
         if "protobuf" in self._command:
             out = protobuf(out, self._command)
-        told = (words.tell(text, self._command) for text in (out, err))
-        return Outcome(self._step, code, *told)
+        reported = (words.normalize(text, self._command) for text in (out, err))
+        return Outcome(self._step, code, *reported)

@@ -67,8 +67,8 @@ class GrowingEtcd:
 
     def join(self, member_id: int) -> str:
         url = f"http://{LOOPBACK}:{self._client}"
-        told = done("etcdctl", "--endpoints", self.endpoints[0], "member", "list")
-        rows = [line.split(", ") for line in told.splitlines()]
+        reported = done("etcdctl", "--endpoints", self.endpoints[0], "member", "list")
+        rows = [line.split(", ") for line in reported.splitlines()]
         members = ",".join(f"{row[2] or 'm3'}={row[3]}" for row in rows)
         command = [str(BINARIES / "etcd"), "--name", "m3", "--unsafe-no-fsync"]
         command += ["--data-dir", str(self._folder / "m3"), "--listen-client-urls", url]

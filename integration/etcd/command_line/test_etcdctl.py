@@ -57,7 +57,7 @@ def nodes(request: Any, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Na
 
 
 @pytest.fixture(scope="module")
-def told_of_etcd() -> dict[tuple[str, str], list[Outcome]]:
+def of_etcd() -> dict[tuple[str, str], list[Outcome]]:
     """Returns the stored replies of etcd, so that the second engine does not need another run."""
     return {}
 
@@ -83,21 +83,21 @@ def play(cluster: Any, version: str, scenario: str, folder: Path) -> list[Outcom
 def test_etcdctl_prints_the_same_output_as_with_etcd(
     etcd: EtcdCluster,
     nodes: NamedNodes,
-    told_of_etcd: dict[tuple[str, str], list[Outcome]],
+    of_etcd: dict[tuple[str, str], list[Outcome]],
     version: str,
     scenario: str,
     tmp_path: Path,
 ) -> None:
     with ThreadPoolExecutor() as side_by_side:
         ours = side_by_side.submit(play, nodes, version, scenario, tmp_path / "ours")
-        if (version, scenario) not in told_of_etcd:
+        if (version, scenario) not in of_etcd:
             if scenario == "members":
                 wait_until_members_may_be_added(etcd)
-            told_of_etcd[version, scenario] = play(etcd, version, scenario, tmp_path / "etcd")
-        told, expected = ours.result(), told_of_etcd[version, scenario]
+            of_etcd[version, scenario] = play(etcd, version, scenario, tmp_path / "etcd")
+        reported, expected = ours.result(), of_etcd[version, scenario]
     differing = [
         f"{one}\nof an etcd:\n{other}"
-        for one, other in zip(told, expected, strict=True)
+        for one, other in zip(reported, expected, strict=True)
         if one != other
     ]
     assert not differing, "\n\n".join(["", *differing])
@@ -108,7 +108,7 @@ def wait_until_all_hold_the_same(nodes: NamedNodes) -> None:
     endpoints = [url.removeprefix("http://") for url in nodes.etcd_endpoints]
 
     def is_so() -> bool:
-        told = [post(at, "/v3/maintenance/hashkv", {}) for at in endpoints]
-        return len({(one["header"]["revision"], one["hash"]) for one in told}) == 1
+        reported = [post(at, "/v3/maintenance/hashkv", {}) for at in endpoints]
+        return len({(one["header"]["revision"], one["hash"]) for one in reported}) == 1
 
     eventually("all members hold the same", is_so)

@@ -33,7 +33,7 @@ def table_of(printed: str) -> list[dict[str, str]]:
     return [dict(zip(rows[0], row, strict=True)) for row in rows[1:]]
 
 
-def told_by_nodes(cluster: GatewayCluster, *node_ids: int) -> list[tuple[str, ...]]:
+def from_nodes(cluster: GatewayCluster, *node_ids: int) -> list[tuple[str, ...]]:
     statuses = [cluster.status(node_id) for node_id in node_ids]
     return [
         (
@@ -45,7 +45,7 @@ def told_by_nodes(cluster: GatewayCluster, *node_ids: int) -> list[tuple[str, ..
     ]
 
 
-def told_by_etcdctl(printed: str) -> list[tuple[str, ...]]:
+def from_etcdctl(printed: str) -> list[tuple[str, ...]]:
     columns = ("ID", "IS LEADER", "RAFT TERM", "RAFT INDEX", "RAFT APPLIED INDEX")
     return [tuple(row[name] for name in columns) for row in table_of(printed)]
 
@@ -56,10 +56,10 @@ def same_status(cluster: GatewayCluster, *node_ids: int) -> int:
     """
 
     def agreed() -> int:
-        before = told_by_nodes(cluster, *node_ids)
+        before = from_nodes(cluster, *node_ids)
         printed = status(cluster, *node_ids).stdout
-        after = told_by_nodes(cluster, *node_ids)
-        if before != after or sorted(told_by_etcdctl(printed)) != sorted(before):
+        after = from_nodes(cluster, *node_ids)
+        if before != after or sorted(from_etcdctl(printed)) != sorted(before):
             return 0
         return int(before[0][2])
 
@@ -126,8 +126,8 @@ def test_a_learner_is_added_started_promoted_and_removed(
         return again.stdout
 
     # etcdctl writes an id that begins with a zero with a space instead.
-    told = eventually("it has caught up", promoted)
-    assert told.startswith(f"Member {member:>16} promoted in")
+    reported = eventually("it has caught up", promoted)
+    assert reported.startswith(f"Member {member:>16} promoted in")
     row = f"{member}, started, m3, {growing.peer_url}, {url}, false"
     eventually("it is a member as any", lambda: row in done(*at, "member", "list"))
     eventually("it serves", lambda: is_healthy(url))
@@ -145,14 +145,14 @@ def test_etcdctl_reports_and_frees_a_full_store_in_the_same_way_as_with_etcd(
     etcd = EtcdProcess(tmp_path, ["--quota-backend-bytes", str(QUOTA_BYTES)])
     try:
         ours.start_with_gateways()
-        told, expected = (
+        reported, expected = (
             play_full(endpoint, tmp_path / endpoint.rpartition(":")[2])
             for endpoint in (*ours.etcd_endpoints, f"http://{LOOPBACK}:{etcd.port}")
         )
     finally:
         etcd.stop()
         ours.end()
-    for one, other in zip(told, expected, strict=True):
+    for one, other in zip(reported, expected, strict=True):
         assert one == other
 
 

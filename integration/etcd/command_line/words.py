@@ -89,7 +89,7 @@ class Words:
         self._made = made
         self._folder = folder
 
-    def tell(self, text: str, command: Sequence[str] = ()) -> str:
+    def normalize(self, text: str, command: Sequence[str] = ()) -> str:
         if any(word in command for word in _UNORDERED):
             text = self._sorted(text)
         text = "\n".join(_log_line(line) for line in text.split("\n"))
@@ -101,8 +101,8 @@ class Words:
 
     def _sorted(self, text: str) -> str:
         """Sorts the lines by their text after replacement, not by ids."""
-        told = [self._sorted_line(line) for line in text.split("\n")]
-        return "\n".join(sorted(told, key=self._names))
+        reported = [self._sorted_line(line) for line in text.split("\n")]
+        return "\n".join(sorted(reported, key=self._names))
 
     def _sorted_line(self, line: str) -> str:
         """Sorts the lists in a line of JSON and the members in a list of NAME=URL."""
@@ -110,13 +110,13 @@ class Words:
             name, _, urls = line.partition("=")
             return f"{name}={sorted(urls.strip(chr(34)).split(','), key=self._names)}"
         try:
-            told = json.loads(line)
+            reported = json.loads(line)
         except ValueError:
             return line
-        for part in [told, *(told.values() if isinstance(told, dict) else ())]:
+        for part in [reported, *(reported.values() if isinstance(reported, dict) else ())]:
             if isinstance(part, list):
                 part.sort(key=lambda one: self._names(json.dumps(one)))
-        return json.dumps(told)
+        return json.dumps(reported)
 
     def _names(self, text: str) -> str:
         cluster = self._cluster
@@ -132,8 +132,8 @@ class Words:
                 text = re.sub(rf"\b0*{number}\b", f"ID OF {name}", text)
         text = _AUTH_REVISION.sub(lambda at: self._since(at, cluster.auth_revision, "A"), text)
         text = _REVISION.sub(lambda at: self._since(at, cluster.revision, "R"), text)
-        for what, told in _LEFT_OUT:
-            text = re.sub(what, told, text, flags=re.IGNORECASE)
+        for what, reported in _LEFT_OUT:
+            text = re.sub(what, reported, text, flags=re.IGNORECASE)
         return text
 
     def _since(self, found: "re.Match[str]", base: int, name: str) -> str:
@@ -145,12 +145,12 @@ def _log_line(line: str) -> str:
     """Keeps level, message and error of a JSON log line. Time and place in etcd's code are
     removed."""
     try:
-        told = json.loads(line)
+        reported = json.loads(line)
     except ValueError:
         return line
-    if not isinstance(told, dict) or "ts" not in told:
+    if not isinstance(reported, dict) or "ts" not in reported:
         return line
-    return json.dumps({k: told[k] for k in ("level", "msg", "error") if k in told})
+    return json.dumps({k: reported[k] for k in ("level", "msg", "error") if k in reported})
 
 
 def protobuf(text: str, command: Sequence[str]) -> str:

@@ -215,9 +215,9 @@ def test_users_have_the_same_permissions_over_grpc_and_http_as_in_etcd(
             for name, *question, answer in OURS:
                 assert ours.ask(name, *question) == answer, (name, question)
             for name, reason in REASONS.items():
-                told = ours.ask(name, WATCH, "Watch", watching(b"a", b"\0"))
-                assert told["watch_id"] == "-1"
-                assert (told["canceled"], told["cancel_reason"]) == (True, reason)
+                reported = ours.ask(name, WATCH, "Watch", watching(b"a", b"\0"))
+                assert reported["watch_id"] == "-1"
+                assert (reported["canceled"], reported["cancel_reason"]) == (True, reason)
     by_http(etcd, ours)
     ours.close()
 

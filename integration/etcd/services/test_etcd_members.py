@@ -68,8 +68,8 @@ def url_of(cluster: NodeProcesses, node_id: int) -> str:
 def named_cluster(make_cluster: Callable[..., NodeProcesses]) -> NodeProcesses:
     cluster = make_cluster(3)
     for node_id in cluster.node_ids:
-        told = ("--name", f"n{node_id}", "--etcd-advertise", f"http://h{node_id}:2379")
-        cluster.node_options[node_id] = told
+        reported = ("--name", f"n{node_id}", "--etcd-advertise", f"http://h{node_id}:2379")
+        cluster.node_options[node_id] = reported
     cluster.start()
     cluster.leader()
     return cluster
@@ -118,8 +118,8 @@ def test_a_member_is_added_started_promoted_moved_and_removed(
         cluster.kill(new)
         cluster.node_options[new] = ("--name", "number four")
         cluster.start(new)
-        told = rpc.Member(ID=new, name="number four", peerURLs=[peer])
-        await eventually("list", call, lambda found: found.members[-1] == told)
+        reported = rpc.Member(ID=new, name="number four", peerURLs=[peer])
+        await eventually("list", call, lambda found: found.members[-1] == reported)
         left = await eventually("remove", call, bool, ID=new)
         assert [member.ID for member in left.members] == [1, 2, 3]
         assert cluster.wait_gone(new) == REMOVED
@@ -159,15 +159,15 @@ async def answers(call: Call) -> list[Any]:
             found["peerURLs"] = urls
         return found | {key: value for key, value in fields.items() if key == "isLearner"}
 
-    told = [await refusal(call, method, filled(fields)) for method, fields in REFUSED]
+    reported = [await refusal(call, method, filled(fields)) for method, fields in REFUSED]
     added = await call("add", peerURLs=["http://h:1"], isLearner=True)
     shown = sorted(member.isLearner for member in added.members)
-    told.append((added.member.isLearner, added.member.name, shown))
+    reported.append((added.member.isLearner, added.member.name, shown))
     for method, fields in REFUSED_BESIDE_A_LEARNER:
-        told.append(await refusal(call, method, filled(fields, added.member.ID)))
+        reported.append(await refusal(call, method, filled(fields, added.member.ID)))
     left = await call("remove", ID=added.member.ID)
-    told.append(([member.ID == own.ID for member in left.members], left.header.revision))
-    return [*told, await refusal(call, "remove", {"ID": added.member.ID})]
+    reported.append(([member.ID == own.ID for member in left.members], left.header.revision))
+    return [*reported, await refusal(call, "remove", {"ID": added.member.ID})]
 
 
 async def refusal(call: Call, method: str, fields: dict[str, Any]) -> tuple[int, str]:

@@ -56,12 +56,12 @@ def _found(some: Iterable[Seen]) -> tuple[calls.Answer, ...]:
 def _entry(
     operation: Operation, call: calls.Call, result: calls.Result | None
 ) -> histories.Operation:
-    is_told = operation.outcome == SUCCESS
+    has_result = operation.outcome == SUCCESS
     return histories.Operation(
         client=operation.client,
         call=call,
         invoked=operation.invoked_s,
         returned=operation.returned_s,
         outcome=OUTCOMES[operation.outcome],
-        result=result if is_told else None,
+        result=result if has_result else None,
     )

@@ -60,11 +60,11 @@ def main(plan: Plan, orders: Connection) -> None:
 
 def _wait_for(orders: Connection, order: str, act: Callable[[], None]) -> None:
     try:
-        told = orders.recv()
+        reported = orders.recv()
     except EOFError:  # the parent process has exited
         os._exit(1)
-    if told != order:
-        raise ValueError(f"{told!r} instead of {order!r}")
+    if reported != order:
+        raise ValueError(f"{reported!r} instead of {order!r}")
     act()
     orders.send(True)
 

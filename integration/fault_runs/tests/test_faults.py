@@ -29,8 +29,8 @@ def test_mixed_faults_cause_no_lost_stale_or_repeated_operations(
         seed=SEED,
         pause_s_max=PAUSE_S if SECONDS < SHORT_S else 10.0,
     )
-    told: list[str] = []
-    report = run(order, told.append)
+    reported: list[str] = []
+    report = run(order, reported.append)
     assert not report.problems, report.as_text()
     assert report.rounds_judged == report.rounds > 0
     assert report.operations["put"].get("success"), report.as_text()

@@ -60,7 +60,7 @@ def contradiction_or_none(problem: Problem, initial: Mapping[str, str]) -> Contr
     for key in problem.part.keys:
         pair = _conflict(_reigns(problem, key))
         if pair is not None:
-            return _told(key, *pair)
+            return _contradiction(key, *pair)
     return None
 
 
@@ -148,7 +148,7 @@ def _conflict(reigns: list[_Reign]) -> tuple[_Reign, _Reign] | None:
     return None
 
 
-def _told(key: str, one: _Reign, other: _Reign) -> Contradiction:
+def _contradiction(key: str, one: _Reign, other: _Reign) -> Contradiction:
     extremes = []
     for reign in (one, other):
         if not reign.is_first:

@@ -181,19 +181,19 @@ def _narrowed_by(compare: Compare, entry: KeyState | None) -> KeyState | None:
 
 def _run(action: Action, steps: Sequence[Step], at: int, entries: Entries) -> State | None:
     """Runs the steps. Returns None if they contradict the result of the action."""
-    told = action.revision
+    reported = action.revision
     wrote = False
     for place, step in enumerate(steps):
         answer = action.answers[place] if action.answers else None
         slot = action.slots[step.key]
         entry = entries[slot]
         if answer is not None and not isinstance(answer, Number):
-            fits, entry = _matched(answer, entry, told)
+            fits, entry = _matched(answer, entry, reported)
             if not fits:
                 return None
             if entry is not None and entry.mod > at and not wrote:
                 at = entry.mod  # the store has at least this revision
-        own = told if told is not None else -(at + 1)
+        own = reported if reported is not None else -(at + 1)
         after = entry if isinstance(step, Get) else _written(step, entry, own)
         if isinstance(answer, Number) and (after is None or after.value != str(answer.value)):
             return None

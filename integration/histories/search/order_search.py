@@ -113,11 +113,11 @@ class Search:
         for number in sorted(window.pending, key=lambda one: tasks[one].returned):
             firsts.setdefault(tasks[number].kind, number)
         numbers = [number for number in window.pending if firsts[tasks[number].kind] == number]
-        told = [tasks[n].action.revision or math.inf for n in numbers]
-        least = min(told)
+        reported = [tasks[n].action.revision or math.inf for n in numbers]
+        least = min(reported)
         return [
             number
-            for number, revision in zip(numbers, told, strict=True)
+            for number, revision in zip(numbers, reported, strict=True)
             if number != window.must and (revision == math.inf or revision == least)
         ]
 

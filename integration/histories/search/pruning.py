@@ -37,7 +37,7 @@ class Window(NamedTuple):
 
 
 @dataclass(slots=True)
-class _Told:
+class _Reported:
     """The known facts about one key. `items` contains what clients were shown, by the sorted
     `revisions`. `writes` contains the revisions of certain writes."""
 
@@ -73,10 +73,10 @@ class Foresight:
         # The lowest revision in the results of all tasks from this number on.
         self._least_after = [math.inf] * (len(self._tasks) + 1)
         for number in reversed(range(len(self._tasks))):
-            told = self._tasks[number].action.revision
+            reported = self._tasks[number].action.revision
             least = self._least_after[number + 1]
-            self._least_after[number] = least if told is None else min(least, told)
-        self._told = _told_by_slot(problem)
+            self._least_after[number] = least if reported is None else min(least, reported)
+        self._reported = _reported_by_slot(problem)
 
     def others_come_before(self, number: int, window: Window) -> bool:
         """Returns whether another pending task must write this key between this task and the last
@@ -97,12 +97,12 @@ class Foresight:
         at, entries = state
         if self._least_after[window.end] < at:
             return True
-        if any(told.cannot_follow(entries[slot], at) for slot, told in self._told):
+        if any(reported.cannot_follow(entries[slot], at) for slot, reported in self._reported):
             return True
         for number in window.pending:
             task = self._tasks[number]
-            told = task.action.revision
-            if told is not None and told < at + bool(task.writes):
+            reported = task.action.revision
+            if reported is not None and reported < at + bool(task.writes):
                 return True
         return False
 
@@ -117,7 +117,7 @@ class Foresight:
         return False
 
 
-def _told_by_slot(problem: Problem) -> list[tuple[int, _Told]]:
+def _reported_by_slot(problem: Problem) -> list[tuple[int, _Reported]]:
     """Returns the known facts for each key of which a client was shown a revision."""
     items: defaultdict[int, dict[int, Item]] = defaultdict(dict)
     writes: defaultdict[int, list[int]] = defaultdict(list)
@@ -130,12 +130,12 @@ def _told_by_slot(problem: Problem) -> list[tuple[int, _Told]]:
         for slot, item in (*shown, *action.leaves):
             if item.mod_revision is not None:
                 items[slot].setdefault(item.mod_revision, item)
-    told = []
+    reported = []
     for slot, of_slot in items.items():
         revisions = sorted(of_slot)
         in_order = [of_slot[revision] for revision in revisions]
-        told.append((slot, _Told(revisions, in_order, sorted(writes[slot]))))
-    return told
+        reported.append((slot, _Reported(revisions, in_order, sorted(writes[slot]))))
+    return reported
 
 
 def _some_are_left(readers: list[int], place: Place) -> bool:

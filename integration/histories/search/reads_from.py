@@ -153,8 +153,8 @@ class Proof:
 
 
 def _only(numbers: Iterable[int | None]) -> int | None:
-    told = {number for number in numbers if number is not None}
-    return told.pop() if len(told) == 1 else None
+    reported = {number for number in numbers if number is not None}
+    return reported.pop() if len(reported) == 1 else None
 
 
 def _proofs(

@@ -46,50 +46,52 @@ def _explains(order: Sequence[Operation], stores: list[SequentialStore], last: i
 
 
 def _after(store: SequentialStore, operation: Operation, last: int) -> Iterator[SequentialStore]:
-    said = operation.result or Result()
-    revisions = [said.revision] if said.revision is not None else range(store.revision + 1, last)
+    message = operation.result or Result()
+    revisions = (
+        [message.revision] if message.revision is not None else range(store.revision + 1, last)
+    )
     for revision in revisions:
         after = copy.deepcopy(store)
-        if said.revision is not None:
+        if message.revision is not None:
             # Writes to other keys may have come between, so the revision may be any later one.
             if revision < store.revision:
                 return
             after.revision = revision - 1 if revision > store.revision else revision
         result = after.do(operation.call, revision)
         wrote = after.keys != store.keys or after.revision == revision
-        if said.revision is not None:
+        if message.revision is not None:
             if after.keys != store.keys and revision <= store.revision:
                 return
             after.revision = revision
-        if _fits(result, said):
+        if _fits(result, message):
             yield after
-        if said.revision is None and not wrote:
+        if message.revision is None and not wrote:
             return
 
 
-def _fits(result: Result, said: Result) -> bool:
-    if None not in (said.succeeded, result.succeeded) and said.succeeded != result.succeeded:
+def _fits(result: Result, message: Result) -> bool:
+    if None not in (message.succeeded, result.succeeded) and message.succeeded != result.succeeded:
         return False
-    if not said.answers:
+    if not message.answers:
         return True
-    return len(said.answers) == len(result.answers) and all(
-        answer is None or _is_as_told(done, answer)
-        for done, answer in zip(result.answers, said.answers, strict=True)
+    return len(message.answers) == len(result.answers) and all(
+        answer is None or _is_as_reported(done, answer)
+        for done, answer in zip(result.answers, message.answers, strict=True)
     )
 
 
-def _is_as_told(done: object, answer: object) -> bool:
+def _is_as_reported(done: object, answer: object) -> bool:
     match done, answer:
         case Found(None), Found(None):
             return True
-        case Found(item), Found(told) if item is not None and told is not None:
+        case Found(item), Found(reported) if item is not None and reported is not None:
             pairs = [
-                (item.value, told.value),
-                (item.mod_revision, told.mod_revision),
-                (item.create_revision, told.create_revision),
-                (item.version, told.version),
+                (item.value, reported.value),
+                (item.mod_revision, reported.mod_revision),
+                (item.create_revision, reported.create_revision),
+                (item.version, reported.version),
             ]
-            return all(known == said or said is None for known, said in pairs)
+            return all(known == message or message is None for known, message in pairs)
         case ((Existed() | Number()), _):
             return done == answer
     return False

@@ -102,14 +102,14 @@ class Shape:
     """The parameters of a random history.
 
     `window` is the longest duration of an operation, in units of the time between two operations.
-    `told` is the most detailed number in results: "values", "versions" or "revisions". `values` is
-    the number of different values, or 0 if each value is written once.
+    `reported` is the most detailed number in results: "values", "versions" or "revisions". `values`
+    is the number of different values, or 0 if each value is written once.
     """
 
     count: int = 100
     keys: Sequence[str] = ("x",)
     window: float = 5.0
-    told: str = "revisions"
+    reported: str = "revisions"
     values: int = 0
     unknown: float = 0.1
     failed: float = 0.05
@@ -140,7 +140,7 @@ def drawn_history(chance: random.Random, shape: Shape) -> list[Operation]:
             if chance.random() < 0.5:
                 late.append((number + chance.uniform(0, 4 * shape.window), call))
         else:
-            result = told(store.do(call), shape.told)
+            result = reported(store.do(call), shape.reported)
         client = f"c{number}"
         operations.append(
             Operation(
@@ -159,7 +159,7 @@ def drawn_call(chance: random.Random, shape: Shape, store: SequentialStore, numb
     key = chance.choice(shape.keys)
     value = str(chance.randrange(shape.values)) if shape.values else f"v{number}"
     kinds = ["get"] * 4 + ["put"] * 4 + ["delete", "swap", "swap", "create"]
-    kinds += ["version"] if shape.told != "values" else []
+    kinds += ["version"] if shape.reported != "values" else []
     kinds += ["increment"] * 4 if shape.increments else []
     kinds += ["move", "read all"] * 2 if shape.joins else []
     there = store.keys.get(key)
@@ -191,7 +191,7 @@ def drawn_call(chance: random.Random, shape: Shape, store: SequentialStore, numb
             return Txn((compare,), (Put(key, "9" if shape.increments else value),), (Get(key),))
 
 
-def told(result: Result, what: str) -> Result:
+def reported(result: Result, what: str) -> Result:
     """Removes the numbers from a result that a simpler store would not return."""
     if what == "revisions":
         return result

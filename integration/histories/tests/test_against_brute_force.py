@@ -10,7 +10,7 @@ from dataclasses import replace
 
 import pytest
 from brute_force import has_an_order
-from sequential_store import Shape, drawn_history, told
+from sequential_store import Shape, drawn_history, reported
 
 from metastore.histories import Found, Item, Operation, Outcome, Result, Txn, check
 from metastore.histories.calls import done_steps
@@ -20,14 +20,14 @@ from metastore.histories.search.linearizability import check_linearizability
 COUNT = int(os.environ.get("METASTORE_HISTORIES", "150"))
 SMALL = {"count": 5, "unknown": 0.25, "failed": 0.1, "window": 2.0}
 SHAPES = {
-    "values": Shape(told="values", **SMALL),
-    "few values": Shape(told="values", values=2, **SMALL),
-    "versions": Shape(told="versions", values=2, **SMALL),
-    "increments": Shape(told="values", increments=True, **SMALL),
-    "two keys": Shape(told="values", keys=("x", "y"), joins=True, **SMALL),
-    "two keys with versions": Shape(told="versions", keys=("x", "y"), joins=True, **SMALL),
-    "revisions": Shape(told="revisions", values=3, **SMALL),
-    "two keys with revisions": Shape(told="revisions", keys=("x", "y"), joins=True, **SMALL),
+    "values": Shape(reported="values", **SMALL),
+    "few values": Shape(reported="values", values=2, **SMALL),
+    "versions": Shape(reported="versions", values=2, **SMALL),
+    "increments": Shape(reported="values", increments=True, **SMALL),
+    "two keys": Shape(reported="values", keys=("x", "y"), joins=True, **SMALL),
+    "two keys with versions": Shape(reported="versions", keys=("x", "y"), joins=True, **SMALL),
+    "revisions": Shape(reported="revisions", values=3, **SMALL),
+    "two keys with revisions": Shape(reported="revisions", keys=("x", "y"), joins=True, **SMALL),
 }
 
 
@@ -92,7 +92,7 @@ def test_the_search_agrees_with_a_check_of_every_possible_order(name: str) -> No
             assert not findings, where
         # For a write without a reply, the search has only bounds for the revision. It may then
         # accept an invalid history, but never refuse a valid one.
-        elif shape.told != "revisions" or not _has_unknown(operations):
+        elif shape.reported != "revisions" or not _has_unknown(operations):
             assert findings, where
         bad += not expected
     assert COUNT // 20 < bad < COUNT - COUNT // 20  # enough of both kinds were drawn
@@ -108,7 +108,7 @@ def test_a_valid_history_is_still_valid_without_its_revisions() -> None:
         operations = spoilt(drawn_history(chance, SHAPES["revisions"]), chance)
         if not check_linearizability(History.of(*operations)):
             fewer = [
-                one if one.result is None else replace(one, result=told(one.result, "values"))
+                one if one.result is None else replace(one, result=reported(one.result, "values"))
                 for one in operations
             ]
             assert not check_linearizability(History.of(*fewer)), f"draw {number}"

@@ -60,7 +60,7 @@ def test_a_violation_that_only_the_search_detects_is_reported_with_a_short_histo
 
 
 def test_an_undecided_check_is_reported_as_undecided_and_not_as_ok() -> None:
-    shape = Shape(count=60, window=20, told="values", values=2)
+    shape = Shape(count=60, window=20, reported="values", values=2)
     operations = drawn_history(random.Random("undecided"), shape)
     verdict = check(History.of(*operations), steps_max=5)
     assert not verdict.is_ok
@@ -145,7 +145,7 @@ def test_invalid_random_histories_still_contain_a_violation_after_shrinking() ->
     count = 0
     for number in range(30):
         chance = random.Random(f"shrunk {number}")
-        operations = drawn_history(chance, Shape(count=40, told="values", values=3, window=2))
+        operations = drawn_history(chance, Shape(count=40, reported="values", values=3, window=2))
         reads = [n for n, one in enumerate(operations) if isinstance(one.call, Get) and one.result]
         first, second = sorted(chance.sample(reads, 2))
         changed = list(operations)
@@ -161,7 +161,7 @@ def test_invalid_random_histories_still_contain_a_violation_after_shrinking() ->
 
 
 def test_the_linearizability_check_reports_its_progress() -> None:
-    told = []
+    reported = []
     history = History.of(put("a", 0, 1, "1"), ok("a", 0, 1, Get("y"), found(None)))
-    check_linearizability(history, on_part=lambda done, parts: told.append((done, parts)))
-    assert told == [(0, 2), (1, 2), (2, 2)]
+    check_linearizability(history, on_part=lambda done, parts: reported.append((done, parts)))
+    assert reported == [(0, 2), (1, 2), (2, 2)]

@@ -32,7 +32,7 @@ def problem(*operations: Operation, changes: tuple[Change, ...] = ()) -> Problem
     return problem_of(part, {}, {"x": [(50.0, change) for change in changes]})
 
 
-def told(at: float, revision: int) -> Operation:
+def reported(at: float, revision: int) -> Operation:
     return ok("a", at, at + 0.5, Put("x", f"{revision}"), Result(revision=revision))
 
 
@@ -49,7 +49,7 @@ NOTHING_LEFT_BEFORE = Window([], -1, 0)
 
 
 def test_a_state_after_the_revision_of_a_remaining_operation_is_excluded() -> None:
-    made = problem(told(0, 7), told(5, 9))
+    made = problem(reported(0, 7), reported(5, 9))
     pending = Window([0], 0, 1)
     assert not is_hopeless(made, 6, None, pending)
     assert is_hopeless(made, 7, None, pending)  # a write needs a revision of its own
@@ -58,7 +58,7 @@ def test_a_state_after_the_revision_of_a_remaining_operation_is_excluded() -> No
 
 
 def test_a_state_whose_version_cannot_reach_that_of_a_later_read_is_excluded() -> None:
-    made = problem(told(0, 7), told(1, 9), shown(2, 9, 5, 6))
+    made = problem(reported(0, 7), reported(1, 9), shown(2, 9, 5, 6))
     end = Window([], -1, 2)
 
     def with_version(version: int) -> bool:
@@ -108,7 +108,7 @@ def test_a_write_with_an_unknown_outcome_counts_as_successful_if_a_read_returned
 
 def test_a_write_with_an_unknown_outcome_ended_before_its_watch_event() -> None:
     change = Change(key="x", value="9", mod_revision=9, create_revision=9, version=1)
-    made = problem(unknown("u", 0, Put("x", "9")), told(60, 11), changes=(change,))
+    made = problem(unknown("u", 0, Put("x", "9")), reported(60, 11), changes=(change,))
     assert not made.optional
     assert (made.tasks[0].returned, made.tasks[0].action.revision) == (50.0, 9)
 
@@ -140,8 +140,8 @@ def test_a_read_value_proves_no_write_of_a_key_that_is_also_incremented() -> Non
 
 def test_a_transaction_is_not_a_reader_of_a_value_that_was_written_by_itself() -> None:
     call = Txn((), (Put("x", "2"), Get("x")))
-    told_itself = ok("a", 0, 1, call, Result((None, Found(Item("2"))), True))
-    made = problem(told_itself, read("b", 2, 3, "2"))
+    with_result = ok("a", 0, 1, call, Result((None, Found(Item("2"))), True))
+    made = problem(with_result, read("b", 2, 3, "2"))
     assert made.readers == {("x", "2"): [1]}
 
 

@@ -22,11 +22,11 @@ SHAPES = {
     "revisions": (Shape(count=1500, window=10), 15),
     "revisions, many at once": (Shape(count=600, window=40), 15),
     "revisions, keys joined": (Shape(count=1000, window=10, keys=("x", "y"), joins=True), 15),
-    "values": (Shape(count=1500, window=10, told="values"), 15),
-    "half of it unknown": (Shape(count=1500, window=5, told="values", unknown=0.5), 100),
-    "versions": (Shape(count=300, window=6, told="versions"), 100),
-    "few values": (Shape(count=300, window=4, told="values", values=4), 100),
-    "increments": (Shape(count=300, window=4, told="values", increments=True), 100),
+    "values": (Shape(count=1500, window=10, reported="values"), 15),
+    "half of it unknown": (Shape(count=1500, window=5, reported="values", unknown=0.5), 100),
+    "versions": (Shape(count=300, window=6, reported="versions"), 100),
+    "few values": (Shape(count=300, window=4, reported="values", values=4), 100),
+    "increments": (Shape(count=300, window=4, reported="values", increments=True), 100),
 }
 
 
@@ -71,7 +71,7 @@ def test_the_search_confirms_every_violation_that_the_quick_check_detects() -> N
     count = 0
     for number in range(60):
         chance = random.Random(f"quick {number}")
-        operations = drawn_history(chance, Shape(count=12, told="values", window=3))
+        operations = drawn_history(chance, Shape(count=12, reported="values", window=3))
         reads = [n for n, one in enumerate(operations) if isinstance(one.call, Get) and one.result]
         if len(reads) > 1:
             first, second = chance.sample(reads, 2)

@@ -47,15 +47,15 @@ class Agent:
         self.under_way = 0  # operations that have not ended
         self._network = network
         self._endpoints = list(endpoints)
-        self._lives = 0
-        self._begin_life()
+        self._starts = 0
+        self._start_process()
 
-    def _begin_life(self) -> None:
-        self._lives += 1
+    def _start_process(self) -> None:
+        self._starts += 1
         endpoints = self._endpoints
         self.chance.shuffle(endpoints)
         environment = ClientEnvironment(
-            self.simulation, self._network, f"{self.name}.{self._lives}"
+            self.simulation, self._network, f"{self.name}.{self._starts}"
         )
         self.driver = Driver(environment, Discovery(endpoints, False))
         self.turning = Turning(self.simulation, self.driver)
@@ -65,7 +65,7 @@ class Agent:
         """Continues as a new client with new connections, another session, and possibly other
         nodes."""
         self.close()
-        self._begin_life()
+        self._start_process()
 
     def close(self) -> None:
         self.turning.streams.clear()

@@ -24,7 +24,7 @@ from metastore.transport.protocol.envelope import ReadLevel
 CLOCK_S_MAX = 1000.0
 
 
-class Nobody:
+class NoWaiter:
     """Replaces the condition on which a second thread would wait. A simulation has only one
     thread."""
 
@@ -67,8 +67,8 @@ class ClientEnvironment:
         event while another call waits, because both run in the same thread."""
         return object()
 
-    def make_condition(self, lock: threading.Lock) -> Nobody:
-        return Nobody()
+    def make_condition(self, lock: threading.Lock) -> NoWaiter:
+        return NoWaiter()
 
     def keep(self, driver: Driver, lease: Lease) -> "Keeping":
         if self._turning is None:

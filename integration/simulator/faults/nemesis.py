@@ -25,17 +25,17 @@ class Nemesis:
         cluster: SimulatedCluster,
         options: Options,
         skip: Collection[int] = (),
-        tell: Callable[[str], None] = lambda line: None,
+        report: Callable[[str], None] = lambda line: None,
     ) -> None:
-        """`skip` contains the numbers of faults to leave out. `tell` is called with a line of text
-        when a fault begins and when it ends."""
+        """`skip` contains the numbers of faults to leave out. `report` is called with a line of
+        text when a fault begins and when it ends."""
         self.faults: list[tuple[int, float, str]] = []  # (number, simulated time, description)
         self._simulation = simulation
         self._cluster = cluster
         self._options = options
         self._chance = simulation.chance("nemesis")
         self._skip = frozenset(skip)
-        self._tell = tell
+        self._report = report
         self._drawn_count = 0
         self._mends: dict[int, Callable[[], None]] = {}
         self._is_on = False
@@ -68,7 +68,7 @@ class Nemesis:
             mend = HARMS[kind](harm)
             if harm.what:
                 self.faults.append((number, self._simulation.now, f"{kind}: {harm.what}"))
-                self._tell(f"fault {number}, {kind}: {harm.what}")
+                self._report(f"fault {number}, {kind}: {harm.what}")
             if mend is not None:
                 self._mends[number] = mend
                 self._simulation.after(lasting_s, lambda: self._mend(number), "nemesis mends")
@@ -78,4 +78,4 @@ class Nemesis:
         mend = self._mends.pop(number, None)
         if mend is not None:
             mend()
-            self._tell(f"fault {number} is mended")
+            self._report(f"fault {number} is mended")

@@ -35,10 +35,10 @@ def _stop(harm: Harm) -> Mend:
         return None
     node.stop()
     harm.what = f"node {node.node_id} is asked to stop"
-    life = node.life
+    process = node.process
 
     def start() -> None:
-        if node.is_running and node.life is life:
+        if node.is_running and node.process is process:
             harm.cluster.simulation.after(STOP_LOOK_S, start, "waits for a node to stop")
         else:
             harm.start_again(node)

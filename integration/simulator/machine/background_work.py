@@ -20,8 +20,8 @@ WORK_S_MAX = 0.2
 class SimulatedWork:
     """The background work of one process of one node."""
 
-    def __init__(self, life: SimulatedProcess, chance: random.Random) -> None:
-        self._life = life
+    def __init__(self, process: SimulatedProcess, chance: random.Random) -> None:
+        self._process = process
         self._chance = chance
         self._running: Counter[str] = Counter()
         self._is_closing = False
@@ -34,7 +34,7 @@ class SimulatedWork:
             self._running[name] -= 1
             done(result)
 
-        self._life.after(self._chance.random() * WORK_S_MAX, run, name)
+        self._process.after(self._chance.random() * WORK_S_MAX, run, name)
 
     def count(self, name: str) -> int:
         return self._running[name]

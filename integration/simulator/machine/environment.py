@@ -89,7 +89,7 @@ class SimulatedDiskThread:
         report: Report,
         settings: Settings,
         disk: Disk,
-        life: SimulatedProcess,
+        process: SimulatedProcess,
         clock: Callable[[], float],
         on_appending: Callable[[Append], None],
         on_durable: Callable[[Sequence[StorageAppend]], None],
@@ -106,7 +106,7 @@ class SimulatedDiskThread:
         self.outstanding = 0
         self._report = report
         self._disk = disk
-        self._life = life
+        self._process = process
         self._on_appending = on_appending
         self._on_durable = on_durable
         self._jobs: list[Append | Compact] = []
@@ -128,7 +128,7 @@ class SimulatedDiskThread:
         if self._jobs and not self._is_busy:
             self._is_busy = True
             self._group, self._jobs = self._jobs, []
-            self._life.after(self._disk.latency_s(), self._work, "writes")
+            self._process.after(self._disk.latency_s(), self._work, "writes")
 
     def _work(self) -> None:
         jobs, self._group = self._group, []
@@ -198,7 +198,7 @@ class SimulatedEnvironment:
         node_id: int,
         networks: Networks,
         disk: Disk,
-        life: SimulatedProcess,
+        process: SimulatedProcess,
         clock: Callable[[], float],
         chance: Chance,
         *,
@@ -212,7 +212,7 @@ class SimulatedEnvironment:
         self._node_id = node_id
         self._networks = networks
         self._disk = disk
-        self._life = life
+        self._process = process
         self._on_arrival = on_arrival
         self._on_appending = on_appending
         self._on_durable = on_durable
@@ -228,7 +228,7 @@ class SimulatedEnvironment:
             report,
             settings,
             self._disk,
-            self._life,
+            self._process,
             self.clock,
             self._on_appending,
             self._on_durable,
@@ -244,7 +244,7 @@ class SimulatedEnvironment:
         security: NodeSecurity | None,
     ) -> SimulatedSockets:
         ids = (identity.cluster_id, identity.node_id, identity.directory_id, identity.incarnation)
-        networks, life, disk = self._networks, self._life, self._disk
+        networks, process, disk = self._networks, self._process, self._disk
         peers = SimulatedPeers(ids, settings.peer_bind, networks.peers)
         clients = SimulatedClients(networks.clients, settings.client_bind)
         peers.on_arrival = clients.on_arrival = self._on_arrival
@@ -254,11 +254,11 @@ class SimulatedEnvironment:
             settings.data_dir / RECEIVED_FOLDER,
             disk,
             networks.snapshots,
-            life,
+            process,
             prepare=prepare,
             on_received=lambda sender, facts, path: inbox.put(Received(sender, facts, path)),
         )
-        sender = SimulatedSender(ids, self._node_id, disk, networks.snapshots, life)
+        sender = SimulatedSender(ids, self._node_id, disk, networks.snapshots, process)
         return SimulatedSockets(peers, clients, sender, receiver)
 
     def make_registrar(
@@ -270,7 +270,13 @@ class SimulatedEnvironment:
         security: NodeSecurity | None,
     ) -> SimulatedRegistrar:
         return SimulatedRegistrar(
-            cluster_id, own, addresses, inbox.put, self._networks.clients, self._life, self._node_id
+            cluster_id,
+            own,
+            addresses,
+            inbox.put,
+            self._networks.clients,
+            self._process,
+            self._node_id,
         )
 
     def tidy_memory(self) -> None:

@@ -41,10 +41,10 @@ class Watchers(Protocol):
     def on_end(self, node: "SimulatedNode", error: BaseException | None) -> None: ...
 
 
-def open_engine(node: "SimulatedNode", life: SimulatedProcess) -> tuple[Store, DurableLog]:
+def open_engine(node: "SimulatedNode", process: SimulatedProcess) -> tuple[Store, DurableLog]:
     """Opens the engine as node/process.py does, but on the simulated disk of the machine."""
     disk, path = node.disk, node.settings.data_dir
-    work = SimulatedWork(life, node.chance)
+    work = SimulatedWork(process, node.chance)
     if node.settings.engine == "rocksdb":
         database = disk.driver(path / "rocksdb" / "database")
         rocks = RocksStore(
@@ -79,7 +79,7 @@ class SimulatedNode:
         self.chance = simulation.chance(f"node {self.node_id}")
         self.disk = SimulatedDisk(simulation.chance(f"disk {self.node_id}"))
         self.loop: NodeLoop | None = None
-        self.life: SimulatedProcess | None = None
+        self.process: SimulatedProcess | None = None
         self.starts = 0
         self.ended_by: BaseException | None = None  # the error that ended the last process, if any
         self._identity = self._new_identity()
@@ -134,11 +134,11 @@ class SimulatedNode:
 
     @property
     def is_running(self) -> bool:
-        return self.life is not None
+        return self.process is not None
 
     @property
     def is_asleep(self) -> bool:
-        return self.life is not None and self.life.is_asleep
+        return self.process is not None and self.process.is_asleep
 
     @property
     def real(self) -> Node:
@@ -152,25 +152,27 @@ class SimulatedNode:
     def start(self) -> None:
         """Starts the node. If the start fails, the node is stopped and `ended_by` contains the
         error. Raises RuntimeError if the node already runs."""
-        if self.life is not None:
+        if self.process is not None:
             raise RuntimeError(f"node {self.node_id} runs already")
         self.starts += 1
         self.ended_by = None
         self._identity = replace(self._identity, incarnation=self.starts)
-        self.life = life = SimulatedProcess(self.simulation, f"node {self.node_id}", self._on_error)
+        self.process = process = SimulatedProcess(
+            self.simulation, f"node {self.node_id}", self._on_error
+        )
         self._turn_is_due, self._next_turn_s = False, -1.0
-        life.after(0.0, self._begin, "starts")
+        process.after(0.0, self._begin, "starts")
 
     def _begin(self) -> None:
-        life = self.life
-        if life is None:
+        process = self.process
+        if process is None:
             return
-        store, raft_log = self._open_engine(self, life)
+        store, raft_log = self._open_engine(self, process)
         environment = SimulatedEnvironment(
             self.node_id,
             self._networks,
             self.disk,
-            life,
+            process,
             self.clock,
             random.Random(self.chance.getrandbits(64)),
             on_arrival=self._wake_loop,
@@ -192,10 +194,10 @@ class SimulatedNode:
         self._after_turn(loop)
 
     def _wake_loop(self) -> None:
-        if self.life is not None and self.loop is not None and not self._turn_is_due:
+        if self.process is not None and self.loop is not None and not self._turn_is_due:
             self._turn_is_due = True
             delay_s = self.chance.random() * self._processor.wake_s_max
-            self.life.after(delay_s, self._turn, "turns")
+            self.process.after(delay_s, self._turn, "turns")
 
     def _turn(self) -> None:
         loop = self.loop
@@ -213,10 +215,10 @@ class SimulatedNode:
         if loop.has_more or loop.node.sockets.clients.has_more:  # type: ignore[attr-defined]
             self._wake_loop()
         next_turn_s = loop.next_turn_s
-        if next_turn_s != self._next_turn_s and self.life is not None:
+        if next_turn_s != self._next_turn_s and self.process is not None:
             self._next_turn_s = next_turn_s
             delay_s = max(0.0, next_turn_s - self.clock()) / self._rate
-            self.life.after(delay_s + 1e-9, lambda: self._on_time(next_turn_s), "tick")
+            self.process.after(delay_s + 1e-9, lambda: self._on_time(next_turn_s), "tick")
 
     def _on_time(self, next_turn_s: float) -> None:
         if next_turn_s == self._next_turn_s:  # otherwise a turn since then has set another time
@@ -247,20 +249,20 @@ class SimulatedNode:
         self._identity = self._new_identity()
 
     def sleep(self) -> None:
-        if self.life is not None:
-            self.life.sleep()
+        if self.process is not None:
+            self.process.sleep()
 
     def wake(self) -> None:
-        if self.life is not None:
-            self.life.wake()
+        if self.process is not None:
+            self.process.wake()
 
     def _die(self) -> None:
         """Ends the process at once. None of its scheduled events run."""
-        life, loop = self.life, self.loop
-        if life is None:
+        process, loop = self.process, self.loop
+        if process is None:
             return
-        life.end()
-        self.life = self.loop = None
+        process.end()
+        self.process = self.loop = None
         if loop is not None:
             for part in (loop.node.sockets.peers, loop.node.sockets.clients):
                 part.close()

@@ -37,7 +37,7 @@ class SimulatedRegistrar:
         addresses: Callable[[], Sequence[str]],
         report: Callable[[Report], None],
         network: ClientNetwork,
-        life: SimulatedProcess,
+        process: SimulatedProcess,
         machine: int,
     ) -> None:
         self._cluster_id = cluster_id
@@ -45,7 +45,7 @@ class SimulatedRegistrar:
         self._addresses = addresses
         self._report = report
         self._network = network
-        self._life = life
+        self._process = process
         self._machine = machine
         self._request = encode_join(own)
         self._waiting: list[str] = []
@@ -67,7 +67,7 @@ class SimulatedRegistrar:
         self._request = encode_join(self._own_record, founding)
         if not self._is_asking:
             self._is_asking, self._is_search = True, is_search
-            self._life.after(0.0, self._next, "registers")
+            self._process.after(0.0, self._next, "registers")
 
     def close(self) -> None:
         self._is_asking = False
@@ -91,16 +91,18 @@ class SimulatedRegistrar:
                     return
             if self._attempt:
                 self._attempt = 0
-                self._life.after(PAUSE_S, self._next, "registers again")
+                self._process.after(PAUSE_S, self._next, "registers again")
                 return
         if not self._waiting:
-            self._life.after(PAUSE_S, self._next, "registers again")
+            self._process.after(PAUSE_S, self._next, "registers again")
             return
         self._attempt += 1
         address, number = self._waiting.pop(0), self._attempt
         channel = self._network.connect(f"node {self._machine}", address, self._machine)
         self._channel = channel
-        channel.on_change = lambda: self._life.after(0.0, self._read, "hears of its registration")
+        channel.on_change = lambda: self._process.after(
+            0.0, self._read, "hears of its registration"
+        )
         hello = envelope.encode_hello(_HELLO, self._cluster_id)
         join = envelope.encode_request_frame(_JOIN, int(ReadLevel.LINEARIZABLE), self._request)
         # The frames are sent after the connection is established, because earlier frames would be
@@ -109,13 +111,13 @@ class SimulatedRegistrar:
         def send() -> None:
             channel.send([hello, join])
 
-        self._life.after(0.01, send, "registration leaves")
+        self._process.after(0.01, send, "registration leaves")
 
         def give_up() -> None:
             if self._channel is channel and self._attempt == number:
                 self._next()
 
-        self._life.after(PATIENCE_S, give_up, "registration takes long")
+        self._process.after(PATIENCE_S, give_up, "registration takes long")
 
     def _end_round(self) -> None:
         if self._is_search:

@@ -60,14 +60,14 @@ class SimulatedReceiver:
         folder: Path,
         disk: FileSpace,
         network: SnapshotNetwork,
-        life: SimulatedProcess,
+        process: SimulatedProcess,
         *,
         prepare: Prepare,
         on_received: OnReceived,
     ) -> None:
         self.address = address
         self.is_open = True
-        self._life = life
+        self._process = process
         self._admission = PeerVerifier(ids[0], ids[1], {})
         self._folder = folder
         self._disk = disk
@@ -110,7 +110,9 @@ class SimulatedReceiver:
             done(False, "another snapshot is being prepared")
             return
         self._is_busy = True
-        self._life.after(0.0, lambda: self._receive(verdict, meta, data, done), "snapshot arrives")
+        self._process.after(
+            0.0, lambda: self._receive(verdict, meta, data, done), "snapshot arrives"
+        )
 
     def _receive(
         self, sender: int, meta: dict[str, Any], data: bytes, done: Callable[[bool, str], None]
@@ -138,7 +140,7 @@ class SimulatedReceiver:
             done(True, "")
 
         delay_s = self._network.chance.uniform(0.001, 0.05)
-        self._life.after(delay_s, prepare, "snapshot is prepared")
+        self._process.after(delay_s, prepare, "snapshot is prepared")
 
     def _count(self, event: str) -> None:
         self._counts[event] = self._counts.get(event, 0) + 1
@@ -153,9 +155,9 @@ class SimulatedSender:
         machine: int,
         disk: FileSpace,
         network: SnapshotNetwork,
-        life: SimulatedProcess,
+        process: SimulatedProcess,
     ) -> None:
-        self._life = life
+        self._process = process
         self._header = Header(*ids)
         self._machine = machine
         self._disk = disk
@@ -185,7 +187,7 @@ class SimulatedSender:
             nonlocal is_finished
             if self._is_open and not is_finished:
                 is_finished = True
-                self._life.after(0.0, lambda: on_done(ok, reason), "snapshot transfer ends")
+                self._process.after(0.0, lambda: on_done(ok, reason), "snapshot transfer ends")
 
         def read() -> None:
             try:
@@ -196,7 +198,7 @@ class SimulatedSender:
                 return
             self._travel(peer_id, address, meta, data, finish)
 
-        self._life.after(self._network.chance.uniform(0.0001, 0.005), read, "snapshot is read")
+        self._process.after(self._network.chance.uniform(0.0001, 0.005), read, "snapshot is read")
 
     def _travel(
         self,
@@ -212,7 +214,7 @@ class SimulatedSender:
             if not self._is_open:
                 return
             # A receiver that has ended or is paused does not respond.
-            self._life.after(STALL_S, lambda: finish(False, "stalled"), "snapshot stalls")
+            self._process.after(STALL_S, lambda: finish(False, "stalled"), "snapshot stalls")
             receiver = network.receivers.get(address)
             is_lost = network.chance.random() < network.conditions.snapshot_loss
             if receiver is None or is_lost or network.is_cut(self._machine, machine):

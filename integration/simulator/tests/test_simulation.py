@@ -39,33 +39,33 @@ def test_random_numbers_of_one_component_do_not_change_those_of_another_componen
 
 def test_a_paused_process_runs_its_missed_events_when_resumed() -> None:
     simulation, seen = Simulation(1), list[int]()
-    life = SimulatedProcess(simulation, "node 1", lambda error: None)
-    life.after(1.0, lambda: seen.append(1), "one")
-    life.after(2.0, lambda: seen.append(2), "two")
-    life.sleep()
+    process = SimulatedProcess(simulation, "node 1", lambda error: None)
+    process.after(1.0, lambda: seen.append(1), "one")
+    process.after(2.0, lambda: seen.append(2), "two")
+    process.sleep()
     simulation.run_for(5.0)
     assert seen == []
-    life.wake()
+    process.wake()
     simulation.run_for(0.1)
     assert seen == [1, 2]
 
 
 def test_scheduled_events_of_an_ended_process_do_not_run() -> None:
     simulation, seen = Simulation(1), list[int]()
-    life = SimulatedProcess(simulation, "node 1", lambda error: None)
-    life.after(1.0, lambda: seen.append(1), "one")
-    life.end()
+    process = SimulatedProcess(simulation, "node 1", lambda error: None)
+    process.after(1.0, lambda: seen.append(1), "one")
+    process.end()
     simulation.run_for(5.0)
     assert seen == []
 
 
 def test_an_error_in_a_simulated_process_is_reported_to_its_machine() -> None:
-    simulation, told = Simulation(1), list[BaseException]()
-    life = SimulatedProcess(simulation, "node 1", told.append)
+    simulation, reported = Simulation(1), list[BaseException]()
+    process = SimulatedProcess(simulation, "node 1", reported.append)
 
     def fail() -> None:
         raise ValueError("broken")
 
-    life.after(1.0, fail, "fails")
+    process.after(1.0, fail, "fails")
     simulation.run_for(5.0)
-    assert [str(error) for error in told] == ["broken"]
+    assert [str(error) for error in reported] == ["broken"]

@@ -93,13 +93,13 @@ class Capture:
         watched = sorted({*self._ports, self._end.getsockname()[1]})
         ports = " or ".join(f"port {port}" for port in watched)
         command = ["dumpcap", "-q", "-P", "-i", INTERFACE, "-B", "64", "-w", str(self._file)]
-        said = self._file.with_suffix(".txt")
-        with said.open("wb") as output:
+        message = self._file.with_suffix(".txt")
+        with message.open("wb") as output:
             self._dumpcap = subprocess.Popen(
                 [*command, "-f", f"tcp and ({ports})"], stdout=output, stderr=output
             )
         # dumpcap prints the file name as soon as it captures.
-        eventually("dumpcap captures", lambda: b"File:" in said.read_bytes())
+        eventually("dumpcap captures", lambda: b"File:" in message.read_bytes())
 
     def _last_packet(self) -> None:
         """Waits until dumpcap has written a marker packet that was sent after all other packets.

@@ -300,7 +300,7 @@ def test_each_node_has_an_etcd_gateway_if_requested() -> None:
         (url,) = cluster.etcd_endpoints
         assert url.startswith("http://127.0.0.1:")
 
-        def told() -> str:
+        def reported() -> str:
             return str(cluster.status(1)["members"][0]["client_urls"])
 
-        cluster.wait_for("etcd's clients are told of it", lambda: told() == url)
+        cluster.wait_for("etcd's clients are told of it", lambda: reported() == url)

@@ -69,7 +69,7 @@ def test_settings_become_flags() -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "told"),
+    ("name", "reported"),
     [
         ("engine", r"the cluster itself sees to it \(engine\)"),
         ("members", "the number of nodes"),
@@ -78,8 +78,10 @@ def test_settings_become_flags() -> None:
         ("quota-bytes", "write 'quota_bytes'"),
     ],
 )
-def test_settings_that_the_cluster_controls_are_refused_with_advice(name: str, told: str) -> None:
-    with pytest.raises(ValueError, match=f"setting '{name}': .*{told}"):
+def test_settings_that_the_cluster_controls_are_refused_with_advice(
+    name: str, reported: str
+) -> None:
+    with pytest.raises(ValueError, match=f"setting '{name}': .*{reported}"):
         check_settings({name: "x"})
 
 

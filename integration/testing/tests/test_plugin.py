@@ -116,9 +116,9 @@ class Stub:
 
 @pytest.fixture
 def done(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    told: list[str] = []
-    monkeypatch.setattr(sharing, "LocalCluster", lambda **options: Stub(options["nodes"], told))
-    return told
+    reported: list[str] = []
+    monkeypatch.setattr(sharing, "LocalCluster", lambda **options: Stub(options["nodes"], reported))
+    return reported
 
 
 def test_only_the_two_most_recently_used_kinds_of_clusters_are_kept(

@@ -69,15 +69,17 @@ def test_a_comparison_detects_a_split_and_whether_a_majority_is_still_possible(
 def test_with_readable_digests_only_a_minority_of_the_voters_can_be_wrong() -> None:
     for voters in (1, 2, 3, 4, 5):
         for answers in product((None, X, Y, NEWER), repeat=voters):
-            given = {place: said for place, said in enumerate(answers, 1) if said is not None}
+            given = {
+                place: message for place, message in enumerate(answers, 1) if message is not None
+            }
             comparison = compared(given, voters)
             assert len(comparison.odd()) * 2 < voters or not comparison.odd()
             assert not (comparison.odd() and comparison.is_split)
             assert comparison.is_split or not comparison.is_hopeless
             if comparison.is_hopeless:
                 rest = {place: X for place in range(1, voters + 1) if place not in given}
-                for place, said in rest.items():
-                    comparison.add(place, said)
+                for place, message in rest.items():
+                    comparison.add(place, message)
                 assert comparison.right_or_none() is None, "it was said that nothing could help"
 
 

@@ -11,11 +11,13 @@ from metastore.node.raft.messages import Heartbeat
 REPORT = Report(1, 1 << 40, 7, bytes(range(16)))
 
 
-@pytest.mark.parametrize("told", [REPORT, Report(65535, 1, 1, bytes(16)), Wish()])
-def test_reports_and_comparison_requests_survive_encoding_and_decoding(told: Report | Wish) -> None:
-    payload = encode(told)
+@pytest.mark.parametrize("reported", [REPORT, Report(65535, 1, 1, bytes(16)), Wish()])
+def test_reports_and_comparison_requests_survive_encoding_and_decoding(
+    reported: Report | Wish,
+) -> None:
+    payload = encode(reported)
     assert is_report(payload)
-    assert decode(payload) == told
+    assert decode(payload) == reported
 
 
 def test_reports_and_raft_messages_are_not_confused() -> None:
@@ -60,7 +62,7 @@ def test_a_randomly_changed_report_is_refused_or_decoded_without_loss() -> None:
         for _ in range(chance.randint(1, 4)):
             payload[chance.randrange(len(payload))] = chance.randrange(256)
         try:
-            told = decode(bytes(payload[: chance.choice((40, 40, chance.randrange(41)))]))
+            reported = decode(bytes(payload[: chance.choice((40, 40, chance.randrange(41)))]))
         except MalformedMessage:
             continue
-        assert encode(told) == bytes(payload)
+        assert encode(reported) == bytes(payload)

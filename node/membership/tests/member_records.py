@@ -63,8 +63,8 @@ def join(
     client_urls: str = "",
 ) -> Change:
     number = directory(node_id) if directory_id is None else directory_id
-    told = (number, name, client_urls)
-    return (ChangeKind.JOIN, node_id, role, *places(node_id, host), *told)
+    reported = (number, name, client_urls)
+    return (ChangeKind.JOIN, node_id, role, *places(node_id, host), *reported)
 
 
 def promote(node_id: int) -> Change:

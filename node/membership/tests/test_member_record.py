@@ -28,8 +28,8 @@ def test_all_founders_but_learners_vote_and_the_order_of_the_list_does_not_matte
 
 
 def test_an_encoded_record_decodes_to_the_same_record() -> None:
-    told = record(9, "learner", priority=4, name="nine", client_urls="http://h9:2379")
-    made = three().changed(JOINT, put=[told], removed=[2], index=7)
+    reported = record(9, "learner", priority=4, name="nine", client_urls="http://h9:2379")
+    made = three().changed(JOINT, put=[reported], removed=[2], index=7)
     assert (made.leaving, made.index) == ((2,), 7)
     assert Membership.decode(made.encode()) == made
 

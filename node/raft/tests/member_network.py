@@ -241,7 +241,7 @@ class MemberNetwork:
         """
         if not self._is_admission_checked:
             return True
-        known = server.told or server.directories
+        known = server.announced or server.directories
         return known.get(other.id, 0) in (0, other.disk.directory_id)
 
     def _maybe_ask(self, server: MemberServer) -> None:
@@ -251,13 +251,13 @@ class MemberNetwork:
         member that could send it a newer one.
         """
         server.silent_ticks = 0 if server.core.leader_id else server.silent_ticks + 1
-        if server.told and server.applied_index >= server.told_index:
-            server.told = {}
+        if server.announced and server.applied_index >= server.announced_index:
+            server.announced = {}
         leader = self.leader
         if self._is_asked and leader is not None and server.silent_ticks > ASKED_AFTER_TICKS:
             is_reached = not {(server.id, leader.id), (leader.id, server.id)} & self._cut
             if is_reached and leader.applied_index > server.applied_index:
-                server.told, server.told_index = leader.directories, leader.applied_index
+                server.announced, server.announced_index = leader.directories, leader.applied_index
 
     # Scenes
 

@@ -103,8 +103,8 @@ class MemberServer:
         self.settings = settings
         self.starts = 0
         self.term_seen = 0
-        self.told: dict[int, int] = {}  # received from a leader; newer than `directories`
-        self.told_index = self.silent_ticks = 0
+        self.announced: dict[int, int] = {}  # received from a leader; newer than `directories`
+        self.announced_index = self.silent_ticks = 0
         self.is_running = self.is_paused = False
         self.dies_at: Stage | None = None
         self.start()
@@ -115,7 +115,7 @@ class MemberServer:
         self.is_running, self.is_paused, self.dies_at = True, False, None
         self.sent: list[Message] = []
         self.commit_seen = 0
-        self.told, self.silent_ticks = {}, 0
+        self.announced, self.silent_ticks = {}, 0
         self._held: HardState | None = None  # a commit index that is not written yet
         self._load(self.disk.written.snapshot())
         config: dict[str, Any] = {

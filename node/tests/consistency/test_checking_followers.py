@@ -74,10 +74,10 @@ CHECK = schema.encode_internal(5, [(int(Op.CHECK),)])
 
 def test_a_follower_sends_its_digest_to_the_leader(follower: Checked) -> None:
     follower.tick()
-    follower.told.clear()
+    follower.reported.clear()
     index = follow(follower, CHECK)
     follower.own()
-    ((to, report),) = follower.told
+    ((to, report),) = follower.reported
     assert isinstance(report, Report)
     assert (to, report.index, report.term) == (2, index, 5)
     assert report.value != UNREADABLE
@@ -85,7 +85,7 @@ def test_a_follower_sends_its_digest_to_the_leader(follower: Checked) -> None:
 
 def test_a_follower_requests_one_check_after_it_has_caught_up(follower: Checked) -> None:
     follower.tick(5)
-    assert follower.told == [(2, Wish())]
+    assert follower.reported == [(2, Wish())]
 
 
 def test_a_follower_requests_no_check_by_default(
@@ -94,7 +94,7 @@ def test_a_follower_requests_no_check_by_default(
     one = Checked(make_runtime((1, 2, 3)), settings)
     one.node.step(Heartbeat(sender=2, to=1, term=5, commit_index=1, read_sequence=0))
     one.tick(5)
-    assert one.told == []
+    assert one.reported == []
 
 
 def test_a_follower_computes_no_digest_for_checks_from_before_it_caught_up(
@@ -122,9 +122,9 @@ def test_a_node_without_a_leader_has_not_caught_up(
 
 def test_a_digest_for_a_check_of_an_earlier_term_is_not_sent(follower: Checked) -> None:
     follower.tick()
-    follower.told.clear()
+    follower.reported.clear()
     follower.checking.on_digest(digest(7, 4))
-    assert follower.told == []
+    assert follower.reported == []
 
 
 def test_a_digest_covers_the_member_list_without_names_and_addresses(one: Checked) -> None:

@@ -210,14 +210,14 @@ def test_the_status_contains_the_duration_of_the_longest_turn_of_the_loop(
     loop: NodeLoop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """This value shows whether missing heartbeats are caused by a blocked loop."""
-    node, told = loop.node, list[int]()
+    node, reported = loop.node, list[int]()
 
     def take_long() -> bool:
         loop._turn_began -= 7.0
         return True
 
     def close(_: float) -> None:
-        told.append(details_of(node).counters["loop.lag_ms_max"])
+        reported.append(details_of(node).counters["loop.lag_ms_max"])
         closing(DISK_CLOSE_S)
 
     closing = node.close
@@ -225,7 +225,7 @@ def test_the_status_contains_the_duration_of_the_longest_turn_of_the_loop(
     monkeypatch.setattr(loop._shutdown, "stop_at", 0.0)
     monkeypatch.setattr(loop._shutdown, "is_due", take_long)
     loop.run()
-    assert 7000 <= told[0] < 60_000
+    assert 7000 <= reported[0] < 60_000
 
 
 def test_the_status_shows_an_empty_log_as_soon_as_a_snapshot_replaces_the_log(
@@ -279,23 +279,23 @@ def test_the_delay_of_a_late_tick_is_recorded(
 def test_objects_are_excluded_from_garbage_collection_after_a_snapshot_is_saved(
     loop: NodeLoop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    node, told = loop.node, []
-    monkeypatch.setattr(node.environment, "tidy_memory", lambda: told.append("saved"))
+    node, reported = loop.node, []
+    monkeypatch.setattr(node.environment, "tidy_memory", lambda: reported.append("saved"))
     loop._on_item(Saved(None))
     loop.request_stop()
     assert loop.run() is ExitCode.OK
-    assert told == ["saved"]
+    assert reported == ["saved"]
 
 
 def test_a_peer_is_reported_as_unreachable_if_an_append_to_it_was_not_sent(
     loop: NodeLoop, monkeypatch: pytest.MonkeyPatch
 ) -> None:  # H1
-    node, told = loop.node, list[int]()
+    node, reported = loop.node, list[int]()
     node.disk.start()
-    monkeypatch.setattr(node.core, "report_unreachable", told.append)
+    monkeypatch.setattr(node.core, "report_unreachable", reported.append)
     node.outbox.add(AppendEntries(sender=1, to=2, term=1, prev_log_index=0, prev_log_term=0))
     loop._turn()
-    assert told == [2]
+    assert reported == [2]
     assert node.sockets.peers.counters()["dropped"] == {0: {"unknown peer": 1}}
     loop.end()
 

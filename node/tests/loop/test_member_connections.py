@@ -37,8 +37,8 @@ class Recorded:
     def receiver(self) -> "Recorded":
         return self
 
-    def set_members(self, *told: Any) -> None:
-        *addresses, directories, removed = told
+    def set_members(self, *reported: Any) -> None:
+        *addresses, directories, removed = reported
         if addresses:
             (self.dialled,) = addresses
         self.let_in.append((directories, removed))
@@ -65,35 +65,35 @@ MEMBERS = first_membership([record(1), record(2, directory_id=77), record(3, "wi
 
 
 def test_a_new_member_list_is_passed_to_all_sockets_and_to_the_status() -> None:
-    told = Recorded()
-    following(1, told).follow(MEMBERS)
-    assert told.dialled == {2: ["tcp://h2:1"], 3: ["tcp://h3:1"]}
+    reported = Recorded()
+    following(1, reported).follow(MEMBERS)
+    assert reported.dialled == {2: ["tcp://h2:1"], 3: ["tcp://h3:1"]}
     # The sockets for peers and for snapshots must accept and refuse the same nodes.
-    assert told.let_in == [({2: 77, 3: 0}, frozenset())] * 2
-    assert told.foundings == [MEMBERS.founding] * 3  # peers, and both directions of snapshots
-    assert told.witnesses == [{3}] * 3  # outbox, snapshots and core
-    assert told.shown == [MEMBERS.infos()]
+    assert reported.let_in == [({2: 77, 3: 0}, frozenset())] * 2
+    assert reported.foundings == [MEMBERS.founding] * 3  # peers, and both directions of snapshots
+    assert reported.witnesses == [{3}] * 3  # outbox, snapshots and core
+    assert reported.shown == [MEMBERS.infos()]
 
 
 def test_a_removed_member_is_neither_dialled_nor_accepted() -> None:
-    told = Recorded()
-    follower = following(1, told)
+    reported = Recorded()
+    follower = following(1, reported)
     follower.follow(MEMBERS)
     without = first_membership([record(1), record(2, directory_id=77)], 1)
     follower.follow(without.changed(without.configuration, removed=[3], index=9))
-    assert set(told.dialled) == {2}
-    assert told.let_in[-2:] == [({2: 77}, {3})] * 2
-    assert told.witnesses[-1] == frozenset()
+    assert set(reported.dialled) == {2}
+    assert reported.let_in[-2:] == [({2: 77}, {3})] * 2
+    assert reported.witnesses[-1] == frozenset()
 
 
 def test_a_joining_node_uses_the_members_from_the_leader_until_its_own_list_is_newer() -> None:
-    told = Recorded()
-    joiner = following(4, told)
+    reported = Recorded()
+    joiner = following(4, reported)
     joiner.on_leader_members(MEMBERS.infos(), 1)
-    assert set(told.dialled) == {1, 2, 3}
-    assert told.foundings == [None, None], "it has no log, and no snapshot to send"
-    assert told.let_in == [({1: 0, 2: 77, 3: 0}, frozenset())] * 2
-    assert told.shown == [], "the status tells of the record"
+    assert set(reported.dialled) == {1, 2, 3}
+    assert reported.foundings == [None, None], "it has no log, and no snapshot to send"
+    assert reported.let_in == [({1: 0, 2: 77, 3: 0}, frozenset())] * 2
+    assert reported.shown == [], "the status tells of the record"
     later = first_membership([record(1), record(4)], 12)
     joiner.follow(later)
-    assert set(told.dialled) == {1}
+    assert set(reported.dialled) == {1}

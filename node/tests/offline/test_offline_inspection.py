@@ -85,8 +85,8 @@ def test_inspect_shows_the_members_after_the_last_committed_entry(tmp_path: Path
     assert found["member"][1]["directory_id"] == "abc"
     assert (found["member"][1]["snapshot"], found["member"][1]["priority"]) == ("tcp://a:4", 7)
     assert found["removed"] == [{"node_ids": [9]}]
-    [[said]] = found["entry"][-3]["requests"]
-    assert said == (
+    [[message]] = found["entry"][-3]["requests"]
+    assert message == (
         "members: add learner 4; 4 is a witness at tcp://a:1, tcp://a:2, tcp://a:3, tcp://a:4 "
         "(directory abc, priority 7); 9 is gone for ever"
     )
@@ -192,4 +192,4 @@ def test_an_entry_is_described_even_if_it_cannot_be_decoded(
 ) -> None:
     found = ["; ".join(request) for request in requests_of(entry)]
     assert len(found) == len(words)
-    assert all(expected in said for expected, said in zip(words, found, strict=True))
+    assert all(expected in message for expected, message in zip(words, found, strict=True))

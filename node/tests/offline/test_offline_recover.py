@@ -134,16 +134,16 @@ def test_the_recovery_plan_describes_the_existing_data_and_the_possible_losses(
         plan = recovery.plan
     assert (plan.last_index, plan.last_term, plan.commit_index) == (LAST_INDEX + 2, 3, LAST_INDEX)
     assert [member.node_id for member in plan.others] == [2, 3]
-    said = "\n".join(plan.sentences())
-    assert "voters so far: 1, 2, 3" in said
-    assert f"its log goes to index {LAST_INDEX + 2} of term 3" in said
-    assert f"committed for certain: up to index {LAST_INDEX}" in said
-    assert "kept: the 2 entries after that" in said
-    assert "lost: whatever 2, 3 acknowledged and this node does not have" in said
-    assert f"all after index {LAST_INDEX + 2}, if anything" in said
-    assert "removed permanently: 2, 3, 9" in said
-    assert "are gone from this disk" not in said
-    assert "fenced" not in said
+    message = "\n".join(plan.sentences())
+    assert "voters so far: 1, 2, 3" in message
+    assert f"its log goes to index {LAST_INDEX + 2} of term 3" in message
+    assert f"committed for certain: up to index {LAST_INDEX}" in message
+    assert "kept: the 2 entries after that" in message
+    assert "lost: whatever 2, 3 acknowledged and this node does not have" in message
+    assert f"all after index {LAST_INDEX + 2}, if anything" in message
+    assert "removed permanently: 2, 3, 9" in message
+    assert "are gone from this disk" not in message
+    assert "fenced" not in message
 
 
 def test_the_recovery_plan_names_lost_entries_and_their_indexes_are_not_used_again(
@@ -152,8 +152,10 @@ def test_the_recovery_plan_names_lost_entries_and_their_indexes_are_not_used_aga
     path = make(tmp_path / "data", "memory")
     append(path, [], commit=LAST_INDEX + 40)
     with open_recovery(path, NODE_ID, quiet) as recovery:
-        said = "\n".join(recovery.plan.sentences())
-        assert f"entries {LAST_INDEX + 3} to {LAST_INDEX + 40}, which were committed once" in said
+        message = "\n".join(recovery.plan.sentences())
+        assert (
+            f"entries {LAST_INDEX + 3} to {LAST_INDEX + 40}, which were committed once" in message
+        )
         assert recovery.plan.after.index == LAST_INDEX + 40 + INDEX_MARGIN
         recovery.carry_out()
     with started(path, "memory") as (_, found):

@@ -68,10 +68,10 @@ def test_a_recovery_that_crashes_after_installing_the_new_state_takes_effect(
 ) -> None:
     path = make(tmp_path / "data", engine)
     crashing_at(monkeypatch, "after")
-    with pytest.raises(EndMissing, match="node 1 IS recovered") as told:
+    with pytest.raises(EndMissing, match="node 1 IS recovered") as reported:
         run(path)
     (kept,) = path.glob("before-recovery-*")
-    assert f"the directory as it was: {kept};" in str(told.value)
+    assert f"the directory as it was: {kept};" in str(reported.value)
     with started(path, engine) as (store, found):
         assert found.membership.removed == (2, 3, 9)
         assert found.mirror.initial_state()[0].term == TERM + 2

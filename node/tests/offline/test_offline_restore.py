@@ -162,16 +162,16 @@ def test_sessions_are_not_restored(backup: Path, tmp_path: Path, engine: str) ->
 
 
 def test_every_member_gets_the_same_state_whatever_its_engine(backup: Path, tmp_path: Path) -> None:
-    said = []
+    message = []
     for engine in ENGINES:
         for node_id in MEMBERS:
             path = tmp_path / f"{engine}-{node_id}"
             make(backup, path, engine, node_id)
             found = list(verify_directory(path, quiet, cluster_id=NEW_CLUSTER, node_id=node_id))
             assert {finding.verdict for finding in found} == {Verdict.SOUND}
-            said.append([finding.sentence for finding in found if finding.part == "state"])
-    assert len(said) == 6
-    assert all(one == said[0] for one in said)
+            message.append([finding.sentence for finding in found if finding.part == "state"])
+    assert len(message) == 6
+    assert all(one == message[0] for one in message)
 
 
 def test_the_identity_of_a_restored_directory_names_the_new_cluster_and_requires_a_log(

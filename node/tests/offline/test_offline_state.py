@@ -48,7 +48,7 @@ def test_a_consistent_state_is_described() -> None:
 
 
 @pytest.mark.parametrize(
-    ("wrong", "said"),
+    ("wrong", "message"),
     [
         (held(MemoryRecords([A, B]), revision=2), "b'b' has a version of revision 3 after 0"),
         (held(MemoryRecords([A, B]), compacted=4), "compacted at 4, newest is 3"),
@@ -59,8 +59,8 @@ def test_a_consistent_state_is_described() -> None:
         (held(Wrong([A, B], changes=[A])), "the history has 1 changes after revision 0"),
     ],
 )
-def test_an_inconsistent_state_is_reported_with_the_reason(wrong: Held, said: str) -> None:
-    with pytest.raises(StorageDamaged, match=said.replace("(", r"\(")):
+def test_an_inconsistent_state_is_reported_with_the_reason(wrong: Held, message: str) -> None:
+    with pytest.raises(StorageDamaged, match=message.replace("(", r"\(")):
         check_state(wrong, quiet)
 
 

@@ -72,11 +72,11 @@ def test_verify_reports_the_revision_and_the_number_of_keys_of_the_stored_state(
 
 
 def test_both_engines_report_the_same_state_with_the_same_hash(tmp_path: Path) -> None:
-    said = []
+    message = []
     for engine in ENGINES:
         path = make_directory(tmp_path / engine, engine, snapshot_after=len(entries()))
-        said.append([finding.sentence for finding in findings(path) if finding.part == "state"])
-    assert said[0] == said[1]
+        message.append([finding.sentence for finding in findings(path) if finding.part == "state"])
+    assert message[0] == message[1]
 
 
 @engines
@@ -193,7 +193,7 @@ def test_a_directory_with_an_unexpected_cluster_or_node_id_is_reported(
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "message"),
     [
         ("{}", "is not an identity file"),
         (None, "has no file 'identity'"),
@@ -201,7 +201,7 @@ def test_a_directory_with_an_unexpected_cluster_or_node_id_is_reported(
         ("sqlite", "unknown engine 'sqlite'"),
     ],
 )
-def test_a_wrong_identity_file_is_found(tmp_path: Path, text: str | None, said: str) -> None:
+def test_a_wrong_identity_file_is_found(tmp_path: Path, text: str | None, message: str) -> None:
     path = make_directory(tmp_path / "data", "memory")
     identity = path / "identity"
     if text is None:
@@ -212,7 +212,7 @@ def test_a_wrong_identity_file_is_found(tmp_path: Path, text: str | None, said: 
         identity.write_text(identity.read_text().replace('"memory"', f'"{text}"'))
     ((part, sentence),) = damages(path)
     assert part == "identity"
-    assert said in sentence
+    assert message in sentence
 
 
 def test_a_missing_log_is_reported(tmp_path: Path) -> None:
@@ -314,14 +314,14 @@ def test_a_missing_snapshot_is_reported_if_the_log_begins_after_it(tmp_path: Pat
 
 
 @pytest.mark.parametrize(
-    ("entry_type", "data", "said"),
+    ("entry_type", "data", "message"),
     [
         (9, b"", "is of the unknown type 9"),
         (2, b"\0\5", "a configuration change is cut short at 2 bytes"),
     ],
 )
 def test_an_entry_that_no_node_can_apply_is_found_by_its_index(
-    tmp_path: Path, entry_type: int, data: bytes, said: str
+    tmp_path: Path, entry_type: int, data: bytes, message: str
 ) -> None:
     path = make_directory(tmp_path / "data", "memory")
     log = WriteAheadLog(path / "wal")
@@ -331,7 +331,7 @@ def test_an_entry_that_no_node_can_apply_is_found_by_its_index(
     ((part, sentence),) = damages(path)
     assert part == "log"
     assert sentence.startswith(f"entry {LAST_INDEX + 1}")
-    assert said in sentence
+    assert message in sentence
 
 
 # --- a backup alone

@@ -65,13 +65,13 @@ class Store:
 class Leases:
     def __init__(self) -> None:
         self.due: list[int] = []
-        self.to_tell: list[tuple[int, int]] = []
+        self.to_report: list[tuple[int, int]] = []
 
     def expired(self, count_max: int) -> list[int]:
         return self.due[:count_max]
 
     def checkpoints(self, count_max: int) -> list[tuple[int, int]]:
-        return self.to_tell[:count_max]
+        return self.to_report[:count_max]
 
 
 class Bench:
@@ -183,7 +183,7 @@ def test_one_entry_expires_a_limited_number_of_leases(bench: Bench) -> None:
 
 
 def test_all_proposals_of_one_tick_share_one_entry(bench: Bench) -> None:
-    bench.leases.due, bench.leases.to_tell = [7], [(8, 50)]
+    bench.leases.due, bench.leases.to_report = [7], [(8, 50)]
     bench.store.size_bytes, bench.store.revision = 1001, 500
     assert bench.tick() == [
         (EXPIRE, 7, 70),
@@ -198,7 +198,7 @@ def test_during_the_corrupt_alarm_the_leader_proposes_only_quota_alarms(bench: B
     """An operation that would be refused must not be proposed. Otherwise the leader would repeat it
     at every tick.
     """
-    bench.leases.due, bench.leases.to_tell = [7], [(8, 50)]
+    bench.leases.due, bench.leases.to_report = [7], [(8, 50)]
     bench.store.revision, bench.store.size_bytes = 500, 1001
     bench.store.alarms = [int(Alarm.CORRUPT)]
     assert bench.tick() == [(ALARM, int(Alarm.NOSPACE), True)]

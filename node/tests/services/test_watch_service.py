@@ -93,15 +93,15 @@ def test_events_contain_the_previous_version_only_if_requested(bench: Bench) -> 
     bench.flush()
     bench.take()
     bench.commit(put(b"k", b"b"), delete_range(b"k"), put(b"k", b"c"))
-    told: dict[int, list[str]] = {}
+    reported: dict[int, list[str]] = {}
     for _, request_id, _, events in bench.take():
-        told.setdefault(request_id, []).extend(events)
-    assert told[1] == ["k=b@3", "k gone@4", "k=c@5"]
-    assert told[2] == ["k=b@3 (was a)", "k gone@4 (was b)", "k=c@5"]
-    assert told[3] == told[2]
+        reported.setdefault(request_id, []).extend(events)
+    assert reported[1] == ["k=b@3", "k gone@4", "k=c@5"]
+    assert reported[2] == ["k=b@3 (was a)", "k gone@4 (was b)", "k=c@5"]
+    assert reported[3] == reported[2]
     bench.watch(4, start=3, flags=WatchFlag.PREV_KV)
     bench.flush()
-    assert bench.take()[1:] == [("events", 4, 5, told[2])]
+    assert bench.take()[1:] == [("events", 4, 5, reported[2])]
 
 
 def test_a_watch_with_filters_receives_only_the_remaining_events(bench: Bench) -> None:

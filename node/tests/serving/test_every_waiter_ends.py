@@ -31,7 +31,7 @@ from metastore.transport.protocol.envelope import ErrorCode, ReadLevel
 MakeRuntime = Callable[..., Runtime]
 THREE = (1, 2, 3)
 SEEDS = 40
-TELLING_SEED = 17
+REVEALING_SEED = 17
 # An isolated leader detects the lack of replies at its second check. A read that was requested
 # before then waits for its own timeout.
 ENDS_WITHIN_TICKS = 2 * ELECTION_TICKS + READ_TIMEOUT_TICKS
@@ -43,7 +43,7 @@ class Client:
     def __init__(self, node: Runtime) -> None:
         self.node = node
         self.asked = 0
-        self.told: Counter[int] = Counter()
+        self.reported: Counter[int] = Counter()
         self.codes: dict[int, ErrorCode | None] = {}  # None: success
         self.hints: dict[int, int] = {}
         self.loop: Any = SimpleNamespace(node=node, _last_led_term=0)
@@ -69,7 +69,7 @@ class Client:
             NodeLoop._on_leadership_changed(self.loop)
         for answer in node.answers():
             number = answer.request_id
-            self.told[number] += 1
+            self.reported[number] += 1
             is_error = isinstance(answer, envelope.Error)
             self.codes[number] = ErrorCode(answer.code) if is_error else None
             self.hints[number] = answer.leader_id if is_error else 0
@@ -82,7 +82,7 @@ class Client:
 
     @property
     def unanswered(self) -> list[int]:
-        return [number for number in range(1, self.asked + 1) if not self.told[number]]
+        return [number for number in range(1, self.asked + 1) if not self.reported[number]]
 
 
 # B7
@@ -113,7 +113,7 @@ def test_a_leader_without_a_quorum_refuses_requests_and_names_no_leader(leader: 
         3: ErrorCode.UNAVAILABLE,
     }
     assert set(client.hints.values()) == {0}
-    assert client.told == Counter([1, 2, 3])
+    assert client.reported == Counter([1, 2, 3])
 
 
 def test_a_lease_read_is_not_served_once_the_followers_may_have_elected_another_leader(
@@ -174,7 +174,7 @@ def test_a_write_whose_entry_a_snapshot_replaced_ends_with_an_unknown_outcome(
 ) -> None:
     client = a_snapshot_swallows_what_was_proposed(leader, tmp_path / "snapshot")
     assert client.codes == dict.fromkeys((1, 2, 3), ErrorCode.OUTCOME_UNKNOWN)
-    assert client.told == Counter([1, 2, 3])
+    assert client.reported == Counter([1, 2, 3])
     assert len(leader.writes.pending) == 0
 
 
@@ -275,12 +275,12 @@ def test_every_request_gets_exactly_one_reply_during_random_events(
     fate.run()
     client, node = fate.client, fate.node
     assert client.unanswered == []
-    assert set(client.told.values()) <= {1}
+    assert set(client.reported.values()) <= {1}
     assert (len(node.writes.pending), len(node.reads.pending)) == (0, 0)
 
 
 def test_the_random_events_cause_every_kind_of_reply(make_runtime: MakeRuntime) -> None:
-    fate = Fate(make_runtime(THREE), TELLING_SEED)
+    fate = Fate(make_runtime(THREE), REVEALING_SEED)
     fate.run()
     assert set(fate.client.codes.values()) == {
         None,
@@ -295,6 +295,6 @@ def test_twin_requests_stay_unanswered_without_give_up_or_without_expire(
     owner: type, line: str, make_runtime: MakeRuntime, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(owner, line, lambda handler, *reason: None)
-    fate = Fate(make_runtime(THREE), TELLING_SEED)
+    fate = Fate(make_runtime(THREE), REVEALING_SEED)
     fate.run()
     assert fate.client.unanswered

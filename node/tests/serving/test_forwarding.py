@@ -22,7 +22,7 @@ from metastore.transport.limits import PEER_PAYLOAD_BYTES_MAX
 from metastore.transport.protocol import envelope
 from metastore.transport.protocol.envelope import ErrorCode, Request
 
-LIFE, OTHER_LIFE = frames.life_of(77, 1), frames.life_of(77, 2)
+INSTANCE_ID, OTHER_INSTANCE_ID = frames.instance_id_of(77, 1), frames.instance_id_of(77, 2)
 FOLLOWER, LEADER = 2, 3
 USER = "k" * 40
 
@@ -34,7 +34,7 @@ class Follower:
         self.node = node
         self.sent: list[frames.Forwarded] = []
         self.is_connected = True
-        self.forwarder = Forwarder(node.core, LIFE, node.replies, self._send, 1)
+        self.forwarder = Forwarder(node.core, INSTANCE_ID, node.replies, self._send, 1)
         self.follow(LEADER)
 
     def _send(self, node_id: int, payload: bytes) -> bool:
@@ -82,16 +82,22 @@ class Leader:
         return True
 
     def accept(
-        self, first: int, count: int, *, start: int = 1, term: int = 0, life: bytes = LIFE
+        self,
+        first: int,
+        count: int,
+        *,
+        start: int = 1,
+        term: int = 0,
+        instance_id: bytes = INSTANCE_ID,
     ) -> list[int]:
         """Sends a payload to the leader. Returns the numbers of the accepted requests."""
         rows = [frames.ForwardedRequest(CLIENT, USER, put(n)) for n in range(count)]
-        requests = frames.Requests(life, term or self.node.core.term, start, first, rows)
+        requests = frames.Requests(instance_id, term or self.node.core.term, start, first, rows)
         return [message.frame.request_id for message in self.clients.accept(FOLLOWER, requests)]
 
     def message(self) -> ClientMessage:
         row = frames.ForwardedRequest(CLIENT, USER, put(1))
-        requests = frames.Requests(LIFE, self.node.core.term, 1, 1, [row])
+        requests = frames.Requests(INSTANCE_ID, self.node.core.term, 1, 1, [row])
         [message] = self.clients.accept(FOLLOWER, requests)
         return message
 
@@ -113,10 +119,10 @@ def test_requests_after_a_lost_one_are_refused_until_the_follower_starts_a_new_s
 ) -> None:
     assert leading.accept(1, 1) == [1]
     assert leading.accept(3, 1) == []
-    assert leading.sent == [frames.Lost(LIFE, 2, 3)]
+    assert leading.sent == [frames.Lost(INSTANCE_ID, 2, 3)]
     assert leading.accept(2, 1) == []  # this request was only late, but the follower has refused it
     assert leading.accept(4, 1) == []
-    assert leading.sent[1:] == [frames.Lost(LIFE, 4, 4)]
+    assert leading.sent[1:] == [frames.Lost(INSTANCE_ID, 4, 4)]
     assert leading.accept(5, 1, start=5) == [5]
 
 
@@ -131,7 +137,7 @@ def test_the_numbers_of_forwarded_requests_start_again_after_a_restart_of_the_fo
     leading: Leader,
 ) -> None:
     assert leading.accept(1, 5) == [1, 2, 3, 4, 5]
-    assert leading.accept(1, 1, life=OTHER_LIFE) == [1]
+    assert leading.accept(1, 1, instance_id=OTHER_INSTANCE_ID) == [1]
 
 
 def test_a_forwarded_request_contains_the_key_of_its_client(leading: Leader) -> None:
@@ -154,7 +160,7 @@ def test_all_replies_of_a_turn_are_sent_to_the_follower_in_one_payload(leading: 
         replying(identity, [answer])
     replying(CLIENT, answers)
     leading.clients.flush()
-    assert leading.sent == [frames.Answers(LIFE, answers)]
+    assert leading.sent == [frames.Answers(INSTANCE_ID, answers)]
     assert mine == [CLIENT]
 
 
@@ -175,24 +181,24 @@ def test_a_client_gets_the_leaders_answer_under_its_own_request_id(follower: Fol
     assert (first.start, first.first, second.start, second.first) == (1, 1, 1, 3)
     assert [row.client for row in first.requests] == [CLIENT] * 2
     refusal = envelope.encode_error(2, ErrorCode.PERMISSION_DENIED, "no")
-    told = [envelope.encode_results_frame(1, b"r", 7), refusal]
-    follower.forwarder.on_answers(frames.Answers(LIFE, told))
-    follower.forwarder.on_answers(frames.Answers(LIFE, told))
+    reported = [envelope.encode_results_frame(1, b"r", 7), refusal]
+    follower.forwarder.on_answers(frames.Answers(INSTANCE_ID, reported))
+    follower.forwarder.on_answers(frames.Answers(INSTANCE_ID, reported))
     assert [frame.request_id for frame in follower.node.answers()] == [70, 71]
 
 
 def test_a_follower_ignores_replies_to_its_previous_process(follower: Follower) -> None:
     follower.ask(70)
-    told = frames.Answers(OTHER_LIFE, [envelope.encode_results_frame(1, b"r", 7)])
-    follower.forwarder.on_answers(told)
-    follower.forwarder.on_lost(frames.Lost(OTHER_LIFE, 1, 1))
+    reported = frames.Answers(OTHER_INSTANCE_ID, [envelope.encode_results_frame(1, b"r", 7)])
+    follower.forwarder.on_answers(reported)
+    follower.forwarder.on_lost(frames.Lost(OTHER_INSTANCE_ID, 1, 1))
     assert follower.node.answers() == []
 
 
 def test_a_forwarded_request_that_was_lost_is_refused_as_unavailable(follower: Follower) -> None:
     follower.ask(70)
     follower.ask(71)
-    follower.forwarder.on_lost(frames.Lost(LIFE, 2, 2))
+    follower.forwarder.on_lost(frames.Lost(INSTANCE_ID, 2, 2))
     [refused] = errors(follower.node)
     assert (refused.request_id, refused.code) == (71, ErrorCode.UNAVAILABLE)
     assert follower.ask(72).start == 3
@@ -224,8 +230,8 @@ def test_replies_of_the_previous_leader_are_accepted_for_a_limited_time(follower
     follower.follow(2)
     assert follower.ask(72).start == 3
     follower.tick(FAREWELL_TICKS)
-    told = frames.Answers(LIFE, [envelope.encode_results_frame(1, b"r", 7)])
-    follower.forwarder.on_answers(told)
+    reported = frames.Answers(INSTANCE_ID, [envelope.encode_results_frame(1, b"r", 7)])
+    follower.forwarder.on_answers(reported)
     assert results(follower.node) == [70]
     follower.tick(1)
     [unknown] = errors(follower.node)
@@ -256,8 +262,8 @@ def test_a_follower_limits_the_size_of_unanswered_forwarded_requests(follower: F
     follower.ask(*range(10), data=b"x" * (UNANSWERED_BYTES_MAX // 4))
     requests = [row for sent in follower.sent for row in sent.requests]  # type: ignore[union-attr]
     assert len(requests) == 4
-    told = [envelope.encode_results_frame(number, b"r", 7) for number in range(1, 5)]
-    follower.forwarder.on_answers(frames.Answers(LIFE, told))
+    reported = [envelope.encode_results_frame(number, b"r", 7) for number in range(1, 5)]
+    follower.forwarder.on_answers(frames.Answers(INSTANCE_ID, reported))
     follower.forwarder.flush()
     assert follower.last().first > 4
 
@@ -274,5 +280,5 @@ def test_a_forwarded_reply_of_an_unexpected_type_is_malformed(follower: Follower
     follower.ask(70)
     greeting = envelope.encode_welcome(1, 5, 3, 3, [])
     with pytest.raises(MalformedMessage):
-        follower.forwarder.on_answers(frames.Answers(LIFE, [greeting]))
+        follower.forwarder.on_answers(frames.Answers(INSTANCE_ID, [greeting]))
     assert len(follower.forwarder) == 1

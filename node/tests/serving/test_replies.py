@@ -18,7 +18,7 @@ CORE: Any = SimpleNamespace(
 WAITERS = ((b"client-1", 7), (b"client-2", 8))
 
 
-def said(replies: Replies) -> dict[bytes, list[envelope.NodeFrame]]:
+def message(replies: Replies) -> dict[bytes, list[envelope.NodeFrame]]:
     got: dict[bytes, list[envelope.NodeFrame]] = {}
 
     def decode(identity: bytes, frames: list[bytes]) -> None:
@@ -31,7 +31,7 @@ def said(replies: Replies) -> dict[bytes, list[envelope.NodeFrame]]:
 def test_each_waiting_request_gets_its_own_results_and_the_term_of_the_node() -> None:
     replies = Replies(CORE)
     replies.answer(WAITERS, (b"one", b"two"))
-    assert said(replies) == {
+    assert message(replies) == {
         b"client-1": [Results(7, b"one", 5)],
         b"client-2": [Results(8, b"two", 5)],
     }
@@ -43,9 +43,9 @@ def test_fewer_results_than_waiting_requests_raise_an_error() -> None:
 
 
 def test_a_refusal_contains_the_leader_for_every_waiting_request(leader: Runtime) -> None:
-    said(leader.replies)
+    message(leader.replies)
     leader.replies.refuse(WAITERS, ErrorCode.UNAVAILABLE, "not now")
-    assert said(leader.replies) == {
+    assert message(leader.replies) == {
         b"client-1": [Error(7, ErrorCode.UNAVAILABLE, "not now", 1)],
         b"client-2": [Error(8, ErrorCode.UNAVAILABLE, "not now", 1)],
     }
@@ -54,5 +54,5 @@ def test_a_refusal_contains_the_leader_for_every_waiting_request(leader: Runtime
 def test_a_refusal_states_that_no_leader_exists(make_runtime: MakeRuntime) -> None:
     node = make_runtime((1, 2, 3))
     node.replies.refuse_not_leader(WAITERS[:1])
-    (error,) = said(node.replies)[b"client-1"]
+    (error,) = message(node.replies)[b"client-1"]
     assert error == Error(7, ErrorCode.NOT_LEADER, "this node does not lead; no leader is known", 0)

@@ -60,7 +60,7 @@ def listening(
         authenticator.close()
 
 
-def says(context: Any, address: str, keys: Keys | None, text: bytes) -> Any:
+def sends(context: Any, address: str, keys: Keys | None, text: bytes) -> Any:
     """Returns the socket of a client. The text is sent as soon as the node accepts the client."""
     curve = None if keys is None else CurveClient(keys, OWN.public)
     socket = make_dealer(context, routing_id=b"", is_encrypted=curve is not None, **SIZES)
@@ -82,7 +82,7 @@ def test_a_node_without_keys_accepts_unencrypted_connections(
 ) -> None:
     authenticator, router, address = listening(None)
     assert (authenticator.curve(CLIENT_DOMAIN), authenticator.for_peers()) == (None, None)
-    client = says(context, address, None, b"in clear")
+    client = sends(context, address, None, b"in clear")
     assert heard(router) == b"in clear"
     assert authenticator.counters() == {}
     client.close(0)
@@ -94,8 +94,8 @@ def test_only_clients_with_a_key_in_the_access_file_are_accepted_and_refusals_ar
     security: NodeSecurity,
 ) -> None:
     authenticator, router, address = listening(security)
-    stranger = says(context, address, STRANGER, b"let me in")
-    plain = says(context, address, None, b"in clear")
+    stranger = sends(context, address, STRANGER, b"let me in")
+    plain = sends(context, address, None, b"in clear")
     reasons: dict[str, int] = {}
     poller = zmq.Poller()
     while len(reasons) < 2:
@@ -103,7 +103,7 @@ def test_only_clients_with_a_key_in_the_access_file_are_accepted_and_refusals_ar
         reasons = authenticator.counters().get(CLIENT_DOMAIN, {})
     assert any("not in the access file" in reason for reason in reasons)
     assert any("plaintext" in reason for reason in reasons)
-    client = says(context, address, WEB, b"it is me")
+    client = sends(context, address, WEB, b"it is me")
     assert heard(router) == b"it is me"
     assert not router.poll(0), "nothing of the others came through"
     for socket in (stranger, plain, client):

@@ -44,7 +44,7 @@ def test_gateway_urls_can_be_separated_by_commas_repeated_or_without_http(
 
 
 @pytest.mark.parametrize(
-    ("given", "said"),
+    ("given", "message"),
     [
         (["--etcd", "2379"], "URLs like http://HOST:PORT"),
         (["--etcd", "ftp://127.0.0.1:1"], "URLs like http://HOST:PORT"),
@@ -58,9 +58,9 @@ def test_gateway_urls_can_be_separated_by_commas_repeated_or_without_http(
     ],
 )
 def test_urls_without_their_certificate_and_other_wrong_combinations_are_refused(
-    given: list[str], said: str
+    given: list[str], message: str
 ) -> None:
-    with pytest.raises(SettingsInvalid, match=said):
+    with pytest.raises(SettingsInvalid, match=message):
         flags(*given)
 
 

@@ -203,8 +203,8 @@ def test_the_gateway_advertises_the_urls_on_which_it_listens_by_default() -> Non
     assert flags().etcd_advertise == ()
     listening = ("--etcd", "http://127.0.0.1:2379", "--etcd", "https://h:2380", *TLS)
     assert flags(*listening).etcd_advertise == ("http://127.0.0.1:2379", "https://h:2380")
-    told = flags(*listening, "--etcd-advertise", "http://lb:1,http://lb:2")
-    assert told.etcd_advertise == ("http://lb:1", "http://lb:2")
+    reported = flags(*listening, "--etcd-advertise", "http://lb:1,http://lb:2")
+    assert reported.etcd_advertise == ("http://lb:1", "http://lb:2")
 
 
 def test_a_gateway_that_listens_on_all_interfaces_is_advertised_with_the_host_of_the_node() -> None:

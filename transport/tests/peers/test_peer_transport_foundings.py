@@ -50,11 +50,11 @@ def test_a_peer_whose_founding_has_diverged_is_refused_on_the_open_connection(
         eventually(lambda: (arrives(two, one), two.refusals)[1])
         two.tick()
     assert two.refusals == {1: "other founding"}
-    refused, told = [record.getMessage() for record in caplog.records]
+    refused, reported = [record.getMessage() for record in caplog.records]
     assert refused.startswith("refused a message of node 2: other founding; ")
-    assert told.startswith("node 1 refuses this node: other founding; ")
+    assert reported.startswith("node 1 refuses this node: other founding; ")
     assert "run `metastore member replace ID`" in refused
-    assert "run `metastore member replace ID`" in told
+    assert "run `metastore member replace ID`" in reported
 
 
 def test_a_node_without_a_log_answers_a_leader_of_any_founding(
@@ -117,6 +117,6 @@ def test_an_older_copy_of_a_node_is_refused_and_logs_the_command_that_repairs_it
     eventually(lambda: (arrives(restored, one), restored.refusals)[1])
     restored.tick()
     assert restored.refusals == {1: "old incarnation"}
-    told = caplog.records[-1].getMessage()
-    assert told.startswith("node 1 refuses this node: old incarnation; ")
-    assert "run `metastore member replace ID`" in told
+    reported = caplog.records[-1].getMessage()
+    assert reported.startswith("node 1 refuses this node: old incarnation; ")
+    assert "run `metastore member replace ID`" in reported

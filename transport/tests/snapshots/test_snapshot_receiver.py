@@ -274,7 +274,7 @@ def test_a_malformed_frame_is_counted_and_the_next_offer_is_accepted(
     with pytest.raises(Malformed):
         decode_sender_frame(frames)
     hand = HandSender(raw, receiving.server.address)
-    hand.say(*frames)
+    hand.send(*frames)
     hand.offer()
     assert hand.hear() == Progress(1, 0, True)
     assert receiving.server.counters() == {"malformed": 1}

@@ -17,7 +17,7 @@ def test_progress_is_reported_only_after_all_earlier_events_were_sent() -> None:
         assert (await reader.next()).events
         await reader.quiet()
         watch.put(12)
-        watch.tell(13)
+        watch.send_events(13)
         assert (await reader.next()).events
         response = await reader.next()
         assert (response.watch_id, response.header.revision) == (-1, 12)
@@ -36,9 +36,9 @@ def test_progress_is_reported_only_after_all_watches_have_reached_the_revision()
         assert reader.link.signs_asked == [[first, second]] or reader.link.signs_asked == [
             [second, first]
         ]
-        first.tell(12)
+        first.send_events(12)
         await reader.quiet()
-        second.tell(14)
+        second.send_events(14)
         assert (await reader.next()).header.revision == 12
 
     play(body)
@@ -52,10 +52,10 @@ def test_progress_is_requested_again_from_a_lagging_node(monkeypatch: pytest.Mon
         reader.link.newest = 12
         reader.ask_progress()
         await reader.quiet()
-        watch.tell(11)
+        watch.send_events(11)
         await reader.quiet()
         assert reader.link.signs_asked == [[watch], [watch]]
-        watch.tell(12)
+        watch.send_events(12)
         assert (await reader.next()).header.revision == 12
 
     play(body)
@@ -89,11 +89,11 @@ def test_progress_requests_that_arrive_during_another_one_share_the_next_round()
         reader.ask_progress(2)
         await reader.quiet()
         assert len(reader.link.signs_asked) == 1
-        watch.tell(12)
+        watch.send_events(12)
         assert (await reader.next()).header.revision == 12
         await reader.quiet()
         assert len(reader.link.signs_asked) == 2
-        watch.tell(13)
+        watch.send_events(13)
         assert [(await reader.next()).header.revision for _ in range(2)] == [13, 13]
 
     play(body)
@@ -147,7 +147,7 @@ def test_progress_is_requested_for_a_limited_number_of_watches_at_a_time(
             await reader.quiet()
             asked = [watch for asking in reader.link.signs_asked for watch in asking]
             assert len(asked) - answered <= 4
-            asked[answered].tell(12)
+            asked[answered].send_events(12)
             answered += 1
         assert (await reader.next()).header.revision == 12
         assert len(asked) == len(set(asked)) == 10
@@ -181,7 +181,7 @@ def test_only_an_idle_watch_with_progress_notify_receives_progress_reports() -> 
         while not reader.link.signs_asked:
             await reader.quiet()
         assert reader.link.signs_asked[0] == [quiet]
-        quiet.tell(15)
+        quiet.send_events(15)
         response = await reader.next()
         assert (response.watch_id, response.header.revision) == (0, 15)
         assert not response.events
@@ -197,7 +197,7 @@ def test_a_watch_with_recent_events_receives_no_progress_report() -> None:
         await reader.next()
         reader.stream._request_notices()
         assert reader.link.signs_asked == [[quiet]]
-        quiet.tell(12)
+        quiet.send_events(12)
         assert (await reader.next()).watch_id == 1
         reader.stream._request_notices()
         assert reader.link.signs_asked[1] == [busy, quiet]  # `busy` had no new events
@@ -217,7 +217,7 @@ def test_no_progress_is_reported_for_a_revision_that_the_client_already_has() ->
             await reader.quiet()
         watch.put(18)
         await reader.quiet()
-        watch.tell(21)
+        watch.send_events(21)
         assert (await reader.next()).header.revision == 21
 
     play(body, notice_s=0.02)
@@ -226,7 +226,7 @@ def test_no_progress_is_reported_for_a_revision_that_the_client_already_has() ->
 def test_an_unrequested_progress_report_of_the_node_is_not_sent_to_the_client() -> None:
     async def body(reader: Reader) -> None:
         watch = await reader.created(progress_notify=True)
-        watch.tell(15)
+        watch.send_events(15)
         await reader.quiet()
 
     play(body)

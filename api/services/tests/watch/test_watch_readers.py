@@ -162,7 +162,7 @@ def test_a_reopened_watch_without_missed_events_does_not_keep_others_closed(
         assert busy.is_closed
         await reader.quiet()
         assert link.watches[-1] is last
-        last.tell(14)
+        last.send_events(14)
         await reader.quiet()
         assert (link.watches[-1].key, link.watches[-1].start) == (b"busy", 14)
 
@@ -190,7 +190,7 @@ def test_progress_is_reported_only_after_a_reopened_watch_has_caught_up(
         assert reader.link.signs_asked[1:] == [[again]]
         again.put(11, 12)
         assert await revisions_read(reader, 12) == [11, 12]
-        again.tell(15)
+        again.send_events(15)
         assert (await reader.next()).header.revision == 15
 
     play(body, held_bytes_max=0)
@@ -241,7 +241,7 @@ def test_a_reopened_watch_starts_after_the_last_event_that_was_sent(
         watch.put(5)
         assert await revisions_read(reader, 5) == [5]
         await reader.quiet()
-        watch.tell(4)
+        watch.send_events(4)
         await reader.quiet()
         watch.put(6, value=VALUE)
         watch.put(7, value=VALUE)
@@ -273,7 +273,7 @@ def put(key: bytes, revision: int, value: bytes = b"v", before: Any = None) -> A
 def test_a_delete_event_contains_only_the_key_the_revision_and_the_previous_value() -> None:
     async def body(reader: Reader) -> None:
         watch = await reader.created(prev_kv=True)
-        watch.tell(11, ((b"k", b"", 0, 11, 0, 0), (b"k", b"v", 3, 4, 2, 5)))
+        watch.send_events(11, ((b"k", b"", 0, 11, 0, 0), (b"k", b"v", 3, 4, 2, 5)))
         (event,) = (await reader.next()).events
         assert event.type == 1
         assert str(event.kv).split() == ["key:", '"k"', "mod_revision:", "11"]
@@ -287,7 +287,7 @@ def test_a_large_response_is_fragmented_only_if_the_client_requested_it(fragment
     async def body(reader: Reader) -> None:
         watch = await reader.created(fragment=fragment)
         events = [put(b"%d" % number, 11, VALUE) for number in range(10)]
-        watch.tell(11, *events)
+        watch.send_events(11, *events)
         reader.link.newest = 11
         reader.ask_progress()
         await turns()

@@ -31,11 +31,11 @@ def after(
     call: Call,
     state: State = EMPTY,
     *,
-    told: Answer = None,
+    reported: Answer = None,
     revision: int | None = None,
     held: bool | None = None,
 ) -> list[State]:
-    answers = () if told is None else (told,)
+    answers = () if reported is None else (reported,)
     return outcomes(action_of(call, SLOTS, Result(answers, held, revision)), state)
 
 
@@ -57,7 +57,7 @@ def test_writes_increase_the_revision_and_the_revision_never_decreases() -> None
     assert not after(Put("x", "1"), revision=5)
     assert after(Put("x", "1"), revision=6)
     assert not after(Get("x"), revision=4)
-    assert after(Get("x"), told=Found(None), revision=5) == [EMPTY]
+    assert after(Get("x"), reported=Found(None), revision=5) == [EMPTY]
     assert after(Get("x"), revision=8) == [(8, (None, None))]
     assert after(Delete("x"), revision=5) == [EMPTY]  # the key does not exist
     assert not after(Delete("x"), x_is("1", 5, 4, 2), revision=5)
@@ -66,30 +66,30 @@ def test_writes_increase_the_revision_and_the_revision_never_decreases() -> None
 def test_a_read_determines_the_unknown_revision_of_a_write() -> None:
     bound = x_is("1", -6, -6, 1, at=6)
     shown = Found(Item("1", 8, 8, 1))
-    assert after(Get("x"), bound, told=shown) == [x_is("1", 8, 8, 1, at=8)]
-    assert not after(Get("x"), bound, told=Found(Item("1", 5)))
-    assert not after(Get("x"), bound, told=Found(Item("1", version=2)))
-    assert not after(Get("x"), bound, told=shown, revision=7)
-    assert not after(Get("x"), x_is("1", 8, 8, 1), told=Found(Item("1", 9)))
+    assert after(Get("x"), bound, reported=shown) == [x_is("1", 8, 8, 1, at=8)]
+    assert not after(Get("x"), bound, reported=Found(Item("1", 5)))
+    assert not after(Get("x"), bound, reported=Found(Item("1", version=2)))
+    assert not after(Get("x"), bound, reported=shown, revision=7)
+    assert not after(Get("x"), x_is("1", 8, 8, 1), reported=Found(Item("1", 9)))
 
 
 def test_a_read_must_return_the_value_of_the_state() -> None:
-    assert not after(Get("x"), told=Found(Item("1")))
-    assert not after(Get("x"), x_is("1", 5, 5, 1), told=Found(None))
-    assert not after(Get("x"), x_is("1", 5, 5, 1), told=Found(Item("2")))
+    assert not after(Get("x"), reported=Found(Item("1")))
+    assert not after(Get("x"), x_is("1", 5, 5, 1), reported=Found(None))
+    assert not after(Get("x"), x_is("1", 5, 5, 1), reported=Found(Item("2")))
 
 
 def test_the_result_of_a_deletion_must_match_the_existence_of_the_key() -> None:
     there = x_is("1", 5, 5, 1)
-    assert after(Delete("x"), there, told=Existed(True)) == [(6, (None, None))]
-    assert not after(Delete("x"), there, told=Existed(False))
-    assert not after(Delete("x"), told=Existed(True))
+    assert after(Delete("x"), there, reported=Existed(True)) == [(6, (None, None))]
+    assert not after(Delete("x"), there, reported=Existed(False))
+    assert not after(Delete("x"), reported=Existed(True))
 
 
 def test_an_increment_starts_at_zero_or_at_the_stored_number() -> None:
-    assert after(Increment("x", 3), told=Number(3), revision=6) == [x_is("3", 6, 6, 1, at=6)]
-    assert after(Increment("x"), x_is("-4", 5, 5, 1), told=Number(-3))
-    assert not after(Increment("x"), x_is("4", 5, 5, 1), told=Number(4))
+    assert after(Increment("x", 3), reported=Number(3), revision=6) == [x_is("3", 6, 6, 1, at=6)]
+    assert after(Increment("x"), x_is("-4", 5, 5, 1), reported=Number(-3))
+    assert not after(Increment("x"), x_is("4", 5, 5, 1), reported=Number(4))
 
 
 @pytest.mark.parametrize(

@@ -33,12 +33,12 @@ def sentences(*operations: Operation) -> list[str]:
 
 def test_replies_with_consistent_revisions_are_valid() -> None:
     both = Txn((), (Put("x", "3"), Put("y", "3"), Get("x")))
-    told = found("3", mod_revision=4, revision=4).answers
+    reported = found("3", mod_revision=4, revision=4).answers
     assert not sentences(
         put(0, "x", "1", 2),
         put(1, "y", "1", 3),
         get(2, "x", "1", 3, 2),
-        ok("a", 3, 3.5, both, Result((None, None, *told), True, 4)),
+        ok("a", 3, 3.5, both, Result((None, None, *reported), True, 4)),
         get(4, "y", "3", 4, 4),
         ok("a", 5, 5.5, Delete("x"), Result((Existed(True),), revision=5)),
         ok("a", 6, 6.5, Delete("x"), Result((Existed(False),), revision=5)),

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import Any
 
 import pytest
-from engine_lives import Machine, first_problem
+from engine_restarts import Machine, first_problem
 
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.engines.rocksdb.binding import Write

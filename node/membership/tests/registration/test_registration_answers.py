@@ -104,8 +104,8 @@ def test_registration_fails_if_only_the_node_itself_belongs_to_the_cluster(
     stranger.greeting = failed(ErrorCode.WRONG_CLUSTER, "this is cluster 8")
     itself.leader_id = 0
     error = error_of(asking([stranger.address, itself.address]).answer())
-    said = f"this is cluster 8 at {stranger.address}"
-    assert str(error) == f"{registration.ONLY_FOREIGN} (they say: {said})"
+    output = f"this is cluster 8 at {stranger.address}"
+    assert str(error) == f"{registration.ONLY_FOREIGN} (they say: {output})"
     assert not itself.joins
 
 

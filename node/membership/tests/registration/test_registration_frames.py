@@ -19,14 +19,14 @@ from metastore.node.storage.identity_errors import JoinRefused
 from metastore.transport.protocol.member_ops import decode_member_request
 
 PLACES = ("tcp://d:1", "tcp://d:2", "tcp://d:3", "tcp://d:4")
-TOLD = ("four", "http://d:2379,https://d:2380")
-OWN = MemberRecord(4, "witness", *PLACES, 99, 0, *TOLD)
-INFO = (4, "witness", "member", *PLACES, 99, 0, *TOLD)
+REPORTED = ("four", "http://d:2379,https://d:2380")
+OWN = MemberRecord(4, "witness", *PLACES, 99, 0, *REPORTED)
+INFO = (4, "witness", "member", *PLACES, 99, 0, *REPORTED)
 
 
 def test_an_encoded_join_request_decodes_to_the_same_fields() -> None:
     (change,) = decode_member_request(encode_join(OWN)).changes
-    assert change[1:] == (4, "witness", *PLACES, 99, *TOLD)
+    assert change[1:] == (4, "witness", *PLACES, 99, *REPORTED)
 
 
 def test_a_registration_reply_contains_the_members_and_the_leader() -> None:

@@ -4,8 +4,8 @@ Comments contain the name of the corresponding test of etcd's Raft library.
 """
 
 import pytest
-from in_office import in_office
 from raft_network import Server
+from roles import as_leader
 
 from metastore.node.raft.messages import Heartbeat, RequestPreVoteReply, RequestVoteReply
 from metastore.node.raft.model import HardState, RaftFailed, Role
@@ -108,7 +108,7 @@ def test_a_deposed_leaders_acknowledgement_of_its_own_entries_has_no_effect() ->
 @PRE_VOTE
 def test_a_leader_does_not_campaign(pre_vote: bool) -> None:
     # TestCampaignWhileLeader, TestPreCampaignWhileLeader
-    server = in_office(Server(1, pre_vote=pre_vote))
+    server = as_leader(Server(1, pre_vote=pre_vote))
     term = server.core.term
     server.core.campaign()
     assert server.read() == []

@@ -7,8 +7,8 @@ import contextlib
 from collections.abc import Sequence
 
 import pytest
-from in_office import put_in_role
 from raft_network import ELECTION_TIMEOUT_TICKS, Network, Server
+from roles import put_in_role
 
 from metastore.node.raft.errors import ProposalDropped
 from metastore.node.raft.messages import (

@@ -5,8 +5,8 @@ Comments contain the name of the corresponding test of etcd's Raft library.
 """
 
 import pytest
-from in_office import appends, in_office, progress_of, proposed
 from raft_network import ELECTION_TIMEOUT_TICKS, Network, Server
+from roles import appends, as_leader, progress_of, proposed
 
 from metastore.node.raft.messages import (
     AppendEntries,
@@ -51,7 +51,7 @@ def leader() -> Server:
     """Returns the leader of nodes 1 and 2. Its log begins after the snapshot, with its empty entry
     at index 12.
     """
-    return in_office(restored(1, snapshot_of(1, 2)))
+    return as_leader(restored(1, snapshot_of(1, 2)))
 
 
 def install(server: Server, snapshot: Snapshot, term: int = TERM) -> None:

@@ -10,7 +10,7 @@ from seeds import TIMEOUT_SECONDS, run_seeds
 pytestmark = pytest.mark.timeout(TIMEOUT_SECONDS)
 
 SEEDS = 60
-TELLING_SEED = 123
+REVEALING_SEED = 123
 
 
 @pytest.mark.long
@@ -46,4 +46,4 @@ def test_twin_a_sabotaged_member_is_found_within_a_few_seeds(
 def test_twin_a_node_that_loses_its_commit_index_wins_with_an_outdated_configuration() -> None:
     # A random test of complete nodes found this case. test_single_changes.py shows the steps.
     with pytest.raises(Broken, match="without committed entry"):
-        Mix(TELLING_SEED, forgets_commit_index=True).run()
+        Mix(REVEALING_SEED, forgets_commit_index=True).run()

@@ -6,8 +6,8 @@ Comments contain the name of the corresponding test of etcd's Raft library.
 from collections.abc import Sequence
 
 import pytest
-from in_office import progress_of
 from raft_network import Network, Server
+from roles import progress_of
 
 from metastore.node.raft.messages import AppendEntries
 from metastore.node.raft.model import HardState, Role

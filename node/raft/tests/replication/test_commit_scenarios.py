@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 from change_group import changes
-from in_office import progress_of
 from raft_network import Network
 from raft_server import Server, entries_of
+from roles import progress_of
 from sabotaged.log import (
     acknowledgements_beyond_the_log,
     acknowledgements_of_any_term,

@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from typing import Any
 
 import pytest
-from in_office import appends, in_office, progress_of, proposed
 from raft_network import Network, Server
+from roles import appends, as_leader, progress_of, proposed
 
 from metastore.node.raft.messages import (
     AppendEntries,
@@ -28,7 +28,7 @@ def leader(**settings: Any) -> Server:
     """Returns the leader of nodes 1 and 2 in term 1. Node 2 is being probed from index 1, and no
     entries were sent yet.
     """
-    return in_office(Server(1, voters=(1, 2), **settings))
+    return as_leader(Server(1, voters=(1, 2), **settings))
 
 
 def replicating_leader(**settings: Any) -> Server:
@@ -128,7 +128,7 @@ def test_a_peer_that_awaits_a_snapshot_receives_no_entries() -> None:
 
 def test_an_unreachable_peer_is_probed_after_its_last_acknowledged_entry() -> None:
     # TestRecvMsgUnreachable
-    server = in_office(Server(1, voters=(1, 2), log=(1, 1, 1)))
+    server = as_leader(Server(1, voters=(1, 2), log=(1, 1, 1)))
     progress = progress_of(server, 2)
     progress.match_index = 3
     progress.become_replicate()

@@ -58,9 +58,9 @@ def test_a_leader_commits_an_entry_on_a_majority_and_sends_the_commit_index() ->
     ready = server.core.ready()
     assert server.core.commit_index == 2
     assert tuple(ready.committed) == (Entry(1, 2, data=b"some data"),)
-    told = appends(ready.messages)
-    assert {message.to for message in told} == {2, 3}
-    assert {message.commit_index for message in told} == {2}
+    reported = appends(ready.messages)
+    assert {message.to for message in reported} == {2, 3}
+    assert {message.commit_index for message in reported} == {2}
 
 
 @pytest.mark.parametrize(

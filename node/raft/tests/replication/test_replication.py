@@ -6,8 +6,8 @@ Comments contain the name of the corresponding test of etcd's Raft library.
 from collections.abc import Sequence
 
 import pytest
-from in_office import appends, in_office, progress_of, proposed
 from raft_network import Network, Server, accept, entries_of
+from roles import appends, as_leader, progress_of, proposed
 
 from metastore.node.raft.messages import (
     AppendEntries,
@@ -110,18 +110,20 @@ def test_a_follower_accepts_matching_appends_and_commits_no_further_than_they_co
     assert (server.core.last_index, server.core.commit_index) == (last, commit)
 
 
-@pytest.mark.parametrize(("told", "commit"), [(3, 3), (1, 2)])
-def test_a_heartbeat_raises_the_commit_index_and_is_answered_once(told: int, commit: int) -> None:
+@pytest.mark.parametrize(("reported", "commit"), [(3, 3), (1, 2)])
+def test_a_heartbeat_raises_the_commit_index_and_is_answered_once(
+    reported: int, commit: int
+) -> None:
     # TestHandleHeartbeat
     server = Server(1, log=(1, 2, 3), hard_state=HardState(term=3, commit_index=2))
-    server.step(Heartbeat(sender=2, to=1, term=3, commit_index=told))
+    server.step(Heartbeat(sender=2, to=1, term=3, commit_index=reported))
     assert server.core.commit_index == commit
     assert server.read() == [HeartbeatReply(sender=1, to=2, term=3)]
 
 
 def test_a_leader_resends_entries_after_a_heartbeat_reply_of_a_peer_that_is_behind() -> None:
     # TestHandleHeartbeatResp: nothing else detects a lost append
-    server = in_office(Server(1, voters=(1, 2), log=(1, 2, 3)))
+    server = as_leader(Server(1, voters=(1, 2), log=(1, 2, 3)))
     reply = HeartbeatReply(sender=2, to=1, term=server.core.term)
     for _ in range(2):
         server.step(reply)
@@ -160,7 +162,7 @@ def test_a_leader_finds_the_last_matching_entry_from_the_replies(
     index: int, rejected: bool, match: int, next_index: int, sent_after: list[int], commit: int
 ) -> None:
     # TestLeaderAppResp
-    server = in_office(Server(1, log=(1, 1), hard_state=HardState()))
+    server = as_leader(Server(1, log=(1, 1), hard_state=HardState()))
     server.step(
         AppendEntriesReply(sender=2, to=1, term=1, index=index, rejected=rejected, hint_index=index)
     )
@@ -210,7 +212,7 @@ def test_sending_moves_next_index_only_while_replicating(
     state: ProgressState, next_index: int
 ) -> None:
     # TestLeaderIncreaseNext
-    server = in_office(Server(1, voters=(1, 2), log=(1, 2, 3)))
+    server = as_leader(Server(1, voters=(1, 2), log=(1, 2, 3)))
     progress = progress_of(server, 2)
     progress.state, progress.next_index = state, 2
     proposed(server)
@@ -260,7 +262,7 @@ def test_one_rejection_skips_a_whole_term(
 
 def test_a_late_rejection_does_not_move_the_probe_below_what_matches() -> None:
     # TestLogReplicationWithReorderedMessage
-    leader = in_office(Server(1, voters=(1, 2)))
+    leader = as_leader(Server(1, voters=(1, 2)))
     follower = Server(2, voters=(1, 2))
     progress_of(leader, 2).become_replicate()
     (first,) = proposed(leader, b"a")

@@ -83,10 +83,10 @@ def acknowledgements_of_any_term(patch: pytest.MonkeyPatch) -> None:
 def acknowledgements_beyond_the_log(patch: pytest.MonkeyPatch) -> None:
     """Lets a leader accept acknowledgements of entries that it never had."""
 
-    def believes(state: RaftState, reply: m.AppendEntriesReply) -> None:
+    def accepts_any_reply(state: RaftState, reply: m.AppendEntriesReply) -> None:
         state.tracker.progress[reply.sender].maybe_update(reply.index)
 
-    patch.setitem(raft.LEADER, m.AppendEntriesReply, believes)
+    patch.setitem(raft.LEADER, m.AppendEntriesReply, accepts_any_reply)
 
 
 def late_writes_count(patch: pytest.MonkeyPatch) -> None:

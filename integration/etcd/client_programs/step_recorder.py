@@ -9,7 +9,7 @@ import sys
 from typing import Any
 
 
-class Told:
+class Recorder:
     """The program's arguments and recorded steps. Usage: program endpoint,... [user password]."""
 
     def __init__(self) -> None:
@@ -22,7 +22,7 @@ class Told:
         pairs = [url.removeprefix("http://").rsplit(":", 1) for url in self.endpoints]
         return [(host, int(port)) for host, port in pairs]
 
-    def tell(self, step: str, seen: Any = None) -> None:
+    def record(self, step: str, seen: Any = None) -> None:
         self.steps.append((step, seen))
 
     def end(self) -> None:

@@ -15,8 +15,8 @@ def put(key: bytes, revision: int, value: bytes = b"v") -> Any:
     return ((key, value, revision, revision, 1, 0), None)
 
 
-def tell(node: Any, revision: int, *events: Any, is_fragment: bool = False) -> None:
+def send_events(node: Any, revision: int, *events: Any, is_fragment: bool = False) -> None:
     """Sends events to the newest watch. Without events, reports progress."""
     data = watch_frames.encode_event_list(events) if events else b""
     request_id = watches(node)[-1].request_id
-    node.tell(watch_frames.encode_events(request_id, revision, data, is_fragment))
+    node.push(watch_frames.encode_events(request_id, revision, data, is_fragment))

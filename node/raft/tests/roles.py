@@ -27,7 +27,7 @@ def put_in_role(server: Server, role: Role) -> Server:
     return server
 
 
-def in_office(server: Server) -> Server:
+def as_leader(server: Server) -> Server:
     """Makes the server leader of the next term. Its empty entry is durable only on this server."""
     put_in_role(server, Role.LEADER)
     server.read()

@@ -112,9 +112,9 @@ class Machine:
         recovered = log.recover()
         self._check_log(recovered)
         self._check_store(store, recovered)
-        life = _Life(self, store, log, recovered)
+        session = _Session(self, store, log, recovered)
         for _ in range(self.chance.randrange(STEPS_MAX)):
-            life.step()
+            session.step()
 
     def _check_log(self, recovered: RecoveredLog) -> None:
         found = {entry.index: entry.term for entry in recovered.entries}
@@ -137,7 +137,7 @@ class Machine:
             raise Broken(f"counted {counter_of(store)} for {store.last_applied} entries")
 
 
-class _Life:
+class _Session:
     """One process that appends, overwrites unsynced entries, syncs, applies and saves snapshots."""
 
     def __init__(self, machine: Machine, store: Any, log: Any, recovered: RecoveredLog) -> None:
