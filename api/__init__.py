@@ -8,7 +8,10 @@
     services/          one module for each service of etcd: translates messages to operations
     access/            identifies callers by tokens, passwords and certificates
     node_client        the connection to the node, which all services use; shared_requests.py sends
-                       small operations of many calls in one request
+                       small operations of many calls in one request; also own_node, followed_watch
+    failures           translates the errors of the client library into those of etcd
+    dashboard/         the page for browsers
+    logs, version      the gateway's log, and the versions that it reports
     protocol/          the messages of etcd v3
     snapshot/          etcd's snapshots; importing/ is for `metastore import`, not for the gateway
 

@@ -2,7 +2,10 @@
 
     client         the class Client; its methods are in calls/ and in coordination.py
     errors         all errors as a tree, sorted by what the caller must do
-    results, ops   the results of calls, and the operations of transactions
+    results, ops   the results of calls, and the operations of transactions; also member_results.py
+    keys, members  key ranges and member definitions; comparisons.py builds conditions
+    target         selects the cluster from arguments or variables; arguments.py checks arguments
+    process_bound  objects that must not be used after a fork
     futures        pipelines: many requests in flight
     recipes/       leases, locks and elections; watches/ contains the watches
     replicas/      replicated state machines
@@ -12,8 +15,8 @@
     cluster/       status, health and backups of a whole cluster
     command/       the `metastore` command; with `embedding` the only part that can import the node
 
-The package `metastore` exports the same names. A name is loaded on its first use, so that `--help`
-of a command does not import the socket library.
+The package `metastore` (in root/) exports the same names. A name is loaded on its first use, so
+that `--help` of a command does not import the socket library.
 """
 
 import logging

@@ -74,7 +74,7 @@ class Node:
         self._must_stop = False  # a stop can be requested before the loop exists
         self.failure: Exception | None = None
 
-    # Life
+    # Start and stop
 
     def start(self) -> None:
         """Starts the node. Returns when its sockets are open; the cluster may have no leader yet,

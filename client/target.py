@@ -23,7 +23,7 @@ SERVER_KEYS_VARIABLE = "METASTORE_CLIENT_SERVER_KEYS"
 @dataclass(frozen=True, slots=True)
 class Target:
     endpoints: Sequence[str]  # at least one
-    security: ClientSecurity | None  # None: nothing is encrypted
+    security: ClientSecurity | None  # None if nothing is encrypted
 
 
 def find_target(

@@ -10,6 +10,8 @@
     snapshots/               snapshot files, and hashes and digests of the whole state
     watches/                 decides which events each watch gets next
     admission                computes the cost of a request before it is in the log
+    txn_validation           checks a transaction; error_results.py has the errors of keys
+    log_validation           checks entries before they are appended to a log
 
 This package imports no code of the node or of Raft.
 """

@@ -8,6 +8,7 @@ example. Justified exceptions are in EXCEPTIONS, with the reason.
 
 import ast
 import io
+import re
 import sys
 import tokenize
 import tomllib
@@ -28,6 +29,7 @@ from tidy_rules import (
     FILE_LINES_MAX,
     FOLDERS,
     FUNCTION_LINES_MAX,
+    HUMAN_WORDS,
     LARGE_FOLDERS,
     LIBRARY,
     LINE_COLUMNS_MAX,
@@ -40,6 +42,7 @@ from tidy_rules import (
     SERVER_MODULES,
     STANDING_ALONE,
     TESTING,
+    UNCLEAR_ENGLISH,
     UNFINISHED,
 )
 
@@ -61,6 +64,31 @@ class Source:
     def nodes(self) -> Sequence[ast.AST]:
         """All syntax nodes of the file. Most rules iterate over them."""
         return tuple(ast.walk(self.tree))
+
+    @cached_property
+    def comments(self) -> Sequence[tuple[int, str]]:
+        """The line number and text of each comment. Consecutive comment lines are joined."""
+        found: list[tuple[int, str]] = []
+        last_line = 0
+        if "#" not in self.text:
+            return found
+        for token in tokenize.generate_tokens(io.StringIO(self.text).readline):
+            if token.type == tokenize.COMMENT:
+                number, text = token.start[0], token.string.lstrip("# ")
+                if found and number == last_line + 1 and token.line.lstrip().startswith("#"):
+                    found[-1] = (found[-1][0], f"{found[-1][1]} {text}")
+                else:
+                    found.append((number, text))
+                last_line = number
+        return found
+
+    @property
+    def docstrings(self) -> Iterator[tuple[int, str]]:
+        """Yields the line number and text of each docstring, without line breaks."""
+        kinds = (ast.Module, ast.ClassDef, ast.FunctionDef, ast.AsyncFunctionDef)
+        for node in self.nodes:
+            if isinstance(node, kinds) and (text := ast.get_docstring(node)):
+                yield node.body[0].lineno, " ".join(text.split())
 
     @property
     def lines(self) -> Sequence[str]:
@@ -94,7 +122,7 @@ class Source:
         return tuple(found)
 
     def _is_inside(self, statement: ast.stmt) -> bool:
-        return any(
+        return statement.col_offset > 0 and any(
             node.lineno <= statement.lineno <= (node.end_lineno or 0)
             for node in self.nodes
             if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
@@ -219,11 +247,33 @@ def check_no_assert(source: Source) -> Iterator[str]:
 
 
 def check_nothing_unfinished(source: Source) -> Iterator[str]:
-    if not any(word in source.text for word in UNFINISHED):
-        return
-    for token in tokenize.generate_tokens(io.StringIO(source.text).readline):
-        if token.type == tokenize.COMMENT and any(word in token.string for word in UNFINISHED):
-            yield f"line {token.start[0]}: {token.string}"
+    for number, text in source.comments:
+        if any(word in text for word in UNFINISHED):
+            yield f"line {number}: {text}"
+
+
+def check_english(source: Source) -> Iterator[str]:
+    for number, text in (*source.docstrings, *source.comments):
+        for pattern, advice in UNCLEAR_ENGLISH.items():
+            if found := re.search(pattern, text):
+                yield f"line {number}: {found[0].strip()!r}; {advice}"
+    if not re.search("|".join(HUMAN_WORDS), source.text.lower()):
+        return  # saves a pass over most files
+    for name in sorted({name for node in source.nodes for name in _identifiers(node)}):
+        if HUMAN_WORDS & {word.lower() for word in re.findall(r"[A-Z]?[a-z]+|[A-Z]+", name)}:
+            yield f"{name} describes a program as a person; use the technical term"
+
+
+def check_nothing_packed(source: Source) -> Iterator[str]:
+    """Finds code that is packed to save lines. A command option may be grouped with its value."""
+    for node in source.nodes:
+        if isinstance(node, ast.Starred) and isinstance(node.value, ast.Tuple | ast.List):
+            items = [str(item.value) for item in node.value.elts if isinstance(item, ast.Constant)]
+            if not any(item.startswith("-") for item in items):
+                yield f"line {node.lineno}: a tuple is unpacked in place; list its items"
+    for number, text in source.comments:
+        if source.is_library and re.search(r"\bfmt: (off|skip)", text):
+            yield f"line {number}: the formatter is switched off in library code"
 
 
 def check_tests_are_no_package(source: Source) -> Iterator[str]:
@@ -243,6 +293,8 @@ RULES: dict[str, Rule] = {
     "no print": check_no_print,
     "no assert": check_no_assert,
     "nothing unfinished": check_nothing_unfinished,
+    "english": check_english,
+    "nothing packed": check_nothing_packed,
     "tests are no package": check_tests_are_no_package,
 }
 
@@ -294,6 +346,17 @@ def check_folders(sources: Sequence[Source]) -> Iterator[str]:
             yield f"{folder} no longer needs its exception in LARGE_FOLDERS"
 
 
+def check_maps(sources: Sequence[Source]) -> Iterator[str]:
+    """Checks that the `__init__.py` of each package mentions all its modules and subpackages."""
+    maps = {source.path.parent: source for source in sources if source.path.stem == "__init__"}
+    for source in sources:
+        path = source.path.parent if source.path.stem == "__init__" else source.path
+        if source.is_library and path.parent in maps and not path.stem.startswith("_"):
+            text = ast.get_docstring(maps[path.parent].tree) or ""
+            if not re.search(rf"\b{path.stem}\b", text):
+                yield f"{path.parent}/__init__.py: the docstring does not mention {path.name}"
+
+
 def check_circles(sources: Sequence[Source]) -> Iterator[str]:
     """Checks that no modules import each other, not even inside functions or for types only."""
     modules = {".".join((*source.package, source.path.stem)): source for source in sources}
@@ -341,7 +404,7 @@ def unused_exceptions(sources: Sequence[Source]) -> Iterator[str]:
 def main() -> int:
     sources = read_tree()
     found = [*problems(sources), *check_packages(ROOT, sources), *check_no_dead_module(sources)]
-    found += [*check_folders(sources), *check_circles(sources)]
+    found += [*check_folders(sources), *check_maps(sources), *check_circles(sources)]
     found += unused_exceptions(sources)
     print(*found, sep="\n", end="\n" if found else "")
     return 1 if found else 0

@@ -119,4 +119,14 @@ BANNED_WORDS = {
 }
 BANNED_NAMES = {"applied_index", "commit_idx", "dump", "checkpoint", "generation"}
 BANNED_MODULES = {"utils", "util", "common", "helpers", "helper", "misc"}
+# Patterns of docstrings and comments that are hard to read -> how to write instead
+UNCLEAR_ENGLISH = {
+    r"^(Of|That|So many|None:) ": "begin with a verb or with the thing itself",
+    r"^(It|They|This one) ": "begin with the noun to which the pronoun refers",
+    r"\b(shall|is to be|are to be|need not)\b": "use must, can, will or may",
+    r"\b(for ever|by itself|by themselves)\b": "use permanently or automatically",
+    r"\bwhoever\b": "name the actor, such as the client or the caller",
+}
+# Words for people, which no name may contain. Use send, report, receive, process and so on.
+HUMAN_WORDS = {"told", "tells", "said", "believes", "life", "door", "doors", "desk", "office"}
 UNFINISHED = ("TO" + "DO", "FIX" + "ME", "XX" + "X")

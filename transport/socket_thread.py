@@ -68,7 +68,7 @@ class SocketThread:
         """Stops the thread and waits until the thread has ended. Safe to call twice.
 
         The thread leaves `_stop_receiver` open. Otherwise, a thread that ends because of an error
-        could close it just before `send`, which then waits for ever.
+        could close it just before `send`, which then never returns.
         """
         if self._thread.is_alive():
             self._stop_sender.send(b"")

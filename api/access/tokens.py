@@ -59,7 +59,7 @@ class Tokens(Protocol):
     can be issued, and no token is valid."""
 
     ttl_s: float
-    # If True, each use of a token extends its life by a new `ttl_s`.
+    # If True, each use of a token extends its validity by a new `ttl_s`.
     slides: bool
     needs_secret: bool
     # If True, a token identifies its user even while auth is disabled, as in etcd.

@@ -48,7 +48,7 @@ class Connection(asyncio.Protocol):
     def __init__(self, owner: Owner, tls: Tls | None) -> None:
         self._owner = owner
         self._tls = tls
-        self._data: bytes | None = b""  # None: the server is known
+        self._data: bytes | None = b""  # None once the server is known
         self._deadline: asyncio.TimerHandle | None = None
         self._transport: Any = None
         self._is_secured = tls is None

@@ -9,7 +9,8 @@ bulk/                   commands that store or print many keys
 cluster/                commands for members, status, replicas and backups
 doctor/                 `metastore doctor` finds problems
 local/                  `metastore local`: a cluster on this machine
-serve, keygen           run a node, and create its keys
+serve, ready, keygen    run a node, check that it is ready, and create its keys
+new/                    `metastore new` creates a small project
 offline/                commands for the data directory of a stopped node
 etcd/                   commands that replace etcd, or copy data from and to etcd
 terminal/               how commands read their input and print their results

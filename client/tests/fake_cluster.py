@@ -38,7 +38,7 @@ class FakeCluster:
         self.session_changes: list[Any] = []  # SESSION_OPEN and SESSION_CLOSE, in order
         self.answers: dict[int, Any] = {}  # operation code -> result, if not implemented here
         self.applied: list[Any] = []  # every operation that changed something, in order
-        self.infos: list[MemberInfo] | None = None  # None: a voter for each node
+        self.infos: list[MemberInfo] | None = None  # if None, each node is a voter
         self.witness_ids: set[int] = set()  # greetings contain no client address for them
         self.lock = threading.Lock()
         self.nodes: list[FakeNode] = []

@@ -84,7 +84,7 @@ def test_a_node_leaves_the_signals_the_logs_and_the_garbage_collection_to_the_pr
     assert capfd.readouterr() == ("", "")
 
 
-def test_a_failed_node_tells_the_program_and_does_not_end_it(tmp_path: Path) -> None:
+def test_a_failed_node_notifies_the_program_and_does_not_end_it(tmp_path: Path) -> None:
     failures: list[Exception] = []
     node = metastore.Node(tmp_path / "data", on_failure=failures.append, **FAST)
     node.start()

@@ -74,7 +74,7 @@ def test_a_reader_of_the_tutorial_sees_the_documented_output(
 
 @pytest.mark.long
 def test_the_commands_of_the_tutorial_install_the_package(tmp_path: Path) -> None:
-    """They run in a copy of the repository, because pip writes to the folder."""
+    """The commands run in a copy of the repository, because pip writes to the folder."""
     copy = tmp_path / "repository"
     ignored = shutil.ignore_patterns(".*", "build", "__pycache__", "*.egg-info")
     shutil.copytree(ROOT, copy, ignore=ignored)

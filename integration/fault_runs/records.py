@@ -28,7 +28,7 @@ class Version:
     version: int
 
 
-Seen = Version | None  # None: the key did not exist
+Seen = Version | None  # None if the key did not exist
 
 
 @dataclass(slots=True, kw_only=True)

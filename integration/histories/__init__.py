@@ -9,6 +9,8 @@
 
 Start with calls.py and history.py, which define the recorded data. checking.py runs all checkers:
 search/ (linearizability), revisions.py, counting.py, watching.py, locks.py and leases.py.
+shrinking.py makes a failing history smaller, and formatting.py describes its operations.
+encoding.py defines the file format of a history.
 `python -m metastore.histories FILE` checks a history that `save` has written. This package imports
 nothing else of the project. The simulator, the tests and the tests of users record histories.
 """

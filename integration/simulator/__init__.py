@@ -7,6 +7,7 @@
     machine/, networks/     simulated disks, processes and networks
     clients/, faults/       the load and the faults of a run
     checkers, final_checks  the checks after every step, and at the end; both raise Violation
+    violation               that error
     seeds, shrinking        run many seeds, and make a failing run smaller; tracing.py prints a run
 
 The same seed always gives the same run. The simulator never waits, opens no sockets and reads no

@@ -124,7 +124,7 @@ def test_a_node_that_lost_acknowledged_entries_stops_when_the_leader_relies_on_t
 def test_two_nodes_with_empty_directories_do_not_replace_the_last_node_with_data(
     cluster: NodeProcesses,
 ) -> None:
-    """They are the majority of the members in their settings, and could elect a leader."""
+    """The emptied nodes are a majority of their configured members, and could elect a leader."""
     holder = cluster.leader()
     emptied = cluster.others(holder)
     eventually("all are known", lambda: all(has_registered(cluster, n) for n in emptied))

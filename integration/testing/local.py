@@ -80,7 +80,7 @@ class LocalCluster(Asking):
             error.add_note(self.last_words())
         self.close()
 
-    # Life
+    # Start and stop
 
     def start(self, *node_ids: int) -> None:
         """Starts the given nodes, or all stopped nodes if none are given. Returns when each of them

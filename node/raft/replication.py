@@ -283,7 +283,7 @@ def on_append_entries(raft: RaftState, append: AppendEntries) -> None:
 
 def _check_committed(raft: RaftState, append: AppendEntries) -> None:
     """Raises LeaderLacksEntries if the message contradicts a committed entry. Without this check,
-    the logs could differ for ever, and nobody would notice."""
+    the logs could differ permanently without any error."""
     log = raft.log
     positions = [(append.prev_log_index, append.prev_log_term)]
     positions += [(entry.index, entry.term) for entry in append.entries]

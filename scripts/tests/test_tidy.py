@@ -49,6 +49,14 @@ def test_no_package_is_too_large_and_no_modules_import_each_other() -> None:
     assert not list(tidy.check_circles(SOURCES))
 
 
+def test_the_docstring_of_each_package_mentions_all_its_modules() -> None:
+    assert not list(tidy.check_maps(SOURCES))
+    package = [sample("node/__init__.py", '"""a, b/"""'), sample("node/a.py", "")]
+    assert not list(tidy.check_maps([*package, sample("node/b/__init__.py", "")]))
+    assert list(tidy.check_maps([*package, sample("node/c/__init__.py", "")]))
+    assert list(tidy.check_maps([*package, sample("node/c.py", "")]))
+
+
 def test_every_exception_has_a_reason_and_is_still_needed() -> None:
     assert all(reason.strip() for reason in tidy.EXCEPTIONS.values())
     assert not list(tidy.unused_exceptions(SOURCES))
@@ -90,6 +98,15 @@ BAD = [
     ("no print", "engines/a.py", "def f():\n    print(1)"),
     ("no assert", "engines/a.py", "assert True"),
     ("nothing unfinished", "scripts/a.py", "x = 1  # " + tidy.UNFINISHED[0] + " later"),
+    ("english", "node/a.py", 'def f():\n    """Of the leader."""'),
+    ("english", "node/a.py", "x = 1  # None: refused"),
+    ("english", "node/tests/test_a.py", "# It waits.\nx = 1"),
+    ("english", "node/a.py", "# The node waits for\n# ever."),
+    ("english", "node/a.py", '"""The node shall vote."""'),
+    ("english", "node/a.py", "class FrontDoor: ..."),
+    ("english", "node/a.py", "node.told_index = 1"),
+    ("nothing packed", "node/a.py", "X = (*(A, B), C)"),
+    ("nothing packed", "node/a.py", "f(a,b)  # fmt: skip"),
     ("tests are no package", "node/tests/__init__.py", ""),
 ]
 
@@ -125,6 +142,9 @@ GOOD = [
     ("name", "node/monitoring/status_board.py", "x = 1"),
     ("docstring", "node/a.py", '"""Here."""\nx = 1'),
     ("docstring", "node/__init__.py", ""),
+    ("english", "node/a.py", "# The node has a lease.\n# It waits.\nlifetime = 'for ever'"),
+    ("nothing packed", "node/a.py", 'X = (*("--engine", name), *others)'),
+    ("nothing packed", "node/tests/test_a.py", "TABLE = (1,   2)  # fmt: skip"),
     ("no print", "scripts/a.py", "print(1)"),
     ("no assert", "engines/tests/test_a.py", "assert True"),
 ]

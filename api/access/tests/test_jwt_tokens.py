@@ -103,6 +103,6 @@ def test_an_invalid_token_spec_is_refused_with_the_reason(spec: str, message: st
 
 
 def test_a_gateway_without_jwts_does_not_load_their_libraries() -> None:
-    """They take 11 MB."""
+    """The JWT libraries take 11 MB."""
     code = "import sys, metastore.api.process; sys.exit('jwt' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0

@@ -118,7 +118,7 @@ def find_detached(directory: Path | None) -> tuple[Path, ClusterLayout]:
     if not found:
         raise LayoutFailed("no cluster runs from a temporary folder; give --data-dir DIR")
     choices = "\n".join(f"  --data-dir {folder}" for folder, _ in found)
-    raise LayoutFailed(f"several clusters run; say which:\n{choices}")
+    raise LayoutFailed(f"several clusters run; choose one:\n{choices}")
 
 
 def _running_temporaries() -> Sequence[tuple[Path, ClusterLayout]]:

@@ -1,5 +1,6 @@
 """Leases in the client: never regarded as valid for too long, and never lost without a report."""
 
+import queue
 import threading
 import time
 from collections.abc import Callable
@@ -195,8 +196,11 @@ def test_the_renewal_thread_of_a_lease_retries_while_the_cluster_is_unavailable(
 
 
 @pytest.mark.parametrize("is_renewed", [True, False])
-@pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
-def test_a_callback_reports_that_a_lease_is_lost(clock: Clock, is_renewed: bool) -> None:
+def test_a_callback_reports_that_a_lease_is_lost(
+    clock: Clock, is_renewed: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    thread_errors: queue.SimpleQueue[Any] = queue.SimpleQueue()
+    monkeypatch.setattr(threading, "excepthook", thread_errors.put)
     found = lease_of(Cluster(clock))
     lost = threading.Event()
     if is_renewed:
@@ -211,6 +215,8 @@ def test_a_callback_reports_that_a_lease_is_lost(clock: Clock, is_renewed: bool)
     clock.now += 9
     found.wake()
     assert lost.wait(WAIT_S)
+    (error,) = thread_errors.get(timeout=WAIT_S).exc_value.exceptions
+    assert isinstance(error, ZeroDivisionError)
     late = threading.Event()
     found.call_when_lost("third", late.set)
     assert late.wait(WAIT_S)

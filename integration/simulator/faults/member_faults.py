@@ -44,7 +44,7 @@ def may_come_with_a_new_disk(cluster: SimulatedCluster, node: SimulatedNode) -> 
 def _transfer(harm: Harm) -> Mend:
     target = harm.chance.choice((0, *harm.cluster.nodes))
     if ask_leader(harm, move_leader(target)):
-        harm.what = f"the leadership shall go to {target or 'anybody'}"
+        harm.what = f"leadership transfer to {target or 'anybody'}"
     return None
 
 

@@ -65,7 +65,7 @@ def test_a_record_from_before_members_had_names_is_read() -> None:
 
 
 def test_edits_from_before_members_had_names_are_read() -> None:
-    # They stand in the logs of nodes that ran the release before.
+    # Such records are in the logs of nodes that ran the previous release.
     put, removed = decode_edits(msgpack.packb((1, [UNNAMED], [2])))
     assert (put, removed) == ((MemberRecord(*UNNAMED, name="", client_urls=""),), (2,))
 

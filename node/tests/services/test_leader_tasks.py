@@ -121,7 +121,7 @@ def test_the_proposal_to_expire_a_lease_contains_its_last_renewal(
 
 
 def test_waiting_requests_are_proposed_before_the_expiry_of_a_lease(bench: Bench) -> None:
-    """They wait while the disk is slow, and can contain the keep-alive of the lease."""
+    """Such entries wait while the disk is slow, and can contain the keep-alive of the lease."""
     bench.leases.due = [7]
     waiting = schema.encode_internal(TERM, [(COMPACT, 1, False)])  # any operation will do
     bench.propose_waiting = lambda: bench.core.propose(waiting)

@@ -44,7 +44,7 @@ class Client:
         self.node = node
         self.asked = 0
         self.reported: Counter[int] = Counter()
-        self.codes: dict[int, ErrorCode | None] = {}  # None: success
+        self.codes: dict[int, ErrorCode | None] = {}  # None for a success
         self.hints: dict[int, int] = {}
         self.loop: Any = SimpleNamespace(node=node, _last_led_term=0)
 

@@ -23,7 +23,7 @@ from link_graphs import (
     up_to_renumbering,
     who_reaches_a_quorum,
 )
-from sabotaged.elections import leaders_for_life
+from sabotaged.elections import leaders_never_step_down
 from seeds import TIMEOUT_SECONDS, run_seeds
 from timed_network import ELECTION_TIMEOUT_TICKS, Broken, TimedNetwork, cluster
 
@@ -115,7 +115,7 @@ def test_a_leader_connected_to_only_one_follower_is_replaced() -> None:
 def test_twin_without_quorum_checks_a_leader_with_one_follower_blocks_the_cluster(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    leaders_for_life(monkeypatch)
+    leaders_never_step_down(monkeypatch)
     with pytest.raises(Broken, match="something new is decided"):
         goes_on(cut_down_to(BRIDGED, OLD_LEADER, (BRIDGE, 3)))
 
@@ -171,7 +171,7 @@ def test_links_that_fail_in_one_direction_do_not_stop_three_connected_nodes() ->
 def test_twin_without_quorum_checks_one_way_link_failures_stop_the_cluster(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    leaders_for_life(monkeypatch)
+    leaders_never_step_down(monkeypatch)
 
     def run_all() -> None:
         for seed in range(ONE_WAY_SEEDS):

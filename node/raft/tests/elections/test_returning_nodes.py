@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from sabotaged.elections import heartbeats_leave_the_timer, leaders_for_life
+from sabotaged.elections import heartbeats_leave_the_timer, leaders_never_step_down
 from timed_network import ELECTION_TIMEOUT_TICKS, Broken, TimedNetwork, cluster
 
 from metastore.node.raft.model import Role
@@ -118,6 +118,6 @@ def test_a_leader_without_replies_from_a_quorum_steps_down_and_is_replaced(cut: 
 def test_twin_without_quorum_checks_an_isolated_leader_does_not_step_down(
     cut: Cut, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    leaders_for_life(monkeypatch)
+    leaders_never_step_down(monkeypatch)
     with pytest.raises(Broken, match="it steps down"):
         leader_goes_away(cut)

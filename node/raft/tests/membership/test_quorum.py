@@ -1,4 +1,4 @@
-"""Majorities, single and joint (PAPER_TESTS D7; SPEC 9.1)."""
+"""Majorities of single and joint configurations (PAPER_TESTS D7; SPEC 9.1)."""
 
 from random import Random
 

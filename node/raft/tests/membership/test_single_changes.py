@@ -1,4 +1,4 @@
-"""Two leaders each change the members (scenario E1), and what prevents harm in MetaStore.
+"""Membership changes of two successive leaders cannot create two majorities (scenario E1).
 
 In the known counter-example, a leader appends a change that reaches one voter. A leader of a later
 term appends another change before it has committed an entry of its own term. Each uses the

@@ -60,7 +60,7 @@ def pre_votes_with_the_voters_term(patch: pytest.MonkeyPatch) -> None:
     handle(patch, m.RequestPreVote, grants)
 
 
-def leaders_for_life(patch: pytest.MonkeyPatch) -> None:
+def leaders_never_step_down(patch: pytest.MonkeyPatch) -> None:
     """Lets a leader go on leading without replies from a quorum. The leases of its followers are
     unchanged.
     """
