@@ -159,7 +159,7 @@ def _check_owners(done: Iterable[Operation], versions: Iterable[Version]) -> Ite
             continue
         other = owners.setdefault(revision, operation)
         if other is not operation:
-            sentence = f"two writes were told revision {revision}"
+            sentence = f"two writes got the revision {revision}"
             yield _finding("all keys", sentence, (other, operation))
     for version in versions:
         owner = owners.get(version.revision)
@@ -241,7 +241,7 @@ def _check_real_time(done: Iterable[Operation]) -> Iterator[Finding]:
             position += 1
         least = latest + (_own_revision(operation) is not None)
         if latest_of is not None and _revision(operation) < least:
-            sentence = f"revision {_revision(operation)} was told after {latest}"
+            sentence = f"revision {_revision(operation)} was reported after {latest}"
             yield _finding("all keys", sentence, (latest_of, operation))
 
 

@@ -16,7 +16,7 @@ from typing import Any
 
 from fault_runs.checks import judging
 from fault_runs.checks.growth import trends
-from fault_runs.checks.guarding import Holding, check_lock
+from fault_runs.checks.locks import Holding, check_lock
 from fault_runs.clients.auditor import Auditor
 from fault_runs.clients.fenced_register import accesses
 from fault_runs.clients.holders import GUARDED, LEASES
@@ -73,7 +73,7 @@ def check_locks(history: Path, counts: Mapping[str, int]) -> list[str]:
     noted = accesses(history / "register.accesses")
     done = counts.get("register increments", 0)
     written = sum(one.accepted and one.kind == "write" for one in noted)
-    problems = check_lock(_holdings(history), noted)
+    problems = check_lock("register", _holdings(history), noted)
     if written != done:
         problems.append(f"the register was incremented {written} times, and {done} were reported")
     return problems

@@ -12,8 +12,7 @@ import traceback
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from fault_runs.checks.linearizable import check_values
-from fault_runs.checks.order import Round, check_order
+from fault_runs.checks.rounds import Round, check_round
 from fault_runs.clients.auditor import NAME as AUDITOR
 from fault_runs.clients.client_process import WATCHERS_EACH
 from fault_runs.clients.watchers import SUFFIX
@@ -52,8 +51,7 @@ def judge_again(history: Path) -> Iterator[tuple[str, list[str]]]:
 
 def judge(folder: Path) -> list[str]:
     """Returns the problems found in a round."""
-    done = read_round(folder)
-    return [*check_order(done), *check_values(done.operations)]
+    return check_round(read_round(folder))
 
 
 def read_round(folder: Path) -> Round:

@@ -1,6 +1,6 @@
 """Workers that use the recipes: one planner at a time, and a queue of jobs.
 
-Each worker records what it did. `check_planners` and `check_jobs` read the records at the end.
+Each worker records what it did. `check_recipes` reads the records at the end.
 """
 
 import json
@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable, Sequence
 from pathlib import Path
 from typing import Any
 
-from fault_runs.checks.guarding import Holding, check_holdings
+from fault_runs.checks.locks import Holding, check_lock
 from fault_runs.clients.workers import Worker
 from fault_runs.records import read_lines
 
@@ -113,7 +113,7 @@ def check_recipes(history: Path, client: Client) -> list[str]:
     leaderships = [Holding(*line) for line in _lines(history, "leaderships")]
     left = client.range(f"{JOBS}/jobs/", prefix=True).items
     return [
-        *(f"planners: {problem}" for problem in check_holdings(leaderships)),
+        *check_lock(PLANNER, leaderships),
         *check_jobs(_lines(history, "jobs"), {item.text for item in left}),
     ]
 

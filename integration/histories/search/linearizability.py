@@ -127,7 +127,7 @@ def _explained(
     if decision.contradiction is not None:
         lines = aligned([row_of(operation) for operation in decision.contradiction.operations])
         return Finding(CHECKER, _subject(part), decision.contradiction.sentence, lines)
-    sentence = f"no order explains what these {len(small.operations)} operations were told"
+    sentence = f"no order explains the results of these {len(small.operations)} operations"
     if len(small.operations) < len(part.operations):
         sentence += f" (of {len(part.operations)})"
     return Finding(CHECKER, _subject(part), sentence, tuple(_order_lines(small, decision)))

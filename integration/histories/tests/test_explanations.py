@@ -52,7 +52,7 @@ def test_a_violation_that_only_the_search_detects_is_reported_with_a_short_histo
     twice = [put("a", 0, 1, "1"), put("a", 2, 3, "2"), put("a", 4, 5, "1"), put("a", 6, 7, "2")]
     noise = [put("n", 10 + n, 10.5 + n, "1") for n in range(200)]
     (finding,) = verdict_of(*twice, read("b", 8, 9, "1"), *noise).violations
-    assert "no order explains what these 4 operations were told (of 205)" in finding.sentence
+    assert "no order explains the results of these 4 operations (of 205)" in finding.sentence
     words = "\n".join(finding.lines)
     assert "8.000000 .. 9.000000  b  get x" in words
     assert "does not fit: x is '2'" in words or "does not fit: x is a value" in words

@@ -47,15 +47,17 @@ def test_replies_with_consistent_revisions_are_valid() -> None:
 
 
 def test_two_writes_do_not_share_a_revision() -> None:
-    assert "two writes were told revision 2" in sentences(put(0, "x", "1", 2), put(0, "y", "1", 2))
+    assert "two writes got the revision 2" in sentences(put(0, "x", "1", 2), put(0, "y", "1", 2))
     gone = ok("a", 0, 1, Delete("x"), Result((Existed(True),), revision=2))
-    assert "two writes were told revision 2" in sentences(gone, put(0, "y", "1", 2))
+    assert "two writes got the revision 2" in sentences(gone, put(0, "y", "1", 2))
     nothing = ok("a", 0, 1, Delete("x"), Result((Existed(False),), revision=2))
     assert not sentences(nothing, put(0, "y", "1", 2))
 
 
 def test_a_revision_that_decreases_between_requests_for_different_keys_is_a_violation() -> None:
-    assert sentences(get(0, "x", None, 5), get(1, "y", None, 4)) == ["revision 4 was told after 5"]
+    assert sentences(get(0, "x", None, 5), get(1, "y", None, 4)) == [
+        "revision 4 was reported after 5"
+    ]
     assert sentences(put(0, "x", "1", 5), get(1, "y", None, 4))
     assert sentences(get(0, "x", None, 5), put(1, "y", "1", 5))
     assert not sentences(get(0, "x", None, 5), get(0.2, "y", None, 4))
