@@ -47,6 +47,8 @@ _WRITES = tuple(
         ),
     )
 )
+# The operations that can enlarge the store. A transaction counts if it contains a put.
+_GROWING = (_PUT, int(Op.LEASE_GRANT))
 
 
 class Alarms:
@@ -132,7 +134,7 @@ def _without_space(table: Table) -> dict[int, Execute]:
 
     Deletes, reads, keep-alives and compactions stay allowed, because they are needed to free
     space."""
-    growing = (code for code in (_PUT, int(Op.LEASE_GRANT)) if code in table)
+    growing = (code for code in _GROWING if code in table)
     refusals: dict[int, Execute] = dict.fromkeys(growing, _refuse_for_space)
     if _TXN in table:
         execute_txn = table[_TXN]

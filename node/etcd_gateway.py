@@ -49,7 +49,7 @@ def _is_installed(package: str) -> bool:
         return False
 
 
-def asks_for_nothing(settings: Settings) -> bool:
+def is_open_without_certificates(settings: Settings) -> bool:
     """Returns whether clients of other machines can use the etcd API without a certificate,
     although the cluster uses keys. Then only users and passwords can protect the data."""
     is_open = any(not is_loopback(f"tcp://{urlsplit(url).netloc}") for url in settings.etcd)

@@ -10,15 +10,15 @@ heartbeat interval. After the keys were excluded, it took no measurable time.
 import gc
 
 
-def rest_while_loading() -> None:
-    """Disables the collector until leave_out_what_is_there is called.
+def disable_while_loading() -> None:
+    """Disables the collector until freeze_and_enable is called.
 
     A state that is being loaded contains no garbage. The collector would examine this state again
     each time the state has grown by a quarter."""
     gc.disable()
 
 
-def leave_out_what_is_there() -> None:
+def freeze_and_enable() -> None:
     """Excludes all existing objects from the collector, and enables the collector for new objects.
 
     Reference counting still frees the excluded objects. The call itself takes almost no time."""
@@ -26,7 +26,7 @@ def leave_out_what_is_there() -> None:
     gc.enable()
 
 
-def leave_out_what_lasts() -> None:
+def freeze_long_lived() -> None:
     """Excludes the long-lived objects of a running node. Must be called after every snapshot.
 
     Objects that survive two collections usually exist for a long time. Nearly all of them are

@@ -13,10 +13,10 @@ from metastore.engines.contract import DurableLog, Store
 from metastore.node.access.node_keys import NodeSecurity, read_security
 from metastore.node.etcd_gateway import (
     Gateway,
-    asks_for_nothing,
     check_installed,
     command_of,
     environment_of,
+    is_open_without_certificates,
 )
 from metastore.node.settings.schema import PackageMissing, Settings, SettingsInvalid
 from metastore.node.storage.identity import IDENTITY_FILE, DataDirectory, open_data_directory
@@ -168,7 +168,7 @@ def make_gateway(
     on_ready: Callable[[], None] = lambda: None,
 ) -> Gateway:
     """Returns the etcd gateway of the node, a context manager that keeps it running."""
-    if asks_for_nothing(settings):
+    if is_open_without_certificates(settings):
         logger.warning(
             "the etcd API accepts clients without a certificate",
             remedy="set etcd_client_cert_auth, or enable users with `etcdctl auth enable`",

@@ -65,12 +65,12 @@ def _run(settings: Settings, manager: ServiceManager) -> ExitCode:
     with ExitStack() as stack:
         directory = stack.enter_context(opening.open_directory(settings))
         is_new = not directory.identity.has_log
-        gc_tuning.rest_while_loading()
+        gc_tuning.disable_while_loading()
         store, raft_log = opening.open_engine(settings, directory)
         signals = stack.enter_context(StopSignals())
         loop = opening.make_loop(settings, directory, store, raft_log, security, logger)
         directory.note_log()
-        gc_tuning.leave_out_what_is_there()
+        gc_tuning.freeze_and_enable()
         signals.forward_to(loop.request_stop)
         if settings.metrics:
             stack.enter_context(opening.make_metrics_server(settings, loop, logger))

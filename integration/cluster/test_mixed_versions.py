@@ -19,6 +19,7 @@ from workloads.load import Written, start_writers
 from metastore.client import Client, InvalidRequest
 from metastore.node.exit_codes import ExitCode
 from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.versions import CLUSTER_VERSION_MAX
 
 PREVIOUS = os.environ.get("METASTORE_PREVIOUS", "")
 MakeCluster = Callable[..., NodeProcesses]
@@ -108,7 +109,7 @@ def test_a_new_operation_is_refused_until_every_member_supports_it(
         wait_for_same_hash(cluster, client.put("more", "all nodes still run").revision)
 
         restart_as(cluster, NEXT, behind)
-        wait_for_cluster_version(cluster, 2)
+        wait_for_cluster_version(cluster, CLUSTER_VERSION_MAX + 1)
         cluster.kill(cluster.leader())  # the next leader finds the version in the member list
         put_as_next_release(client, b"k", b"of the next release")
         assert client.get(b"k").value == b"of the next release"
@@ -122,7 +123,7 @@ def test_a_downgraded_node_that_cannot_read_an_entry_stops_until_it_is_upgraded(
     cluster, behind = make_cluster(3), 3
     NEXT.give_to(cluster, *cluster.node_ids)
     cluster.start()
-    wait_for_cluster_version(cluster, 2)
+    wait_for_cluster_version(cluster, CLUSTER_VERSION_MAX + 1)
     with cluster.client(timeout_s=20) as client:
         cluster.kill(behind)
         put_as_next_release(client, b"k", b"of the next release")
@@ -134,6 +135,6 @@ def test_a_downgraded_node_that_cannot_read_an_entry_stops_until_it_is_upgraded(
 
         NEXT.give_to(cluster, behind)
         cluster.start(behind)
-        wait_for_cluster_version(cluster, 2)
+        wait_for_cluster_version(cluster, CLUSTER_VERSION_MAX + 1)
         wait_for_same_hash(cluster, client.put("last", "").revision)
         assert client.get(b"k").value == b"of the next release"

@@ -17,7 +17,7 @@ from metastore.node.diagnosis.addresses import check_ports, check_reachable
 from metastore.node.diagnosis.concern import ERROR, NOTE, WARNING, Concern
 from metastore.node.diagnosis.data_directory import check_directory, is_used
 from metastore.node.diagnosis.disk import check_disk
-from metastore.node.etcd_gateway import asks_for_nothing, check_installed
+from metastore.node.etcd_gateway import check_installed, is_open_without_certificates
 from metastore.node.offline.directory import held
 from metastore.node.opening import check_engine
 from metastore.node.settings.schema import PackageMissing, Settings, SettingsInvalid
@@ -76,7 +76,7 @@ def _check_keys(settings: Settings) -> Iterator[Concern]:
     if settings.insecure and settings.key_file is None:
         text = "insecure is true, so everybody who reaches this node can read, write and vote"
         yield Concern(NOTE, text, "set key_file and access_file, unless the network is closed")
-    if asks_for_nothing(settings):
+    if is_open_without_certificates(settings):
         text = "the etcd API accepts clients without a certificate, although the nodes use keys"
         advice = "set etcd_client_cert_auth, or enable users with `etcdctl auth enable`"
         yield Concern(WARNING, text, advice)

@@ -80,7 +80,8 @@ class WriteRequests:
         node_ids = ", ".join(map(str, self._members.membership.ids_below(needed)))
         return (
             f"the request needs cluster version {needed}, but the cluster has version "
-            f"{self._members.cluster_version}; first upgrade and start these nodes: {node_ids}"
+            f"{self._members.cluster_version}; if the nodes have just started, try again; "
+            f"otherwise, first upgrade and start these nodes: {node_ids}"
         )
 
     @property

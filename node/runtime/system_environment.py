@@ -88,7 +88,7 @@ class SystemEnvironment:
 
     def tidy_memory(self) -> None:
         if self._tunes_garbage_collection:
-            gc_tuning.leave_out_what_lasts()
+            gc_tuning.freeze_long_lived()
 
     def close(self) -> None:
         self._context.term()

@@ -105,7 +105,9 @@ def test_every_command_that_prints_data_has_the_option_o(
     options = {text for option in command.params for text in option.opts}
     assert "--json" not in options
     if not isinstance(command, click.Group):
-        assert ({"-o", "--output"} <= options) == (name not in CONFIRMING)
+        assert ({"-o", "--output"} <= options) == (name not in CONFIRMING), (
+            "a command needs either `output_option` or an entry in CONFIRMING"
+        )
 
 
 def test_a_wide_table_is_not_cut_in_a_dumb_terminal(

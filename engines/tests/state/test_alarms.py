@@ -6,7 +6,7 @@ import msgpack
 import pytest
 from state_machine import SEEN, Machine
 
-from metastore.engines.alarms import has_put
+from metastore.engines.alarms import Alarms, allowed, has_put
 from metastore.engines.contract import EntryUnreadable
 from metastore.engines.scalars import Scalars, decode_scalars
 from metastore.transport.protocol import schema
@@ -147,6 +147,20 @@ def test_no_lease_expires_and_nothing_is_compacted_in_a_corrupt_cluster(corrupt:
     corrupt.lead(off, (Op.LEASE_EXPIRE, 7, SEEN), (Op.COMPACT, 2, False))
     assert len(corrupt.state.leases) == 0
     assert corrupt.state.keys.compacted_revision == 2
+
+
+def test_an_operation_that_an_alarm_allows_is_listed_here() -> None:
+    """Fails for a new operation until it is listed either here or in engines/alarms.py."""
+    harmless = {
+        Op.RANGE, Op.FILTERED_RANGE, Op.HASH, Op.LEASES, Op.LEASE_TIME_TO_LIVE, Op.ALARMS,
+        Op.LEASE_KEEP_ALIVE, Op.LEASE_CHECKPOINT, Op.SESSION, Op.SESSION_OPEN, Op.SESSION_CLOSE,
+        Op.AS, Op.AUTH, Op.ALARM, Op.ALARM_CHANGE, Op.FENCE, Op.UNFENCE, Op.CHECK,
+    }  # fmt: skip
+    freeing_space = {Op.DELETE_RANGE, Op.COMPACT, Op.LEASE_REVOKE, Op.LEASE_EXPIRE}
+    table = dict.fromkeys(map(int, Op), repr)
+    for alarm, expected in ((Alarm.CORRUPT, harmless), (Alarm.NOSPACE, harmless | freeing_space)):
+        during_alarm = allowed(table, Alarms([alarm]))
+        assert {op for op in Op if during_alarm[op] is repr} == expected
 
 
 # Fenced replicas

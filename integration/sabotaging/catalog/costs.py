@@ -1,4 +1,4 @@
-"""Faults that make a single step of a node slow, the more data, keys or watches there are.
+"""Faults that make the duration of a single step grow with the data, keys or watches.
 
 During such a step, the node serves no requests and sends no heartbeats. Some of these faults
 concern the protections themselves and cause wrong or missing replies.

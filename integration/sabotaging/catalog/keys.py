@@ -1,4 +1,4 @@
-"""Faults in keys and connections: replies to the wrong client, and peers that are not found again.
+"""Faults in encryption and connections: replies to the wrong client, and peers that stay lost.
 
 References such as (D6) name scenarios in integration/README.md.
 """

@@ -9,6 +9,7 @@ from metastore.node.membership.member_record import MemberRecord, Membership, fi
 from metastore.node.raft.model import ConfigurationState
 from metastore.node.settings.sources import load
 from metastore.transport.protocol.member_ops import MemberInfo
+from metastore.transport.protocol.versions import CLUSTER_VERSION_MAX
 
 
 def record(node_id: int, role: str = "voter", place: str = "here") -> MemberRecord:
@@ -116,6 +117,7 @@ def test_the_own_record_of_a_node_contains_its_settings_and_bound_addresses() ->
         0,
         "alpha",
         "http://h:1,https://h:2",
+        version_max=CLUSTER_VERSION_MAX,
     )
 
 

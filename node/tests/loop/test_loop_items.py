@@ -181,7 +181,7 @@ def test_the_core_of_a_node_with_lost_entries_receives_no_ticks(
 ) -> None:  # A4
     node, tail = loop.node, Refusing()
     monkeypatch.setattr(node, "lost_tail", tail)
-    monkeypatch.setattr(node.core, "tick", lambda: pytest.fail("the core was told the time"))
+    monkeypatch.setattr(node.core, "tick", lambda: pytest.fail("the core got a tick"))
     loop._tick(node.ticks.next_s)
     assert tail.ticks > 0
     loop.request_stop()

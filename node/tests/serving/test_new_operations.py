@@ -33,8 +33,8 @@ def test_an_operation_of_a_later_cluster_version_does_not_reach_the_log(
     [refused] = errors(alone)
     assert (refused.code, alone.core.last_index) == (ErrorCode.INVALID, last_index)
     assert refused.message == (
-        "the request needs cluster version 2, but the cluster has version 1; first upgrade and "
-        "start these nodes: 1"
+        "the request needs cluster version 2, but the cluster has version 1; if the nodes have "
+        "just started, try again; otherwise, first upgrade and start these nodes: 1"
     )
 
 

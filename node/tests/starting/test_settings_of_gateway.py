@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from metastore.node import etcd_gateway
-from metastore.node.etcd_gateway import asks_for_nothing, check_installed, command_of
+from metastore.node.etcd_gateway import check_installed, command_of, is_open_without_certificates
 from metastore.node.settings.schema import Settings, SettingsInvalid
 from metastore.node.settings.sources import load
 
@@ -111,7 +111,7 @@ def test_an_etcd_api_that_is_open_to_other_machines_without_certificates_is_dete
     keys = ["--key-file", "node.key", "--access-file", "access.toml"]
     outside = ["--etcd", "https://0.0.0.0:1", *TLS]
     demanding = ["--etcd-client-cert-auth", "true", "--etcd-trusted-ca-file", "ca.pem"]
-    assert asks_for_nothing(flags(*outside, *keys))
-    assert not asks_for_nothing(flags("--etcd", LOCAL, *keys))
-    assert not asks_for_nothing(flags(*outside, *keys, *demanding))
-    assert not asks_for_nothing(flags(*keys))
+    assert is_open_without_certificates(flags(*outside, *keys))
+    assert not is_open_without_certificates(flags("--etcd", LOCAL, *keys))
+    assert not is_open_without_certificates(flags(*outside, *keys, *demanding))
+    assert not is_open_without_certificates(flags(*keys))

@@ -190,7 +190,7 @@ CLIENT: tuple[Fault, ...] = (
         file="client/replicas/replica.py",
         before="await self.follow(newest)",
         after="pass",
-        breaks="A process does not see what another one was told before.",
+        breaks="A process does not see a result that another process has already received.",
         caught_by="integration/clients/test_replicas.py::"
         "test_a_local_read_needs_no_cluster_and_a_linearizable_one_has_every_command",
     ),
