@@ -229,6 +229,7 @@ def test_the_tidy_command_prints_every_broken_rule_and_exits_with_1(small_tree: 
         "client/a.py: file length: 501 lines, at most 500",
         "client/a.py: docstring: the module does not open with a docstring",
         "client/a.py: nothing imports this module",
+        "client/__init__.py: the docstring does not mention a.py",
         "client/py.typed is missing",
     }
     program = small_tree / "scripts/tidy_rules.py"
