@@ -4,13 +4,23 @@ import functools
 import shutil
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path, PurePosixPath
 
 import pytest
 import tidy
 from tidy import Source
 
-SOURCES = tidy.read_tree()
+SOURCES: list[Source] = []
+
+
+@pytest.fixture(scope="module", autouse=True)
+def sources() -> Iterator[None]:
+    """Frees the syntax trees afterwards. With their two million objects, a garbage collection
+    would stop later tests for seconds on a busy machine."""
+    SOURCES.extend(tidy.read_tree())
+    yield
+    SOURCES.clear()
 
 
 def sample(path: str, text: str) -> Source:
