@@ -153,7 +153,8 @@ def test_a_call_ends_when_the_time_in_its_grpc_timeout_header_is_over(path: str)
         assert b'"context deadline exceeded"' in answer.body
         if path == RANGE:
             assert (answer.status, answer.value["code"]) == (504, 4)
-        if one.fakes.callers:  # on a busy machine, the time can end before the call begins
+        # On a busy machine, the time can end before the service begins to wait.
+        if one.fakes.is_waiting.is_set() if path == RANGE else one.fakes.callers:
             await one.fakes.is_ended.wait()
 
     run(body)
