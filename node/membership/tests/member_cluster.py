@@ -11,14 +11,14 @@ from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from member_records import directory, founded, places, record
-from raft_network import ELECTION_TIMEOUT_TICKS, Network, Server
+from raft_network import PROTECTIONS, Network
+from raft_server import ELECTION_TIMEOUT_TICKS, Server
 
 from metastore.node.membership.manager import MembershipManager
 from metastore.node.membership.member_record import MemberRecord, Membership
 from metastore.node.raft.messages import Message
-from metastore.node.raft.model import Entry, EntryType, Role, Snapshot
+from metastore.node.raft.model import Entry, Snapshot
 from metastore.node.raft.node import RaftCore
-from metastore.node.raft.ready import Ready
 from metastore.node.requests.pending_proposals import Waiter
 from metastore.node.requests.replies import Replies
 from metastore.transport.protocol import schema
@@ -67,8 +67,7 @@ class MemberServer(Server):
         first = None
         if membership is not None:
             first = Snapshot(1, 1, membership.configuration, membership.encode())
-        defaults = {"pre_vote": True, "check_quorum": True, "step_down_on_removal": True}
-        super().__init__(node_id, voters=(), snapshot=first, **(defaults | settings))
+        super().__init__(node_id, voters=(), snapshot=first, **(PROTECTIONS | settings))
         self.changes: list[Membership] = []
         self.outcomes: dict[Waiter, Outcome] = {}
         self.manager = MembershipManager(
@@ -90,17 +89,13 @@ class MemberServer(Server):
         assert waiter not in self.outcomes, "answered twice"
         self.outcomes[waiter] = outcome
 
-    def complete(self, ready: Ready) -> list[Message]:
-        if ready.snapshot is not None and ready.snapshot.index:
-            self.manager.on_installed(ready.snapshot.data)
-        return super().complete(ready)
+    def _install(self, snapshot: Snapshot) -> None:
+        super()._install(snapshot)
+        self.manager.on_installed(snapshot.data)
 
-    def _apply(self, entry: Entry) -> None:
-        self.applied.append(entry)
-        if entry.type is not EntryType.NORMAL:
-            encoded = self.manager.on_entry(entry)
-            assert encoded == self.manager.membership.encode()
-            self.storage.set_configuration(self.manager.membership.configuration)
+    def _apply_change(self, entry: Entry) -> None:
+        encoded = self.manager.on_entry(entry)
+        assert encoded == self.manager.membership.encode()
 
 
 class MemberCluster(Network):
@@ -111,7 +106,7 @@ class MemberCluster(Network):
         membership = founded(*founders)
         self.waiting = 0
         super().__init__(*(MemberServer(m.node_id, membership, **settings) for m in founders))
-        self.hup(min(membership.configuration.voters))
+        self.campaign(min(membership.configuration.voters))
         self.run(ELECTION_TIMEOUT_TICKS + 1)
 
     def at(self, node_id: int) -> MemberServer:
@@ -128,8 +123,9 @@ class MemberCluster(Network):
 
     @property
     def leader(self) -> MemberServer:
-        leading = [s for s in self.servers.values() if s.core.role is Role.LEADER]
-        return self.at(max(leading, key=lambda server: server.core.term).id)
+        leader = super().leader
+        assert leader is not None
+        return self.at(leader.id)
 
     @property
     def membership(self) -> Membership:
@@ -137,22 +133,14 @@ class MemberCluster(Network):
 
     def run(self, turns: int = 1) -> None:
         for _ in range(turns):
-            for server in self.servers.values():
-                server.tick()
-            self.settle()
+            self.pass_ticks()
             for server in list(self.servers.values()):
                 self.manager(server.id).on_tick()
             self.settle()
-            self._watch()
 
-    def _watch(self) -> None:
-        """Checks after each delivery that no term has two leaders."""
-        terms = [s.core.term for s in self.servers.values() if s.core.role is Role.LEADER]
-        assert len(terms) == len(set(terms)), f"two leaders of one term: {terms}"
-
-    def _deliver(self, message: Message) -> None:
+    def _deliver(self, message: Message) -> bool:
         self.manager(message.to).presence.heard(message.sender)
-        super()._deliver(message)
+        return super()._deliver(message)
 
     # Requests
 

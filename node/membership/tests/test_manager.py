@@ -38,13 +38,13 @@ def test_a_cluster_grows_from_one_node_to_five_and_back() -> None:
     cluster = MemberCluster(1)
     for node_id in (2, 3, 4, 5):
         let_in(cluster, node_id)
-        cluster.prop(1, b"write %d" % node_id)
+        cluster.propose(1, b"write %d" % node_id)
     assert voters(cluster) == (1, 2, 3, 4, 5)
     assert len({s.manager.membership for s in map(cluster.at, range(1, 6))}) == 1
     for node_id in (1, 5, 4, 3):
         cluster.do(remove(node_id))
         del cluster.servers[node_id]
-        cluster.prop(cluster.leader.id, b"write")
+        cluster.propose(cluster.leader.id, b"write")
     assert (voters(cluster), cluster.membership.removed) == ((2,), (1, 3, 4, 5))
     assert cluster.leader.data.count(b"write") == 4
 
@@ -208,7 +208,7 @@ def test_a_voter_counts_for_the_quorum_until_it_is_silent_for_an_election_timeou
 def test_a_new_leader_does_not_permanently_refuse_a_change_for_lack_of_a_quorum() -> None:
     cluster = MemberCluster(5)
     cluster.manager(2).presence._last_message_ticks.clear()
-    cluster.hup(1)
+    cluster.campaign(1)
     cluster.filter = lambda m: not {m.sender, m.to} & {3, 4} or m.sender == 2
     cluster.leader.core.transfer_leadership(2)
     cluster.settle()

@@ -25,7 +25,7 @@ def test_moving_the_leadership_to_the_current_leader_succeeds() -> None:
 def test_a_transfer_without_a_target_prefers_the_highest_priority_then_the_longest_log() -> None:
     cluster = MemberCluster(4)
     cluster.filter = lambda m: not (isinstance(m, AppendEntries) and m.entries and m.to == 2)
-    cluster.prop(1)
+    cluster.propose(1)
     cluster.run()
     assert cluster.move() == (Code.OK, (3,))
     cluster.heal()

@@ -73,7 +73,7 @@ def test_an_automatic_promotion_waits_until_a_requested_change_is_done() -> None
     cluster.run(2)
     assert (cluster.outcome(1, waiter), state(cluster, 4)) == (None, MemberState.JOINING)
     cluster.heal()
-    cluster.prop(1)
+    cluster.propose(1)
     assert cluster.outcome(1, waiter) is not None
     cluster.run(2)
     assert state(cluster, 4) == MemberState.MEMBER

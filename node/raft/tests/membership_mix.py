@@ -3,15 +3,15 @@ Contains no tests.
 
     Mix(seed).run()
 
-Each step may change something. After each step, the checks of member_checks.py run. At the end
+Each step may change something. After each step, the checks of raft_checks.py run. At the end
 everything is healed. The cluster must then make progress and contain all acknowledged data.
 """
 
 from typing import Any
 
-from member_checks import check
-from member_network import MemberNetwork, MemberServer
-from member_server import Stage
+from raft_checks import check
+from raft_network import Network
+from raft_server import Server, Stage
 
 from metastore.node.raft.model import NO_NODE, Role, Transition
 from metastore.node.raft.progress import Progress
@@ -25,8 +25,8 @@ class Mix:
     """A random test run. Tests can replace `actions` to focus on certain events."""
 
     def __init__(self, seed: int, **settings: Any) -> None:
-        """`settings` are passed to MemberNetwork."""
-        self.network = network = MemberNetwork(seed, **settings)
+        """`settings` are passed to Network.founded."""
+        self.network = network = Network.founded(seed, **settings)
         self.random = network.random
         self.acknowledged: dict[str, int] = {}  # data -> index at which its leader applied it
         self._proposed: dict[tuple[int, int], list[tuple[int, str]]] = {}
@@ -51,7 +51,7 @@ class Mix:
         kinds, weights = list(self.actions), list(self.actions.values())
         for action in self.random.choices(kinds, weights, k=steps):
             action()
-            self.network.step()
+            self.network.pass_ticks()
             self._note_acknowledged()
         self.recover()
 
@@ -59,8 +59,8 @@ class Mix:
         """Heals everything. The cluster must then commit a new entry that all members receive."""
         network = self.network
         self.revive()
-        network.run(lambda: self._decides("the end"), "something new is decided")
-        network.settle()
+        network.wait(lambda: self._decides("the end"), "something new is decided")
+        network.catch_up()
         self.check_acknowledged()
 
     def revive(self) -> None:
@@ -74,9 +74,9 @@ class Mix:
         leader = self.network.leader
         if leader is None:
             return False
-        if data not in leader.data:
+        if data not in leader.values:
             if not any(entry.data == data.encode() for entry in leader.uncommitted()):
-                self.network.propose(leader.id, data)
+                self.network.try_propose(leader.id, data)
             return False
         return True
 
@@ -89,7 +89,7 @@ class Mix:
         for node_id in leader.core.raft.tracker.ids:
             if node_id in self.network.witnesses:
                 continue
-            lost = self.acknowledged.keys() - set(self.network[node_id].data)
+            lost = self.acknowledged.keys() - set(self.network[node_id].values)
             check(not lost, f"node {node_id} has not what was acknowledged: {sorted(lost)}")
 
     def _note_acknowledged(self) -> None:
@@ -115,7 +115,7 @@ class Mix:
             return
         self._count += 1
         data = f"data {self._count}"
-        if self.network.propose(server.id, data) and server.is_running:
+        if self.network.try_propose(server.id, data) and server.is_running:
             waiting = self._proposed.setdefault((server.id, server.starts), [])
             waiting.append((server.core.last_index, data))
 
@@ -126,16 +126,16 @@ class Mix:
             return
         configuration = server.core.raft.configuration
         if configuration.is_joint and not configuration.auto_leave:
-            self.network.change(server.id, "")
+            self.network.try_change(server.id, "")
             return
         count = self.random.choices((1, 2, 3), (6, 3, 1))[0]
         parts = [self._one_change(server) for _ in range(count)]
         text = " ".join(dict.fromkeys(part for part in parts if part))
         kinds = list(Transition) if " " in text else [Transition.AUTO] * 3 + list(Transition)
         if text:
-            self.network.change(server.id, text, transition=self.random.choice(kinds))
+            self.network.try_change(server.id, text, transition=self.random.choice(kinds))
 
-    def _one_change(self, server: MemberServer) -> str:
+    def _one_change(self, server: Server) -> str:
         configuration = server.core.raft.configuration
         node_id = self.random.randint(1, IDS_MAX)
         if node_id in self.network.witnesses:
@@ -153,7 +153,7 @@ class Mix:
             return f"v{node_id}"
         return self.random.choice(("", f"r{node_id}"))
 
-    def _is_caught_up(self, server: MemberServer, progress: Progress) -> bool:
+    def _is_caught_up(self, server: Server, progress: Progress) -> bool:
         return progress.match_index + CAUGHT_UP_WITHIN >= server.core.commit_index
 
     def disturb_links(self) -> None:
@@ -163,14 +163,14 @@ class Mix:
             network.loss, network.doubling = self.random.choice(((0.2, 0.1), (0.05, 0.3)))
             network.delay_max = self.random.randint(1, 6)
         elif kind == 1:
-            network.cut((self.random.choice(ids), self.random.choice(ids)))
+            network.drop(self.random.choice(ids), self.random.choice(ids))
         elif kind == 2:
             self.random.shuffle(ids)
             middle = self.random.randint(1, len(ids))
-            network.part(ids[:middle], ids[middle:])
+            network.partition(ids[:middle], ids[middle:])
         else:
             lonely = self.random.choice(ids)
-            network.part([node for node in ids if node != lonely])
+            network.partition([node for node in ids if node != lonely])
 
     def heal(self) -> None:
         self.network.heal()
@@ -207,11 +207,11 @@ class Mix:
             voters = sorted(server.core.raft.configuration.voters - self.network.witnesses)
             server.core.transfer_leadership(self.random.choice(voters or [NO_NODE]))
 
-    def _running(self) -> list[MemberServer]:
+    def _running(self) -> list[Server]:
         servers = self.network.servers.values()
         return [server for server in servers if server.is_running and not server.is_paused]
 
-    def _some_leader(self) -> MemberServer | None:
+    def _some_leader(self) -> Server | None:
         """Returns a random node that regards itself as the leader, or None."""
         leaders = [one for one in self._running() if one.core.role is Role.LEADER]
         return self.random.choice(leaders) if leaders else None

@@ -1,15 +1,24 @@
-"""A single core for tests, with its storage, its state machine, and functions that create the
-replies of peers.
+"""One core with a disk and a state machine, for tests. Contains no tests.
 
-`log` contains the entries, or only their terms, from index 1 or the snapshot on. `read()` completes
-the local work and returns the messages to other nodes. This work is to persist, to apply, and to
-process messages to the server itself. The core's invariants are checked after each event.
+    server = Server(1, log=(1, 1, 2))       # voters 1 to 3; three entries with these terms
+    server.step(message); sent = server.read()
+
+The server does the work of a node's loop: it writes, syncs when necessary, sends and applies. Its
+state is stored only in snapshots, so a restart applies all entries after the last snapshot again.
+With `async_storage_writes=True`, the storage works only when the test calls `write` or `apply`.
+The core's invariants are checked after each event.
 """
 
+import copy
+import json
 import random
-from collections.abc import Iterable, Sequence
-from typing import Any
+from collections import deque
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from enum import Enum
+from typing import Any, Protocol
 
+from metastore.node.raft.changes import ChangeRefused
 from metastore.node.raft.config import RaftConfig
 from metastore.node.raft.invariants import check_invariants
 from metastore.node.raft.messages import (
@@ -20,6 +29,8 @@ from metastore.node.raft.messages import (
     RequestPreVoteReply,
     RequestVote,
     RequestVoteReply,
+    StorageAppend,
+    StorageApply,
 )
 from metastore.node.raft.model import (
     NO_LIMIT,
@@ -37,15 +48,61 @@ from metastore.node.raft.ready import Ready
 from metastore.node.raft.storage import MemoryStorage
 
 ELECTION_TIMEOUT_TICKS = 10
+TRAILING_ENTRIES = 3  # kept before the snapshot's index
+STATE_PREFIX = b"state "  # distinguishes a saved state from the data that a test made up
 
 
-def entries_of(terms: Iterable[int], first: int = 1) -> tuple[Entry, ...]:
-    """Returns empty entries with these terms, starting at index `first`."""
-    return tuple(Entry(term, index) for index, term in enumerate(terms, first))
+class Stage(Enum):
+    """The points at which a server can be killed while it processes a Ready."""
+
+    WRITTEN = "written, not synced"
+    SYNCED = "synced, nothing sent"
+    SENT = "sent, not applied"
+
+
+class Died(Exception):
+    """The server was killed. Messages that it had already sent are still delivered."""
+
+
+class Watcher(Protocol):
+    """Receives notifications of what a server writes and applies."""
+
+    def wrote(self, server: "Server", entries: tuple[Entry, ...]) -> None: ...
+
+    def applied(self, server: "Server", entry: Entry) -> None: ...
+
+
+class Disk:
+    """The written data, and the part of it that would survive a power failure."""
+
+    def __init__(self) -> None:
+        self.directory_id = 0
+        self.written = MemoryStorage()
+        self.durable = MemoryStorage()
+        self._unsynced: list[Callable[[MemoryStorage], object]] = []
+
+    def write(self, action: Callable[[MemoryStorage], object]) -> None:
+        action(self.written)
+        self._unsynced.append(action)
+
+    def sync(self) -> None:
+        for action in self._unsynced:
+            action(self.durable)
+        self._unsynced.clear()
+
+    def lose_power(self) -> None:
+        """Discards all data that was not synced."""
+        self._unsynced.clear()
+        self.written = copy.copy(self.durable)
+        self.written._entries = list(self.durable._entries)
 
 
 class Server:
-    """One core, its storage, and its state machine (the list of applied entries)."""
+    """A core, its disk and its state machine.
+
+    The state machine contains `values`, the applied data as text, and `directories`, the data
+    directory of each member. Directories come from the context of changes.
+    """
 
     def __init__(
         self,
@@ -58,37 +115,60 @@ class Server:
         snapshot: Snapshot | None = None,
         **settings: Any,
     ) -> None:
-        """Creates the core. `settings` are those of RaftConfig.
+        """Creates and starts the server. `settings` are those of RaftConfig.
 
-        Without a hard state, the term is that of the last entry. A snapshot contains its own
-        configuration.
+        `log` contains the entries, or only their terms, from index 1 or the snapshot on. Without a
+        hard state, the term is that of the last entry. A snapshot contains its own configuration.
         """
         self.id = node_id
-        self.storage = MemoryStorage()
+        self.disk = disk = Disk()
         if snapshot is not None:
-            self.storage.apply_snapshot(snapshot)
+            disk.write(lambda storage: storage.apply_snapshot(snapshot))
         else:
             state = ConfigurationState(voters=tuple(voters), learners=tuple(learners))
-            self.storage.set_configuration(state)
+            disk.write(lambda storage: storage.set_configuration(state))
         first = self.storage.last_index() + 1
         entries = [
             one if isinstance(one, Entry) else Entry(one, i) for i, one in enumerate(log, first)
         ]
-        self.storage.append(entries)
         if hard_state is None and entries:
             hard_state = HardState(term=entries[-1].term, commit_index=first - 1)
-        self.storage.set_hard_state(hard_state or HardState())
+        self._store(entries, hard_state)
+        disk.sync()
+        self.settings = settings
+        self.watcher: Watcher | None = None
+        self.starts = self.term_seen = 0
+        self.start()
+
+    def start(self) -> None:
+        """Starts or restarts the server with the data on its disk."""
+        self.starts += 1
+        self.is_running, self.is_paused = True, False
+        self.dies_at: Stage | None = None
         self.applied: list[Entry] = []
         self.read_states: list[ReadState] = []
-        defaults: dict[str, Any] = {
+        self.appends: deque[StorageAppend] = deque()
+        self.applies: deque[StorageApply] = deque()
+        self.announced: dict[int, int] = {}  # received from a leader; newer than `directories`
+        self.announced_index = self.silent_ticks = self.commit_seen = 0
+        self._held: HardState | None = None  # a commit index that is not written yet
+        self._load(self.storage.snapshot())
+        config: dict[str, Any] = {
             "election_timeout_ticks": ELECTION_TIMEOUT_TICKS,
             "heartbeat_ticks": 1,
-            "random": random.Random(node_id),
+            "random": random.Random(self.id * 1000 + self.starts),
             "pre_vote": False,
             "check_quorum": False,
+            "applied": self.applied_index,
+            **self.settings,
         }
-        config = {**defaults, **settings}
-        self.core = RaftCore(RaftConfig(id=node_id, storage=self.storage, **config))
+        self.core = RaftCore(RaftConfig(id=self.id, storage=self.storage, **config))
+
+    def stop(self, *, power: bool) -> None:
+        """Stops the server like kill -9, or with `power` like a power failure."""
+        self.is_running = False
+        if power:
+            self.disk.lose_power()
 
     # Input
 
@@ -101,33 +181,6 @@ class Server:
         for _ in range(count):
             self.core.tick()
             check_invariants(self.core.raft)
-
-    def read(self) -> list[Message]:
-        """Completes all local work. Returns the messages to other nodes."""
-        sent: list[Message] = []
-        while self.core.has_ready():
-            sent += self.complete(self.core.ready())
-        return sent
-
-    def complete(self, ready: Ready) -> list[Message]:
-        """Processes one Ready and advances the core. Returns its messages."""
-        if ready.hard_state is not None and not ready.hard_state.is_empty:
-            self.storage.set_hard_state(ready.hard_state)
-        if ready.snapshot is not None and ready.snapshot.index:
-            self.storage.apply_snapshot(ready.snapshot)
-        self.storage.append(ready.entries)
-        self.read_states += ready.read_states
-        for entry in ready.committed:
-            self._apply(entry)
-        self.core.advance()
-        check_invariants(self.core.raft)
-        return list(ready.messages)
-
-    def _apply(self, entry: Entry) -> None:
-        self.applied.append(entry)
-        if entry.type is not EntryType.NORMAL:
-            change = ConfigurationChange.decode(entry.data)
-            self.storage.set_configuration(self.core.apply_change(change))
 
     def elect(self) -> list[Message]:
         """Starts an election in which all other nodes grant their votes. Returns the messages of
@@ -147,7 +200,172 @@ class Server:
         self.step(*(accept(m) for m in self.elect() if isinstance(m, AppendEntries)))
         self.read()
 
+    # The work that the core requests
+
+    def read(self) -> list[Message]:
+        """Completes all local work, or queues it if the storage is asynchronous. Returns the
+        messages to other nodes.
+        """
+        sent: list[Message] = []
+        while self.is_running and self.core.has_ready():
+            ready = self.core.ready()
+            is_async = self.settings.get("async_storage_writes")
+            sent += self._queue(ready) if is_async else self.complete(ready)
+        return sent
+
+    def complete(self, ready: Ready) -> list[Message]:
+        """Processes one Ready and advances the core. Returns the messages that it sent before it
+        finished or was killed.
+        """
+        sent: list[Message] = []
+        with suppress(Died):
+            self._write(ready)
+            self._maybe_die(Stage.WRITTEN)
+            if ready.must_sync or ready.snapshot is not None:
+                self._sync()
+            self._maybe_die(Stage.SYNCED)
+            sent += ready.messages
+            self._maybe_die(Stage.SENT)
+            if ready.snapshot is not None:
+                self._install(ready.snapshot)
+            self.read_states += ready.read_states
+            for entry in ready.committed:
+                self._apply(entry)
+            self.core.advance()
+            check_invariants(self.core.raft)
+        return sent
+
+    def _write(self, ready: Ready) -> None:
+        """Writes a Ready. A commit index that changed alone is written with the next entries."""
+        state = ready.hard_state or self._held
+        is_alone = not (ready.entries or ready.snapshot or ready.must_sync)
+        self._held = state if is_alone else None
+        if is_alone:
+            return
+        if (snapshot := ready.snapshot) is not None:
+            self.disk.write(lambda storage: storage.apply_snapshot(snapshot))
+        if self.watcher is not None:
+            self.watcher.wrote(self, ready.entries)
+        self._store(ready.entries, state)
+
+    def _store(self, entries: Sequence[Entry], state: HardState | None) -> None:
+        self.disk.write(lambda storage: storage.append(entries))
+        if state is not None:
+            self.disk.write(lambda storage: storage.set_hard_state(state))
+
+    def _sync(self) -> None:
+        self.disk.sync()
+
+    def _maybe_die(self, stage: Stage) -> None:
+        if self.dies_at is stage:
+            self.is_running = False
+            raise Died
+
+    # Asynchronous storage
+
+    def _queue(self, ready: Ready) -> list[Message]:
+        """Queues the storage work of a Ready. Returns the messages that may be sent now."""
+        sent: list[Message] = []
+        for message in ready.messages:
+            if isinstance(message, StorageAppend):
+                self.appends.append(message)
+            elif isinstance(message, StorageApply):
+                self.applies.append(message)
+            else:
+                sent.append(message)
+        return sent
+
+    def write(self, count: int = NO_LIMIT) -> list[Message]:
+        """Writes the `count` oldest appends, and then delivers all their replies at once. Returns
+        the replies to other nodes."""
+        replies: list[Message] = []
+        for _ in range(min(count, len(self.appends))):
+            append = self.appends.popleft()
+            self._store(append.entries, append.hard_state)
+            replies += append.responses
+        self._sync()
+        self.step(*(reply for reply in replies if reply.to == self.id))
+        return [reply for reply in replies if reply.to != self.id]
+
+    def apply(self, count: int = NO_LIMIT) -> None:
+        """Applies the `count` oldest batches."""
+        for _ in range(min(count, len(self.applies))):
+            batch = self.applies.popleft()
+            for entry in batch.entries:
+                self._apply(entry)
+            self.step(*batch.responses)
+
+    def settle(self) -> list[Message]:
+        """Completes all queued work and the work that follows from it."""
+        sent = self.read()
+        while self.appends or self.applies:
+            sent += self.write()
+            self.apply()
+            sent += self.read()
+        return sent
+
+    # The state machine
+
+    def _install(self, snapshot: Snapshot) -> None:
+        """Replaces the state with a snapshot from the leader."""
+        self._load(snapshot)
+
+    def _load(self, snapshot: Snapshot) -> None:
+        values, directories = _decode_state(snapshot.data)
+        self.applied_index = snapshot.index
+        self.values: list[str] = values
+        self.directories = directories
+
+    def _apply(self, entry: Entry) -> None:
+        self.applied.append(entry)
+        self.applied_index = entry.index
+        if entry.type is not EntryType.NORMAL:
+            self._apply_change(entry)
+        elif entry.data:
+            self.values.append(entry.data.decode("latin-1"))
+        if self.watcher is not None:
+            self.watcher.applied(self, entry)
+
+    def _apply_change(self, entry: Entry) -> None:
+        change = ConfigurationChange.decode(entry.data)
+        with suppress(ChangeRefused):
+            self.core.apply_change(change)
+            self.directories |= _decode_state(change.context)[1]
+
+    def take_snapshot(self, trailing: int = TRAILING_ENTRIES) -> None:
+        """Takes a snapshot of the applied state if it is newer than the last one. The log keeps
+        `trailing` entries before it.
+        """
+        index = self.applied_index
+        if index <= self.storage.snapshot().index or self.core.raft.log.has_pending_snapshot:
+            return
+        state = self.core.raft.configuration.to_state()
+        data, cut = encode_state(self.values, self.directories), index - trailing
+        self.disk.write(lambda storage: storage.create_snapshot(index, state, data))
+        self.disk.write(lambda storage: storage.set_configuration(state))
+        if cut >= self.storage.first_index():
+            self.disk.write(lambda storage: storage.compact(cut))
+        self.disk.sync()
+
     # Inspection
+
+    @property
+    def storage(self) -> MemoryStorage:
+        """The written data. A test that changes it directly must not let the power fail."""
+        return self.disk.written
+
+    @property
+    def leads(self) -> bool:
+        return self.is_running and self.core.role is Role.LEADER
+
+    @property
+    def members(self) -> str:
+        """The current configuration."""
+        return str(self.core.raft.configuration)
+
+    def uncommitted(self) -> list[Entry]:
+        log = self.core.raft.log
+        return list(log.slice(log.commit_index + 1, log.last_index + 1))
 
     @property
     def voted_for(self) -> int:
@@ -167,6 +385,23 @@ class Server:
     def data(self) -> list[bytes]:
         """The proposed data, without the empty entries."""
         return [entry.data for entry in self.log if entry.data]
+
+
+def encode_state(values: list[str], directories: dict[int, int]) -> bytes:
+    """Returns the data of a snapshot with this state, or the context of a change."""
+    return STATE_PREFIX + json.dumps([values, directories]).encode()
+
+
+def _decode_state(data: bytes) -> tuple[list[str], dict[int, int]]:
+    if not data.startswith(STATE_PREFIX):
+        return [], {}
+    values, directories = json.loads(data.removeprefix(STATE_PREFIX))
+    return values, {int(node): found for node, found in directories.items()}
+
+
+def entries_of(terms: Iterable[int], first: int = 1) -> tuple[Entry, ...]:
+    """Returns empty entries with these terms, starting at index `first`."""
+    return tuple(Entry(term, index) for index, term in enumerate(terms, first))
 
 
 def grant(request: RequestVote | RequestPreVote, *, rejected: bool = False) -> Message:

@@ -4,7 +4,7 @@ Comments contain the name of the corresponding test of etcd's Raft library.
 """
 
 import pytest
-from raft_network import Server
+from raft_server import Server
 from roles import as_leader
 
 from metastore.node.raft.messages import Heartbeat, RequestPreVoteReply, RequestVoteReply

@@ -6,7 +6,8 @@ Comments contain the name of the corresponding test of etcd's Raft library.
 from typing import Any
 
 import pytest
-from raft_network import ELECTION_TIMEOUT_TICKS, Network, Server
+from raft_network import Network
+from raft_server import ELECTION_TIMEOUT_TICKS, Server
 
 from metastore.node.raft.messages import (
     AppendEntriesReply,
@@ -43,7 +44,7 @@ def is_leader(server: Server) -> bool:
 def checked_network(**settings: Any) -> Network:
     """Node 1 leads in term 2, and no follower's lease has expired."""
     network = Network.of(3, check_quorum=True, hard_state=HardState(term=1), **settings)
-    network.hup(1)
+    network.campaign(1)
     assert roles(network) == [Role.LEADER, Role.FOLLOWER, Role.FOLLOWER]
     assert terms(network) == [2, 2, 2]
     return network
@@ -95,11 +96,11 @@ def test_replies_of_learners_do_not_count_in_the_quorum_check() -> None:
 def test_a_follower_of_an_active_leader_does_not_reply_to_a_candidate() -> None:
     # TestLeaderSupersedingWithCheckQuorum
     network = checked_network()
-    network.hup(3)
+    network.campaign(3)
     assert roles(network) == [Role.LEADER, Role.FOLLOWER, Role.CANDIDATE]
     assert terms(network) == [2, 2, 3]
     let_lease_expire(network[2])
-    network.hup(3)
+    network.campaign(3)
     assert network[3].core.role is Role.LEADER
     assert network[1].core.role is Role.FOLLOWER
 
@@ -110,7 +111,7 @@ def test_a_follower_whose_lease_has_expired_can_elect_a_new_leader() -> None:
     network[1].tick(ELECTION_TIMEOUT_TICKS)
     network[1].read()  # its heartbeats are lost
     let_lease_expire(network[2])
-    network.hup(3)
+    network.campaign(3)
     assert roles(network) == [Role.FOLLOWER, Role.FOLLOWER, Role.LEADER]
 
 
@@ -119,13 +120,13 @@ def test_a_candidate_in_a_later_term_deposes_the_leader_and_can_then_be_elected(
     network = checked_network()
     network.isolate(1)
     for term in (3, 4):
-        network.hup(3)
+        network.campaign(3)
         assert roles(network)[1:] == [Role.FOLLOWER, Role.CANDIDATE]
         assert terms(network) == [2, 2, term]
     network.heal()
     network.send(Heartbeat(sender=1, to=3, term=2))
     assert (network[1].core.role, network[1].core.term) == (Role.FOLLOWER, 4)
-    network.hup(3)
+    network.campaign(3)
     assert network[3].core.role is Role.LEADER
 
 
@@ -135,7 +136,7 @@ def test_a_voter_that_applied_its_own_removal_follows_but_never_campaigns() -> N
     network[2].core.apply_change(simple(ChangeType.REMOVE, 2))
     assert not network[2].core.raft.is_promotable
     network[2].tick(2 * ELECTION_TIMEOUT_TICKS)
-    network.hup(1)
+    network.campaign(1)
     assert roles(network) == [Role.LEADER, Role.FOLLOWER]
     assert network[2].core.leader_id == 1
 
@@ -156,9 +157,9 @@ def test_with_pre_vote_a_follower_that_is_behind_does_not_depose_the_leader() ->
     network = checked_network(pre_vote=True)
     network.isolate(3)
     for _ in range(3):
-        network.prop(1)
+        network.propose(1)
     network.heal()
-    network.hup(3)
+    network.campaign(3)
     assert roles(network) == [Role.LEADER, Role.FOLLOWER, Role.PRE_CANDIDATE]
     assert terms(network) == [2, 2, 2]
     network.send(Heartbeat(sender=1, to=3, term=2))

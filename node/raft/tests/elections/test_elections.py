@@ -7,7 +7,8 @@ import contextlib
 from collections.abc import Sequence
 
 import pytest
-from raft_network import ELECTION_TIMEOUT_TICKS, Network, Server
+from raft_network import Network
+from raft_server import ELECTION_TIMEOUT_TICKS, Server
 from roles import put_in_role
 
 from metastore.node.raft.errors import ProposalDropped
@@ -57,7 +58,7 @@ def test_a_candidate_that_reaches_a_majority_is_elected(
 ) -> None:
     # TestLeaderElection, TestLeaderElectionPreVote; §5.2
     network = Network.with_logs(*logs, pre_vote=pre_vote)
-    network.hup(1)
+    network.campaign(1)
     if pre_vote and role is Role.CANDIDATE:
         role, term = Role.PRE_CANDIDATE, 0
     assert (network[1].core.role, network[1].core.term) == (role, term)
@@ -68,7 +69,7 @@ def test_every_server_can_become_leader(pre_vote: bool) -> None:
     # TestLeaderCycle, TestLeaderCyclePreVote
     network = Network.of(3, pre_vote=pre_vote)
     for leader in (1, 2, 3):
-        network.hup(leader)
+        network.campaign(leader)
         expected = [Role.LEADER if node == leader else Role.FOLLOWER for node in (1, 2, 3)]
         assert roles(network) == expected
 
@@ -87,9 +88,9 @@ def test_a_new_leader_overwrites_an_uncommitted_newer_entry_that_it_lacks(
         Server(4, voters=voters, hard_state=voted, pre_vote=pre_vote),
         Server(5, voters=voters, hard_state=voted, pre_vote=pre_vote),
     )
-    network.hup(1)  # receives term 2
+    network.campaign(1)  # receives term 2
     assert (network[1].core.role, network[1].core.term) == (Role.FOLLOWER, 2)
-    network.hup(1)
+    network.campaign(1)
     assert (network[1].core.role, network[1].core.term) == (Role.LEADER, 3)
     assert [server.terms for server in network.servers.values()] == [[1, 3]] * 5
 
@@ -121,12 +122,12 @@ def duel(pre_vote: bool) -> Network:
     healed, and 3 campaigns again."""
     network = Network.of(3, pre_vote=pre_vote)
     network.cut(1, 3)
-    network.hup(1)
-    network.hup(3)
+    network.campaign(1)
+    network.campaign(3)
     assert roles(network)[0] is Role.LEADER
     assert roles(network)[2] is (Role.FOLLOWER if pre_vote else Role.CANDIDATE)
     network.heal()
-    network.hup(3)
+    network.campaign(3)
     return network
 
 
@@ -150,11 +151,11 @@ def test_a_candidate_concedes_to_the_leader_of_its_term_and_takes_its_log() -> N
     # TestCandidateConcede; §5.2
     network = Network.of(3)
     network.isolate(1)
-    network.hup(1)
-    network.hup(3)
+    network.campaign(1)
+    network.campaign(3)
     network.heal()
     network.beat(3)
-    network.prop(3, b"force follower")
+    network.propose(3, b"force follower")
     network.beat(3)
     assert (network[1].core.role, network[1].core.term) == (Role.FOLLOWER, 1)
     expected = [Entry(1, 1), Entry(1, 2, data=b"force follower")]
@@ -165,7 +166,7 @@ def test_a_candidate_concedes_to_the_leader_of_its_term_and_takes_its_log() -> N
 def test_a_single_server_elects_itself(pre_vote: bool) -> None:
     # TestSingleNodeCandidate, TestSingleNodePreCandidate
     network = Network.of(1, pre_vote=pre_vote)
-    network.hup(1)
+    network.campaign(1)
     assert network[1].core.role is Role.LEADER
 
 
@@ -173,12 +174,12 @@ def test_an_append_of_a_deposed_leader_is_ignored() -> None:
     # TestOldMessages; §5.1
     network = Network.of(3)
     for leader in (1, 2, 1):
-        network.hup(leader)
+        network.campaign(leader)
     stale = Entry(2, 3, data=b"stale")
     network.send(
         AppendEntries(sender=2, to=1, term=2, prev_log_index=2, prev_log_term=2, entries=(stale,))
     )
-    network.prop(1)
+    network.propose(1)
     for server in network.servers.values():
         assert server.terms == [1, 2, 3, 3]
         assert server.data == [b"somedata"]
@@ -247,10 +248,10 @@ def test_a_candidate_of_an_earlier_term_becomes_a_follower_on_a_leaders_message(
 ) -> None:
     # TestCandidateResetTermMsgHeartbeat, ...MsgApp; §5.1
     network = Network.of(3)
-    network.hup(1)
+    network.campaign(1)
     network.isolate(3)
-    network.hup(2)
-    network.hup(1)
+    network.campaign(2)
+    network.campaign(1)
     outsider, leader = network[3].core, network[1].core
     ticks = 0
     while outsider.role is not Role.CANDIDATE:
@@ -280,8 +281,8 @@ def test_a_proposal_needs_a_leader(
 ) -> None:
     # TestProposal: without a leader every log stays empty
     network = Network.of(size, holes=holes, pre_vote=pre_vote)
-    network.hup(1)
+    network.campaign(1)
     with contextlib.nullcontext() if succeeds else pytest.raises(ProposalDropped):
-        network.prop(1)
+        network.propose(1)
     expected = [Entry(1, 1), Entry(1, 2, data=b"somedata")] if succeeds else []
     assert all(server.log == expected for server in network.servers.values())

@@ -1,8 +1,8 @@
 """Votes of learners never count, and learners can always be promoted (scenario E7)."""
 
 import pytest
-from member_checks import LOST
-from member_network import Broken, MemberNetwork
+from raft_checks import LOST, Broken
+from raft_network import Network
 
 from metastore.node.raft.configuration import Tracker
 from metastore.node.raft.messages import RequestVoteReply
@@ -10,14 +10,14 @@ from metastore.node.raft.model import Transition
 from metastore.node.raft.quorum import VoteResult
 
 
-def two_candidates_and_two_learners() -> MemberNetwork:
+def two_candidates_and_two_learners() -> Network:
     """The voters are 1 to 3. Node 1 reaches only the learners 4 and 5, which would both grant their
     votes.
     """
-    network = MemberNetwork(learners=(4, 5), pre_vote=False, check_quorum=False)
+    network = Network.founded(learners=(4, 5), pre_vote=False, check_quorum=False)
     network.elect(2)
-    network.settle()
-    network.part((1, 4, 5), (2, 3))
+    network.catch_up()
+    network.partition((1, 4, 5), (2, 3))
     network[2].core.step(RequestVoteReply(sender=3, to=2, term=2))
     network[1].core.campaign()
     for learner in (4, 5):  # as if they had received vote requests
@@ -26,7 +26,7 @@ def two_candidates_and_two_learners() -> MemberNetwork:
     network.kill(2)
     network.restart(2)
     network[2].core.campaign()
-    network.steps(5)
+    network.pass_ticks(5)
     return network
 
 
@@ -53,25 +53,25 @@ def test_twin_counting_votes_of_learners_elects_two_leaders(
 def test_a_learner_stays_a_learner_after_restarts_and_isolation_until_it_is_promoted(
     power: bool,
 ) -> None:
-    network = MemberNetwork(learners=(4,))
+    network = Network.founded(learners=(4,))
     network.elect(1)
-    network.change(1, "u4", directories={4: 4})  # an update changes only records
-    network.settle()
+    network.try_change(1, "u4", directories={4: 4})  # an update changes only records
+    network.catch_up()
     for server in network.servers.values():
         server.take_snapshot(trailing=0)
     for _ in range(2):
         network.kill(4, power=power)
         network.restart(4)
         assert network[4].members == "voters=(1 2 3) learners=(4)"
-        network.part((1, 2, 3), (4,))
+        network.partition((1, 2, 3), (4,))
         term = network[4].core.term
-        network.steps(50)
+        network.pass_ticks(50)
         network[4].core.campaign()
         assert network[4].core.term == term
         network.heal()
-        network.settle()
-    network.change(1, "v4")
-    network.run(lambda: network[4].members == "voters=(1 2 3 4)", "a promotion")
+        network.catch_up()
+    network.try_change(1, "v4")
+    network.wait(lambda: network[4].members == "voters=(1 2 3 4)", "a promotion")
     network.transfer(4)
 
 
@@ -79,39 +79,39 @@ def test_a_learner_stays_a_learner_after_restarts_and_isolation_until_it_is_prom
     "way", [["l4"], ["l4", "r4", "l4"], ["l4", "v4", "l4"], ["l4 r3"], ["l4", "v4", "l4 v3", "l4"]]
 )
 def test_a_learner_can_be_promoted_however_it_became_a_learner(way: list[str]) -> None:
-    network = MemberNetwork()
+    network = Network.founded()
     network.add(4)
     network.elect(1)
-    network.settle()
+    network.catch_up()
     for text in way:
         is_joint = " " in text
-        network.change(
+        network.try_change(
             1, text, transition=Transition.JOINT_IMPLICIT if is_joint else Transition.AUTO
         )
-        network.steps(10)
-        network.settle()
+        network.pass_ticks(10)
+        network.catch_up()
         network[1].take_snapshot(trailing=0)
-        network.steps(5)
+        network.pass_ticks(5)
     assert "learners=(4)" in network[1].members
-    network.change(1, "v4")
-    network.settle(4)
+    network.try_change(1, "v4")
+    network.catch_up(4)
     network.transfer(4)
     assert "4)" in network[4].members.partition("learners")[0]
 
 
 def test_a_voter_demoted_by_a_joint_change_counts_until_the_joint_configuration_is_left() -> None:
-    network = MemberNetwork(voters=(1, 2, 3, 4))
+    network = Network.founded(voters=(1, 2, 3, 4))
     network.elect(1)
-    network.settle()
-    network.change(1, "l4 r3", transition=Transition.JOINT_EXPLICIT)
-    network.settle()
+    network.catch_up()
+    network.try_change(1, "l4 r3", transition=Transition.JOINT_EXPLICIT)
+    network.catch_up()
     assert network[1].members == "voters=(1 2)&&(1 2 3 4) learners_next=(4)"
     network.kill(3)
-    network.part((1, 2), (4,))  # the old half needs three of four
-    network.propose(1, "needs 4")
-    network.steps(5)
-    assert not network[1].data
+    network.partition((1, 2), (4,))  # the old half needs three of four
+    network.try_propose(1, "needs 4")
+    network.pass_ticks(5)
+    assert not network[1].values
     network.heal()
-    network.run(lambda: network[1].data == ["needs 4"], "with 4 it is decided")
-    network.change(1, "")
-    network.run(lambda: network[1].members == "voters=(1 2) learners=(4)", "the joint one is left")
+    network.wait(lambda: network[1].values == ["needs 4"], "with 4 it is decided")
+    network.try_change(1, "")
+    network.wait(lambda: network[1].members == "voters=(1 2) learners=(4)", "the joint one is left")

@@ -4,7 +4,7 @@ import random
 from collections.abc import Callable
 
 import pytest
-from raft_network import ELECTION_TIMEOUT_TICKS, Server, grant, refuse
+from raft_server import ELECTION_TIMEOUT_TICKS, Server, grant, refuse
 
 from metastore.node.raft.messages import (
     AppendEntries,

@@ -23,9 +23,11 @@ from link_graphs import (
     up_to_renumbering,
     who_reaches_a_quorum,
 )
+from raft_checks import Broken
+from raft_network import Network
+from raft_server import ELECTION_TIMEOUT_TICKS
 from sabotaged.elections import leaders_never_step_down
 from seeds import TIMEOUT_SECONDS, run_seeds
-from timed_network import ELECTION_TIMEOUT_TICKS, Broken, TimedNetwork, cluster
 
 from metastore.node.raft.messages import AppendEntries, Message
 
@@ -41,14 +43,14 @@ QUIET_TICKS = 5 * ELECTION_TIMEOUT_TICKS
 pytestmark = pytest.mark.timeout(0 if IS_LONG else TIMEOUT_SECONDS)
 
 
-def decided_by(leader: int, holders: Iterable[int], seed: int = 0) -> TimedNetwork:
+def decided_by(leader: int, holders: Iterable[int], seed: int = 0) -> Network:
     """Returns a network whose last entry is committed. Only the leader and the holders have this
     entry.
     """
-    network = cluster(5, seed)
-    network.hup(leader)
+    network = Network.as_nodes(5, seed)
+    network.campaign(leader)
     network.filter = lambda message: _is_for(message, {leader, *holders})
-    network.prop(leader, b"committed before the cut")
+    network.propose(leader, b"committed before the cut")
     network.filter = lambda message: True
     assert network[leader].core.commit_index == network[leader].core.last_index
     return network
@@ -58,7 +60,7 @@ def _is_for(message: Message, nodes: set[int]) -> bool:
     return not isinstance(message, AppendEntries) or message.to in nodes
 
 
-def goes_on(network: TimedNetwork) -> None:
+def goes_on(network: Network) -> None:
     """Checks that a new entry is committed, and another one later, in the same term and with the
     same leader. Raises Broken otherwise.
     """
@@ -74,9 +76,9 @@ def goes_on(network: TimedNetwork) -> None:
         raise Broken("what was committed before the cut is lost")
 
 
-def cut_down_to(graph: Graph, leader: int, holders: Iterable[int]) -> TimedNetwork:
+def cut_down_to(graph: Graph, leader: int, holders: Iterable[int]) -> Network:
     network = decided_by(leader, holders)
-    network.leave_links(graph)
+    network.partition(*graph)
     return network
 
 
@@ -145,7 +147,7 @@ def test_without_three_connected_nodes_some_partitions_stop_the_cluster() -> Non
 # Cuts of one direction
 
 
-def one_way_cuts(seed: int) -> TimedNetwork:
+def one_way_cuts(seed: int) -> Network:
     """Returns a network in which three nodes are fully connected. Some of the other directions are
     cut.
     """

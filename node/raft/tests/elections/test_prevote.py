@@ -5,7 +5,8 @@ Comments contain the name of the corresponding test of etcd's Raft library.
 
 from dataclasses import replace
 
-from raft_network import Network, Server
+from raft_network import Network
+from raft_server import Server
 
 from metastore.node.raft.messages import Heartbeat, RequestPreVote, RequestPreVoteReply
 from metastore.node.raft.model import HardState, Role
@@ -26,30 +27,30 @@ def test_a_server_that_missed_two_terms_takes_part_in_the_next_election() -> Non
     network = Network.of(3, pre_vote=True, hard_state=IN_TERM_1)
     network.cut(1, 3)
     network.cut(2, 3)
-    network.hup(1)
-    network.hup(3)
+    network.campaign(1)
+    network.campaign(3)
     assert roles(network) == [Role.LEADER, Role.FOLLOWER, Role.PRE_CANDIDATE]
-    network.hup(2)
+    network.campaign(2)
     assert roles(network) == [Role.FOLLOWER, Role.LEADER, Role.PRE_CANDIDATE]
     assert terms(network) == [3, 3, 1]
     network.heal()
     network.isolate(2)
-    network.hup(3)
-    network.hup(1)
+    network.campaign(3)
+    network.campaign(1)
     assert Role.LEADER in (network[1].core.role, network[3].core.role)
 
 
 def test_two_candidates_that_both_passed_the_pre_vote_split_the_vote_and_try_again() -> None:
     # TestPreVoteWithSplitVote; §5.2
     network = Network.of(3, pre_vote=True, hard_state=IN_TERM_1)
-    network.hup(1)
+    network.campaign(1)
     network.isolate(1)
     for node in (2, 3):
         network[node].core.campaign()
     network.settle()
     assert roles(network)[1:] == [Role.CANDIDATE, Role.CANDIDATE]
     assert terms(network)[1:] == [3, 3]
-    network.hup(2)
+    network.campaign(2)
     assert roles(network)[1:] == [Role.LEADER, Role.FOLLOWER]
     assert terms(network)[1:] == [4, 4]
 
@@ -57,10 +58,10 @@ def test_two_candidates_that_both_passed_the_pre_vote_split_the_vote_and_try_aga
 def test_followers_that_lost_their_leader_elect_another_in_spite_of_their_leases() -> None:
     # TestPreVoteWithCheckQuorum
     network = Network.of(3, pre_vote=True, check_quorum=True, hard_state=IN_TERM_1)
-    network.hup(1)
+    network.campaign(1)
     network.isolate(1)
-    network.hup(3)
-    network.hup(2)
+    network.campaign(3)
+    network.campaign(2)
     assert roles(network)[1:] == [Role.LEADER, Role.FOLLOWER]
 
 
@@ -73,11 +74,11 @@ def migrating_cluster() -> Network:
         Server(2, pre_vote=True, hard_state=IN_TERM_1),
         Server(3, pre_vote=False, hard_state=IN_TERM_1),
     )
-    network.hup(1)
+    network.campaign(1)
     network.isolate(3)
-    network.prop(1)
-    network.hup(3)
-    network.hup(3)
+    network.propose(1)
+    network.campaign(3)
+    network.campaign(3)
     assert roles(network) == [Role.LEADER, Role.FOLLOWER, Role.CANDIDATE]
     assert terms(network) == [2, 2, 4]
     migrated = network[3].core.raft
@@ -90,11 +91,11 @@ def test_a_cluster_that_migrates_to_pre_vote_can_elect_a_leader() -> None:
     # TestPreVoteMigrationCanCompleteElection
     network = migrating_cluster()
     network.isolate(1)
-    network.hup(3)
-    network.hup(2)
+    network.campaign(3)
+    network.campaign(2)
     assert roles(network)[1:] == [Role.FOLLOWER, Role.PRE_CANDIDATE]
-    network.hup(3)
-    network.hup(2)
+    network.campaign(3)
+    network.campaign(2)
     assert Role.LEADER in roles(network)[1:]
 
 
@@ -102,7 +103,7 @@ def test_a_heartbeat_to_a_pre_candidate_of_a_later_term_deposes_the_leader() -> 
     # TestPreVoteMigrationWithFreeStuckPreCandidate
     network = migrating_cluster()
     for _ in range(2):
-        network.hup(3)
+        network.campaign(3)
         assert roles(network) == [Role.LEADER, Role.FOLLOWER, Role.PRE_CANDIDATE]
         assert terms(network) == [2, 2, 4]
     network.send(Heartbeat(sender=1, to=3, term=2))

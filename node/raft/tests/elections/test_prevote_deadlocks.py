@@ -7,13 +7,16 @@ terms, every order of three nodes, and their last votes.
 """
 
 import os
+import random
 from collections.abc import Iterator, Sequence
 from itertools import combinations_with_replacement, product
 from typing import Any
 
 import pytest
+from raft_checks import Broken
+from raft_network import AS_A_NODE, Network
+from raft_server import ELECTION_TIMEOUT_TICKS, Server
 from sabotaged.elections import pre_votes_with_the_voters_term, silence_on_old_pre_votes
-from timed_network import AS_A_NODE, ELECTION_TIMEOUT_TICKS, Broken, Server, TimedNetwork
 
 from metastore.node.raft.model import HardState
 
@@ -56,19 +59,20 @@ def ticks_to_elect(
     """Starts those of three voters that have a position. Returns the ticks until a leader is
     elected, or raises Broken.
     """
-    network = TimedNetwork(
+    network = Network(
         *(
             Server(
                 node,
                 voters=THREE,
                 log=log,
                 hard_state=HardState(term, vote, 0),
+                random=random.Random(node),
                 **{**AS_A_NODE, **own},
             )
             for node, (term, log), own, vote in zip(THREE, group, settings, voted_for, strict=False)
         )
     )
-    return network.wait(lambda: network.leader is not None, TICKS_MAX, f"a leader of {group}")
+    return network.wait(lambda: network.leader is not None, f"a leader of {group}", TICKS_MAX)
 
 
 def groups_of(count: int, lengths: Sequence[int] = LENGTHS) -> Iterator[tuple[Position, ...]]:

@@ -12,9 +12,10 @@ from typing import NamedTuple
 
 import pytest
 from change_group import changes
-from raft_server import entries_of
+from raft_checks import Broken
+from raft_network import AS_A_NODE, Network
+from raft_server import ELECTION_TIMEOUT_TICKS, Server, entries_of
 from sabotaged.elections import silence_on_old_pre_votes
-from timed_network import AS_A_NODE, ELECTION_TIMEOUT_TICKS, Broken, Server, TimedNetwork
 
 from metastore.node.raft.model import (
     ConfigurationChange,
@@ -65,11 +66,11 @@ def _first_of_each(parts: Sequence[Sequence[int]]) -> list[tuple[int, ...]]:
     return found
 
 
-def in_the_middle(case: Case) -> TimedNetwork:
+def in_the_middle(case: Case) -> Network:
     change = ConfigurationChange(tuple(changes(case.change)), Transition.JOINT_IMPLICIT)
     log = (*entries_of([1]), Entry(EARLY, 2, EntryType.CONFIGURATION, change.encode()))
     learners = tuple(set(SIX) - set(case.voters))
-    network = TimedNetwork(
+    network = Network(
         *(
             Server(
                 node,
@@ -85,17 +86,17 @@ def in_the_middle(case: Case) -> TimedNetwork:
         )
     )
     network.settle()  # nodes apply the entries that they know to be committed
-    network.down = {case.down}
+    network.kill(case.down)
     return network
 
 
 def elect_and_finish(case: Case) -> None:
     """Elects a leader and completes the change. Raises Broken if one of the two fails."""
     network = in_the_middle(case)
-    network.wait(lambda: network.leader is not None, TICKS_MAX, f"a leader of {case}")
+    network.wait(lambda: network.leader is not None, f"a leader of {case}", TICKS_MAX)
     network.decide(TICKS_MAX)
     if case.knowers:
-        network.wait(lambda: is_left(network.running), TICKS_MAX, f"the change of {case}")
+        network.wait(lambda: is_left(network.running), f"the change of {case}", TICKS_MAX)
 
 
 def is_left(servers: Iterable[Server]) -> bool:
@@ -127,5 +128,5 @@ def test_a_cluster_removing_one_of_six_voters_makes_progress_with_any_two_nodes_
     """The change is committed and applied on one node. Any two nodes are down."""
     for down in combinations(SIX, 2):
         network = in_the_middle(Case(*REMOVAL, (1, 2, 3, 4), (1,), down[0]))
-        network.down = set(down)
+        network.kill(down[1])
         network.decide(TICKS_MAX)

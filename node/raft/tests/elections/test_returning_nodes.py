@@ -6,8 +6,10 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from raft_checks import Broken
+from raft_network import Network
+from raft_server import ELECTION_TIMEOUT_TICKS
 from sabotaged.elections import heartbeats_leave_the_timer, leaders_never_step_down
-from timed_network import ELECTION_TIMEOUT_TICKS, Broken, TimedNetwork, cluster
 
 from metastore.node.raft.model import Role
 
@@ -16,29 +18,29 @@ BACK_TICKS = 5 * ELECTION_TIMEOUT_TICKS
 # One complete check without replies, after a check that still had some.
 STEPS_DOWN_WITHIN_TICKS = 2 * ELECTION_TIMEOUT_TICKS
 
-Cut = Callable[[TimedNetwork, int], None]
+Cut = Callable[[Network, int], None]
 
 
-def isolated(network: TimedNetwork, node: int) -> None:
+def isolated(network: Network, node: int) -> None:
     network.isolate(node)
 
 
-def deaf(network: TimedNetwork, node: int) -> None:
+def deaf(network: Network, node: int) -> None:
     """Cuts all messages to the node. The node can still send."""
     for other in network.servers:
         network.drop(other, node)
 
 
-def mute(network: TimedNetwork, node: int) -> None:
+def mute(network: Network, node: int) -> None:
     """Cuts all messages from the node. The node can still receive."""
     for other in network.servers:
         network.drop(node, other)
 
 
-def with_leader(count: int, **settings: Any) -> TimedNetwork:
+def with_leader(count: int, **settings: Any) -> Network:
     """Returns a network in which node 1 leads and has committed an entry."""
-    network = cluster(count, **settings)
-    network.hup(1)
+    network = Network.as_nodes(count, **settings)
+    network.campaign(1)
     network.decide(1)
     return network
 
@@ -96,7 +98,7 @@ def leader_goes_away(cut: Cut) -> None:
     network.pass_ticks(ELECTION_TIMEOUT_TICKS + 3)  # between two checks
     cut(network, 1)
     network.wait(
-        lambda: network[1].core.role is not Role.LEADER, STEPS_DOWN_WITHIN_TICKS, "it steps down"
+        lambda: network[1].core.role is not Role.LEADER, "it steps down", STEPS_DOWN_WITHIN_TICKS
     )
     assert network[1].core.leader_id != 1
     network.decide(4 * ELECTION_TIMEOUT_TICKS)

@@ -5,7 +5,8 @@ up.
 from typing import Any
 
 import pytest
-from raft_network import ELECTION_TIMEOUT_TICKS, Network, Server
+from raft_network import Network
+from raft_server import ELECTION_TIMEOUT_TICKS, Server
 
 from metastore.node.raft.errors import ProposalDropped
 from metastore.node.raft.messages import (
@@ -31,7 +32,7 @@ from metastore.node.raft.progress import ProgressState
 def elected(**settings: Any) -> Network:
     """Returns three nodes, of which 1 leads."""
     network = Network.of(3, **settings)
-    network.hup(1)
+    network.campaign(1)
     assert network[1].core.role is Role.LEADER
     return network
 
@@ -70,7 +71,7 @@ def test_leadership_is_transferred_to_an_up_to_date_follower_and_back(
     network = elected(**settings)
     transfer(network, 2)
     assert is_led_by(network, 2)
-    network.prop(1)
+    network.propose(1)
     transfer(network, 1, asked_at=2)
     assert is_led_by(network, 1)
 
@@ -81,7 +82,7 @@ def test_a_follower_forwards_a_transfer_request_to_the_leader(settings: dict[str
     network = elected(**settings)
     transfer(network, 2, asked_at=2)
     assert is_led_by(network, 2)
-    network.prop(1)
+    network.propose(1)
     transfer(network, 1, asked_at=1)
     assert is_led_by(network, 1)
 
@@ -100,7 +101,7 @@ def test_the_target_of_a_leadership_transfer_campaigns_without_a_pre_vote() -> N
 def test_an_ordinary_campaign_does_not_bypass_the_lease() -> None:
     # §4.2.3: only transfers may set the flag. Otherwise the lease would protect nothing.
     network = elected(check_quorum=True)
-    network.hup(2)
+    network.campaign(2)
     assert network[2].core.role is Role.CANDIDATE
     assert is_led_by(network, 1)
 
@@ -112,7 +113,7 @@ def test_a_transfer_target_that_is_behind_catches_up_before_it_leads(
     # LeaderTransferToSlowFollower
     network = elected(**settings)
     network.isolate(3)
-    network.prop(1)
+    network.propose(1)
     network.heal()
     assert network[1].core.status().progress[3].match_index == 1
     transfer(network, 3)
@@ -124,7 +125,7 @@ def test_a_transfer_target_that_needs_a_snapshot_leads_only_after_confirming_it(
     # LeaderTransferAfterSnapshot
     network = elected()
     network.isolate(3)
-    network.prop(1)
+    network.propose(1)
     leader = network[1]
     leader.storage.create_snapshot(2, ConfigurationState(voters=(1, 2, 3)))
     leader.storage.compact(2)
@@ -158,7 +159,7 @@ def test_a_transfer_to_the_leader_itself_or_to_an_unknown_node_has_no_effect(to:
 
 def test_a_transfer_to_a_learner_changes_nothing() -> None:
     network = Network(*(Server(node, voters=(1, 2), learners=(3,)) for node in (1, 2, 3)))
-    network.hup(1)
+    network.campaign(1)
     transfer(network, 3)
     assert is_led_by(network, 1)
     assert not any(isinstance(message, TimeoutNow) for message in network.delivered)
@@ -182,7 +183,7 @@ def test_a_transfer_is_given_up_after_an_election_timeout(settings: dict[str, An
     assert target(network) == 3
     network.tick(1, ELECTION_TIMEOUT_TICKS - 1)
     assert is_led_by(network, 1)
-    network.prop(1)
+    network.propose(1)
 
 
 def test_a_transfer_ends_one_election_timeout_after_its_request() -> None:
@@ -202,7 +203,7 @@ def test_no_proposal_is_taken_while_a_transfer_is_pending() -> None:
     network.isolate(3)
     transfer(network, 3)
     with pytest.raises(ProposalDropped):
-        network.prop(1)
+        network.propose(1)
     assert network[1].core.status().progress[1].match_index == 1
     assert network[1].core.last_index == 1
 
@@ -212,7 +213,7 @@ def test_a_vote_of_a_higher_term_ends_a_pending_transfer() -> None:
     network = elected()
     network.isolate(3)
     transfer(network, 3)
-    network.hup(2)
+    network.campaign(2)
     assert is_led_by(network, 2)
 
 
@@ -278,9 +279,9 @@ def test_a_node_outside_its_own_configuration_does_not_campaign_on_request() -> 
 
 def test_a_transfer_target_ignores_a_campaign_request_of_an_earlier_term() -> None:
     network = elected()
-    network.hup(1)
+    network.campaign(1)
     late = TimeoutNow(sender=1, to=2, term=1)
-    network.hup(3)
+    network.campaign(3)
     network.send(late)
     assert network[3].core.role is Role.LEADER
     assert network[2].core.leader_id == 3

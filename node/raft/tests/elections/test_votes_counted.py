@@ -1,13 +1,14 @@
 """Repeated votes, repeated vote requests, and votes in a term that has a leader (B1 to B3)."""
 
 import pytest
-from raft_server import grant, refuse
+from raft_checks import Broken
+from raft_network import Network
+from raft_server import Server, grant, refuse
 from sabotaged.elections import (
     every_answer_is_another_vote,
     one_grant_for_each_vote,
     stepping_down_frees_the_vote,
 )
-from timed_network import Broken, Server, TimedNetwork, cluster
 
 from metastore.node.raft.messages import AppendEntries, Message, RequestVote, RequestVoteReply
 from metastore.node.raft.model import Role
@@ -15,16 +16,16 @@ from metastore.node.raft.model import Role
 # B1: repeated answers
 
 
-def two_of_five_hear_everything_three_times(*, pre_vote: bool) -> TimedNetwork:
+def two_of_five_hear_everything_three_times(*, pre_vote: bool) -> Network:
     """Nodes 1 and 2 are separated from the others, and every message arrives three times. Raises
     Broken if both sides elect a leader in the same term."""
-    network = cluster(5, pre_vote=pre_vote, check_quorum=False)
+    network = Network.as_nodes(5, pre_vote=pre_vote, check_quorum=False)
     for node in (1, 2):
         for other in (3, 4, 5):
             network.cut(node, other)
     network.copies = 3
-    network.hup(1)
-    network.hup(3)
+    network.campaign(1)
+    network.campaign(3)
     network.pass_ticks()
     return network
 
@@ -46,23 +47,23 @@ def test_twin_counting_repeated_votes_elects_two_leaders_in_one_term(
 
 
 def test_a_cluster_keeps_its_leader_when_every_message_arrives_twice() -> None:
-    network = cluster(3)
+    network = Network.as_nodes(3)
     network.copies = 2
     for _ in range(5):
         network.decide(100)
         network.pass_ticks(20)
-    assert len(network.leaders) == 1
+    assert len(network.checks.leaders) == 1
 
 
 # B2: a repeated request
 
 
-def the_first_grant_is_lost() -> TimedNetwork:
+def the_first_grant_is_lost() -> Network:
     """Node 2 votes for 1, but its reply is lost, and 1 repeats the request. Node 3 is down."""
-    network = cluster(3, pre_vote=False)
-    network.down = {3}
+    network = Network.as_nodes(3, pre_vote=False)
+    network.kill(3)
     network.filter = lambda message: not isinstance(message, RequestVoteReply)
-    network.hup(1)
+    network.campaign(1)
     asked = [message for message in network.delivered if isinstance(message, RequestVote)]
     assert network[2].voted_for == 1
     network.filter = lambda message: True

@@ -5,8 +5,7 @@ nothing is lost.
 from typing import Any
 
 import pytest
-from raft_network import accept, grant
-from slow_server import SlowServer
+from raft_server import Server, accept, grant
 
 from metastore.node.raft.events import EventKind
 from metastore.node.raft.invariants import check_invariants
@@ -20,9 +19,9 @@ from metastore.node.raft.messages import (
 from metastore.node.raft.model import Change, ChangeType, ConfigurationChange, Entry, Role
 
 
-def leader(**settings: Any) -> SlowServer:
+def leader(**settings: Any) -> Server:
     """Returns node 1 of 3 after its election. The empty entry of its term is committed."""
-    server = SlowServer(1, **settings)
+    server = Server(1, async_storage_writes=True, **settings)
     server.core.campaign()
     requests = [message for message in server.settle() if isinstance(message, RequestVote)]
     server.step(*(grant(request) for request in requests))
@@ -66,14 +65,15 @@ def test_a_leader_applies_all_entries_when_many_writes_are_confirmed_in_groups(g
 def test_a_group_of_replies_may_confirm_an_entry_twice() -> None:
     # The second write contains only the commit index. Its reply contains the end of the log, which
     # the first reply has already confirmed. This is normal and only recorded as an event.
-    server = leader()
+    events: list[EventKind] = []
+    server = leader(tracer=lambda kind, _: events.append(kind))
     server.core.propose(b"data")
     appends = [one for one in server.read() if isinstance(one, AppendEntries)]
     server.step(*(accept(append) for append in appends))
     server.read()
     assert len(server.appends) == 2
     server.write()
-    assert EventKind.STABLE_ENTRY_MISSING in server.events
+    assert EventKind.STABLE_ENTRY_MISSING in events
     server.settle()
     assert server.applied[-1].data == b"data"
 
@@ -89,7 +89,7 @@ def test_a_leader_does_not_count_its_own_entry_before_the_write_is_confirmed() -
 
 
 def test_a_follower_acknowledges_entries_only_after_they_are_written() -> None:
-    server = SlowServer(2)
+    server = Server(2, async_storage_writes=True)
     entries = tuple(Entry(1, index) for index in (1, 2, 3))
     server.step(AppendEntries(sender=1, to=2, term=1, entries=entries))
     assert server.read() == []
@@ -97,7 +97,7 @@ def test_a_follower_acknowledges_entries_only_after_they_are_written() -> None:
 
 
 def test_a_vote_is_sent_only_after_it_is_written() -> None:
-    server = SlowServer(2)
+    server = Server(2, async_storage_writes=True)
     server.step(RequestVote(sender=1, to=2, term=1))
     assert server.read() == []
     (vote,) = server.write()
@@ -130,14 +130,15 @@ def test_a_deposed_leader_with_pending_writes_adopts_the_new_leaders_log() -> No
 def test_a_write_confirmed_in_a_later_term_does_not_make_its_entries_stable() -> None:
     # Meanwhile, the entry may have been replaced twice. The second replacement looks the same but
     # is not written yet. The write of the later term confirms the current entry.
-    server = SlowServer(2)
+    events: list[EventKind] = []
+    server = Server(2, async_storage_writes=True, tracer=lambda kind, _: events.append(kind))
     server.step(AppendEntries(sender=1, to=2, term=1, entries=(Entry(1, 1),)))
     server.read()
     server.step(Heartbeat(sender=3, to=2, term=2))
     server.read()
     server.write(1)
     assert server.core.raft.log.unstable.entries == [Entry(1, 1)]
-    assert EventKind.STALE_APPEND_REPLY_IGNORED in server.events
+    assert EventKind.STALE_APPEND_REPLY_IGNORED in events
     server.write(1)
     assert server.core.raft.log.unstable.entries == []
 

@@ -4,7 +4,7 @@ The conformance files do not detect faults in this order.
 """
 
 import pytest
-from raft_network import Server
+from raft_server import Server
 
 from metastore.node.raft.messages import (
     AppendEntriesReply,

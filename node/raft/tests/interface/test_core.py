@@ -1,7 +1,7 @@
 """RaftCore, the interface for drivers: refused input, the content of a Ready, and restarts."""
 
 import pytest
-from raft_network import ELECTION_TIMEOUT_TICKS, Server, accept, entries_of
+from raft_server import ELECTION_TIMEOUT_TICKS, Server, accept, entries_of
 
 from metastore.node.raft import messages as m
 from metastore.node.raft.errors import LocalMessageRefused, PeerNotFound

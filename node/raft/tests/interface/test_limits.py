@@ -4,15 +4,13 @@ Comments contain the name of the corresponding test of etcd's Raft library.
 """
 
 from collections.abc import Sequence
-from typing import Any
 
 import pytest
-from raft_network import Server
+from raft_server import Server
 
 from metastore.node.raft.errors import ProposalDropped
 from metastore.node.raft.messages import (
     AppendEntriesReply,
-    Message,
     RequestVoteReply,
     StorageAppend,
     StorageApply,
@@ -93,42 +91,27 @@ def test_committed_entries_are_handed_out_in_pages() -> None:
     assert pages == [2, 1]
 
 
-class AsyncServer(Server):
-    """A server that carries out appends at once. Batches to apply wait in `to_apply`."""
-
-    def __init__(self, **settings: Any) -> None:
-        super().__init__(1, voters=(1,), async_storage_writes=True, **settings)
-        self.to_apply: list[StorageApply] = []
-
-    def run(self) -> None:
-        while self.core.has_ready():
-            for message in self.core.ready().messages:
-                self._carry_out(message)
-
-    def _carry_out(self, message: Message) -> None:
-        if isinstance(message, StorageApply):
-            self.to_apply.append(message)
-        elif isinstance(message, StorageAppend):
-            if message.hard_state is not None:
-                self.storage.set_hard_state(message.hard_state)
-            self.storage.append(message.entries)
-            self.step(*message.responses)
+def write_all(server: Server) -> None:
+    """Completes the writes of a server with asynchronous storage, but applies nothing."""
+    server.read()
+    while server.appends:
+        server.write()
+        server.read()
 
 
 def test_applying_stops_at_the_limit_until_the_first_batch_is_acknowledged() -> None:
     # TestCommitPaginationWithAsyncStorageWrites
-    server = AsyncServer(max_append_bytes=2048)
+    server = Server(1, voters=(1,), async_storage_writes=True, max_append_bytes=2048)
     server.core.campaign()
-    server.run()
-    server.step(*server.to_apply.pop().responses)
+    server.settle()
     for _ in range(3):
         server.core.propose(b"a" * 1024)
-        server.run()
+        write_all(server)
     assert server.core.commit_index == 4
-    assert [[entry.index for entry in one.entries] for one in server.to_apply] == [[2], [3]]
-    server.step(*server.to_apply[0].responses)
-    server.run()
-    assert [entry.index for entry in server.to_apply[-1].entries] == [4]
+    assert [[entry.index for entry in one.entries] for one in server.applies] == [[2], [3]]
+    server.apply(1)
+    write_all(server)
+    assert [entry.index for entry in server.applies[-1].entries] == [4]
 
 
 def test_entries_are_applied_only_after_they_are_durable_on_this_node() -> None:

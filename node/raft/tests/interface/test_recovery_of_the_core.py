@@ -1,7 +1,7 @@
 """Restarts from stored data whose parts were not all written at the same time."""
 
 import pytest
-from raft_network import Server, entries_of
+from raft_server import Server, entries_of
 
 from metastore.node.raft.invariants import check_invariants
 from metastore.node.raft.messages import AppendEntriesReply, InstallSnapshot

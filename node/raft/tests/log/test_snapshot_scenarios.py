@@ -2,10 +2,10 @@
 D1 to D3). Also a leader that cannot read the entries it must send (C5).
 """
 
+from typing import Any
+
 import pytest
-from member_checks import check
-from member_network import Broken, MemberNetwork
-from member_server import MemberServer
+from raft_checks import Broken, check
 from raft_network import Network
 from raft_server import Server
 from sabotaged.log import (
@@ -53,52 +53,53 @@ def test_twin_installing_every_snapshot_loses_acknowledged_entries(
 SNAPSHOTS_MAX = 2  # during one return of a follower; the first may be lost
 
 
-class CountingNetwork(MemberNetwork):
+class CountingNetwork(Network):
     """Counts the snapshots sent to each member and raises Broken if there are too many."""
 
-    snapshots_sent: dict[int, int]
+    def __init__(self, seed: int) -> None:
+        super().__init__(seed=seed)
+        self.snapshots_sent: dict[int, int] = {}
 
-    def _send(self, server: MemberServer, message: Message) -> None:
+    def _send(self, message: Message) -> None:
         if isinstance(message, InstallSnapshot):
             self.snapshots_sent[message.to] = self.snapshots_sent.get(message.to, 0) + 1
             count = self.snapshots_sent[message.to]
             check(count <= SNAPSHOTS_MAX, f"{count} snapshots were sent to node {message.to}")
-        super()._send(server, message)
+        super()._send(message)
 
 
-def a_follower_went_another_way(text: str = "", **settings: object) -> MemberNetwork:
+def a_follower_went_another_way(text: str = "", **settings: Any) -> Network:
     """Node 1 has a longer log with other entries than the rest.
 
     Node 1 leads and writes ten entries and then a change, which no other node receives. Nodes 2 and
     3 commit fewer entries of their own and keep only a snapshot of them. Then the links of node 1
     are healed.
     """
-    network = CountingNetwork(**settings)  # type: ignore[arg-type]
-    network.snapshots_sent = {}
+    network = CountingNetwork.founded(**settings)
     network.elect(1)
-    network.settle()
-    network.part((2, 3))
+    network.catch_up()
+    network.partition((2, 3))
     for number in range(10):
-        network.propose(1, f"nobody else's {number}")
+        network.try_propose(1, f"nobody else's {number}")
     if text:
-        network.change(1, text)
-    network.run(lambda: network[2].leads or network[3].leads, "one of the others leads")
+        network.try_change(1, text)
+    network.wait(lambda: network[2].leads or network[3].leads, "one of the others leads")
     leader = network[2] if network[2].leads else network[3]
     for number in range(4):
-        network.propose(leader.id, f"decided {number}")
-    network.settle(2, 3)
+        network.try_propose(leader.id, f"decided {number}")
+    network.catch_up(2, 3)
     leader.take_snapshot(trailing=0)
     assert leader.applied_index < network[1].core.last_index
     network.heal()
-    network.settle()
-    network.propose(leader.id, "after it")
-    network.settle()
+    network.catch_up()
+    network.try_propose(leader.id, "after it")
+    network.catch_up()
     return network
 
 
 def test_a_snapshot_replaces_a_longer_log_with_conflicting_entries() -> None:
     network = a_follower_went_another_way()
-    assert network[1].data == ["decided 0", "decided 1", "decided 2", "decided 3", "after it"]
+    assert network[1].values == ["decided 0", "decided 1", "decided 2", "decided 3", "after it"]
     assert network[1].core.last_index == network[2].core.last_index
 
 
@@ -139,34 +140,34 @@ def test_twin_an_uncommitted_change_remains_if_a_snapshot_does_not_replace_the_m
         a_follower_went_another_way(text, learners=(4,), server=Hasty)
 
 
-class OneChangeBehind(MemberServer):
+class OneChangeBehind(Server):
     """Its snapshots contain the configuration with which the server was started."""
 
     def take_snapshot(self, trailing: int = 0) -> None:
-        before = self.disk.written.snapshot().configuration
+        before = self.storage.snapshot().configuration
         super().take_snapshot(trailing)
-        snapshot = self.disk.written.snapshot()
-        self.disk.written._snapshot = Snapshot(snapshot.index, snapshot.term, before, snapshot.data)
+        snapshot = self.storage.snapshot()
+        self.storage._snapshot = Snapshot(snapshot.index, snapshot.term, before, snapshot.data)
 
 
-def a_snapshot_right_after_a_change(**settings: object) -> MemberNetwork:
+def a_snapshot_right_after_a_change(**settings: Any) -> Network:
     """Node 5 is new and needs a snapshot. Node 1 takes the snapshot directly after it has applied
     the addition of 4.
     """
-    network = MemberNetwork(**settings)  # type: ignore[arg-type]
+    network = Network.founded(**settings)
     network.add(4)
     network.add(5)
     network.elect(1)
-    network.change(1, "l5")
-    network.cut((1, 5))
-    network.run(lambda: network[1].members.endswith("learners=(5)"), "5 is a member")
-    network.change(1, "v4")
-    network.run(lambda: "4" in network[1].members, "4 is a member")
+    network.try_change(1, "l5")
+    network.drop(1, 5)
+    network.wait(lambda: network[1].members.endswith("learners=(5)"), "5 is a member")
+    network.try_change(1, "v4")
+    network.wait(lambda: "4" in network[1].members, "4 is a member")
     network[1].take_snapshot(trailing=0)
     network.heal()
-    network.settle()
-    network.propose(1, "after it")
-    network.settle()
+    network.catch_up()
+    network.try_propose(1, "after it")
+    network.catch_up()
     return network
 
 
@@ -190,10 +191,10 @@ def the_log_is_compacted_while_it_is_read(
     them.
     """
     network = Network.of(3)
-    network.hup(1)
+    network.campaign(1)
     network.isolate(3)
     for _ in range(5):
-        network.prop(1)
+        network.propose(1)
     storage = network[1].storage
     if has_snapshot:
         storage.create_snapshot(6, ConfigurationState(voters=(1, 2, 3)))
@@ -234,7 +235,7 @@ def test_a_leader_with_neither_readable_entries_nor_a_snapshot_sends_no_entries(
             for m in network.delivered
         )
     network.beat(1)
-    assert network[3].data == network[1].data
+    assert network[3].values == network[1].values
 
 
 def test_twin_a_leader_that_skips_unreadable_entries_sends_an_append_with_a_gap(

@@ -5,7 +5,8 @@ Comments contain the name of the corresponding test of etcd's Raft library.
 """
 
 import pytest
-from raft_network import ELECTION_TIMEOUT_TICKS, Network, Server
+from raft_network import Network
+from raft_server import ELECTION_TIMEOUT_TICKS, Server
 from roles import appends, as_leader, progress_of, proposed
 
 from metastore.node.raft.messages import (
@@ -139,16 +140,16 @@ def test_replication_continues_after_a_peer_has_acknowledged_the_snapshot() -> N
 def test_a_slow_follower_catches_up_by_a_snapshot() -> None:
     # TestSlowNodeRestore
     network = Network.of(3)
-    network.hup(1)
+    network.campaign(1)
     network.isolate(3)
     for _ in range(101):
-        network.prop(1)
+        network.propose(1)
     leader = network[1]
     leader.storage.create_snapshot(leader.core.last_applied, ConfigurationState(voters=(1, 2, 3)))
     leader.storage.compact(leader.core.last_applied)
     network.heal()
     network.beat(1)
-    network.prop(1)
+    network.propose(1)
     assert InstallSnapshot in {type(message) for message in network.delivered}
     assert network[3].core.commit_index == leader.core.commit_index == 103
 
@@ -258,7 +259,7 @@ def test_a_learner_receives_the_snapshot() -> None:
     network = Network(
         restored(1, snapshot_of(1, learners=(2,))), Server(2, voters=(1,), learners=(2,))
     )
-    network.hup(1)
+    network.campaign(1)
     network.beat(1)
     assert InstallSnapshot in {type(message) for message in network.delivered}
     assert network[2].core.commit_index == network[1].core.commit_index == INDEX + 1

@@ -1,6 +1,7 @@
 """Tests the reports of a leader before a membership change or a leadership transfer."""
 
-from raft_network import ELECTION_TIMEOUT_TICKS, Network
+from raft_network import Network
+from raft_server import ELECTION_TIMEOUT_TICKS
 
 from metastore.node.raft.messages import AppendEntriesReply, TimeoutNow
 from metastore.node.raft.model import Change, ChangeType, ConfigurationChange, Transition
@@ -10,7 +11,7 @@ LEARN_4 = ConfigurationChange((Change(ChangeType.ADD_LEARNER, 4),))
 
 def led() -> Network:
     network = Network.of(3)
-    network.hup(1)
+    network.campaign(1)
     return network
 
 
@@ -21,7 +22,7 @@ def test_a_leader_that_has_committed_in_its_term_may_propose_a_change() -> None:
 def test_a_leader_that_has_committed_nothing_in_its_term_may_not_propose_a_change() -> None:
     network = Network.of(3)
     network.ignore(AppendEntriesReply)
-    network.hup(1)
+    network.campaign(1)
     assert not network[1].core.may_propose_change
 
 
@@ -29,7 +30,7 @@ def test_applied_entries_of_earlier_terms_do_not_allow_a_change_proposal() -> No
     # Node 2 has applied all inherited entries, but node 1 may have a change that node 2 lacks.
     network = led()
     network.filter = lambda m: not (isinstance(m, AppendEntriesReply) and m.to == 2)
-    network.hup(2)
+    network.campaign(2)
     core = network[2].core
     assert core.last_applied == core.last_index - 1
     assert not core.may_propose_change
@@ -41,7 +42,7 @@ def test_no_change_may_be_proposed_while_another_is_pending() -> None:
     network.change(1, LEARN_4)
     assert not network[1].core.may_propose_change
     network.heal()
-    network.prop(1)
+    network.propose(1)
     assert network[1].core.may_propose_change
 
 
@@ -68,6 +69,6 @@ def test_no_change_may_be_proposed_during_a_leadership_transfer() -> None:
 def test_a_leader_returns_the_match_index_of_each_member() -> None:
     network = led()
     network.isolate(3)
-    network.prop(1)
+    network.propose(1)
     core = network[1].core
     assert [core.match_index_or_none(node) for node in (1, 2, 3, 9)] == [2, 2, 1, None]

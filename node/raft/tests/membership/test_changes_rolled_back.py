@@ -6,8 +6,9 @@ old configuration has to be restored.
 """
 
 import pytest
-from member_network import Broken, MemberNetwork, MemberServer
-from member_server import Stage
+from raft_checks import Broken
+from raft_network import Network
+from raft_server import Server, Stage
 from sabotaged.members import Hasty
 
 from metastore.node.raft.model import EntryType, Transition
@@ -16,27 +17,25 @@ BEFORE = "voters=(1 2 3) learners=(4)"
 CHANGES = ["v4", "r3", "l3", "l5", "r4", "v4 r3", "v5 l1 r2"]
 
 
-def a_change_is_overwritten(
-    text: str, *, restarts: bool, server: type[MemberServer] = MemberServer
-) -> MemberNetwork:
+def a_change_is_overwritten(text: str, *, restarts: bool, server: type[Server] = Server) -> Network:
     """Node 1 appends a change that no other node receives. Another leader commits a different
     entry. Then the links of 1 are healed.
     """
-    network = MemberNetwork(learners=(4,), server=server)
+    network = Network.founded(learners=(4,), server=server)
     network.elect(1)
-    network.settle()
-    network.part((2, 3, 4))
-    network.change(1, text)
+    network.catch_up()
+    network.partition((2, 3, 4))
+    network.try_change(1, text)
     assert network[1].uncommitted()[-1].type is EntryType.CONFIGURATION
     if restarts:
         network.kill(1)
         network.restart(1)
-    network.run(lambda: network[2].leads or network[3].leads, "one of the others leads")
+    network.wait(lambda: network[2].leads or network[3].leads, "one of the others leads")
     leader = network[2] if network[2].leads else network[3]
-    network.propose(leader.id, "instead")
-    network.settle(2, 3)
+    network.try_propose(leader.id, "instead")
+    network.catch_up(2, 3)
     network.heal()
-    network.settle(1, 2, 3, 4)
+    network.catch_up(1, 2, 3, 4)
     return network
 
 
@@ -47,11 +46,11 @@ def test_an_overwritten_membership_change_has_no_effect_on_the_configuration(
 ) -> None:
     network = a_change_is_overwritten(text, restarts=restarts)
     assert {network[node].members for node in (1, 2, 3, 4)} == {BEFORE}
-    assert all(network[node].data == ["instead"] for node in (1, 2, 3, 4))
+    assert all(network[node].values == ["instead"] for node in (1, 2, 3, 4))
     network.kill(1, 2, 3, 4, power=False)
     network.restart(1, 2, 3, 4)
-    network.run(lambda: network.leader is not None, "somebody leads")
-    network.settle()
+    network.wait(lambda: network.leader is not None, "somebody leads")
+    network.catch_up()
     assert {network[node].members for node in (1, 2, 3, 4)} == {BEFORE}
 
 
@@ -68,17 +67,17 @@ def test_twin_a_change_applied_before_its_commit_remains_after_its_entry_is_over
 def test_a_membership_change_is_completed_or_discarded_after_its_leader_is_killed(
     stage: Stage, power: bool
 ) -> None:
-    network = MemberNetwork(learners=(4,))
+    network = Network.founded(learners=(4,))
     network.elect(1)
-    network.settle()
+    network.catch_up()
     network[1].dies_at = stage
-    network.change(1, "v4 r3", transition=Transition.JOINT_IMPLICIT)
+    network.try_change(1, "v4 r3", transition=Transition.JOINT_IMPLICIT)
     network.kill(1, power=power)
-    network.run(lambda: network.leader is not None, "somebody leads")
+    network.wait(lambda: network.leader is not None, "somebody leads")
     network.restart(1)
-    network.run(lambda: network.leader is not None, "somebody leads")
-    network.steps(60)
-    network.settle()
+    network.wait(lambda: network.leader is not None, "somebody leads")
+    network.pass_ticks(60)
+    network.catch_up()
     assert network[1].members in (BEFORE, "voters=(1 2 4)")
     assert network[1].members == network[2].members == network[4].members
 
@@ -87,19 +86,19 @@ def test_a_membership_change_is_completed_or_discarded_after_its_leader_is_kille
 def test_a_follower_that_was_killed_starts_with_the_configuration_of_its_last_snapshot(
     text: str,
 ) -> None:
-    network = MemberNetwork(learners=(4,))
+    network = Network.founded(learners=(4,))
     network.elect(1)
-    network.settle()
+    network.catch_up()
     for server in network.servers.values():
         server.take_snapshot(trailing=0)
-    network.change(1, text)
-    network.run(lambda: network[2].members != BEFORE, "a change")
-    network.settle()
+    network.try_change(1, text)
+    network.wait(lambda: network[2].members != BEFORE, "a change")
+    network.catch_up()
     after = network[2].members
     network.kill(2)
     network.restart(2)
     assert network[2].members == BEFORE
-    network.settle()
+    network.catch_up()
     assert network[2].members == after
 
 
@@ -107,18 +106,18 @@ def test_twin_a_snapshot_with_an_outdated_configuration_is_detected() -> None:
     """A member loses a change in a restart: its snapshot index includes the change, but its
     configuration does not.
     """
-    network = MemberNetwork()
+    network = Network.founded()
     network.add(4)
     network.add(5)
     network.elect(1)
-    network.change(1, "v4")
-    network.settle()
+    network.try_change(1, "v4")
+    network.catch_up()
     network.kill(2)
     disk = network[2].disk
-    first = disk.written.snapshot().configuration
+    first = network[2].storage.snapshot().configuration
     index = network[2].applied_index
-    disk.write(lambda storage: (storage.create_snapshot(index, first), None)[1])
+    disk.write(lambda storage: storage.create_snapshot(index, first))
     network.restart(2)
-    network.change(1, "l5")
+    network.try_change(1, "l5")
     with pytest.raises(Broken, match="another had"):
-        network.settle()
+        network.catch_up()

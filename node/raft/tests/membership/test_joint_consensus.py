@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 
 import pytest
-from raft_network import Server, accept
+from raft_server import Server, accept
 
 from metastore.node.raft.messages import (
     AppendEntries,
@@ -37,11 +37,11 @@ def change(*changes: Change, transition: Transition = AUTO) -> ConfigurationChan
 def run(server: Server) -> list[ConfigurationState]:
     """Completes all work, while the other nodes accept all appends. Returns the resulting
     configurations in order."""
-    seen = [server.storage.initial_state()[1]]
+    seen = [server.core.raft.configuration.to_state()]
     while server.core.has_ready():
         sent = server.complete(server.core.ready())
         server.step(*(accept(append) for append in sent if isinstance(append, AppendEntries)))
-        state = server.storage.initial_state()[1]
+        state = server.core.raft.configuration.to_state()
         if state != seen[-1]:
             seen.append(state)
     return seen[1:]

@@ -1,6 +1,7 @@
 """Learners (§4.2.1 of the dissertation) receive the log, but never lead or count for a majority."""
 
-from raft_network import ELECTION_TIMEOUT_TICKS, Network, Server, accept
+from raft_network import Network
+from raft_server import ELECTION_TIMEOUT_TICKS, Server, accept
 
 from metastore.node.raft.messages import (
     AppendEntries,
@@ -22,14 +23,14 @@ def test_a_learner_starts_no_election() -> None:
 def learning() -> Network:
     """Returns a network in which node 1 leads and node 2 is a learner."""
     network = Network(*(Server(node, voters=(1,), learners=(2,)) for node in (1, 2)))
-    network.hup(1)
+    network.campaign(1)
     return network
 
 
 def test_a_learner_does_not_campaign_even_on_request() -> None:
     # LearnerCampaign
     network = learning()
-    network.hup(2)
+    network.campaign(2)
     network.send(TimeoutNow(sender=1, to=2, term=1))
     assert network[2].core.role is Role.FOLLOWER
     assert network[1].core.role is Role.LEADER
@@ -68,7 +69,7 @@ def test_a_learner_grants_votes() -> None:
 def test_a_learner_receives_the_log_and_the_commit_index() -> None:
     # LearnerLogReplication
     network = learning()
-    network.prop(1)
+    network.propose(1)
     network.beat(1)
     assert network[2].log == network[1].log
     assert network[2].core.commit_index == network[1].core.commit_index == 2

@@ -1,7 +1,8 @@
 """Membership changes in the core (§6 of the paper, §4 of the dissertation)."""
 
 import pytest
-from raft_network import ELECTION_TIMEOUT_TICKS, Network, Server, accept
+from raft_network import Network
+from raft_server import ELECTION_TIMEOUT_TICKS, Server, accept
 
 from metastore.node.raft.changes import ChangeRefused
 from metastore.node.raft.errors import ProposalDropped
@@ -79,7 +80,7 @@ def test_of_two_changes_proposed_together_the_second_is_replaced_by_an_empty_ent
 
 def test_the_next_change_is_appended_once_the_first_is_applied() -> None:
     network = Network.of(3)
-    network.hup(1)
+    network.campaign(1)
     network.change(1, remove(3))
     network.change(1, remove(2))
     assert members(network[1]) == ((1,), ())

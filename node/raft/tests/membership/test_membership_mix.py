@@ -1,10 +1,10 @@
 """Random membership changes together with partitions, kills and pauses (scenario E6)."""
 
 import pytest
-from member_checks import LOST, Broken
-from member_server import MemberServer
 from membership_mix import Mix
-from sabotaged.members import Hasty, Unsynced
+from raft_checks import LOST, Broken
+from raft_server import Server
+from sabotaged.members import Forgetful, Hasty, Unsynced
 from seeds import TIMEOUT_SECONDS, run_seeds
 
 pytestmark = pytest.mark.timeout(TIMEOUT_SECONDS)
@@ -33,7 +33,7 @@ def test_membership_changes_and_random_faults_lose_nothing_and_elect_one_leader_
     [(Unsynced, rf"{LOST}|the term of node \d went back"), (Hasty, "another had")],
 )
 def test_twin_a_sabotaged_member_is_found_within_a_few_seeds(
-    server: type[MemberServer], harm: str
+    server: type[Server], harm: str
 ) -> None:
     def run_all() -> None:
         for seed in range(20):
@@ -46,4 +46,4 @@ def test_twin_a_sabotaged_member_is_found_within_a_few_seeds(
 def test_twin_a_node_that_loses_its_commit_index_wins_with_an_outdated_configuration() -> None:
     # A random test of complete nodes found this case. test_single_changes.py shows the steps.
     with pytest.raises(Broken, match="without committed entry"):
-        Mix(REVEALING_SEED, forgets_commit_index=True).run()
+        Mix(REVEALING_SEED, server=Forgetful).run()

@@ -3,39 +3,40 @@ nodes have the change (§4.2.2).
 """
 
 import pytest
-from member_network import Broken, MemberNetwork
+from raft_checks import Broken
+from raft_network import Network
 
 from metastore.node.raft.model import ConfigurationChange, EntryType
 from metastore.node.raft.state import RaftState
 
 
-def the_leader_alone_has_its_removal() -> MemberNetwork:
+def the_leader_alone_has_its_removal() -> Network:
     """Node 1 appends its own removal and restarts before any other node has received it. Node 2 is
     down, and 3 lacks an earlier entry. Therefore only node 1 can be elected."""
-    network = MemberNetwork()
+    network = Network.founded()
     network.elect(1)
-    network.settle()
-    network.part((1, 2))
-    network.propose(1, "not known to 3")
-    network.settle(2)
-    network.part()
-    network.change(1, "r1")
+    network.catch_up()
+    network.partition((1, 2))
+    network.try_propose(1, "not known to 3")
+    network.catch_up(2)
+    network.partition()
+    network.try_change(1, "r1")
     network.kill(1, 2)
     network.restart(1)
     network.heal()
-    network.run(lambda: network.leader is not None, "somebody leads")
+    network.wait(lambda: network.leader is not None, "somebody leads")
     return network
 
 
 def test_a_node_with_its_own_uncommitted_removal_in_the_log_can_be_elected() -> None:
     network = the_leader_alone_has_its_removal()
     assert network[1].leads
-    network.run(lambda: not network[1].leads, "the removed leader steps down")
+    network.wait(lambda: not network[1].leads, "the removed leader steps down")
     assert network[1].members == "voters=(2 3)"
     network.restart(2)
-    network.run(lambda: network.leader is not None, "one of the others leads")
-    network.settle()
-    assert network[3].data == ["not known to 3"]
+    network.wait(lambda: network.leader is not None, "one of the others leads")
+    network.catch_up()
+    assert network[3].values == ["not known to 3"]
     assert network[3].members == "voters=(2 3)"
 
 
@@ -57,9 +58,9 @@ def test_twin_no_leader_is_elected_if_an_uncommitted_removal_prevents_a_campaign
 
 
 def test_the_last_voter_is_never_removed() -> None:
-    network = MemberNetwork(voters=(1,))
+    network = Network.founded(voters=(1,))
     network.elect(1)
-    network.change(1, "r1")
-    network.steps(3)
+    network.try_change(1, "r1")
+    network.pass_ticks(3)
     assert network[1].leads
     assert network[1].members == "voters=(1)"

@@ -11,48 +11,48 @@ change that it has not applied.
 from typing import Any
 
 import pytest
-from member_checks import LOST
-from member_network import Broken, MemberNetwork
-from sabotaged.members import AtOnce
+from raft_checks import LOST, Broken
+from raft_network import Network
+from sabotaged.members import AtOnce, Forgetful
 
 
-def two_leaders_add_a_member_each(**settings: Any) -> MemberNetwork:
+def two_leaders_add_a_member_each(**settings: Any) -> Network:
     """Nodes 1 to 4 are the members, and two leaders each add one.
 
     Node 1 adds 5 and reaches only that node. Node 2 wins an election with the vote of 4, which
     receives nothing afterwards. Node 2 adds 6 before it has committed an entry of its term. Then 5
     starts elections with 1 and 4.
     """
-    network = MemberNetwork(voters=(1, 2, 3, 4), check_quorum=False, pre_vote=False, **settings)
+    network = Network.founded(voters=(1, 2, 3, 4), check_quorum=False, pre_vote=False, **settings)
     network.checks.are_configurations_compared = False
     network.add(5)
     network.add(6)
     network.elect(1)
-    network.settle()
-    network.part((1, 5), (2, 3, 4, 6))
-    network.change(1, "v5")
-    network.steps(5)
+    network.catch_up()
+    network.partition((1, 5), (2, 3, 4, 6))
+    network.try_change(1, "v5")
+    network.pass_ticks(5)
     network[2].core.campaign()
-    network.run(lambda: network[2].leads, "an election")
-    network.part((1, 5), (2, 3, 6))
-    network.change(2, "v6")
-    network.propose(2, "of the second leader")
-    network.steps(5)
-    network.part((1, 4, 5), (2, 3, 6))
+    network.wait(lambda: network[2].leads, "an election")
+    network.partition((1, 5), (2, 3, 6))
+    network.try_change(2, "v6")
+    network.try_propose(2, "of the second leader")
+    network.pass_ticks(5)
+    network.partition((1, 4, 5), (2, 3, 6))
     network[4].core.set_randomized_election_timeout(100)
     for _ in range(2):  # its first term is that of the second leader
         network[5].core.campaign()
-        network.steps(5)
-    network.propose(5, "of the first leader's side")
-    network.steps(5)
+        network.pass_ticks(5)
+    network.try_propose(5, "of the first leader's side")
+    network.pass_ticks(5)
     return network
 
 
 def test_a_voter_added_by_an_old_leader_does_not_count_before_the_change_is_applied() -> None:
     network = two_leaders_add_a_member_each()
-    assert not network[5].data
+    assert not network[5].values
     network.heal()
-    network.settle()
+    network.catch_up()
     assert network[1].members in ("voters=(1 2 3 4 5)", "voters=(1 2 3 4 6)")
 
 
@@ -61,28 +61,29 @@ def test_twin_changes_that_take_effect_when_appended_lead_to_contradictory_commi
         two_leaders_add_a_member_each(server=AtOnce)
 
 
-def a_leader_that_does_not_wait(**settings: Any) -> MemberNetwork:
+def a_leader_that_does_not_wait(**settings: Any) -> Network:
     """Node 1 adds 4 and then 5 without waiting.
 
     Node 2 has both changes in its log but no information about their commit. Nodes 1, 4 and 5
     commit an entry. Then 2 starts an election with 3.
     """
-    network = MemberNetwork(check_quorum=False, **settings)
+    network = Network.founded(check_quorum=False, **settings)
     network.add(4)
     network.add(5)
     network.elect(1)
-    network.settle()
-    network.cut((1, 3), (2, 1))  # 3 receives nothing, and nothing from 2 arrives at 1
-    network.change(1, "v4")
-    network.change(1, "v5")
-    network.steps(3)
-    network.part((1, 3))
-    network.steps(10)
-    network.part((1, 4, 5), (2, 3))
-    network.propose(1, "decided by three of five")
-    network.steps(5)
+    network.catch_up()
+    network.drop(1, 3)
+    network.drop(2, 1)
+    network.try_change(1, "v4")
+    network.try_change(1, "v5")
+    network.pass_ticks(3)
+    network.partition((1, 3))
+    network.pass_ticks(10)
+    network.partition((1, 4, 5), (2, 3))
+    network.try_propose(1, "decided by three of five")
+    network.pass_ticks(5)
     network[2].core.campaign()
-    network.steps(10)
+    network.pass_ticks(10)
     return network
 
 
@@ -95,44 +96,44 @@ def test_twin_two_pending_membership_changes_at_once_lose_a_committed_entry() ->
 def test_a_leader_does_not_append_a_second_change_before_the_first_is_applied() -> None:
     network = a_leader_that_does_not_wait()
     assert network[1].members == "voters=(1 2 3 4)"
-    assert not network[1].data
+    assert not network[1].values
     assert network.checks.changes_of_one_log_max == 1
 
 
-def a_restart_with_a_change_to_apply(**settings: Any) -> MemberNetwork:
+def a_restart_with_a_change_to_apply(**settings: Any) -> Network:
     """Both changes are committed and in the log of node 1, which restarts with an older snapshot.
 
     Node 4 leads and commits an entry with 3 and 5. Then 1 starts elections with 2.
     """
-    network = MemberNetwork(check_quorum=False, **settings)
+    network = Network.founded(check_quorum=False, **settings)
     network.add(4)
     network.add(5)
     network.elect(1)
-    network.settle()
-    network.part((1, 2, 4, 5))
-    network.change(1, "v4")
-    network.settle(2, 4)
-    network.change(1, "v5")
-    network.settle(2, 4, 5)
+    network.catch_up()
+    network.partition((1, 2, 4, 5))
+    network.try_change(1, "v4")
+    network.catch_up(2, 4)
+    network.try_change(1, "v5")
+    network.catch_up(2, 4, 5)
     network.kill(1)
-    network.part((3, 4, 5))
+    network.partition((3, 4, 5))
     network.elect(4)
-    network.propose(4, "decided by three of five")
-    network.settle(3, 5)
+    network.try_propose(4, "decided by three of five")
+    network.catch_up(3, 5)
     network.restart(1)
-    network.part((3, 4, 5), (1, 2))
-    network.steps(60)
+    network.partition((3, 4, 5), (1, 2))
+    network.pass_ticks(60)
     return network
 
 
 def test_a_restarted_node_with_unapplied_changes_does_not_win_an_election() -> None:
     network = a_restart_with_a_change_to_apply()
     assert not network[1].leads
-    assert network[4].data == ["decided by three of five"]
+    assert network[4].values == ["decided by three of five"]
 
 
 def test_twin_a_restarted_node_without_its_commit_index_wins_with_an_old_configuration() -> None:
     # The commit index changed without new entries, so it was not written. This sabotage also leaves
     # it out of the next write.
     with pytest.raises(Broken, match=LOST):
-        a_restart_with_a_change_to_apply(forgets_commit_index=True)
+        a_restart_with_a_change_to_apply(server=Forgetful)

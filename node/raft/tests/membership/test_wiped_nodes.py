@@ -10,9 +10,10 @@ an election.
 from typing import Any
 
 import pytest
-from member_checks import LOST
-from member_network import Broken, MemberNetwork, MemberServer
 from membership_mix import Mix
+from raft_checks import LOST, Broken
+from raft_network import Network
+from raft_server import Server
 from seeds import TIMEOUT_SECONDS, run_seeds
 
 pytestmark = pytest.mark.timeout(TIMEOUT_SECONDS)
@@ -20,26 +21,26 @@ pytestmark = pytest.mark.timeout(TIMEOUT_SECONDS)
 SEEDS = 40
 
 
-def what_only_the_wiped_node_had(**settings: Any) -> MemberNetwork:
+def what_only_the_wiped_node_had(**settings: Any) -> Network:
     """Nodes 1 and 3 commit an entry without 2. Then 3 is wiped and returns while 1 is isolated."""
-    network = MemberNetwork(**settings)
+    network = Network.founded(**settings)
     network.elect(1)
-    network.settle()
-    network.part((1, 3))
-    network.propose(1, "acknowledged")
-    network.settle(1, 3)
+    network.catch_up()
+    network.partition((1, 3))
+    network.try_propose(1, "acknowledged")
+    network.catch_up(1, 3)
     network.wipe(3)
-    network.part((2, 3))
-    network.steps(60)
+    network.partition((2, 3))
+    network.pass_ticks(60)
     network.heal()
-    network.run(lambda: network.leader is not None, "somebody leads")
+    network.wait(lambda: network.leader is not None, "somebody leads")
     return network
 
 
 def test_a_wiped_node_is_ignored_and_cannot_vote() -> None:
     network = what_only_the_wiped_node_had()
-    network.settle(1, 2)
-    assert network[2].data == ["acknowledged"]
+    network.catch_up(1, 2)
+    assert network[2].values == ["acknowledged"]
     assert network[3].core.last_index == 0
 
 
@@ -48,16 +49,16 @@ def test_twin_the_vote_of_an_accepted_wiped_node_loses_an_acknowledged_entry() -
         what_only_the_wiped_node_had(is_admission_checked=False)
 
 
-def a_vote_given_twice(**settings: Any) -> MemberNetwork:
+def a_vote_given_twice(**settings: Any) -> Network:
     """Node 3 votes for 1, is wiped, and receives a vote request from 2 in the same term."""
-    network = MemberNetwork(pre_vote=False, check_quorum=False, **settings)
-    network.part((1, 3))
+    network = Network.founded(pre_vote=False, check_quorum=False, **settings)
+    network.partition((1, 3))
     network[1].core.campaign()
-    network.run(lambda: network[1].leads, "an election")
+    network.wait(lambda: network[1].leads, "an election")
     network.wipe(3)
-    network.part((2, 3))
+    network.partition((2, 3))
     network[2].core.campaign()
-    network.steps(6)
+    network.pass_ticks(6)
     return network
 
 
@@ -74,38 +75,38 @@ def test_replacing_a_wiped_node_brings_it_back_with_all_the_data() -> None:
     network = what_only_the_wiped_node_had()
     leader = network.leader
     assert leader is not None
-    network.change(leader.id, "r3", directories={3: 0})
-    network.settle(1, 2)
-    network.change(leader.id, "l3", directories={3: network[3].disk.directory_id})
-    network.settle(1, 2, 3)
-    network.change(leader.id, "v3")
-    network.settle(1, 2, 3)
-    assert network[3].data == ["acknowledged"]
+    network.try_change(leader.id, "r3", directories={3: 0})
+    network.catch_up(1, 2)
+    network.try_change(leader.id, "l3", directories={3: network[3].disk.directory_id})
+    network.catch_up(1, 2, 3)
+    network.try_change(leader.id, "v3")
+    network.catch_up(1, 2, 3)
+    assert network[3].values == ["acknowledged"]
     assert network[3].members == "voters=(1 2 3)"
     network.kill(leader.id)
-    network.run(lambda: network.leader is not None, "its vote counts again")
+    network.wait(lambda: network.leader is not None, "its vote counts again")
 
 
-def a_replaced_leader_and_one_that_was_down(**settings: Any) -> MemberNetwork:
+def a_replaced_leader_and_one_that_was_down(**settings: Any) -> Network:
     """While 2 is down, 3 is wiped, replaced, and made leader."""
-    network = MemberNetwork(**settings)
+    network = Network.founded(**settings)
     network.elect(1)
-    network.settle()
+    network.catch_up()
     network.kill(2)
     for node_id in (4, 5):
         network.add(node_id)
         for text in (f"l{node_id}", f"v{node_id}"):
-            network.change(1, text)
-            network.settle(node_id)
+            network.try_change(1, text)
+            network.catch_up(node_id)
     network.wipe(3)
     directory = network[3].disk.directory_id
     for text, directories in (("r3", {3: 0}), ("l3", {3: directory}), ("v3", {})):
-        network.change(1, text, directories=directories)
-        network.settle(4, 5)
-    network.settle(3)
+        network.try_change(1, text, directories=directories)
+        network.catch_up(4, 5)
+    network.catch_up(3)
     network.transfer(3)
     network.restart(2)
-    network.settle()
+    network.catch_up()
     return network
 
 
@@ -115,7 +116,7 @@ def test_a_member_that_was_down_accepts_a_replaced_leader_after_requesting_the_m
 
 def test_twin_a_member_with_an_outdated_member_list_refuses_a_replaced_leader() -> None:
     with pytest.raises(Broken, match="all as far as the leader"):
-        a_replaced_leader_and_one_that_was_down(is_asked=False)
+        a_replaced_leader_and_one_that_was_down(are_members_requested=False)
 
 
 class WipingMix(Mix):
@@ -131,7 +132,7 @@ class WipingMix(Mix):
     def recover(self) -> None:
         """Completes the last replacement before the usual recovery."""
         self.revive()
-        self.network.run(self._is_replaced, "the wiped node is replaced")
+        self.network.wait(self._is_replaced, "the wiped node is replaced")
         super().recover()
 
     def _is_replaced(self) -> bool:
@@ -152,16 +153,16 @@ class WipingMix(Mix):
             return
         self._replace(leader, self.wiped, self.network[self.wiped].disk.directory_id)
 
-    def _replace(self, leader: MemberServer, wiped: int, directory: int) -> None:
+    def _replace(self, leader: Server, wiped: int, directory: int) -> None:
         raft = leader.core.raft
         is_new = leader.directories[wiped] == directory
         if wiped in raft.configuration.voters and not is_new:
-            self.network.change(leader.id, f"r{wiped}", directories={wiped: 0})
+            self.network.try_change(leader.id, f"r{wiped}", directories={wiped: 0})
         elif wiped not in raft.tracker.progress:
-            self.network.change(leader.id, f"l{wiped}", directories={wiped: directory})
+            self.network.try_change(leader.id, f"l{wiped}", directories={wiped: directory})
         elif wiped in raft.configuration.learners:
             if self._is_caught_up(leader, raft.tracker.progress[wiped]):
-                self.network.change(leader.id, f"v{wiped}")
+                self.network.try_change(leader.id, f"v{wiped}")
         elif is_new:
             self.wiped = None
             self.replaced_count += 1

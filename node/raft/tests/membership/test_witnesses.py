@@ -10,10 +10,10 @@ import random
 from typing import Any
 
 import pytest
-from member_checks import Broken
-from member_network import MemberNetwork
 from membership_mix import Mix
-from raft_network import Network, Server
+from raft_checks import Broken
+from raft_network import Network
+from raft_server import Server
 from seeds import TIMEOUT_SECONDS, run_seeds
 
 from metastore.node.raft.messages import (
@@ -38,8 +38,8 @@ SEEDS = 40
 A, B, WITNESS = 1, 2, 3
 
 
-def three(seed: int = 0, **settings: Any) -> MemberNetwork:
-    return MemberNetwork(seed, voters=(A, B, WITNESS), witnesses=(WITNESS,), **settings)
+def three(seed: int = 0, **settings: Any) -> Network:
+    return Network.founded(seed, voters=(A, B, WITNESS), witnesses=(WITNESS,), **settings)
 
 
 # The effect of `never_campaigns` on one core
@@ -70,8 +70,8 @@ def test_a_witness_grants_votes_and_acknowledges_entries(pre_vote: bool) -> None
         Server(1, voters=(1, 2), pre_vote=pre_vote),
         Server(2, voters=(1, 2), pre_vote=pre_vote, never_campaigns=True),
     )
-    network.hup(1)
-    network.prop(1, b"data")
+    network.campaign(1)
+    network.propose(1, b"data")
     assert network[1].core.role is Role.LEADER
     assert network[1].core.commit_index == 2
     assert network[2].data == [b"data"]
@@ -79,11 +79,11 @@ def test_a_witness_grants_votes_and_acknowledges_entries(pre_vote: bool) -> None
 
 def test_a_leadership_transfer_to_a_witness_ends_after_an_election_timeout() -> None:
     network = Network(Server(1), Server(2), Server(3, never_campaigns=True))
-    network.hup(1)
+    network.campaign(1)
     network[1].core.transfer_leadership(3)
-    network.settle()
+    network.catch_up()
     network.tick(1, 10)
-    network.prop(1, b"still here")
+    network.propose(1, b"still here")
     assert network[1].core.role is Role.LEADER
     assert network[3].core.role is Role.FOLLOWER
 
@@ -130,41 +130,41 @@ def test_an_undecodable_change_of_a_later_release_does_not_prevent_an_election()
 def test_two_nodes_and_a_witness_continue_after_the_loss_of_any_one_of_them(lost: int) -> None:
     network = three()
     network.elect(A)
-    network.propose(A, "before")
-    network.settle()
+    network.try_propose(A, "before")
+    network.catch_up()
     network.kill(lost)
-    network.run(lambda: network.leader is not None, "one with data leads")
+    network.wait(lambda: network.leader is not None, "one with data leads")
     leader = network.leader
     assert leader is not None
     assert leader.id != WITNESS
-    network.propose(leader.id, "after")
-    network.run(lambda: leader.data == ["before", "after"], "it decides with the other one")
+    network.try_propose(leader.id, "after")
+    network.wait(lambda: leader.values == ["before", "after"], "it decides with the other one")
 
 
 def test_a_witness_stores_entries_without_their_data() -> None:
     network = three()
     network.elect(A)
-    network.propose(A, "data")
-    network.settle()
+    network.try_propose(A, "data")
+    network.catch_up()
     first, last = 2, network[A].core.last_index + 1
-    held = network[WITNESS].disk.written.entries(first, last, 1 << 20)
-    full = network[A].disk.written.entries(first, last, 1 << 20)
+    held = network[WITNESS].storage.entries(first, last, 1 << 20)
+    full = network[A].storage.entries(first, last, 1 << 20)
     assert [(one.index, one.term) for one in held] == [(one.index, one.term) for one in full]
     assert all(not one.data for one in held)
     assert any(one.data for one in full)
 
 
-def the_one_with_the_data_is_lost(**settings: Any) -> MemberNetwork:
+def the_one_with_the_data_is_lost(**settings: Any) -> Network:
     """Commits an entry on A and the witness that B does not have. Then A is killed."""
     network = three(**settings)
     network.elect(A)
-    network.settle()
-    network.part((A, WITNESS))
-    network.propose(A, "not on B")
-    network.settle(A, WITNESS)
+    network.catch_up()
+    network.partition((A, WITNESS))
+    network.try_propose(A, "not on B")
+    network.catch_up(A, WITNESS)
     network.kill(A)
     network.heal()
-    network.steps(300)
+    network.pass_ticks(300)
     return network
 
 
@@ -173,8 +173,8 @@ def test_no_leader_is_elected_if_the_remaining_node_with_data_lacks_a_committed_
     network = the_one_with_the_data_is_lost()
     assert network.leader is None
     network.restart(A)
-    network.settle()
-    assert network[B].data == ["not on B"]
+    network.catch_up()
+    assert network[B].values == ["not on B"]
 
 
 def test_twin_a_witness_that_becomes_leader_replicates_entries_without_data() -> None:
@@ -199,7 +199,7 @@ class WitnessMix(Mix):
             self.network.add(4)
         progress = leader.core.raft.tracker.progress
         kinds = ("v4", "r4", "l4") if 4 in progress else ("l4",)
-        self.network.change(leader.id, self.random.choice(kinds))
+        self.network.try_change(leader.id, self.random.choice(kinds))
 
 
 @pytest.mark.long
@@ -214,9 +214,9 @@ def test_a_cluster_with_a_witness_loses_no_data_and_the_witness_never_leads() ->
     run_seeds(SEEDS, run, "with_a_witness", __file__)
 
 
-def _entries(network: MemberNetwork) -> list[Entry]:
+def _entries(network: Network) -> list[Entry]:
     """Returns the entries on the witness's disk."""
-    storage = network[WITNESS].disk.written
+    storage = network[WITNESS].storage
     low, high = storage.first_index(), storage.last_index() + 1
     return list(storage.entries(low, high, 1 << 20)) if low < high else []
 

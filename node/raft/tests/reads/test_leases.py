@@ -3,7 +3,8 @@
 from typing import Any
 
 import pytest
-from raft_network import Network, Server
+from raft_network import Network
+from raft_server import Server
 
 from metastore.node.raft.config import ReadOnly
 from metastore.node.raft.messages import (
@@ -130,7 +131,7 @@ def test_a_lease_read_without_a_valid_lease_waits_for_replies_from_a_quorum(tick
 
 def test_a_removed_leader_needs_a_reply_of_the_remaining_voter_to_confirm_a_read() -> None:
     network = Network.of(2, check_quorum=True)
-    network.hup(1)
+    network.campaign(1)
     network[1].core.apply_change(ConfigurationChange((Change(ChangeType.REMOVE, 1),)))
     network[1].core.read_index(b"read")
     sent = network[1].read()

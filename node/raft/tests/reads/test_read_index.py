@@ -5,7 +5,8 @@ dissertation).
 from typing import Any
 
 import pytest
-from raft_network import Network, Server
+from raft_network import Network
+from raft_server import Server
 
 from metastore.node.raft.config import ReadOnly
 from metastore.node.raft.messages import (
@@ -50,11 +51,11 @@ def test_a_read_on_any_node_returns_the_commit_index_at_the_time_of_the_request(
 ) -> None:
     # ReadOnlyOptionSafe, ReadOnlyOptionLease
     network = Network.of(3, **settings)
-    network.hup(1)
+    network.campaign(1)
     committed = 1
     for turn, node in enumerate((1, 2, 3, 1, 2, 3), 1):
         for _ in range(10):
-            network.prop(1)
+            network.propose(1)
         committed += 10
         context = b"read %d" % turn
         ask(network, node, context)
@@ -65,10 +66,10 @@ def test_a_read_on_any_node_returns_the_commit_index_at_the_time_of_the_request(
 def test_a_learner_reads_through_the_leader() -> None:
     # ReadOnlyWithLearner
     network = Network(*(Server(node, voters=(1,), learners=(2,)) for node in (1, 2)))
-    network.hup(1)
+    network.campaign(1)
     for turn, node in enumerate((1, 2, 1, 2), 1):
         for _ in range(10):
-            network.prop(1)
+            network.propose(1)
         ask(network, node)
         assert network[node].read_states == [ReadState(10 * turn + 1, b"read")]
         network[node].read_states.clear()
@@ -96,13 +97,13 @@ def test_a_new_leader_answers_no_read_before_it_commits_in_its_term(
         )
     )
     network.ignore(AppendEntries)
-    network.hup(1)
+    network.campaign(1)
     assert network[1].core.role is Role.LEADER
     ask(network, 1)
     assert network[1].read_states == []
     network.heal()
     network[1].tick()
-    network.prop(1)
+    network.propose(1)
     assert network[1].core.commit_index == 4
     assert network[1].read_states == [ReadState(4, b"read")]
     ask(network, 1, b"second")
@@ -112,8 +113,8 @@ def test_a_new_leader_answers_no_read_before_it_commits_in_its_term(
 def test_late_heartbeat_replies_do_not_confirm_later_reads() -> None:
     # ReadOnlyDuplicateRequest: replies arrive twice and late, before and after a change of leader.
     network = Network.of(3)
-    network.hup(1)
-    network.prop(1)
+    network.campaign(1)
+    network.propose(1)
     late: list[HeartbeatReply] = []
 
     def keep_answers(message: object) -> bool:
@@ -128,8 +129,8 @@ def test_late_heartbeat_replies_do_not_confirm_later_reads() -> None:
     assert len(late) == 2
     network.isolate(1)
     network.filter = lambda message: True
-    network.hup(2)
-    network.prop(2)
+    network.campaign(2)
+    network.propose(2)
     assert (network[2].core.commit_index, network[1].core.role) == (4, Role.LEADER)
     network[1].core.read_index(b"after")  # the old leader does not know the new commits
     network[1].read()
@@ -140,7 +141,7 @@ def test_late_heartbeat_replies_do_not_confirm_later_reads() -> None:
     assert network[1].read_states == [ReadState(2, b"before")]
     network.heal()
     network.beat(2)
-    network.hup(1)
+    network.campaign(1)
     assert network[1].core.role is Role.LEADER
     committed = network[1].core.commit_index
     network.filter = keep_answers
@@ -155,11 +156,11 @@ def test_late_heartbeat_replies_do_not_confirm_later_reads() -> None:
 def test_a_duplicated_read_request_is_answered_twice_with_the_current_commit_index() -> None:
     # ReadOnlyDuplicateRequest: the request itself is duplicated, and delayed by a write.
     network = Network.of(3)
-    network.hup(1)
-    network.prop(1)
+    network.campaign(1)
+    network.propose(1)
     request = ReadIndex(sender=2, to=1, context=b"read")
     network.send(request)
-    network.prop(1)
+    network.propose(1)
     network.send(request)
     assert network[2].read_states == [ReadState(2, b"read"), ReadState(3, b"read")]
 
@@ -233,14 +234,14 @@ def test_a_read_in_a_joint_configuration_needs_both_majorities() -> None:
 def test_a_deposed_leader_forwards_reads_to_the_new_leader() -> None:
     # NodeReadIndexToOldLeader
     network = Network.of(3)
-    network.hup(1)
+    network.campaign(1)
     requests = []
     for node in (2, 3):
         network[node].core.read_index(b"read")
         (request,) = network[node].read()
         assert request == ReadIndex(sender=node, to=1, context=b"read")
         requests.append(request)
-    network.hup(3)
+    network.campaign(3)
     network[1].step(*requests)
     assert network[1].read() == [
         ReadIndex(sender=2, to=3, context=b"read"),

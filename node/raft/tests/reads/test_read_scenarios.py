@@ -1,7 +1,8 @@
 """Reads at new and at deposed leaders, whose commit index may be outdated (scenarios F1 and F2)."""
 
 import pytest
-from raft_network import Network, Server
+from raft_network import Network
+from raft_server import Server
 from sabotaged.log import (
     every_answer_confirms_the_newest_read,
     fresh_leaders_know_what_is_committed,
@@ -26,7 +27,7 @@ def a_fresh_leader_is_asked(asker: int) -> Network:
         )
     )
     network.ignore(AppendEntries)
-    network.hup(1)
+    network.campaign(1)
     network.beat(1)
     assert network[1].core.role is Role.LEADER
     network[asker].core.read_index(b"read")
@@ -56,13 +57,13 @@ def test_twin_a_fresh_leader_that_does_not_wait_confirms_a_stale_read(
 
 def test_a_read_forwarded_during_a_leadership_transfer_is_not_stale() -> None:
     network = Network.of(3, check_quorum=True, pre_vote=True)
-    network.hup(1)
-    network.prop(1)
+    network.campaign(1)
+    network.propose(1)
     network[1].core.transfer_leadership(2)
     network[3].core.read_index(b"read")
     network.settle()
     assert network[2].core.role is Role.LEADER
-    network.prop(2)
+    network.propose(2)
     network[3].core.read_index(b"again")
     network.settle()
     assert all(read.read_index >= 2 for read in network[3].read_states)
@@ -79,8 +80,8 @@ def a_deposed_leader_is_asked() -> Network:
     commits an entry that 1 does not receive. The delayed replies arrive after the second request.
     """
     network = Network.of(3)
-    network.hup(1)
-    network.prop(1)
+    network.campaign(1)
+    network.propose(1)
     late: list[Message] = []
 
     def keep_answers(message: Message) -> bool:
@@ -93,8 +94,8 @@ def a_deposed_leader_is_asked() -> Network:
     network.settle()
     network.filter = lambda message: True
     network.isolate(1)
-    network.hup(2)
-    network.prop(2)
+    network.campaign(2)
+    network.propose(2)
     assert network[2].core.commit_index == 4
     network[1].core.read_index(b"after")
     network.settle()

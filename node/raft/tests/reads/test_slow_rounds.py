@@ -5,8 +5,8 @@ The term must not rise again and again (scenario B8).
 from typing import Any
 
 import pytest
-from member_network import MemberNetwork
-from member_server import ELECTION_TIMEOUT_TICKS
+from raft_network import Network
+from raft_server import ELECTION_TIMEOUT_TICKS
 
 STEPS = 400
 FIVE = (1, 2, 3, 4, 5)
@@ -17,15 +17,15 @@ DELAY_MAX = 4 * ELECTION_TIMEOUT_TICKS
 
 def terms_gone_through(seed: int, **settings: Any) -> int:
     """Returns by how much the term rises while messages take up to four election timeouts."""
-    network = MemberNetwork(seed, voters=FIVE, **settings)
+    network = Network.founded(seed, voters=FIVE, **settings)
     network.elect(1)
-    network.settle()
+    network.catch_up()
     term = network[1].core.term
     network.delay_max = DELAY_MAX
-    network.steps(STEPS)
+    network.pass_ticks(STEPS)
     network.heal()
-    network.run(lambda: network.leader is not None, "somebody leads")
-    network.settle()
+    network.wait(lambda: network.leader is not None, "somebody leads")
+    network.catch_up()
     return max(server.core.term for server in network.servers.values()) - term
 
 
@@ -41,18 +41,18 @@ def test_twin_without_pre_vote_slow_messages_raise_the_term_repeatedly() -> None
 
 @pytest.mark.parametrize("count", [3, 5])
 def test_a_cluster_continues_in_the_same_term_after_a_pause_of_all_nodes(count: int) -> None:
-    network = MemberNetwork(voters=FIVE[:count])
+    network = Network.founded(voters=FIVE[:count])
     network.elect(1)
-    network.propose(1, "before")
-    network.settle()
+    network.try_propose(1, "before")
+    network.catch_up()
     term = network[1].core.term
     for server in network.servers.values():
         server.is_paused = True
-    network.steps(50 * ELECTION_TIMEOUT_TICKS)
+    network.pass_ticks(50 * ELECTION_TIMEOUT_TICKS)
     for server in network.servers.values():
         server.is_paused = False
-    network.propose(1, "after")
-    network.settle()
+    network.try_propose(1, "after")
+    network.catch_up()
     assert network[1].leads
     assert {server.core.term for server in network.servers.values()} == {term}
-    assert network[count].data == ["before", "after"]
+    assert network[count].values == ["before", "after"]

@@ -6,7 +6,8 @@ Comments contain the name of the corresponding test of etcd's Raft library.
 from collections.abc import Sequence
 
 import pytest
-from raft_network import Network, Server
+from raft_network import Network
+from raft_server import Server
 from roles import progress_of
 
 from metastore.node.raft.messages import AppendEntries
@@ -18,12 +19,12 @@ from metastore.node.raft.replication import advance_commit
 def test_all_nodes_commit_entries_in_the_order_proposed(second_leader: int) -> None:
     # TestLogReplication
     network = Network.of(3)
-    network.hup(1)
-    network.prop(1, b"first")
+    network.campaign(1)
+    network.propose(1, b"first")
     assert {server.core.commit_index for server in network.servers.values()} == {2}
     if second_leader != 1:
-        network.hup(second_leader)
-    network.prop(second_leader, b"second")
+        network.campaign(second_leader)
+    network.propose(second_leader, b"second")
     commit = 3 if second_leader == 1 else 4
     for server in network.servers.values():
         assert server.core.commit_index == commit
@@ -33,19 +34,19 @@ def test_all_nodes_commit_entries_in_the_order_proposed(second_leader: int) -> N
 def test_a_single_server_commits_alone() -> None:
     # TestSingleNodeCommit
     network = Network.of(1)
-    network.hup(1)
-    network.prop(1)
-    network.prop(1)
+    network.campaign(1)
+    network.propose(1)
+    network.propose(1)
     assert network[1].core.commit_index == 3
 
 
 def leader_that_reached_one_of_four() -> Network:
     network = Network.of(5)
-    network.hup(1)
+    network.campaign(1)
     for node in (3, 4, 5):
         network.cut(1, node)
-    network.prop(1)
-    network.prop(1)
+    network.propose(1)
+    network.propose(1)
     assert network[1].core.commit_index == 1
     network.heal()
     return network
@@ -55,19 +56,19 @@ def test_entries_of_earlier_terms_commit_only_with_an_entry_of_the_new_leaders_t
     # TestCannotCommitWithoutNewTermEntry; §5.4.2
     network = leader_that_reached_one_of_four()
     network.ignore(AppendEntries)
-    network.hup(2)
+    network.campaign(2)
     assert network[2].core.role is Role.LEADER
     assert network[2].core.commit_index == 1
     network.heal()
     network.beat(2)
-    network.prop(2)
+    network.propose(2)
     assert network[2].core.commit_index == 5
 
 
 def test_the_empty_entry_of_a_new_leader_commits_the_old_ones() -> None:
     # TestCommitWithoutNewTermEntry; §8
     network = leader_that_reached_one_of_four()
-    network.hup(2)
+    network.campaign(2)
     assert {server.core.commit_index for server in network.servers.values()} == {4}
 
 

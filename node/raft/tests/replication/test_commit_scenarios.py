@@ -18,7 +18,6 @@ from sabotaged.log import (
     leaders_count_themselves,
     the_only_voter_is_oneself,
 )
-from slow_server import SlowServer
 
 from metastore.node.raft.messages import AppendEntries, AppendEntriesReply, Heartbeat
 from metastore.node.raft.model import (
@@ -125,14 +124,14 @@ def test_twin_accepting_an_acknowledgement_beyond_the_log_breaks_an_invariant(
         an_answer_of_an_earlier_term(index=5, term=3)
 
 
-def the_same_entry_written_over_and_back() -> SlowServer:
+def the_same_entry_written_over_and_back() -> Server:
     """Returns a server that writes entry 1 three times.
 
     The first version is being written when a leader of term 2 replaces it. The leader of term 3
     restores the first version. The first write completes and the entry is reported as committed.
     Then the second write completes.
     """
-    server = SlowServer(2)
+    server = Server(2, async_storage_writes=True)
     first, other = Entry(1, 1, data=b"first"), Entry(2, 1, data=b"other")
     for sender, term, entry in ((1, 1, first), (3, 2, other), (1, 3, first)):
         server.step(AppendEntries(sender=sender, to=2, term=term, entries=(entry,)))
@@ -176,13 +175,13 @@ def a_leader_that_is_no_voter(text: str) -> Network:
     that only node 2 can acknowledge. This is no majority of 2, 3 and 4. A new entry is proposed.
     """
     network = Network.of(4, **without_step_down())
-    network.hup(1)
+    network.campaign(1)
     network.change(1, ConfigurationChange(tuple(changes(text))))
     assert network[1].core.role is Role.LEADER
     network.isolate(3)
     network.isolate(4)
     if text.startswith("l"):
-        network.prop(1, b"of a leader that is no voter")
+        network.propose(1, b"of a leader that is no voter")
     # The leader accepts no proposals, but one may have been in progress when the leader was
     # removed.
     else:
@@ -212,7 +211,7 @@ def a_read_at_a_leader_beside_the_only_voter() -> list[ReadState]:
     still leads. Then the link is cut and a read is requested.
     """
     network = Network.of(2, **without_step_down())
-    network.hup(1)
+    network.campaign(1)
     network.change(1, ConfigurationChange(tuple(changes("l1"))))
     network.isolate(2)
     network[1].core.read_index(b"read")

@@ -3,12 +3,12 @@ counting replicas. Entry 2 is the first entry of each leader.
 """
 
 import pytest
-from member_checks import LOST
-from member_network import Broken, MemberNetwork
+from raft_checks import LOST, Broken
+from raft_network import Network
 from sabotaged.log import old_terms_commit_by_counting
 
 
-def stand_until_elected(network: MemberNetwork, node_id: int) -> None:
+def stand_until_elected(network: Network, node_id: int) -> None:
     """Starts elections until the node leads. Its first attempts may be in terms in which other
     nodes have already voted.
     """
@@ -17,18 +17,18 @@ def stand_until_elected(network: MemberNetwork, node_id: int) -> None:
         if not server.leads:
             server.core.campaign()
             network.work(server)
-            network.steps(2)
+            network.pass_ticks(2)
     assert server.leads
 
 
-def five_servers_until_c() -> MemberNetwork:
+def five_servers_until_c() -> Network:
     """Plays the steps (a) to (c) of the figure.
 
     (a) Node 1 leads and replicates its entry only to 2. (b) Node 1 is killed. Node 5 leads with 3
     and 4 and has an entry that no other node receives. (c) Node 5 is killed. Node 1 leads again and
     replicates its old entry to 3 as well.
     """
-    network = MemberNetwork(
+    network = Network.founded(
         voters=(1, 2, 3, 4, 5),
         pre_vote=False,
         check_quorum=False,
@@ -37,33 +37,33 @@ def five_servers_until_c() -> MemberNetwork:
         max_committed_bytes_per_ready=1 << 20,
     )
     stand_until_elected(network, 1)
-    network.part((1, 2))
-    network.steps(3)
+    network.partition((1, 2))
+    network.pass_ticks(3)
     network.kill(1)
-    network.part((3, 4, 5))
+    network.partition((3, 4, 5))
     stand_until_elected(network, 5)
-    network.part()
-    network.steps(3)
+    network.partition()
+    network.pass_ticks(3)
     network.kill(5)
     network.restart(1)
-    network.part((1, 2, 3))
+    network.partition((1, 2, 3))
     stand_until_elected(network, 1)
-    network.run(lambda: network[3].core.last_index == 2, "3 has the old entry")
-    network.cut((1, 3))
-    network.steps(3)
+    network.wait(lambda: network[3].core.last_index == 2, "3 has the old entry")
+    network.drop(1, 3)
+    network.pass_ticks(3)
     terms = {node: network[node].core.raft.log.term_or_zero(2) for node in (1, 2, 3, 5)}
     assert terms[1] == terms[2] == terms[3] < terms[5] < network[1].core.term
     return network
 
 
-def five_leads_again() -> MemberNetwork:
+def five_leads_again() -> Network:
     """Plays step (d): nodes 1 and 2 are killed, and 5 overwrites their entry with its own."""
     network = five_servers_until_c()
     network.kill(1, 2)
     network.restart(5)
-    network.part((3, 4, 5))
+    network.partition((3, 4, 5))
     stand_until_elected(network, 5)
-    network.settle(3, 4)
+    network.catch_up(3, 4)
     return network
 
 
@@ -71,7 +71,7 @@ def test_an_entry_of_an_earlier_term_on_a_majority_may_be_overwritten() -> None:
     network = five_leads_again()
     network.restart(1, 2)
     network.heal()
-    network.settle()
+    network.catch_up()
     logs = {str(server.core.raft.log.slice(2, 4)) for server in network.servers.values()}
     assert len(logs) == 1
 
@@ -87,13 +87,13 @@ def test_twin_committing_entries_of_earlier_terms_by_counting_loses_a_committed_
 def test_a_node_without_a_committed_entry_of_the_last_leaders_term_is_not_elected() -> None:
     """Step (e)."""
     network = five_servers_until_c()
-    network.part((1, 2, 3))
-    network.run(lambda: network[1].core.commit_index == 3, "1 commits in its term")
+    network.partition((1, 2, 3))
+    network.wait(lambda: network[1].core.commit_index == 3, "1 commits in its term")
     network.kill(1)
     network.restart(5)
-    network.part((2, 3, 4, 5))
+    network.partition((2, 3, 4, 5))
     for _ in range(4):
         network[5].core.campaign()
         network.work(network[5])
-        network.steps(2)
+        network.pass_ticks(2)
     assert not network[5].leads

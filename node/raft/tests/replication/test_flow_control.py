@@ -8,7 +8,8 @@ from collections.abc import Sequence
 from typing import Any
 
 import pytest
-from raft_network import Network, Server
+from raft_network import Network
+from raft_server import Server
 from roles import appends, as_leader, progress_of, proposed
 
 from metastore.node.raft.messages import (
@@ -192,14 +193,14 @@ def test_an_answered_heartbeat_lets_one_empty_append_through_a_full_window() -> 
 def test_appends_are_cut_to_their_size_limit() -> None:
     # TestAppendPagination
     network = Network.of(3, max_append_bytes=2048)
-    network.hup(1)
+    network.campaign(1)
     network.isolate(1)
     for _ in range(5):
-        network.prop(1, b"a" * 1000)
+        network.propose(1, b"a" * 1000)
     network.heal()
     network.delivered.clear()
     network.beat(1)
-    network.prop(1)
+    network.propose(1)
     sizes = [payload(append.entries) for append in appends(network.delivered)]
     assert 1024 < max(sizes) <= 2048
     assert network[2].log == network[3].log == network[1].log

@@ -3,7 +3,8 @@
 from collections.abc import Sequence
 
 import pytest
-from raft_network import Network, Server, accept, entries_of, grant
+from raft_network import Network
+from raft_server import Server, accept, entries_of, grant
 
 from metastore.node.raft.messages import (
     AppendEntries,
@@ -227,10 +228,10 @@ def test_a_leader_replaces_every_diverged_log_with_its_own(log: Sequence[int]) -
         Server(1, log=LEADER_LOG, hard_state=committed),
         Server(2, log=log, hard_state=HardState(term=7)),
     )
-    network.hup(1)
+    network.campaign(1)
     assert network[1].core.term == 9
     network.send(grant(RequestVote(sender=1, to=3, term=9)))
-    network.prop(1, b"new")
+    network.propose(1, b"new")
     assert network[1].terms == [*LEADER_LOG, 9, 9]
     assert network[2].log == network[1].log
 
@@ -240,8 +241,8 @@ def test_a_heartbeat_commits_no_entries_that_the_leader_has_not_matched() -> Non
     # another leader.
     network = Network.of(3)
     network.drop(1, 3)
-    network.hup(1)
-    network.prop(1)
+    network.campaign(1)
+    network.propose(1)
     network.heal()
     network.ignore(AppendEntries)
     network.beat(1)
@@ -250,8 +251,8 @@ def test_a_heartbeat_commits_no_entries_that_the_leader_has_not_matched() -> Non
 
 def test_followers_end_up_with_the_commands_in_the_order_proposed() -> None:
     network = Network.of(3)
-    network.hup(1)
+    network.campaign(1)
     for data in (b"a", b"b", b"c"):
-        network.prop(1, data)
+        network.propose(1, data)
     assert [network[node].data for node in (1, 2, 3)] == [[b"a", b"b", b"c"]] * 3
     assert network[1].applied == network[2].applied == network[3].applied

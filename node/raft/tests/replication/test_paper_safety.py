@@ -3,7 +3,8 @@
 from collections.abc import Sequence
 
 import pytest
-from raft_network import ELECTION_TIMEOUT_TICKS, Network, Server
+from raft_network import Network
+from raft_server import ELECTION_TIMEOUT_TICKS, Server
 
 from metastore.node.raft.messages import (
     AppendEntries,
@@ -90,7 +91,7 @@ def test_an_old_entry_on_a_majority_can_still_be_overwritten() -> None:
             for node, log in {2: (1, 2), 3: (1, 2), 4: (1,), 5: (1, 3)}.items()
         )
     )
-    network.hup(5)
+    network.campaign(5)
     assert network[5].core.role is Role.LEADER
     assert [network[node].terms for node in (2, 3, 4)] == [[1, 3, 5]] * 3
 
@@ -99,9 +100,9 @@ def test_a_server_that_lacks_an_entry_on_a_majority_is_not_elected() -> None:
     # §5.4.1: a candidate must contact a majority of the cluster in order to be elected, which means
     # that every committed entry must be present in at least one of those servers.
     network = Network.with_logs((1,), (1, 2), (1, 2))
-    network.hup(1)
-    network.hup(1)
+    network.campaign(1)
+    network.campaign(1)
     assert network[1].core.role is Role.FOLLOWER
-    network.hup(2)
+    network.campaign(2)
     assert network[2].core.role is Role.LEADER
     assert network[1].terms == network[3].terms == network[2].terms

@@ -6,7 +6,8 @@ Comments contain the name of the corresponding test of etcd's Raft library.
 from collections.abc import Sequence
 
 import pytest
-from raft_network import Network, Server, accept, entries_of
+from raft_network import Network
+from raft_server import Server, accept, entries_of
 from roles import appends, as_leader, progress_of, proposed
 
 from metastore.node.raft.messages import (
@@ -38,8 +39,8 @@ def test_a_follower_stops_if_the_leader_contradicts_a_committed_entry(
 
 def test_a_leader_detects_a_follower_that_restarted_without_acknowledged_entries() -> None:
     network = Network.of(3)
-    network.hup(1)
-    network.prop(1)
+    network.campaign(1)
+    network.propose(1)
     core = network[1].core
     core.report_restarted(2)
     core.report_restarted(3)
@@ -55,8 +56,8 @@ def test_a_leader_detects_a_follower_that_restarted_without_acknowledged_entries
 def test_a_follower_forwards_a_proposal_to_the_leader(holes: Sequence[int]) -> None:
     # TestProposalByProxy; §8
     network = Network.of(3, holes=holes)
-    network.hup(1)
-    network.prop(2)
+    network.campaign(1)
+    network.propose(2)
     assert [type(one) for one in network.delivered].count(Propose) == 1
     expected = [Entry(1, 1), Entry(1, 2, data=b"somedata")]
     assert all(server.log == expected for server in network.servers.values())

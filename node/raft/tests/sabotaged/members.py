@@ -1,12 +1,12 @@
 """Members that each lack one protection, for twin tests. Contains no tests."""
 
-from member_server import MemberServer
+from raft_server import Server
 
 from metastore.node.raft.model import ConfigurationChange, Entry, EntryType
 from metastore.node.raft.ready import Ready
 
 
-class Hasty(MemberServer):
+class Hasty(Server):
     """Applies a configuration when it is written, and keeps it after a truncation."""
 
     def _write(self, ready: Ready) -> None:
@@ -26,13 +26,16 @@ class AtOnce(Hasty):
         super()._apply(entry if is_normal else Entry(entry.term, entry.index))
 
 
-class Unsynced(MemberServer):
+class Unsynced(Server):
     """Sends its promises before the disk has synced."""
 
-    def _carry_out(self, ready: Ready) -> None:
-        sync = self.disk.sync
-        self.disk.sync = lambda: None  # type: ignore[method-assign]
-        try:
-            super()._carry_out(ready)
-        finally:
-            self.disk.sync = sync  # type: ignore[method-assign]
+    def _sync(self) -> None:
+        pass
+
+
+class Forgetful(Server):
+    """Never writes a commit index that changed alone, not even with the next entries."""
+
+    def _write(self, ready: Ready) -> None:
+        super()._write(ready)
+        self._held = None

@@ -1,5 +1,4 @@
-"""Checks the properties of Raft after every step of a cluster with changing members. Contains no
-tests.
+"""Checks the properties of Raft in a network of cores. Contains no tests.
 
 The properties are election safety, log matching, leader completeness and state-machine safety.
 Commit indexes and terms never decrease. Each applied index has one configuration, and quorums
@@ -10,7 +9,7 @@ from collections.abc import Iterable
 from functools import lru_cache
 from itertools import combinations
 
-from member_server import MemberServer
+from raft_server import Server
 
 from metastore.node.raft.configuration import Configuration
 from metastore.node.raft.model import Entry, EntryType
@@ -66,7 +65,7 @@ class Checks:
 
     # Notifications from a member
 
-    def wrote(self, server: MemberServer, entries: tuple[Entry, ...]) -> None:
+    def wrote(self, server: Server, entries: tuple[Entry, ...]) -> None:
         """Checks log matching: an index and a term identify one entry and the entries before it."""
         for entry in entries:
             previous = server.core.raft.log.term_or_zero(entry.index - 1)
@@ -75,13 +74,13 @@ class Checks:
             matches = known == found or (server.id in self._witnesses and known[2] == previous)
             check(matches, f"two entries {entry.index} of term {entry.term}")
 
-    def _seen_by(self, server: MemberServer, entry: Entry) -> bytes:
+    def _seen_by(self, server: Server, entry: Entry) -> bytes:
         if server.id not in self._witnesses or entry.type is not EntryType.NORMAL:
             return entry.data
         known = self._entries.get((entry.index, entry.term))
         return entry.data if known is None else known[1]
 
-    def applied(self, server: MemberServer, entry: Entry) -> None:
+    def applied(self, server: Server, entry: Entry) -> None:
         """Checks that the same entries lead to the same configuration."""
         if not self.are_configurations_compared:
             return
@@ -93,7 +92,7 @@ class Checks:
 
     # Checks from outside
 
-    def observe(self, server: MemberServer) -> None:
+    def observe(self, server: Server) -> None:
         """Checks a member after each event."""
         raft = server.core.raft
         check(raft.term >= server.term_seen, f"the term of node {server.id} went back")
@@ -102,11 +101,18 @@ class Checks:
         if server.leads and self.leaders.get(raft.term) != server.id:
             self._note_leader(server)
         server.term_seen, server.commit_seen = raft.term, raft.log.commit_index
+        self._count_changes(server)
 
-    def _note_leader(self, server: MemberServer) -> None:
+    def check_one_leader(self, server: Server) -> None:
+        """Checks election safety: if the server leads, no other one has led in its term."""
+        if server.leads:
+            term = server.core.term
+            known = self.leaders.setdefault(term, server.id)
+            check(known == server.id, f"nodes {known} and {server.id} both lead in term {term}")
+
+    def _note_leader(self, server: Server) -> None:
+        self.check_one_leader(server)
         term, log = server.core.term, server.core.raft.log
-        known = self.leaders.setdefault(term, server.id)
-        check(known == server.id, f"nodes {known} and {server.id} both lead in term {term}")
         for index, (entry, committed_in) in self.committed.items():
             if committed_in < term and index >= log.first_index:
                 check(
@@ -114,7 +120,7 @@ class Checks:
                     f"node {server.id} leads in term {term} without committed entry {index}",
                 )
 
-    def _note_committed(self, server: MemberServer) -> None:
+    def _note_committed(self, server: Server) -> None:
         log, term = server.core.raft.log, server.core.term
         low = max(server.commit_seen + 1, log.first_index)
         if low > log.commit_index:
@@ -132,7 +138,7 @@ class Checks:
                 f"entry {entry.index} was committed as {known} and on node {server.id} as {entry}",
             )
 
-    def compare(self, servers: Iterable[MemberServer]) -> None:
+    def compare(self, servers: Iterable[Server]) -> None:
         """Compares the members after every step. Configurations at the same commit index must have
         intersecting quorums.
         """
@@ -149,7 +155,7 @@ class Checks:
                 "without each other",
             )
 
-    def count_changes(self, server: MemberServer) -> None:
+    def _count_changes(self, server: Server) -> None:
         """Records the highest number of uncommitted changes in one log."""
         kinds = [entry.type for entry in server.uncommitted()]
         count = len(kinds) - kinds.count(EntryType.NORMAL)
