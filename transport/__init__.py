@@ -1,7 +1,8 @@
 """The sockets between nodes, clients and tools, and the format of everything that they carry.
 
     protocol/                frames and operations that clients and nodes share
-    client_socket            the socket for clients; unsent_replies.py finds slow clients
+    client_socket            the socket for clients, which also finds clients that do not read
+    request_client           a blocking connection to that socket, for short exchanges
     peers/                   messages between nodes
     snapshots/               sends snapshot files between nodes
     status_socket            answers status requests, in its own thread (socket_thread.py)

@@ -8,11 +8,11 @@ import hashlib
 import time
 from collections import deque
 from collections.abc import Callable
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import zmq
-from zmq.utils.monitor import recv_monitor_message
 
 from metastore.client.connections import error_mapping
 from metastore.client.connections.client_keys import (
@@ -27,25 +27,21 @@ from metastore.transport.dialing import connect_socket
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.errors import Malformed
 from metastore.transport.files.atomic_files import written_aside
-from metastore.transport.limits import ANSWER_FRAME_BYTES_MAX, BACKUP_PIECE_BYTES_MAX
+from metastore.transport.limits import BACKUP_PIECE_BYTES_MAX
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.backup_frames import (
     BackupReady,
     Fetched,
-    NodeBackupFrame,
-    decode_node_backup_frame,
     encode_backup_request,
     encode_fetch,
 )
-from metastore.transport.protocol.framing import ErrorCode, decode_array
+from metastore.transport.protocol.framing import ErrorCode
+from metastore.transport.request_client import Reply, RequestClient
 
 WINDOW_PIECES = 4  # pieces that were requested and have not arrived yet
 GREETING_S = 1.0  # between two HELLO frames, which check that a busy node still runs
 RETRY_S = 0.2  # until the next request to a node that is behind or busy
 QUESTION = schema.encode_request([(int(schema.Op.ALARMS),)])  # a read that every client may do
-
-Answer = NodeBackupFrame | envelope.Welcome | envelope.Results
-_ANSWERS = (BackupReady, Fetched, envelope.Welcome, envelope.Results, envelope.Error)
 
 
 class BackupFacts(NamedTuple):
@@ -86,23 +82,21 @@ def fetch_backup(
     The file gets its name after it was checked and synced. Raises Unavailable, PermissionDenied,
     InvalidRequest or OSError. In these cases, an existing file `target` is unchanged.
     """
-    connection = _Connection(context, endpoint, silence_s, security)
-    try:
+    with _connect(context, endpoint, security, silence_s) as client:
+        connection = _BackupRequests(client, endpoint, silence_s)
         deadline = time.monotonic() + patience_s
         ready = _wait_until_ready(connection, is_current, deadline, lambda: progress(0, 0))
         with written_aside(target, check) as file:
             if _fetch(connection, ready, file.write, progress) != ready.sha256:
                 text = "what arrived is not what was sent (SHA-256 differs)"
                 raise Unavailable(f"{endpoint}: {text}")
-    finally:
-        connection.close()
     return BackupFacts(
         endpoint, ready.size_bytes, ready.revision, ready.snapshot_index, ready.sha256
     )
 
 
 def _wait_until_ready(
-    connection: "_Connection", is_current: bool, deadline: float, look: Callable[[], None]
+    connection: "_BackupRequests", is_current: bool, deadline: float, look: Callable[[], None]
 ) -> BackupReady:
     """Waits until the node has created the backup. If the node is behind, or busy with other
     backups, the request is repeated until the deadline."""
@@ -127,7 +121,7 @@ def _wait_until_ready(
 
 
 def _fetch(
-    connection: "_Connection",
+    connection: "_BackupRequests",
     ready: BackupReady,
     write: Callable[[bytes], object],
     progress: Callable[[int, int], None],
@@ -156,71 +150,58 @@ def _fetch(
     return digest.digest()
 
 
-def _open(
-    context: "zmq.Context[Any]", endpoint: str, curve: CurveClient | None, silence_s: float
-) -> Any:
-    if not has_room():
-        raise Unavailable(NO_ROOM)
-    socket = context.socket(zmq.DEALER)
-    socket.linger = 1000  # ms, to send the last frame, which lets the node delete the backup
-    try:
-        failure = connect_socket(socket, endpoint, curve, lookup_s=silence_s)
-    except zmq.ZMQError as error:
-        socket.close(0)
-        raise InvalidRequest(f"{endpoint}: {error}") from None
-    if failure:
-        socket.close(0)
-        raise Unavailable(f"{endpoint}: {failure}")
-    return socket
-
-
-def _find_key(
-    context: "zmq.Context[Any]", endpoint: str, security: ClientSecurity, timeout_s: float
-) -> CurveClient:
-    """Returns the keys with which the endpoint accepts the connection. Raises Unavailable if there
-    are none."""
+def _connect(
+    context: "zmq.Context[Any]", endpoint: str, security: ClientSecurity | None, timeout_s: float
+) -> RequestClient:
+    """Connects to the endpoint, with the first server key that it accepts. Raises Unavailable if
+    there is none."""
+    if security is None:
+        return _open(context, endpoint, None, timeout_s)
     reason = "it does not answer; is it its client address?"
     for _ in range(security.server_keys_count):
         curve = security.curve(endpoint)
-        with context.socket(zmq.DEALER) as socket:
-            socket.linger = 0
-            monitor = socket.get_monitor_socket(HANDSHAKE_FAILURES | zmq.EVENT_HANDSHAKE_SUCCEEDED)
-            try:
-                if failure := connect_socket(socket, endpoint, curve, lookup_s=timeout_s):
-                    reason = failure
-                    break
-                if not monitor.poll(int(timeout_s * 1000)):
-                    break
-                found = recv_monitor_message(monitor)
-            finally:
-                socket.disable_monitor()
-                monitor.close(0)
-        if found["event"] == zmq.EVENT_HANDSHAKE_SUCCEEDED:
-            security.on_worked(endpoint, curve)
-            return curve
-        reason = why_failed(found["event"], found["value"], curve)
-        if not is_of_server_key(found["event"]):
+        with ExitStack() as unless_accepted:
+            client = unless_accepted.enter_context(_open(context, endpoint, curve, timeout_s))
+            found = client.handshake_event(timeout_s)
+            if found is None:
+                break
+            if found.event == zmq.EVENT_HANDSHAKE_SUCCEEDED:
+                security.on_worked(endpoint, curve)
+                unless_accepted.pop_all()
+                return client
+        reason = why_failed(found.event, found.value, curve)
+        if not is_of_server_key(found.event):
             break
         security.on_failed(endpoint, curve)
     raise Unavailable(f"{endpoint}: {reason}")
 
 
-class _Connection:
-    """A connection to one node. Replies are stored by request id until `wait` returns them."""
+def _open(
+    context: "zmq.Context[Any]", endpoint: str, curve: CurveClient | None, lookup_s: float
+) -> RequestClient:
+    if not has_room():
+        raise Unavailable(NO_ROOM)
+    socket = context.socket(zmq.DEALER)
+    socket.linger = 1000  # ms, to send the last frame, which lets the node delete the backup
+    client = RequestClient(socket, HANDSHAKE_FAILURES | zmq.EVENT_HANDSHAKE_SUCCEEDED)
+    try:
+        failure = connect_socket(socket, endpoint, curve, lookup_s=lookup_s)
+    except zmq.ZMQError as error:
+        client.close()
+        raise InvalidRequest(f"{endpoint}: {error}") from None
+    if failure:
+        client.close()
+        raise Unavailable(f"{endpoint}: {failure}")
+    return client
 
-    def __init__(
-        self,
-        context: "zmq.Context[Any]",
-        endpoint: str,
-        silence_s: float,
-        security: ClientSecurity | None,
-    ) -> None:
+
+class _BackupRequests:
+    """The requests of one download. Failures become the exceptions of the client library."""
+
+    def __init__(self, client: RequestClient, endpoint: str, silence_s: float) -> None:
         self.endpoint = endpoint
+        self._client = client
         self._silence_s = silence_s
-        self._answers: dict[int, Answer | envelope.Error] = {}
-        self._last_id = 0
-        curve = None if security is None else _find_key(context, endpoint, security, silence_s)
-        self._socket = _open(context, endpoint, curve, silence_s)
 
     def ask_question(self) -> int:
         level = envelope.ReadLevel.LINEARIZABLE
@@ -233,57 +214,42 @@ class _Connection:
         backup_id = ready.request_id
         return self._send(lambda rid: encode_fetch(rid, backup_id, at, BACKUP_PIECE_BYTES_MAX))
 
-    def wait(self, request_id: int) -> Answer:
+    def wait(self, request_id: int) -> Reply:
         """Returns the reply to a request. Raises Unavailable if the node refuses the request or
         does not reply in time. Raises _NotNow if the request can be repeated later."""
-        deadline = time.monotonic() + self._silence_s
-        while request_id not in self._answers:
-            left_ms = int((deadline - time.monotonic()) * 1000)
-            if left_ms <= 0 or not self._socket.poll(left_ms):
-                raise Unavailable(f"{self.endpoint} does not answer; is it its client address?")
-            for frame in self._socket.recv_multipart():
-                self._take(frame)
-        answer = self._answers.pop(request_id)
-        if not isinstance(answer, envelope.Error):
-            return answer
-        text = f"{self.endpoint}: {answer.message}"
-        if answer.code == ErrorCode.UNAVAILABLE:
-            raise _NotNow(text)
-        if answer.code == ErrorCode.PERMISSION_DENIED:
-            raise error_mapping.refusal(answer.code, text)
-        raise Unavailable(text)
+        reply = self._receive(request_id, self._silence_s)
+        if reply is None:
+            raise Unavailable(f"{self.endpoint} does not answer; is it its client address?")
+        return reply
 
-    def wait_alive(self, request_id: int, deadline: float, look: Callable[[], None]) -> Answer:
+    def wait_alive(self, request_id: int, deadline: float, look: Callable[[], None]) -> Reply:
         """Returns the reply of a busy node. During the wait, HELLO frames check that the node still
         runs. Raises Unavailable at the deadline."""
-        while request_id not in self._answers:
+        while True:
             look()
             if time.monotonic() > deadline:
                 raise Unavailable(f"{self.endpoint} has not made the backup in time")
             self.wait(self._send(envelope.encode_hello))
-            until = min(deadline, time.monotonic() + GREETING_S)
-            while request_id not in self._answers and (left := until - time.monotonic()) > 0:
-                if self._socket.poll(int(left * 1000) + 1):
-                    for frame in self._socket.recv_multipart():
-                        self._take(frame)
-        return self.wait(request_id)
-
-    def close(self) -> None:
-        self._socket.close()
+            reply = self._receive(request_id, min(deadline - time.monotonic(), GREETING_S))
+            if reply is not None:
+                return reply
 
     def _send(self, encode: Callable[[int], bytes]) -> int:
-        self._last_id += 1
         try:
-            self._socket.send(encode(self._last_id), zmq.NOBLOCK)
+            return self._client.send(encode)
         except zmq.Again:
             raise Unavailable(f"{self.endpoint} takes no more requests") from None
-        return self._last_id
 
-    def _take(self, frame: bytes) -> None:
+    def _receive(self, request_id: int, timeout_s: float) -> Reply | None:
         try:
-            fields = decode_array(frame, ANSWER_FRAME_BYTES_MAX)
-            answer = decode_node_backup_frame(fields) or envelope.decode_node_frame(frame)
+            reply = self._client.receive(request_id, timeout_s)
         except Malformed as error:
             raise Unavailable(f"{self.endpoint} sent an invalid reply: {error}") from None
-        if isinstance(answer, _ANSWERS):
-            self._answers[answer.request_id] = answer
+        if not isinstance(reply, envelope.Error):
+            return reply
+        text = f"{self.endpoint}: {reply.message}"
+        if reply.code == ErrorCode.UNAVAILABLE:
+            raise _NotNow(text)
+        if reply.code == ErrorCode.PERMISSION_DENIED:
+            raise error_mapping.refusal(reply.code, text)
+        raise Unavailable(text)

@@ -1,8 +1,9 @@
 """Requests the status of several nodes at once, with one REQ socket for each node.
 
 A status socket replies even if its node cannot serve other requests, so this module does not use
-the driver. Any REQ socket can request a status. The sockets of this module also have a time limit,
-report why a node refused the connection, and try all known server keys.
+the driver. Its protocol has no greeting and no request ids, so RequestClient does not fit either.
+Any REQ socket can request a status. The sockets of this module also have a time limit, report why a
+node refused the connection, and try all known server keys.
 """
 
 import time

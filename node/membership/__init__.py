@@ -10,7 +10,6 @@
     registration          registers this node with the leader, in its own thread
     leader_search         registers again if the node has had no leader for a long time
 
-registration.py uses request_client.py and registration_frames.py. The member list is stored only in
-the replicated log and its snapshots. The settings define the members only at the first start of a
-cluster.
+registration.py uses registration_frames.py. The member list is stored only in the replicated log
+and its snapshots. The settings define the members only at the first start of a cluster.
 """

@@ -27,13 +27,13 @@ from metastore.node.membership.registration_frames import (
     final_error_or_none,
     shortened,
 )
-from metastore.node.membership.request_client import RequestClient
 from metastore.node.runtime.wake_queue import WakeQueue
 from metastore.node.storage.identity_errors import IdentityRefused, JoinRefused, OtherFounding
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.errors import BadAddress
 from metastore.transport.peers.peer_handshake import Founding
 from metastore.transport.protocol.envelope import Error, ErrorCode, Results, Welcome
+from metastore.transport.request_client import RequestClient, connect_to_node
 from metastore.transport.sockets import Context, Socket
 
 PAUSE_S = 0.05  # after the first round; doubled after each further round
@@ -269,16 +269,16 @@ class Registrar:
         reason = NOBODY_ANSWERS
         for curve in self._ordered_curves():
             try:
-                with RequestClient(self._context, address, curve, self._wait) as conversation:
-                    greeting = conversation.greet(self._cluster_id, patience_s)
+                with connect_to_node(self._context, address, curve, self._wait) as client:
+                    greeting = client.greet(self._cluster_id, patience_s)
                     if greeting is None:
-                        if conversation.has_refused_key():
+                        if client.handshake_event() is not None:
                             reason = KEY_REFUSED
                         continue  # try the next key that the node may have
                     self._accepted_curve = curve
                     if isinstance(greeting, Error):
                         return self._on_error(greeting)
-                    return self._on_welcome(greeting, conversation)
+                    return self._on_welcome(greeting, client)
             except BadAddress:
                 return _NotAccepted("nobody can connect to such an address")
             except zmq.ZMQError as error:  # usually because no descriptors are free
@@ -291,7 +291,7 @@ class Registrar:
         curves: list[CurveClient | None] = list(self._curves())
         return sorted(curves, key=lambda curve: curve != self._accepted_curve)
 
-    def _on_welcome(self, welcome: Welcome, conversation: RequestClient) -> Outcome:
+    def _on_welcome(self, welcome: Welcome, client: RequestClient) -> Outcome:
         if welcome.cluster_id != self._cluster_id:
             return _NotAccepted(f"a node of cluster {welcome.cluster_id} answers", is_foreign=True)
         if self._task is _Task.SEARCH and welcome.node_id == self._own_record.node_id:
@@ -302,7 +302,7 @@ class Registrar:
             return self._redirect(welcome.leader_id)
         if self._own_record.node_id == welcome.node_id != welcome.leader_id:
             return _OwnAddress()
-        answer = conversation.request(self._request, DECISION_S_MAX)
+        answer = client.request(self._request, DECISION_S_MAX)
         if answer is None:
             return _NotAccepted("it did not answer the registration")
         return self._on_error(answer) if isinstance(answer, Error) else self._on_results(answer)

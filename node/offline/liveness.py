@@ -14,10 +14,10 @@ from typing import NamedTuple
 import zmq
 
 from metastore.node.membership.member_record import MemberRecord
-from metastore.node.membership.request_client import RequestClient
 from metastore.transport.addresses import parse_connect_address
 from metastore.transport.errors import BadAddress
 from metastore.transport.protocol.envelope import Welcome
+from metastore.transport.request_client import connect_to_node
 from metastore.transport.sockets import Socket
 
 PATIENCE_S = 1.0  # for all greetings together, and once more for all connection attempts
@@ -74,17 +74,13 @@ def _greet(
     # The last members of the list also get a moment if the members before them did not reply.
     patience_s = max(deadline - time.monotonic(), 0.1)
     try:
-        with RequestClient(context, address, None, _wait) as conversation:
-            answer = conversation.greet(cluster_id, patience_s)
+        with connect_to_node(context, address, None) as client:
+            answer = client.greet(cluster_id, patience_s)
     except BadAddress:
         return Sign.NOT_ASKED
     if not isinstance(answer, Welcome):
         return None
     return Sign.LED if answer.leader_id else Sign.ALONE
-
-
-def _wait(zmq_socket: Socket, events: int, patience_s: float) -> bool:
-    return bool(zmq_socket.poll(int(patience_s * 1000), events))
 
 
 def _try_connection(address: str, deadline: float) -> Sign:

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 import zmq
 
-from metastore.transport import unsent_replies
+from metastore.transport import client_socket
 from metastore.transport.client_socket import ClientSocket, Delivery
 from metastore.transport.limits import LARGE_ANSWER_BYTES
 from metastore.transport.protocol.envelope import encode_hello
@@ -17,7 +17,7 @@ Eventually = Callable[[Callable[[], Any]], Any]
 
 @pytest.fixture(autouse=True)
 def always_reviewed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(unsent_replies, "REVIEW_EVERY_S", 0.0)
+    monkeypatch.setattr(client_socket, "REVIEW_EVERY_S", 0.0)
 
 
 def test_large_replies_count_as_unsent_until_the_client_reads_them_or_disconnects(
@@ -34,7 +34,7 @@ def test_large_replies_count_as_unsent_until_the_client_reads_them_or_disconnect
     for number in range(10):
         assert server.reply(identity, [b"small", bytes([number]) * SIZE, b"last"])
     monkeypatch.setattr(
-        unsent_replies, "UNSENT_BYTES_MAX", 1
+        client_socket, "UNSENT_BYTES_MAX", 1
     )  # the messages that were sent do not count
     assert 5 * SIZE < server.unsent_bytes() < 11 * SIZE
     for number in range(5):
@@ -54,7 +54,7 @@ def test_a_client_that_reads_no_replies_gets_no_more_while_other_clients_do(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Many answers of a medium size fill the memory as well as a few large ones."""
-    monkeypatch.setattr(unsent_replies, "UNSENT_BYTES_MAX", 2 * SIZE)
+    monkeypatch.setattr(client_socket, "UNSENT_BYTES_MAX", 2 * SIZE)
     context.setsockopt(zmq.RCVHWM, 1)
     server = ClientSocket("tcp://127.0.0.1:*", context)
     idle, reading = raw(server.address), raw(server.address)

@@ -13,8 +13,9 @@ import pytest
 import zmq
 from scripted_nodes import INFO, OWN, REPORT_S, Recorder, accepted, failed, free_address
 
-from metastore.node.membership import registration, request_client
+from metastore.node.membership import registration
 from metastore.node.membership.registration import Registered
+from metastore.transport import request_client
 from metastore.transport.encryption.curve_keys import CurveClient, new_keys
 from metastore.transport.protocol.envelope import ErrorCode
 from metastore.transport.protocol.member_ops import ChangeKind
@@ -197,13 +198,13 @@ def test_all_server_keys_are_tried_and_the_matching_one_first_next_time(
     own, right, wrong = new_keys(), new_keys(), new_keys()
     leader = node(1, keys=right)
     tried: list[str] = []
-    real = registration.RequestClient
+    real = registration.connect_to_node
 
     def recorded(context: Any, address: str, curve: CurveClient, wait: Any) -> Any:
         tried.append(curve.server_key)
         return real(context, address, curve, wait)
 
-    monkeypatch.setattr(registration, "RequestClient", recorded)
+    monkeypatch.setattr(registration, "connect_to_node", recorded)
     curves = [CurveClient(own, wrong.public), CurveClient(own, right.public)]
     asked = asking([leader.address], curves=lambda: curves)
     assert isinstance(asked.answer(), Registered)

@@ -4,7 +4,6 @@ from typing import Any
 
 import msgpack
 import pytest
-import zmq
 
 from metastore.node.membership.member_record import MemberRecord
 from metastore.node.membership.registration_frames import (
@@ -14,7 +13,6 @@ from metastore.node.membership.registration_frames import (
     encode_join,
     final_error_or_none,
 )
-from metastore.node.membership.request_client import RequestClient
 from metastore.node.storage.identity_errors import JoinRefused
 from metastore.transport.protocol.member_ops import decode_member_request
 
@@ -65,12 +63,3 @@ def test_a_long_refusal_message_is_truncated() -> None:
     error = final_error_or_none(3, "metastore: " + "x" * 10_000, 4)
     assert isinstance(error, JoinRefused)
     assert len(str(error)) == TEXT_CHARACTERS_MAX + 3
-
-
-def test_a_request_client_closes_its_socket_on_exit() -> None:
-    context: zmq.Context[Any] = zmq.Context()
-    with RequestClient(context, "tcp://127.0.0.1:1", None, lambda *_: False) as conversation:
-        connection = conversation._socket
-        assert conversation.greet(7, 0.0) is None
-    assert connection.closed
-    context.term()

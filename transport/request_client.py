@@ -1,0 +1,168 @@
+"""A blocking connection to the client socket of one node, for short exchanges.
+
+The registration of a node, the offline tools and the download of a backup use this module. Unlike
+the client library, it never changes to another node and never repeats a request. Any process may
+answer at an address, so the replies are not trusted.
+"""
+
+import itertools
+import time
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from typing import NamedTuple, TypeAlias
+
+import zmq
+from zmq.utils.monitor import recv_monitor_message
+
+from metastore.transport.addresses import parse_connect_address
+from metastore.transport.dialing import connect_socket
+from metastore.transport.encryption.curve_keys import CurveClient
+from metastore.transport.errors import Malformed
+from metastore.transport.limits import ANSWER_FRAME_BYTES_MAX
+from metastore.transport.protocol import envelope
+from metastore.transport.protocol.backup_frames import NodeBackupFrame, decode_node_backup_frame
+from metastore.transport.protocol.envelope import Error, ReadLevel, Results, Welcome
+from metastore.transport.protocol.framing import decode_array
+from metastore.transport.sockets import Context, Socket, make_dealer, open_monitor
+
+FRAME_BYTES_MAX = 1 << 20  # between nodes; the complete member list is much smaller
+QUEUE_MAX = 16
+
+Reply: TypeAlias = envelope.NodeFrame | NodeBackupFrame
+Wait: TypeAlias = Callable[[Socket, int, float], bool]
+"""(socket, zmq.POLLIN or POLLOUT, seconds) -> whether the socket became ready in this time."""
+
+
+class HandshakeEvent(NamedTuple):
+    """An event of libzmq's socket monitor."""
+
+    event: int
+    value: int
+
+
+def _poll(socket: Socket, events: int, seconds: float) -> bool:
+    return bool(socket.poll(int(seconds * 1000) + 1, events))
+
+
+class RequestClient:
+    """Sends requests and assigns the replies to them, for use by a single thread.
+
+    The client owns `socket`, a DEALER that the caller connects afterwards. It records the events in
+    the mask `handshake_events`. It waits only in the function `wait`, which can raise an exception
+    to stop the exchange. The constructor raises zmq.ZMQError if the process has no free
+    descriptors.
+    """
+
+    def __init__(self, socket: Socket, handshake_events: int, wait: Wait = _poll) -> None:
+        self._socket = socket
+        self._wait = wait
+        self._request_ids = itertools.count(1)
+        self._frames: deque[bytes] = deque()
+        self._replies: dict[int, Reply | None] = {}  # by request id; None until the reply arrives
+        try:
+            self._monitor = open_monitor(socket.context, socket, handshake_events)
+        except zmq.ZMQError:
+            socket.close(0)
+            raise
+
+    def __enter__(self) -> "RequestClient":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        self._socket.disable_monitor()
+        self._monitor.close(0)
+        self._socket.close()
+
+    def handshake_event(self, timeout_s: float = 0.0) -> HandshakeEvent | None:
+        """Returns the oldest recorded event, or None after `timeout_s` seconds without one."""
+        if not self._monitor.poll(int(timeout_s * 1000)):
+            return None
+        found = recv_monitor_message(self._monitor)
+        return HandshakeEvent(found["event"], found["value"])
+
+    def send(self, encode: Callable[[int], bytes]) -> int:
+        """Sends the frame that `encode` returns for a new request id, and returns this id. Raises
+        zmq.Again if the socket cannot take the frame now."""
+        request_id = next(self._request_ids)
+        self._socket.send(encode(request_id), zmq.NOBLOCK)
+        self._replies[request_id] = None
+        return request_id
+
+    def receive(self, request_id: int, timeout_s: float) -> Reply | None:
+        """Returns the reply to a request, or None if it does not arrive within `timeout_s` seconds.
+
+        Replies to other requests are kept. Raises Malformed for an invalid frame, after which the
+        caller can continue to wait."""
+        deadline = time.monotonic() + timeout_s
+        while self._replies[request_id] is None:
+            if self._frames:
+                reply = _decode(self._frames.popleft())
+                if reply.request_id in self._replies:
+                    self._replies[reply.request_id] = reply
+                continue
+            left_s = deadline - time.monotonic()
+            if left_s <= 0 or not self._wait(self._socket, zmq.POLLIN, left_s):
+                return None
+            self._frames.extend(self._socket.recv_multipart(zmq.NOBLOCK))
+        return self._replies.pop(request_id)
+
+    def greet(self, cluster_id: int, timeout_s: float) -> Welcome | Error | None:
+        """Sends a greeting and waits up to `timeout_s` seconds. Returns None if there is no valid
+        reply."""
+        reply = self._call(lambda rid: envelope.encode_hello(rid, cluster_id), timeout_s)
+        return reply if isinstance(reply, Welcome | Error) else None
+
+    def request(self, request: bytes, timeout_s: float) -> Results | Error | None:
+        """Sends a request and waits up to `timeout_s` seconds. Returns None if there is no valid
+        reply. The request may then have been carried out or not."""
+        level = ReadLevel.LINEARIZABLE
+        reply = self._call(
+            lambda rid: envelope.encode_request_frame(rid, level, request), timeout_s
+        )
+        return reply if isinstance(reply, Results | Error) else None
+
+    def _call(self, encode: Callable[[int], bytes], timeout_s: float) -> Reply | None:
+        deadline = time.monotonic() + timeout_s
+        if not self._wait(self._socket, zmq.POLLOUT, timeout_s):
+            return None  # not connected
+        try:
+            request_id = self.send(encode)
+        except zmq.Again:
+            return None  # the connection was lost after the check
+        while True:
+            with suppress(Malformed):  # a malformed frame does not count as a reply
+                return self.receive(request_id, deadline - time.monotonic())
+
+
+def connect_to_node(
+    context: Context, address: str, curve: CurveClient | None, wait: Wait = _poll
+) -> RequestClient:
+    """Returns a client with which one node talks to another. Its only handshake event is the
+    refusal of its key.
+
+    Raises BadAddress, or zmq.ZMQError if the process has no free descriptors."""
+    endpoint = str(parse_connect_address(address))
+    socket = make_dealer(
+        context,
+        routing_id=b"",
+        frame_bytes_max=FRAME_BYTES_MAX,
+        send_max=QUEUE_MAX,
+        receive_max=QUEUE_MAX,
+        is_encrypted=curve is not None,
+    )
+    client = RequestClient(socket, zmq.EVENT_HANDSHAKE_FAILED_AUTH, wait)
+    try:
+        connect_socket(socket, endpoint, curve)
+    except BaseException:
+        client.close()
+        raise
+    return client
+
+
+def _decode(frame: bytes) -> Reply:
+    fields = decode_array(frame, ANSWER_FRAME_BYTES_MAX)
+    return decode_node_backup_frame(fields) or envelope.decode_node_frame(frame)
