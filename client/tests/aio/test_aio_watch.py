@@ -85,6 +85,7 @@ def test_calls_wait_until_an_earlier_watch_is_accepted_but_keep_alives_do_not(cl
         calls = [asyncio.create_task(call) for call in (client.put("a", "2"), client.get("a"))]
         await asyncio.sleep(0)  # until both calls were made
         await client.batch([ops.lease_keep_alive(7)])
+        await eventually(lambda: len(watches(node)) == 1)  # the keep-alive can overtake the watch
         assert [operations[0][0] for _, operations in node.requests] == [
             schema.Op.PUT,
             schema.Op.LEASE_KEEP_ALIVE,
