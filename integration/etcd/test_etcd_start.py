@@ -48,18 +48,16 @@ class EtcdLike:
         self._taken: set[int] = set()  # ports of all nodes
 
     def place(self, *names: str) -> None:
-        ports = free_ports(len(names))
-        self._taken.update(ports)
-        for name, port in zip(names, ports, strict=True):
-            self.clients[name] = f"http://{LOOPBACK}:{port}"
-            self.peers[name] = f"http://{LOOPBACK}:{self._free_peer_port()}"
+        for name in names:
+            self.clients[name] = f"http://{LOOPBACK}:{self._free_port([0])}"
+            self.peers[name] = f"http://{LOOPBACK}:{self._free_port(list(DISTANCES.values()))}"
 
-    def _free_peer_port(self) -> int:
-        """Returns a port for traffic between nodes. The ports that `metastore etcd` derives from it
-        are free as well."""
+    def _free_port(self, distances: Sequence[int]) -> int:
+        """Returns a port such that the ports at these distances from it are free. `metastore etcd`
+        derives such ports from the port for traffic between nodes."""
         while True:
             (port,) = free_ports(1)
-            ports = {port + distance for distance in DISTANCES.values()}
+            ports = {port + distance for distance in distances}
             if max(ports) < PORT_HIGH and not ports & self._taken and all(map(is_free, ports)):
                 self._taken |= ports
                 return port

@@ -3,13 +3,19 @@
 This module does not depend on nodes or clusters. A port is reserved by a socket that is bound but
 never listens. A server that sets SO_REUSEADDR, as libzmq and asyncio do, can still listen on this
 port. A process that searches for a free port does not get it.
+
+A port seems free until its node listens there, and again while the node restarts. Therefore each
+process takes its ports from blocks that it has claimed, and takes each port of a block once. To
+claim a block, it binds a UDP socket to the block's first port. The claim holds against all
+processes of the machine that use this module, and the system releases it when the process ends.
 """
 
 import os
 import secrets
 import socket
+import threading
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 
 LOOPBACK = "127.0.0.1"
 # Above the registered services, and below the range that Linux uses for outgoing connections (32768
@@ -17,14 +23,47 @@ LOOPBACK = "127.0.0.1"
 # `metastore local` and metastore.Node take lower ports.
 PORT_LOW, PORT_HIGH = 16_000, 32_000
 _ATTEMPTS_MAX = 20_000
-# The ports that `free_ports` returned last. This process does not return them again, because their
-# nodes may not listen yet. Without this list, two gateways of one cluster once got the same port. A
-# test needs fewer than 100 ports, and each of a hundred test workers has more than 100.
-_given: deque[int] = deque(maxlen=100)
+# A block contains every 300th port, 53 or 54 in total. So the ports that `metastore etcd` derives
+# from a port, by adding multiples of 3,000, are in the same block.
+_BLOCKS = 300
+# A test needs fewer than 100 ports, which three blocks always cover. There are enough blocks for
+# almost a hundred test workers.
+_CLAIMS_MAX = 3
 
 
 class NoFreePorts(OSError):
     """Raised if not enough free ports were found."""
+
+
+class _ClaimedBlocks:
+    """The blocks of ports that belong to this process."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._claims: deque[int] = deque()  # descriptors of UDP sockets, the oldest first
+        self._unused: list[int] = []
+
+    def next_port(self) -> int | None:
+        """Returns an unused port. Returns None if the next random block belongs to a process."""
+        with self._lock:
+            if not self._unused:
+                self._try_claim(PORT_LOW + secrets.randbelow(_BLOCKS))
+            return self._unused.pop() if self._unused else None
+
+    def _try_claim(self, first: int) -> None:
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as claim:
+            try:
+                claim.bind((LOOPBACK, first))
+            except OSError:
+                return
+            self._claims.append(claim.detach())
+        self._unused = list(range(first, PORT_HIGH, _BLOCKS))
+        secrets.SystemRandom().shuffle(self._unused)
+        if len(self._claims) > _CLAIMS_MAX:
+            os.close(self._claims.popleft())
+
+
+_blocks = _ClaimedBlocks()
 
 
 class HeldPorts:
@@ -39,8 +78,7 @@ class HeldPorts:
             for _ in range(_ATTEMPTS_MAX):
                 if len(self._sockets) == count:
                     return
-                port = PORT_LOW + secrets.randbelow(PORT_HIGH - PORT_LOW)
-                if port not in _given and is_of_this_worker(port, os.environ):
+                if (port := _blocks.next_port()) is not None:
                     self._maybe_hold(port)
         except BaseException:
             self.close()
@@ -70,21 +108,9 @@ class HeldPorts:
 
 def free_ports(count: int) -> list[int]:
     """Returns `count` ports that are free now, for servers that cannot listen on a reserved port.
-    This process does not return them again soon. Other workers of the same pytest-xdist run never
-    get them. Raises NoFreePorts if there are not enough free ports."""
+    No process gets them again until this process has tried 100 more ports, or has ended. Raises
+    NoFreePorts if there are not enough free ports."""
     held = HeldPorts(count)
     numbers = list(held.numbers)
-    _given.extend(numbers)
     held.close()
     return numbers
-
-
-def is_of_this_worker(port: int, environment: Mapping[str, str]) -> bool:
-    """Returns whether a port belongs to this worker of pytest-xdist. Each worker has its own share
-    of the ports. Otherwise, a port could seem free to another worker while its node is killed and
-    restarted."""
-    worker = environment.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")
-    workers = environment.get("PYTEST_XDIST_WORKER_COUNT", "1")
-    if not (worker.isdigit() and workers.isdigit() and int(workers)):
-        return True  # the variables were not set by pytest-xdist
-    return port % int(workers) == int(worker) % int(workers)

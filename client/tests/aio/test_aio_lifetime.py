@@ -205,6 +205,8 @@ def test_a_client_that_was_never_used_can_be_closed(cluster: Any) -> None:
 def test_a_crashed_client_thread_fails_all_pending_and_later_calls(
     cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    before = set(threading.enumerate())
+
     async def main() -> None:
         async with client_of(cluster, timeout_s=100) as client:
             await client.put("a", "1")
@@ -228,6 +230,10 @@ def test_a_crashed_client_thread_fails_all_pending_and_later_calls(
                 await client.get("a")
 
     asyncio.run(main())
+    # Otherwise the thread's exception can reach pytest as a warning of the next test.
+    for thread in set(threading.enumerate()) - before:
+        if thread.name == "metastore-aio":
+            thread.join(WAIT_S)
 
 
 def test_waking_a_closed_driver_does_nothing(cluster: Any) -> None:

@@ -1,12 +1,15 @@
 """Free ports, and ports that stay reserved while no process listens on them."""
 
+import os
 import socket
+import subprocess
+import sys
 from contextlib import closing
 
 import pytest
 
 from metastore.testing import ports
-from metastore.testing.ports import LOOPBACK, HeldPorts, NoFreePorts, free_ports, is_of_this_worker
+from metastore.testing.ports import LOOPBACK, HeldPorts, NoFreePorts, free_ports
 
 
 def listener(port: int) -> socket.socket:
@@ -21,7 +24,7 @@ def listener(port: int) -> socket.socket:
 def choose(monkeypatch: pytest.MonkeyPatch, *numbers: int) -> None:
     """Replaces random port numbers by these."""
     drawn = iter(numbers)
-    monkeypatch.setattr("secrets.randbelow", lambda _: next(drawn) - ports.PORT_LOW)
+    monkeypatch.setattr(ports._blocks, "next_port", lambda: next(drawn))
 
 
 @pytest.fixture
@@ -43,23 +46,27 @@ def test_a_reserved_port_is_not_returned_again_until_released(
     assert free_ports(1) == [first]
 
 
-def test_a_free_port_is_returned_only_once_even_if_no_process_listens_there(
-    monkeypatch: pytest.MonkeyPatch, two_free: list[int]
-) -> None:
-    first, second = two_free
-    choose(monkeypatch, first, first, second)
-    assert free_ports(1) == [first]
-    with closing(HeldPorts(1)) as held:
-        assert list(held.numbers) == [second]
+def test_a_free_port_is_returned_only_once_even_if_no_process_listens_there() -> None:
+    assert len({free_ports(1)[0] for _ in range(50)}) == 50
 
 
-def test_one_worker_of_a_hundred_does_not_run_out_of_ports(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setenv("PYTEST_XDIST_WORKER", "gw7")
-    monkeypatch.setenv("PYTEST_XDIST_WORKER_COUNT", "100")
-    for _ in range(20):
-        assert len(set(free_ports(20))) == 20
+def test_another_process_does_not_get_the_ports_of_nodes_that_do_not_listen_yet() -> None:
+    """Two test runs on one machine once gave the same port to two nodes."""
+    own = set(free_ports(20))
+    program = (
+        "from metastore.testing.ports import free_ports\n"
+        "print(*(port for _ in range(1000) for port in free_ports(50)))"
+    )
+    printed = subprocess.run([sys.executable, "-c", program], capture_output=True, check=True)
+    assert not own & set(map(int, printed.stdout.split()))
+
+
+def test_a_process_releases_old_blocks_and_does_not_run_out_of_ports() -> None:
+    blocks = ports._ClaimedBlocks()
+    taken = [blocks.next_port() for _ in range(2 * (ports.PORT_HIGH - ports.PORT_LOW))]
+    for descriptor in blocks._claims:
+        os.close(descriptor)
+    assert len(taken) - taken.count(None) > ports.PORT_HIGH - ports.PORT_LOW
 
 
 def test_a_process_can_listen_at_a_reserved_port_repeatedly() -> None:
@@ -81,25 +88,3 @@ def test_too_few_free_ports_cause_an_error_and_no_port_stays_reserved(
         HeldPorts(2)
     choose(monkeypatch, port)
     assert free_ports(1) == [port]
-
-
-def test_the_ports_are_divided_among_the_pytest_workers() -> None:
-    shares = [
-        {
-            port
-            for port in range(12_000, 12_030)
-            if is_of_this_worker(
-                port,
-                {"PYTEST_XDIST_WORKER": f"gw{number}", "PYTEST_XDIST_WORKER_COUNT": "3"},
-            )
-        }
-        for number in range(3)
-    ]
-    assert [len(share) for share in shares] == [10, 10, 10]
-    assert set.union(*shares) == set(range(12_000, 12_030))
-
-
-@pytest.mark.parametrize("worker", ["main", "", "gw"])
-def test_all_ports_can_be_used_without_numbered_pytest_workers(worker: str) -> None:
-    environment = {"PYTEST_XDIST_WORKER": worker, "PYTEST_XDIST_WORKER_COUNT": "4"}
-    assert all(is_of_this_worker(port, environment) for port in range(8))
