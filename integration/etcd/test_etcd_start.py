@@ -49,10 +49,10 @@ class EtcdLike:
 
     def place(self, *names: str) -> None:
         for name in names:
-            self.clients[name] = f"http://{LOOPBACK}:{self._free_port([0])}"
-            self.peers[name] = f"http://{LOOPBACK}:{self._free_port(list(DISTANCES.values()))}"
+            self.clients[name] = f"http://{LOOPBACK}:{self.free_port([0])}"
+            self.peers[name] = f"http://{LOOPBACK}:{self.free_port(list(DISTANCES.values()))}"
 
-    def _free_port(self, distances: Sequence[int]) -> int:
+    def free_port(self, distances: Sequence[int]) -> int:
         """Returns a port such that the ports at these distances from it are free. `metastore etcd`
         derives such ports from the port for traffic between nodes."""
         while True:
@@ -252,7 +252,7 @@ def test_the_separate_metrics_address_serves_the_health_check_but_no_api_calls(
     etcds: EtcdLike,
 ) -> None:
     etcds.place("a")
-    (port,) = free_ports(1)
+    port = etcds.free_port([0])
     numbers = f"http://{LOOPBACK}:{port}"
     etcds.start("a", "--listen-metrics-urls", numbers)
     etcds.wait_healthy("a")
