@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 import pytest
 from lagging_followers import all_hold_the_same
-from node_processes import BOTH_ENGINES, NodeProcesses
+from node_processes import BOTH_ENGINES, NodeProcesses, eventually
 
 from metastore.client import Client, ops, value
 from metastore.client.errors import MetastoreError, OutcomeUnknown
@@ -65,6 +65,7 @@ def test_every_acknowledged_put_is_applied_once_although_all_nodes_are_killed(
             counters = [Counter(client, f"c{number}/{name}") for name in range(3)]
             for counter in counters:
                 counter.start()
+            wait_until_counted(counters)
             time.sleep(chance.uniform(0.2, 0.8))
             cluster.kill(*cluster.node_ids)
             for counter in counters:
@@ -79,8 +80,11 @@ def test_every_acknowledged_put_is_applied_once_although_all_nodes_are_killed(
         cluster.kill(*cluster.node_ids)
 
 
+def wait_until_counted(counters: list[Counter]) -> None:
+    eventually("a put is acknowledged", lambda: any(counter.counted for counter in counters))
+
+
 def check(client: Client, counters: list[Counter]) -> None:
-    assert sum(counter.counted for counter in counters), "nothing was counted"
     for counter in counters:
         found = client.get(counter.key)
         version = 0 if found is None else found.version

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from contextlib import ExitStack
 from pathlib import Path
 
-from node_processes import eventually
+from node_processes import eventually, own_host
 from operator_tools.service_notifications import notifications
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -33,7 +33,7 @@ class Machine:
             (folder / path).mkdir(parents=True)
 
     def text(self, page_text: str) -> str:
-        text = re.sub(r"\b10\.0\.0\.(\d)", r"127.0.13.\1", page_text)
+        text = re.sub(r"\b10\.0\.0\.(\d)", lambda found: own_host(int(found[1])), page_text)
         text = text.replace("/opt/metastore/bin", str(Path(sys.executable).parent))
         for path in ("/etc/", "/var/lib/"):
             text = re.sub(rf"(?<![\w./]){path}", f"{self.folder}{path}", text)

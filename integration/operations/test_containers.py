@@ -15,7 +15,7 @@ from typing import Any
 import kubernetes_validate
 import pytest
 import yaml
-from node_processes import eventually
+from node_processes import eventually, own_host
 from operator_tools.containers import ROOT, Container, Image, build, instructions
 
 from metastore.node.settings.schema import schema
@@ -126,7 +126,7 @@ def check_cluster(containers: Sequence[Container]) -> None:
 @pytest.mark.long
 def test_the_nodes_of_the_compose_file_form_a_cluster(image: Image, tmp_path: Path) -> None:
     services = yaml.safe_load(COMPOSE.read_text())["services"]
-    hosts = {name: f"127.0.14.{number}" for number, name in enumerate(services, 1)}
+    hosts = {name: own_host(10 + number) for number, name in enumerate(services, 1)}
     with ExitStack() as stack:
         containers = []
         for name, service in services.items():
@@ -169,7 +169,7 @@ def test_the_pods_of_kubernetes_form_a_cluster(image: Image, secret: Path, tmp_p
     (node,) = spec["template"]["spec"]["containers"]
     first = spec["ordinals"]["start"]
     indexes = range(first, first + spec["replicas"])
-    hosts = {f"{name}-{index}.{spec['serviceName']}": f"127.0.15.{index}" for index in indexes}
+    hosts = {f"{name}-{index}.{spec['serviceName']}": own_host(20 + index) for index in indexes}
     with ExitStack() as stack:
         containers = []
         for index, own_address in zip(indexes, hosts.values(), strict=True):

@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 import pytest
 from node_processes import BOTH_ENGINES, NodeProcesses
-from workloads.load import Written, start_writers, terms
+from workloads.load import Written, start_writers, terms, wait_until_acknowledged
 
 ROUNDS = int(os.environ.get("METASTORE_CRASH_ROUNDS", "3"))
 SEED = int(os.environ.get("METASTORE_CRASH_SEED", "1"))
@@ -38,6 +38,7 @@ def test_acknowledged_writes_and_terms_survive_repeated_kills_of_all_nodes(
             if number:
                 written.check(client, f"round {number}, again with {AGAIN}")
             writers = start_writers(client, str(number))
+            wait_until_acknowledged(writers)
             time.sleep(chance.uniform(0.2, 1.0))
             before = terms(cluster)
             cluster.kill(*cluster.node_ids)

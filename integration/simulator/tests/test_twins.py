@@ -26,10 +26,12 @@ LOST_DATA = f"{LOST_TERM_OR_VOTE}|{LOST_ENTRY}|it has lost its log"
 
 
 def first_violation(
-    change: Callable[[Options], Options] = lambda options: options, seeds: int = SEEDS
+    change: Callable[[Options], Options] = lambda options: options,
+    seeds: int = SEEDS,
+    first: int = 1,
 ) -> str:
     """Returns the violation of the first seed that fails, or "" if none fails."""
-    for seed in range(1, seeds + 1):
+    for seed in range(first, first + seeds):
         options = change(replace(draw(seed), fault_s=6.0))
         violation = Run(seed, options=options).play().violation
         if violation:
@@ -88,4 +90,5 @@ def test_the_simulator_detects_votes_for_candidates_with_an_outdated_log(
     monkeypatch.setattr(
         "metastore.node.raft.log.RaftLog.is_up_to_date", lambda self, term, index: True
     )
-    assert re.search(LOST_ENTRY, first_violation(restless))
+    # Seeds 1 to 11 do not reveal this defect, and they take minutes with coverage.
+    assert re.search(LOST_ENTRY, first_violation(restless, first=12))

@@ -3,7 +3,7 @@
 import threading
 import time
 
-from node_processes import NodeProcesses
+from node_processes import NodeProcesses, eventually
 
 from metastore.client import Client
 from metastore.client.errors import MetastoreError, OutcomeUnknown
@@ -75,6 +75,10 @@ def start_writers(
     for writer in writers:
         writer.start()
     return writers
+
+
+def wait_until_acknowledged(writers: list[Writer]) -> None:
+    eventually("a put is acknowledged", lambda: any(writer.acknowledged for writer in writers))
 
 
 def terms(cluster: NodeProcesses) -> dict[int, int]:
