@@ -17,7 +17,7 @@ import pytest
 from certificates import Authority
 from gateways import GatewayCluster, get_json, is_healthy
 from node_keys import Keyring
-from node_processes import LOOPBACK, eventually
+from node_processes import LOOPBACK, START_S, eventually
 
 from metastore.api.protocol.messages import rpc
 from metastore.client.cluster.etcd_endpoints import DISTANCES, Place
@@ -84,7 +84,7 @@ class EtcdLike:
     def wait_healthy(self, *names: str) -> None:
         for name in names:
             url = self.clients[name]
-            eventually(f"{name} is healthy", lambda url=url: is_healthy(url))
+            eventually(f"{name} is healthy", lambda url=url: is_healthy(url), START_S)
 
     def stop(self, name: str, number: int = signal.SIGTERM) -> int:
         process = self.processes.pop(name)
