@@ -328,8 +328,12 @@ class Server:
 
     def _apply_change(self, entry: Entry) -> None:
         change = ConfigurationChange.decode(entry.data)
-        with suppress(ChangeRefused):
+        try:
             self.core.apply_change(change)
+        except ChangeRefused:
+            if self.watcher is None:
+                raise  # only a watcher checks that all servers refuse the same changes
+        else:
             self.directories |= _decode_state(change.context)[1]
 
     def take_snapshot(self, trailing: int = TRAILING_ENTRIES) -> None:
