@@ -6,8 +6,8 @@ port. A process that searches for a free port does not get it.
 
 A port seems free until its node listens there, and again while the node restarts. Therefore each
 process takes its ports from blocks that it has claimed, and takes each port of a block once. To
-claim a block, it binds a UDP socket to the block's first port. The claim holds against all
-processes of the machine that use this module, and the system releases it when the process ends.
+claim a block, it binds a UDP socket to the block's first port. Other processes that use this module
+then skip the block. The operating system releases the claim when the process ends.
 """
 
 import os
@@ -44,7 +44,7 @@ class _ClaimedBlocks:
         self._unused: list[int] = []
 
     def next_port(self) -> int | None:
-        """Returns an unused port. Returns None if the next random block belongs to a process."""
+        """Returns an unused port. Returns None if the next random block is already claimed."""
         with self._lock:
             if not self._unused:
                 self._try_claim(PORT_LOW + secrets.randbelow(_BLOCKS))
@@ -108,8 +108,8 @@ class HeldPorts:
 
 def free_ports(count: int) -> list[int]:
     """Returns `count` ports that are free now, for servers that cannot listen on a reserved port.
-    No process gets them again until this process has tried 100 more ports, or has ended. Raises
-    NoFreePorts if there are not enough free ports."""
+    This module does not return them again, in any process, until this process has tried 100 more
+    ports or has ended. Raises NoFreePorts if there are not enough free ports."""
     held = HeldPorts(count)
     numbers = list(held.numbers)
     held.close()
