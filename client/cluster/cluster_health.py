@@ -132,12 +132,25 @@ class _Examination:
                     f"node {node_id} does not vote yet",
                     "stop no other node before it has received the data",
                 )
+            elif (count := self._entries_missing_since_start(answer)) > OLD_ENTRIES_MAX:
+                yield Problem(
+                    f"node {node_id} is catching up, and lacks {count} entries",
+                    "stop no other node before it has received them",
+                )
         for node_id in sorted(self._silent_s.keys() - self._answers.keys()):
             yield self._missing(node_id, {})  # the caller did not ask this member
         yield from self._old_entries()
         yield from self._alarms()
         yield from self._versions()
         yield from self._access_files()
+
+    def _entries_missing_since_start(self, answer: Answer) -> int:
+        """Returns how far a follower is behind the leader, or 0 if it has caught up since its
+        start. Under load, the answer of a ready follower only seems behind, because the nodes
+        answer at different moments."""
+        if self._leader is None or answer is self._leader or not answer.get("waits_for"):
+            return 0
+        return int(self._leader.get("commit", 0)) - int(answer.get("applied", 0))
 
     def _old_entries(self) -> Iterator[Problem]:
         """After a restart, a leader can serve requests only when it has applied its log."""
@@ -198,7 +211,8 @@ class _Examination:
 
     def _advice_without_answers(self) -> str:
         errors = [answer["error"] for answer in self._answers.values()]
-        refused = (error["message"] for error in errors if error["code"] != "no_answer")
+        without_reason = ("no_answer", "no_address")
+        refused = (error["message"] for error in errors if error["code"] not in without_reason)
         return next(refused, "start them, or check the addresses")
 
     def _no_leader(self) -> Problem:

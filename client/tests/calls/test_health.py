@@ -211,6 +211,29 @@ def test_if_no_node_answers_the_problem_includes_the_reason_of_a_refusal() -> No
     assert str(verdict.problems[0]) == "no node answers; it refused our key"
 
 
+def test_an_unknown_address_is_not_the_reason_why_no_node_answers() -> None:
+    unknown = {"error": {"code": "no_address", "message": "its address is not known"}}
+    verdict = judge({1: NO_ANSWER, 2: unknown}, NOW)
+    assert str(verdict.problems[0]) == "no node answers; start them, or check the addresses"
+
+
+@pytest.mark.parametrize(
+    ("waits_for", "applied", "expected"),
+    [
+        ("the entries that it lacks", 0, "needs attention: node 3 is catching up, and lacks 5000"),
+        ("the entries that it lacks", 4_990, "healthy"),  # it has just started
+        ("", 0, "healthy"),  # under load, the answers of the nodes are from different moments
+    ],
+)
+def test_a_node_that_is_far_behind_after_its_start_is_reported(
+    waits_for: str, applied: int, expected: str
+) -> None:
+    answers = cluster(
+        n1={"commit": 5_000, "applied": 5_000}, n3={"waits_for": waits_for, "applied": applied}
+    )
+    assert judge(answers, NOW).summary.startswith(expected)
+
+
 def test_a_joining_member_is_reported_and_its_leader_id_is_ignored() -> None:
     """If the verdict were healthy, a rolling restart would continue and stop the cluster."""
     members = [{"node_id": 1, "state": "member"}, {"node_id": 3, "state": "joining"}]
