@@ -135,7 +135,7 @@ class BlockReader:
     def _read(self, length: int) -> bytes:
         # A damaged length can be huge, so it is checked before memory of this size is allocated.
         if length > self._size_bytes - self._place:
-            raise self.damaged("the file ends too early")
+            raise self.damaged(f"the file ends too early, at byte {self._size_bytes}")
         data = self._stream.read(length)
         self._place += length
         return data

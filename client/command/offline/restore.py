@@ -103,17 +103,15 @@ def restore(
     from metastore.node.settings.schema import parse_cluster_id
 
     if (name is None) != (initial_cluster is None):
-        raise click.UsageError("--name and --initial-cluster need each other", ctx)
+        ctx.fail("--name and --initial-cluster need each other")
     if name is not None and initial_cluster is not None:
         from metastore.client.command.etcd.etcd_mapping import founders_of
 
         if cluster_id is not None or node_id is not None or members:
-            text = "use --name with --initial-cluster, or --cluster-id with --node-id and --member"
-            raise click.UsageError(text, ctx)
+            ctx.fail("use --name and --initial-cluster, or --cluster-id, --node-id and --member")
         node_id, cluster_id, members = founders_of(name, initial_cluster, initial_cluster_token)
     if cluster_id is None or node_id is None:
-        text = "--cluster-id and --node-id are needed, or --name and --initial-cluster"
-        raise click.UsageError(text, ctx)
+        ctx.fail("--cluster-id and --node-id are needed, or --name and --initial-cluster")
     try:
         identity = new_identity(parse_cluster_id(cluster_id), node_id, engine)
         founders = [founder(member) for member in members or (str(node_id),)]
@@ -132,7 +130,19 @@ def restore(
     if name is not None:
         start = f"start it with `metastore etcd --name {name}` and the same --initial-cluster"
     click.echo(f"{data_dir}: node {node_id} of cluster {cluster_id}, {_summary(result)}; {start}")
+    click.echo(_members_line([member.node_id for member in founders]))
     _report_leases(file, result.keys_without_lease)
+
+
+def _members_line(node_ids: list[int]) -> str:
+    """Nodes that were restored with different members refuse each other only after their start."""
+    if len(node_ids) == 1:
+        return (
+            f"node {node_ids[0]} is the only member; for a larger cluster, restore again with "
+            "--member for each node, or use `metastore member add` later"
+        )
+    listed = ", ".join(map(str, node_ids))
+    return f"the members are {listed}; restore each with the same file and members"
 
 
 def _summary(result: Any) -> str:

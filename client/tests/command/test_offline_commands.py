@@ -44,6 +44,13 @@ def test_a_restored_backup_can_be_verified_and_inspected(backup: Path, tmp_path:
     assert "removed: node_ids [7]" in shown.stdout
 
 
+def test_restore_names_the_members_of_the_new_cluster(backup: Path, tmp_path: Path) -> None:
+    alone = restore(backup, tmp_path / "alone")
+    assert "node 1 is the only member; for a larger cluster, restore again" in alone.stdout
+    several = restore(backup, tmp_path / "several", "--member", "1", "--member", "2")
+    assert "the members are 1, 2; restore each with the same file and members" in several.stdout
+
+
 def test_inspect_prints_one_json_object_per_line(backup: Path, tmp_path: Path) -> None:
     restore(backup, tmp_path / "data")
     shown = run("inspect", tmp_path / "data", "-o", "json", "--keys")
@@ -101,7 +108,7 @@ def test_restore_refuses_a_damaged_backup_and_verify_reports_the_damage(
     assert restore(backup, tmp_path / "data").exit_code == 1
     found = run("verify", backup)
     assert found.exit_code == 1
-    assert "the file ends too early" in found.stdout
+    assert f"the file ends too early, at byte {backup.stat().st_size}" in found.stdout
 
 
 def test_an_unreadable_file_causes_exit_code_3_and_is_not_reported_as_damaged(
