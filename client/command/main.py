@@ -124,6 +124,12 @@ class LazyGroup(click.Group):
         except KeyboardInterrupt:
             _complain("interrupted")
             ctx.exit(ExitCode.INTERRUPTED)
+        except click.NoSuchOption as error:
+            name = error.option_name
+            if not any(name in option.opts for option in self.params):
+                raise
+            example = f"metastore {name} … {ctx.invoked_subcommand} …"
+            raise click.UsageError(f"put {name} before the command: {example}", error.ctx) from None
         except MetastoreError as error:
             # Messages of a node can already begin with this prefix.
             _complain(str(error).removeprefix("metastore: "))

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import click
 import pytest
+from click.testing import CliRunner
 from rich.table import Table
 
 from metastore.client.command.etcd import gateway
@@ -120,6 +121,15 @@ def test_a_wide_table_is_not_cut_in_a_dumb_terminal(
     table.add_row("a" * 100)
     write_table(table, 200)
     assert "a" * 100 in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("command", [["get", "a"], ["member", "list"]])
+def test_a_common_option_after_the_command_gets_a_hint(command: list[str]) -> None:
+    misplaced = CliRunner().invoke(cli, [*command, "--endpoints", "tcp://127.0.0.1:1"])
+    assert misplaced.exit_code == ExitCode.USAGE
+    assert f"before the command: metastore --endpoints … {command[0]} …" in misplaced.stderr
+    unknown = CliRunner().invoke(cli, [*command, "--colour"])
+    assert "No such option" in unknown.stderr
 
 
 def test_the_guide_names_every_command() -> None:
