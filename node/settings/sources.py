@@ -142,8 +142,8 @@ def _parse(source: str, key: str, raw: object) -> Any:
     if entry is None:
         names = [entry.name for entry in schema()]
         similar = get_close_matches(key, names, n=1)
-        expected = f"the setting {similar[0]}" if similar else f"a setting: {', '.join(names)}"
-        raise SettingsInvalid(source, key, raw, expected)
+        examples = f", such as {similar[0]}" if similar else f": {', '.join(names)}"
+        raise SettingsInvalid(source, key, raw, f"a known setting{examples}")
     try:
         return entry.metadata["parse"](raw)
     except ValueError as error:

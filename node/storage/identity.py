@@ -5,6 +5,7 @@ one node of one cluster with one engine. Only one process at a time can use the 
 module does not read the log or the data.
 """
 
+import errno
 import fcntl
 import json
 import os
@@ -202,6 +203,8 @@ def _unusable(path: Path, error: OSError) -> DataDirectoryUnusable:
 
 def _create(path: Path) -> None:
     missing = [p for p in (path, *path.parents) if not p.exists()]
+    if not missing and not path.is_dir():
+        raise NotADirectoryError(errno.ENOTDIR, os.strerror(errno.ENOTDIR))
     path.mkdir(parents=True, exist_ok=True)
     for directory in missing:
         _sync_directory(directory.parent)

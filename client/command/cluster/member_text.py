@@ -91,7 +91,7 @@ def replaced(
         yield f"node {node_id} has come back with another directory already; nothing was changed"
         return
     yield (
-        f"node {node_id} was removed; the cluster now waits for it with an empty data directory. "
+        f"the cluster has given up the data of node {node_id}, and waits for it to join again. "
         "Next:"
     )
     yield f"1. stop the old process of node {node_id}; one that runs comes back with its directory"

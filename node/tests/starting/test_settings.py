@@ -109,7 +109,7 @@ def test_a_misspelt_setting_is_refused_with_the_name_that_was_probably_meant(
     tmp_path: Path,
 ) -> None:
     error = refusal(*toml(tmp_path, "quota_byte = 1\n"))
-    assert error.expected == "the setting quota_bytes"
+    assert error.expected == "a known setting, such as quota_bytes"
 
 
 @pytest.mark.parametrize(
@@ -189,7 +189,10 @@ def test_the_source_of_a_bad_value_is_named(tmp_path: Path) -> None:
 
 
 def test_an_unknown_key_is_refused_in_the_file_and_as_a_flag(tmp_path: Path) -> None:
-    with pytest.raises(SettingsInvalid, match=r"file .*: hartbeat_ms = 5: expected the setting"):
+    with pytest.raises(
+        SettingsInvalid,
+        match=r"file .*: hartbeat_ms = 5: expected a known setting, such as heartbeat_ms",
+    ):
         load([*REQUIRED, *toml(tmp_path, "hartbeat_ms = 5\n")], {})
     with pytest.raises(SettingsInvalid, match="hartbeat-ms"):
         flags("--hartbeat-ms", "5")

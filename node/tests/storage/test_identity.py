@@ -328,7 +328,7 @@ def test_a_founder_that_has_a_log_can_be_started_with_the_join_option(tmp_path: 
 
 def test_a_data_directory_path_that_is_a_file_is_refused(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
-    with pytest.raises(DataDirectoryUnusable, match=r"data directory .*file: File exists"):
+    with pytest.raises(DataDirectoryUnusable, match=r"data directory .*file: Not a directory"):
         start(tmp_path / "file")
 
 
