@@ -76,7 +76,7 @@ def test_the_readme_example_prints_the_expected_output(
     exec(compile(code, "README.md", "exec"), {})
     printed = capsys.readouterr().out.splitlines()
     assert printed[0] == "waiting"
-    assert printed[2:4] == ["done", f"b'orders/17' done {printed[3].split()[-1]}"]
+    assert printed[2:4] == ["done", f"orders/17 done {printed[3].split()[-1]}"]
 
 
 @pytest.mark.parametrize("page", ["python-client.md", "recipes.md", "state-machines.md"])
