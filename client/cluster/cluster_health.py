@@ -234,7 +234,8 @@ class _Examination:
             advice = "start it, or remove it; if it runs, its log names the reason"
             return Problem(f"node {node_id} has not joined yet", advice)
         if error.get("code") == "no_address":
-            return Problem(f"the address of node {node_id} is not known", str(error["message"]))
+            advice = "add it to the setting `members` of every node"
+            return Problem(f"the address of node {node_id} is not known", advice)
         if error.get("code") == NOT_LET_IN:
             text = f"node {node_id} refuses this client, or has another key than expected"
             return Problem(text, str(error.get("message", "check the access files and the keys")))

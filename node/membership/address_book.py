@@ -172,10 +172,14 @@ class AddressBook:
 
     def shown_to_clients(self) -> list[tuple[int, str, str]]:
         """Returns (node id, client address, status address) of each member. The client address of a
-        witness is "", because clients cannot use a witness."""
-        return [
-            (m.node_id, "" if m.role == Role.WITNESS else m.client, m.status) for m in self._members
-        ]
+        witness is "", because clients cannot use a witness. A restored member can lack addresses
+        until it has registered. The settings then provide them."""
+        shown = []
+        for member in self._members:
+            source = member if member.peer else self._hints.get(member.node_id, member)
+            client = "" if member.role == Role.WITNESS else source.client
+            shown.append((member.node_id, client, source.status))
+        return shown
 
 
 def _distinct(*addresses: str) -> list[str]:

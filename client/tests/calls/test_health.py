@@ -217,6 +217,14 @@ def test_an_unknown_address_is_not_the_reason_why_no_node_answers() -> None:
     assert str(verdict.problems[0]) == "no node answers; start them, or check the addresses"
 
 
+def test_a_member_without_an_address_is_reported_with_the_setting_to_change() -> None:
+    unknown = {"error": {"code": "no_address", "message": "its address is not known"}}
+    (problem,) = judge(cluster(n3=unknown), NOW).problems
+    assert str(problem) == (
+        "the address of node 3 is not known; add it to the setting `members` of every node"
+    )
+
+
 @pytest.mark.parametrize(
     ("waits_for", "applied", "expected"),
     [

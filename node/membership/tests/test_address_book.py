@@ -41,6 +41,18 @@ def test_members_without_an_address_are_found_unless_the_settings_name_it() -> N
     assert AddressBook(1, restored, [record(2)], dial={3: "tcp://tunnel:1"}).without_address() == []
 
 
+def test_clients_get_the_addresses_from_the_settings_for_a_member_without_any() -> None:
+    restored = first_membership(
+        [record(1), *(MemberRecord(n, "voter", "", "", "", "") for n in (2, 3))], index=1
+    )
+    hints = [record(1, place="moved"), record(2)]
+    assert AddressBook(1, restored, hints, dial={}).shown_to_clients() == [
+        (1, record(1).client, record(1).status),
+        (2, record(2).client, record(2).status),
+        (3, "", ""),
+    ]
+
+
 def test_nodes_that_only_the_settings_list_are_not_peers() -> None:
     address_book = AddressBook(1, THREE, [record(4)], dial={5: "tcp://tunnel:1"})
     assert set(address_book.peer_addresses()) == set(address_book.directories()) == {2, 3}
