@@ -34,6 +34,8 @@ def prepare(
     Raises LayoutFailed if the folder's cluster differs from the requested one or is already
     running. Raises KeyFileInvalid if the keys cannot be created.
     """
+    if directory.exists() and not directory.is_dir():
+        raise LayoutFailed(f"{directory} is not a directory; choose another --data-dir")
     directory.mkdir(parents=True, exist_ok=True)
     kept = layouts.read(directory)
     if kept is None:

@@ -122,6 +122,12 @@ def test_keys_are_made_once_and_kept(tmp_path: Path) -> None:
         assert again.keys == laid.keys
 
 
+def test_a_file_in_place_of_the_folder_is_refused(tmp_path: Path) -> None:
+    (tmp_path / "file").touch()
+    with pytest.raises(LayoutFailed, match="file is not a directory"):
+        folders.prepare(tmp_path / "file", 1, None, None)
+
+
 def test_keys_are_not_added_to_a_cluster_that_has_none(tmp_path: Path) -> None:
     folders.prepare(tmp_path, 1, None, None)
     assert "keys" not in json.loads((tmp_path / "cluster.json").read_text())
