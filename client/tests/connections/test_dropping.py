@@ -51,11 +51,15 @@ def test_a_garbage_collected_client_releases_its_file_descriptors_and_threads(cl
     use()  # opens the descriptors that the process keeps
     gc.collect()
     before = descriptors_count()
-    for _ in range(3):
-        use()
-    with pytest.warns(ResourceWarning, match="tcp://.* was dropped without close"):
+
+    def drop_clients() -> None:
+        for _ in range(3):
+            use()
         # Repeated, because the thread of a lease may still be busy with a keep-alive.
         wait_for(lambda: gc.collect() >= 0 and descriptors_count() <= before)
+
+    with pytest.warns(ResourceWarning, match="tcp://.* was dropped without close"):
+        drop_clients()
     wait_for(lambda: not has_thread("metastore-lease-abcdef"))
 
 
@@ -110,12 +114,14 @@ def test_a_garbage_collected_asyncio_client_with_a_lease_ends_its_thread(cluster
 
     async def main() -> None:
         await use()
-        with pytest.warns(ResourceWarning, match="without close"):
-            gc.collect()
+        # Repeated, because the thread may still refer to the client while it delivers a reply.
         while has_thread(THREAD_NAME):
+            gc.collect()
             await asyncio.sleep(0.001)
 
-    asyncio.run(asyncio.wait_for(main(), WAIT_S))
+    # Around the whole run, because an automatic garbage collection can come at any time.
+    with pytest.warns(ResourceWarning, match="asyncio client was dropped without close"):
+        asyncio.run(asyncio.wait_for(main(), WAIT_S))
 
 
 FEW_DESCRIPTORS = """
