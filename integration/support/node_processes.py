@@ -18,6 +18,7 @@ import pytest
 import zmq
 
 from metastore.client import Client, RequestRefused
+from metastore.client.cluster.etcd_endpoints import DISTANCES
 from metastore.client.command.local.status import Keys, ask_all
 from metastore.testing.node_process import NodeFailed, NodeProcess
 from metastore.testing.ports import LOOPBACK, free_ports
@@ -118,6 +119,16 @@ class NodeProcesses:
         ports = iter(free_ports(len(node_ids) * len(SOCKETS)))
         for node_id in node_ids:
             self.ports[node_id] = {name: next(ports) for name in SOCKETS}
+
+    def give_ports_for_etcd_api(self, node_id: int) -> None:
+        """Assigns ports to a node that is added with etcd's API. This API derives three ports from
+        the peer port, and the cluster refuses the node if another member has one of them."""
+        taken = {port for ports in self.ports.values() for port in ports.values()}
+        while True:
+            self.give_ports(node_id)
+            peer = self.ports[node_id]["peer"]
+            if taken.isdisjoint(peer + distance for distance in DISTANCES.values()):
+                return
 
     def join(self, node_id: int, *options: str) -> None:
         """Starts a node that is not a founder. The node asks the other nodes to add it to the

@@ -146,8 +146,8 @@ ACCESS = {
         user list
         --user=ann:word member list
         member list
-        member add x --peer-urls=http://127.0.0.1:19999
-        --user=ann:word member add x --peer-urls=http://127.0.0.1:19999
+        member add x --peer-urls=http://127.0.0.1:45999
+        --user=ann:word member add x --peer-urls=http://127.0.0.1:45999
         @all endpoint status
         @all endpoint health
         @all --user=ann:word endpoint health

@@ -38,18 +38,18 @@ CLUSTER = {
         member list -w fields
         member list -w table
         @follower member list -w json
-        member add m9 --peer-urls=http://127.0.0.1:19999 --learner => new
+        member add m9 --peer-urls=http://127.0.0.1:45999 --learner => new
         member list
         member list -w json
         member list -w fields
-        member add m8 --peer-urls=http://127.0.0.1:19998 --learner
+        member add m8 --peer-urls=http://127.0.0.1:45998 --learner
         member add m8 --peer-urls={leader_peer}
         member promote {new}
-        member update {new} --peer-urls=http://127.0.0.1:19997
+        member update {new} --peer-urls=http://127.0.0.1:45997
         member remove {new}
         member remove {new}
         member promote {new}
-        member update {new} --peer-urls=http://127.0.0.1:19997
+        member update {new} --peer-urls=http://127.0.0.1:45997
         member promote {follower_id}
         member promote x
         member promote
@@ -61,9 +61,9 @@ CLUSTER = {
         member update {follower_id} --peer-urls=nonsense
         member update {follower_id}
         member add m9
-        member add --peer-urls=http://127.0.0.1:19999
+        member add --peer-urls=http://127.0.0.1:45999
         member add m9 --peer-urls=nonsense
-        member add m9 --peer-urls=http://127.0.0.1:19996 -w json => json
+        member add m9 --peer-urls=http://127.0.0.1:45996 -w json => json
         member remove {json} -w json
         member list
     """,

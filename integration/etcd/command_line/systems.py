@@ -39,7 +39,7 @@ class GrowingNodes:
         self._cluster = cluster
         cluster.start_with_gateways()
         self.endpoints = cluster.etcd_endpoints
-        cluster.give_ports(4)
+        cluster.give_ports_for_etcd_api(4)
         self.peer_url = f"http://{LOOPBACK}:{cluster.ports[4]['peer']}"
 
     def join(self, member_id: int) -> str:

@@ -65,7 +65,7 @@ def of_etcd() -> dict[tuple[str, str], list[Outcome]]:
 def wait_until_members_may_be_added(cluster: EtcdCluster) -> None:
     """etcd refuses new members until the existing members have been connected for 5 s."""
     at = ("etcdctl", "--endpoints", ",".join(cluster.etcd_endpoints), "member")
-    add = ("add", "m9", "--peer-urls=http://127.0.0.1:19995", "--learner")
+    add = ("add", "m9", "--peer-urls=http://127.0.0.1:45995", "--learner")
     added = eventually("a member may be added", lambda: run(*at, *add).stdout)
     done(*at, "remove", made_by(added))
 

@@ -11,13 +11,12 @@ import grpc
 import pytest
 import zmq
 from etcd_process import EtcdProcess
-from node_processes import DEADLINE_S, SOCKETS, NodeProcesses, ask_status
+from node_processes import DEADLINE_S, NodeProcesses, ask_status
 
 from metastore.api.calls import ApiError, Caller
 from metastore.api.node_client import NodeClient
 from metastore.api.protocol.messages import rpc
 from metastore.api.services.cluster import Cluster
-from metastore.testing.ports import free_ports
 
 REMOVED = 7  # exit code
 Call = Callable[..., Awaitable[Any]]
@@ -50,15 +49,19 @@ def play(cluster: NodeProcesses, node_id: int, body: Callable[[Call], Awaitable[
 
 async def eventually(what: str, call: Call, is_so: Callable[[Any], bool], **fields: Any) -> Any:
     """Returns the first response that fulfils the condition. Refused calls are repeated."""
-    async with asyncio.timeout(DEADLINE_S):
-        while True:
-            try:
-                found = await call(what, **fields)
-                if is_so(found):
-                    return found
-            except ApiError:
-                pass
-            await asyncio.sleep(0.02)
+    found: Any = None
+    try:
+        async with asyncio.timeout(DEADLINE_S):
+            while True:
+                try:
+                    found = await call(what, **fields)
+                    if is_so(found):
+                        return found
+                except ApiError as error:
+                    found = error
+                await asyncio.sleep(0.02)
+    except TimeoutError:
+        pytest.fail(f"{what}: the last response was {found}")
 
 
 def url_of(cluster: NodeProcesses, node_id: int) -> str:
@@ -98,7 +101,8 @@ def test_a_member_is_added_started_promoted_moved_and_removed(
     make_cluster: Callable[..., NodeProcesses],
 ) -> None:
     cluster = named_cluster(make_cluster)
-    places = dict(zip(SOCKETS, free_ports(len(SOCKETS)), strict=True))
+    cluster.give_ports_for_etcd_api(4)
+    places = cluster.ports.pop(4)  # the cluster chooses the id
     peer = f"http://127.0.0.1:{places['peer']}"
 
     async def body(call: Call) -> None:
