@@ -135,6 +135,16 @@ def test_a_request_of_the_maximum_size_is_accepted() -> None:
     assert statuses_of(PUT, data) == [("OK", "")]
 
 
+def test_a_call_with_a_response_stream_accepts_a_request_larger_than_the_window() -> None:
+    async def ask() -> None:
+        async with served() as (_, _, channel):
+            request = rpc.RangeRequest(key=bytes(1 << 20), limit=2).SerializeToString()
+            call = channel.unary_stream(STREAM)(request, timeout=LIMIT_S)
+            assert len([response async for response in call]) == 2
+
+    asyncio.run(ask())
+
+
 def test_a_response_can_be_larger_than_the_request_size_limit() -> None:
     async def ask() -> None:
         async with served() as (_, _, channel):

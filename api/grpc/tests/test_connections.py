@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 import pytest
-from grpc_serving import LIMIT_S, PEER, RANGE, STREAM, WATCHING, Echo, methods_of
+from grpc_serving import LIMIT_S, PEER, PUT, RANGE, STREAM, WATCHING, Echo, methods_of
 
 from metastore.api.grpc import connection, limits
 from metastore.api.grpc.framing import framed
@@ -93,6 +93,21 @@ def test_a_disconnect_ends_the_streams_of_the_client_without_a_write_by_the_serv
             writer.write_eof()
             await until(lambda: server.connection_count == 0)
             assert server.running_count == 0
+
+    asyncio.run(ask())
+
+
+def test_the_server_ends_a_call_at_its_deadline_without_a_reset_by_the_client() -> None:
+    fields = [(b":method", b"POST"), (b":scheme", b"http"), (b":path", PUT.encode())]
+    fields += [(b"content-type", b"application/grpc"), (b"grpc-timeout", b"50m")]
+    message = framed(rpc.PutRequest(key=b"wait").SerializeToString())
+
+    async def ask() -> None:
+        async with connected() as (server, (reader, writer)):
+            headers = encode_frame(FrameType.HEADERS, END_HEADERS, 1, write_fields(fields))
+            writer.write(headers + encode_frame(FrameType.DATA, END_STREAM, 1, message))
+            await reader.readuntil(b"context deadline exceeded")
+            await until(lambda: server.running_count == 0)
 
     asyncio.run(ask())
 

@@ -12,6 +12,7 @@ from metastore.node.membership.member_record import MemberRecord, encode_edits
 from metastore.node.offline.formatting import BYTES_SHOWN_MAX, in_words, requests_of, shown
 from metastore.node.offline.inspection import Wanted, inspect_directory
 from metastore.node.raft.model import Change, ChangeType, ConfigurationChange, EntryType
+from metastore.node.storage.identity import open_data_directory
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import AuthAction, as_user, auth
 from metastore.transport.protocol.member_ops import Role
@@ -24,6 +25,15 @@ def pieces(path: Path, **wanted: Any) -> dict[str, list[dict[str, Any]]]:
     for kind, fields in inspect_directory(path, Wanted(**wanted), quiet):
         found.setdefault(kind, []).append(fields)
     return found
+
+
+def test_inspect_of_a_node_that_was_killed_before_it_had_a_log_creates_none(tmp_path: Path) -> None:
+    path = tmp_path / "data"
+    open_data_directory(path, 7, 1, "memory").close()
+    before = fingerprint(path)
+    assert pieces(path)["hard_state"] == [{"term": 0, "voted_for": 0, "commit_index": 0}]
+    assert fingerprint(path) == before
+    assert not (path / "wal").exists()
 
 
 @engines
