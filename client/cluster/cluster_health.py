@@ -11,7 +11,7 @@ from datetime import UTC, datetime, timedelta
 from enum import Enum
 from typing import Any
 
-from metastore.client.cluster.status_client import NOT_LET_IN
+from metastore.client.cluster.status_client import ADD_ADDRESS, NOT_LET_IN
 from metastore.transport.metrics.health import has_leader
 from metastore.transport.peers.peer_handshake import Founding
 from metastore.transport.protocol.schema import Alarm
@@ -135,7 +135,7 @@ class _Examination:
             elif (count := self._entries_missing_since_start(answer)) > OLD_ENTRIES_MAX:
                 yield Problem(
                     f"node {node_id} is catching up, and lacks {count} entries",
-                    "stop no other node before it has received them",
+                    "wait until it has caught up, before you stop another node",
                 )
         for node_id in sorted(self._silent_s.keys() - self._answers.keys()):
             yield self._missing(node_id, {})  # the caller did not ask this member
@@ -234,8 +234,7 @@ class _Examination:
             advice = "start it, or remove it; if it runs, its log names the reason"
             return Problem(f"node {node_id} has not joined yet", advice)
         if error.get("code") == "no_address":
-            advice = "add it to the setting `members` of every node"
-            return Problem(f"the address of node {node_id} is not known", advice)
+            return Problem(f"the address of node {node_id} is not known", ADD_ADDRESS)
         if error.get("code") == NOT_LET_IN:
             text = f"node {node_id} refuses this client, or has another key than expected"
             return Problem(text, str(error.get("message", "check the access files and the keys")))

@@ -26,7 +26,8 @@ from metastore.client.connections.greenlets import CooperativePoller
 from metastore.transport.dialing import Dialing
 from metastore.transport.poller import PolledSocket
 
-NO_ADDRESS = "its address is not known; add it to the setting `members` of every node"
+ADD_ADDRESS = "add it to the setting `members` of every node"
+NO_ADDRESS = f"its address is not known; {ADD_ADDRESS}"
 NOT_LET_IN = "not_let_in"  # error code: the node is reachable, but refuses this client
 _TROUBLES = HANDSHAKE_FAILURES | zmq.EVENT_CLOSED
 LOOKUP_POLL_S = 0.005  # seconds between two checks of a host name that is being resolved

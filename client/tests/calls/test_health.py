@@ -242,6 +242,12 @@ def test_a_node_that_is_far_behind_after_its_start_is_reported(
     assert judge(answers, NOW).summary.startswith(expected)
 
 
+def test_a_leader_that_applies_its_old_entries_is_not_also_reported_as_catching_up() -> None:
+    leader = {"commit": 5_000, "applied": 10, "waits_for": "the entries that it lacks"}
+    (problem,) = judge(cluster(n1=leader), NOW).problems
+    assert problem.text.startswith("the leader has not applied 4990 entries")
+
+
 def test_a_joining_member_is_reported_and_its_leader_id_is_ignored() -> None:
     """If the verdict were healthy, a rolling restart would continue and stop the cluster."""
     members = [{"node_id": 1, "state": "member"}, {"node_id": 3, "state": "joining"}]
