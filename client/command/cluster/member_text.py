@@ -90,10 +90,7 @@ def replaced(
     if member.state != MemberState.AWAITED:
         yield f"node {node_id} has come back with another directory already; nothing was changed"
         return
-    yield (
-        f"the cluster has given up the data of node {node_id}, and waits for it to join again. "
-        "Next:"
-    )
+    yield f"the cluster now waits for node {node_id} to join again with an empty directory. Next:"
     yield f"1. stop the old process of node {node_id}; one that runs comes back with its directory"
     yield "2. give it an empty data_dir; what is left of the old one must never be used again"
     line = serve_line(member, members, cluster_id, has_keys)

@@ -31,8 +31,8 @@ def prepare(
     """Returns the layout to start in `directory` and writes it to cluster.json. Parameters that are
     None were not given by the user.
 
-    Raises LayoutFailed if the folder's cluster differs from the requested one or is already
-    running. Raises KeyFileInvalid if the keys cannot be created.
+    Raises LayoutFailed if `directory` is a file, or if its cluster differs from the requested one
+    or is already running. Raises KeyFileInvalid if the keys cannot be created.
     """
     if directory.exists() and not directory.is_dir():
         raise LayoutFailed(f"{directory} is not a directory; choose another --data-dir")

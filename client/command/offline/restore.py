@@ -135,7 +135,8 @@ def restore(
 
 
 def _members_line(node_ids: list[int]) -> str:
-    """Nodes that were restored with different members refuse each other only after their start."""
+    """Returns a line that names the members. Without it, an operator would notice a wrong list only
+    after the start, when the nodes refuse each other."""
     if len(node_ids) == 1:
         return (
             f"node {node_ids[0]} is the only member; for a larger cluster, restore again with "

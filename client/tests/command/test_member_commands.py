@@ -150,7 +150,7 @@ def test_member_replace_prints_the_next_steps(cluster: Any, run: Run) -> None:
     cluster.infos = [info(1), info(3, state="awaited")]
     lines = run("member", "replace", "3").stdout.splitlines()
     assert lines[0] == (
-        "the cluster has given up the data of node 3, and waits for it to join again. Next:"
+        "the cluster now waits for node 3 to join again with an empty directory. Next:"
     )
     assert [line[:2] for line in lines[1:]] == ["1.", "2.", "3.", "4."]
     assert "metastore serve --node-id 3 --cluster-id 77 --data-dir DATA_DIR" in lines[3]
