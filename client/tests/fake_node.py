@@ -12,6 +12,7 @@ from __future__ import annotations
 import threading
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import msgpack
@@ -112,8 +113,7 @@ class FakeNode:
                     self.held.clear()
                 continue
             if self._status in ready:
-                self._status.recv()
-                self._status.send(msgpack.packb(self._status_answer()))
+                self._answer_status()
             if self._router in ready:
                 identity, *frames = self._router.recv_multipart()
                 with self.changed:
@@ -124,6 +124,13 @@ class FakeNode:
                     self.changed.notify_all()
         for socket in (self._router, self._status, self._orders):
             socket.close()
+
+    def _answer_status(self) -> None:
+        # A client of another test can reach this port, if a stopped node had it before. A REP
+        # socket is then readable, but drops the message, so a blocking call would never return.
+        with suppress(zmq.Again):
+            self._status.recv(zmq.NOBLOCK)
+            self._status.send(msgpack.packb(self._status_answer()))
 
     def _status_answer(self) -> dict[str, Any]:
         leads = self.node_id == self.cluster.leader_id
