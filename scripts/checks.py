@@ -89,7 +89,7 @@ def _tests(*arguments: str) -> Step:
     time. Compiled modules are always stored. The tests start some thousand processes, and compiling
     takes a third of a node's start time.
     """
-    command = _module("pytest", "-rs", "-n", "4", "--dist", "loadfile", *arguments)
+    command = _module("pytest", "-rsfE", "-n", "4", "--dist", "loadfile", *arguments)
     return Step("tests", command, {"PYTHONDONTWRITEBYTECODE": ""})
 
 
