@@ -24,7 +24,7 @@ from metastore.transport.protocol import envelope
 from metastore.transport.protocol.backup_frames import NodeBackupFrame, decode_node_backup_frame
 from metastore.transport.protocol.envelope import Error, ReadLevel, Results, Welcome
 from metastore.transport.protocol.framing import decode_array
-from metastore.transport.sockets import Context, Socket, make_dealer, open_monitor
+from metastore.transport.sockets import Context, Socket, close_monitor, make_dealer, open_monitor
 
 FRAME_BYTES_MAX = 1 << 20  # between nodes; the complete member list is much smaller
 QUEUE_MAX = 16
@@ -73,8 +73,7 @@ class RequestClient:
         self.close()
 
     def close(self) -> None:
-        self._socket.disable_monitor()
-        self._monitor.close(0)
+        close_monitor(self._monitor)
         self._socket.close()
 
     def handshake_event(self, timeout_s: float = 0.0) -> HandshakeEvent | None:

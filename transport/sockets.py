@@ -27,6 +27,9 @@ _EVENTS, _POLLIN = int(zmq.EVENTS), int(zmq.POLLIN)
 
 _srand = getattr(ctypes.CDLL(None), "srand", None)  # None if the C library has no srand()
 _inproc_numbers = itertools.count()
+# The monitored socket of each open monitor. These references keep the garbage collector away from
+# both sockets, because it would close them without disabling the events (see close_monitor).
+_monitored: dict[Socket, Socket] = {}
 
 
 def inproc_address(name: str) -> str:
@@ -185,8 +188,8 @@ def close_router(socket: Socket) -> None:
 def open_monitor(context: Context, socket: Socket, events: int) -> Socket:
     """Returns a socket that receives the given events of `socket`.
 
-    Earlier events are lost. Call `socket.disable_monitor()` before you close the returned socket.
-    Raises zmq.ZMQError if the process has no free descriptors."""
+    Earlier events are lost. Close the returned socket with `close_monitor`. Until then, the garbage
+    collector closes neither socket. Raises zmq.ZMQError if the process has no free descriptors."""
     # Without a connected reader, libzmq's I/O thread would block at the first event. So the reader
     # is created first, because its creation can fail.
     monitor = context.socket(zmq.PAIR)
@@ -200,7 +203,19 @@ def open_monitor(context: Context, socket: Socket, events: int) -> Socket:
         monitor.close(0)
         raise
     monitor.connect(endpoint)
+    _monitored[monitor] = socket
     return monitor
+
+
+def close_monitor(monitor: Socket) -> None:
+    """Closes a socket that `open_monitor` returned. Call this before you close the monitored
+    socket. Safe to call twice."""
+    socket = _monitored.pop(monitor, None)
+    if socket is not None and not socket.closed:
+        # At an event without a reader, libzmq's I/O thread would block permanently. No TCP
+        # connection of the context would work any more.
+        socket.disable_monitor()
+    monitor.close(0)
 
 
 def make_dealer(

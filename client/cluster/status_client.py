@@ -25,6 +25,7 @@ from metastore.client.connections.descriptors import NO_ROOM, has_room
 from metastore.client.connections.greenlets import CooperativePoller
 from metastore.transport.dialing import Dialing
 from metastore.transport.poller import PolledSocket
+from metastore.transport.sockets import close_monitor, open_monitor
 
 ADD_ADDRESS = "add it to the setting `members` of every node"
 NO_ADDRESS = f"its address is not known; {ADD_ADDRESS}"
@@ -45,6 +46,8 @@ def ask_statuses(
     deadline = time.monotonic() + timeout_s
     questions = [_Question(context, address, security) for address in dict.fromkeys(addresses)]
     try:
+        for question in questions:
+            question.ask()
         while unanswered := [question for question in questions if question.answer is None]:
             remaining_s = deadline - time.monotonic()
             if remaining_s <= 0:
@@ -67,9 +70,9 @@ def ask_statuses(
 
 
 class _Question:
-    """A status request to one node. The constructor sends the request. If the node may have one of
-    several server keys, the keys are tried one after the other, each on a new connection. `answer`
-    is None until the request has ended."""
+    """A status request to one node. If the node may have one of several server keys, the keys are
+    tried one after the other, each on a new connection. `answer` is None until the request has
+    ended."""
 
     def __init__(
         self, context: "zmq.Context[Any]", address: str, security: ClientSecurity | None
@@ -84,7 +87,6 @@ class _Question:
         self._dialing: Dialing | None = None
         self._has_tried_next = False  # whether a second IP address of the host name was tried
         self._tries_left = 1 if security is None else security.server_keys_count
-        self._ask()
 
     def is_resolving(self) -> bool:
         """Returns whether the host name is still being resolved. Sends the request as soon as the
@@ -124,11 +126,11 @@ class _Question:
         if self.sockets:
             request, monitor = self.sockets
             self.sockets = ()
-            request.disable_monitor()
-            monitor.close(0)
+            close_monitor(monitor)
             request.close(0)
 
-    def _ask(self) -> None:
+    def ask(self) -> None:
+        """Sends the request on a new connection."""
         if not self.address:
             self.answer = _error("no_address", NO_ADDRESS)
             return
@@ -138,7 +140,7 @@ class _Question:
             return
         request = self._context.socket(zmq.REQ)
         request.linger = 0
-        self.sockets = (request, request.get_monitor_socket(_TROUBLES))
+        self.sockets = (request, open_monitor(self._context, request, _TROUBLES))
         try:
             self._dialing = Dialing(request, self.address, self._curve)
         except zmq.ZMQError as error:
@@ -157,7 +159,7 @@ class _Question:
         if self._dialing.on_unreached():
             self._has_tried_next = True
             self.close()
-            self._ask()
+            self.ask()
 
     def _on_failed(self, event: int, value: int) -> None:
         self._tries_left -= 1
@@ -169,7 +171,7 @@ class _Question:
             self._security.on_failed(self.address, self._curve)
             if self._tries_left:
                 self.close()
-                self._ask()
+                self.ask()
                 return
         self.answer = _error(NOT_LET_IN, reason)
 

@@ -288,13 +288,13 @@ class Driver:
         thread can use the driver at this point."""
         if self._is_ended or sys.is_finalizing() or os.getpid() != self._process_id:
             return
-        if not self.is_closed:
+        was_closed, self.is_closed = self.is_closed, True
+        self._end()  # before the warning, which a filter can turn into an exception
+        if not was_closed:
             text = (
                 f"a client of {', '.join(self._router.discovery.given)} was dropped without close()"
             )
             warnings.warn(text, ResourceWarning, source=self, stacklevel=2)
-        self.is_closed = True
-        self._end()
 
     def close(self) -> None:
         """Ends all running calls with an error. Warns if calls of a pipeline are among them,

@@ -24,7 +24,7 @@ from metastore.transport import clock
 from metastore.transport.dialing import Dialing
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.poller import PolledSocket, Source
-from metastore.transport.sockets import receive, set_tcp_limits
+from metastore.transport.sockets import close_monitor, open_monitor, receive, set_tcp_limits
 
 ENDINGS = zmq.EVENT_DISCONNECTED | zmq.EVENT_CLOSED | HANDSHAKE_FAILURES
 UNREACHED_S = 1.0  # without a connection for this time, the next attempt uses another IP address
@@ -59,7 +59,7 @@ class SocketChannel:
         self.socket.setsockopt(zmq.RECONNECT_IVL, -1)
         set_tcp_limits(self.socket)
         try:
-            self.monitor = self.socket.get_monitor_socket(ENDINGS | zmq.EVENT_CONNECTED)
+            self.monitor = open_monitor(context, self.socket, ENDINGS | zmq.EVENT_CONNECTED)
         except zmq.ZMQError as error:
             self.socket.close(0)
             raise CannotConnect(NO_SOCKET.format(error)) from error
@@ -76,7 +76,7 @@ class SocketChannel:
         return self.dialing.failure
 
     def send(self, frames: Sequence[bytes]) -> bool:
-        if self.socket.closed:  # the garbage collector closes the sockets of a dropped client first
+        if self.socket.closed:  # the program has destroyed the context
             return False
         try:
             self.messages.send(frames)
@@ -108,9 +108,7 @@ class SocketChannel:
         self._end(linger_ms)
 
     def _end(self, linger_ms: int) -> None:
-        if not self.socket.closed:
-            self.socket.disable_monitor()
-        self.monitor.close(0)
+        close_monitor(self.monitor)
         self.socket.close(linger_ms)
 
 

@@ -18,7 +18,7 @@ import zmq
 from metastore.transport import limits
 from metastore.transport.refusals import Counts, Refusals
 from metastore.transport.socket_thread import Died, SocketThread
-from metastore.transport.sockets import Context, Socket, open_monitor
+from metastore.transport.sockets import Context, Socket, close_monitor, open_monitor
 
 # Both cases have one reason, because a race decides which of them the node sees. A plaintext client
 # that reads this node's greeting first closes the connection before the node has read the client's
@@ -101,8 +101,8 @@ class HandshakeMonitor:
     """Reads the handshake events of all listening sockets on one thread.
 
     First call `watch` for each socket before it listens (CurveServer.watch does this), then
-    `start`. Close the sockets with close_router before you call `close`. Otherwise libzmq blocks
-    permanently, because no thread reads the sockets' next event. `died` is described in
+    `start`. Close the sockets with close_router before you call `close`, because `close` uses a
+    socket that is still open, and sockets are not thread-safe. `died` is described in
     socket_thread.py."""
 
     def __init__(self, context: Context, died: Died) -> None:
@@ -145,7 +145,7 @@ class HandshakeMonitor:
         if self._thread is not None:
             self._thread.close()
         for watched in self._watched:
-            watched.monitor.close(0)
+            close_monitor(watched.monitor)
 
     def _serve(self) -> None:
         for watched in self._watched:

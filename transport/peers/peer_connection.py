@@ -18,6 +18,7 @@ from metastore.transport.peers.peer_keys import PeerSecurity
 from metastore.transport.sockets import (
     Context,
     Socket,
+    close_monitor,
     has_message,
     make_dealer,
     open_monitor,
@@ -254,6 +255,5 @@ class PeerConnection:
 
 
 def _close(socket: Socket, monitor: Socket) -> None:
-    socket.disable_monitor()
-    monitor.close(0)
+    close_monitor(monitor)
     socket.close(0)

@@ -7,14 +7,17 @@ import subprocess
 import sys
 import threading
 import time
+import warnings
 from collections.abc import Callable
 from typing import Any
 
 import pytest
+import zmq
 from watching_clients import WAIT_S
 
 from metastore.client import Client, aio
 from metastore.client.aio.driver_thread import THREAD_NAME
+from metastore.client.cluster.status_client import ask_statuses
 from metastore.transport.protocol.schema import Op
 
 
@@ -63,16 +66,66 @@ def test_a_garbage_collected_client_releases_its_file_descriptors_and_threads(cl
     wait_for(lambda: not has_thread("metastore-lease-abcdef"))
 
 
-def test_a_client_can_be_finalized_after_the_garbage_collector_closed_its_sockets(
+def test_the_garbage_collector_leaves_the_sockets_of_a_dropped_client_to_the_client(
     cluster: Any,
 ) -> None:
+    """If the collector closed them, libzmq could block, and with it every client of the process."""
     client = Client(cluster.leader.client_address)
-    client.put("a", "1")  # opens a session, which the client would close in the cluster
-    for connection in client._driver._router.nodes.connections.values():
-        connection.channel.monitor.close(0)
-        connection.channel.socket.close(0)
-    with pytest.warns(ResourceWarning, match="was dropped without close"):
+    client.put("a", "1")  # opens a session
+    sockets = [
+        socket
+        for connection in client._driver._router.nodes.connections.values()
+        for socket in (connection.channel.socket, connection.channel.monitor)
+    ]
+    cycle: list[Any] = [client]
+    cycle.append(cycle)
+    del client
+    # A collection moves objects that only younger ones refer to behind all others. So the next
+    # collection reaches the sockets before the client.
+    gc.collect()
+    with pytest.warns(ResourceWarning) as caught:  # noqa: PT031
+        del sockets, cycle
+        gc.collect()
+    assert [str(warning.message) for warning in caught] == [
+        f"a client of {cluster.leader.client_address} was dropped without close()"
+    ]
+    wait_for(lambda: not cluster.sessions)
+
+
+def test_a_dropped_client_closes_its_sockets_even_if_warnings_are_errors(cluster: Any) -> None:
+    client = Client(cluster.leader.client_address)
+    client.put("a", "1")
+    with warnings.catch_warnings(action="error"), pytest.raises(ResourceWarning):
         client._driver.__del__()
+    wait_for(lambda: not cluster.sessions)
+
+
+def test_a_dropped_asyncio_client_ends_its_thread_even_if_warnings_are_errors(cluster: Any) -> None:
+    async def main() -> None:
+        client = aio.Client(cluster.leader.client_address)
+        await client.watch("a").get(0.0)
+        assert has_thread(THREAD_NAME)
+        with warnings.catch_warnings(action="error"), pytest.raises(ResourceWarning):
+            client._bridge.__del__()
+        await asyncio.to_thread(wait_for, lambda: not has_thread(THREAD_NAME))
+
+    asyncio.run(main())
+
+
+def test_a_client_can_be_closed_after_the_program_destroyed_its_context(cluster: Any) -> None:
+    context: zmq.Context[Any] = zmq.Context()
+    client = Client(cluster.leader.client_address, context=context)
+    client.put("a", "1")  # opens a session, which the client would close in the cluster
+    context.destroy(linger=0)
+    client.close()
+
+
+def test_status_requests_close_their_sockets_if_a_later_one_gets_no_socket(cluster: Any) -> None:
+    with zmq.Context() as context:
+        context.set(zmq.MAX_SOCKETS, 3)  # for one request and both ends of its monitor
+        with pytest.raises(zmq.ZMQError):
+            ask_statuses(context, [cluster.leader.status_address, "tcp://127.0.0.1:1"], WAIT_S)
+        assert not list(context._sockets)
 
 
 def test_the_pipeline_thread_ends_after_the_last_request_or_with_the_client(cluster: Any) -> None:

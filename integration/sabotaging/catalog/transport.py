@@ -290,4 +290,22 @@ TRANSPORT: tuple[Fault, ...] = (
         caught_by="transport/tests/sockets/test_poller.py::"
         "test_a_wait_ends_when_a_full_socket_has_room_again",
     ),
+    Fault(
+        name="a socket still reports its events to a closed monitor",
+        file="transport/sockets.py",
+        before="if socket is not None and not socket.closed:",
+        after="if False:",
+        breaks="libzmq's I/O thread blocks, and no connection of the context works any more.",
+        caught_by="transport/tests/sockets/test_sockets.py::"
+        "test_a_socket_works_after_its_monitor_was_closed",
+    ),
+    Fault(
+        name="the garbage collector can close a monitored socket",
+        file="transport/sockets.py",
+        before="_monitored[monitor] = socket",
+        after="pass",
+        breaks="A dropped client can block all other clients of the process.",
+        caught_by="client/tests/connections/test_dropping.py::"
+        "test_the_garbage_collector_leaves_the_sockets_of_a_dropped_client_to_the_client",
+    ),
 )

@@ -8,7 +8,13 @@ import zmq
 
 from metastore.transport import limits
 from metastore.transport.errors import BadAddress, BindFailed
-from metastore.transport.sockets import inproc_address, open_dealer, open_router
+from metastore.transport.sockets import (
+    close_monitor,
+    inproc_address,
+    open_dealer,
+    open_monitor,
+    open_router,
+)
 
 ANY_PORT = "tcp://127.0.0.1:*"
 SIZES: dict[str, Any] = {"frame_bytes_max": 4096, "send_max": 5, "receive_max": 6}
@@ -129,3 +135,15 @@ def test_a_bad_address_to_connect_to_leaves_no_socket_open(context: zmq.Context[
 
 def test_inproc_addresses_are_unique() -> None:
     assert len({inproc_address("x") for _ in range(100)}) == 100
+
+
+def test_a_socket_works_after_its_monitor_was_closed(context: zmq.Context[Any], raw: Any) -> None:
+    """If the socket still reported its events, libzmq's I/O thread would block."""
+    router = context.socket(zmq.ROUTER)
+    monitor = open_monitor(context, router, zmq.EVENT_ACCEPTED | zmq.EVENT_HANDSHAKE_SUCCEEDED)
+    port = router.bind_to_random_port("tcp://127.0.0.1")
+    close_monitor(monitor)
+    for _ in range(30):  # libzmq notices the closed monitor only after some time
+        raw(f"tcp://127.0.0.1:{port}").send(b"hello")
+        assert router.poll(20_000)
+        assert router.recv_multipart()[1] == b"hello"

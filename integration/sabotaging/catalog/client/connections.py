@@ -355,4 +355,13 @@ CONNECTIONS: tuple[Fault, ...] = (
         caught_by="client/tests/connections/test_sockets.py::"
         "test_a_wait_ends_when_a_full_channel_accepts_messages_again",
     ),
+    Fault(
+        name="a client sends on a socket of a destroyed context",
+        file="client/connections/sockets.py",
+        before="if self.socket.closed:",
+        after="if False:",
+        breaks="close() raises an error of ZeroMQ.",
+        caught_by="client/tests/connections/test_dropping.py::"
+        "test_a_client_can_be_closed_after_the_program_destroyed_its_context",
+    ),
 )
