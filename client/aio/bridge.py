@@ -192,6 +192,7 @@ class Bridge:
         """Ends the thread of a client that the program dropped without close()."""
         if self._driving is None or self._is_over or sys.is_finalizing():
             return  # the driver closes its connections in its own __del__
+        self._is_closed = True  # a lock that was dropped with the client can still make a call
         self._driving.drop()  # before the warning, which a filter can turn into an exception
         text = "an asyncio client was dropped without close()"
         warnings.warn(text, ResourceWarning, source=self, stacklevel=2)

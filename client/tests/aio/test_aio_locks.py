@@ -4,6 +4,8 @@ The asyncio client and the threaded client share the algorithms, which test_lock
 """
 
 import asyncio
+import gc
+import weakref
 from collections.abc import Callable, Coroutine
 from typing import Any
 
@@ -130,6 +132,31 @@ def test_a_lost_lock_is_reported_and_a_garbage_collected_election_is_released(cl
         await chief.resign()
 
     run(cluster, body)
+
+
+@pytest.mark.filterwarnings("ignore::ResourceWarning")
+def test_a_lock_that_is_garbage_collected_with_its_client_leaves_no_task_waiting(
+    cluster: Any,
+) -> None:
+    play(cluster)
+
+    async def main() -> None:
+        tasks_before = asyncio.all_tasks()
+        held = aio.Client(cluster.leader.client_address).lock("jobs")
+        assert await held.acquire()
+        lease = weakref.ref(held._holder.place.lease)
+        cycle: list[Any] = [held]
+        cycle.append(cycle)
+        del held, cycle
+        await eventually(lambda: gc.collect() >= 0 and lease() is None)
+        gc.disable()  # a collection would hide a task that waits without end
+        try:
+            await asyncio.sleep(0)  # the lock starts the task that revokes its lease
+            await eventually(lambda: asyncio.all_tasks() <= tasks_before)
+        finally:
+            gc.enable()
+
+    asyncio.run(asyncio.wait_for(main(), WAIT_S))
 
 
 def test_two_coroutines_cannot_hold_one_lock_with_one_lease(cluster: Any) -> None:
