@@ -55,7 +55,10 @@ _ADVICE = {
     KEY_REFUSED: "add the public key of this node below [nodes] in the access files of the other "
     "nodes",
 }
-NEW_DIRECTORY = "this data_dir is new; if the node had data before, correct the setting data_dir"
+NEW_DIRECTORY = (
+    "this data_dir has not been registered yet, which is normal at the first start and after a "
+    "restore; otherwise, correct the setting data_dir"
+)
 ONLY_FOREIGN = (
     "no node of this cluster answers; correct join, or cluster_id and take an empty data_dir"
 )

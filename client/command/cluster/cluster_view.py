@@ -86,6 +86,8 @@ def _ask(
     members = _members(answers.values())
     if not members:
         return addresses, answers
+    # A restored member has no address in the member list until it registers.
+    members = {node_id: found or addresses.get(node_id, "") for node_id, found in members.items()}
     # A file or a node that lags behind may contain wrong members or addresses.
     corrected = {
         node_id: address

@@ -139,6 +139,18 @@ def test_commands_read_the_endpoints_from_a_cluster_file(
     assert "is not a cluster file" in found.stderr
 
 
+def test_status_keeps_the_known_address_of_a_stopped_member_that_has_registered_none(
+    make_cluster: Any, run: Run
+) -> None:
+    """After a restore with only the ids, the nodes know the address from their settings."""
+    cluster = make_cluster(2, leader_id=2)
+    cluster.infos = [cluster.members()[0]._replace(status=""), cluster.members()[1]]
+    cluster[1].stop()
+    shown = run("--endpoints", cluster[2].client_address, "--timeout", "0.4", "status")
+    row = shown.stdout.splitlines()[1].split()
+    assert (row[1], row[-1]) == ("no_answer", cluster[1].status_address)
+
+
 def test_status_lists_every_node_and_reports_nodes_that_do_not_answer(
     make_cluster: Any, run: Run
 ) -> None:
