@@ -131,6 +131,8 @@ def test_two_nodes_with_empty_directories_do_not_replace_the_last_node_with_data
     with cluster.client() as client:
         write(client, "k", 10)
     cluster.kill(*emptied)
+    # Otherwise, a heartbeat could stop an emptied node before it asks for its registration.
+    eventually("the holder steps down", lambda: cluster.status(holder).get("leader_id") == 0)
     for node_id in emptied:
         shutil.rmtree(cluster.data_dir(node_id))
         cluster.launch(node_id)
