@@ -163,12 +163,14 @@ def test_the_asyncio_client_raises_the_same_errors_as_the_threaded_client(
 
 
 def test_no_thread_remains_after_a_client_is_closed(cluster: Any) -> None:
-    async def body(client: aio.Client) -> None:
-        await client.get("a")
-        assert driver_thread.THREAD_NAME in {thread.name for thread in threading.enumerate()}
+    before = set(threading.enumerate())  # earlier tests can leave clients to the garbage collector
 
-    run(cluster, body)
-    for thread in threading.enumerate():
-        if thread.name == driver_thread.THREAD_NAME:
-            thread.join(WAIT_S)
-            assert not thread.is_alive()
+    async def body(client: aio.Client) -> set[threading.Thread]:
+        await client.get("a")
+        return set(threading.enumerate()) - before
+
+    started = run(cluster, body)
+    assert driver_thread.THREAD_NAME in {thread.name for thread in started}
+    for thread in started:
+        thread.join(WAIT_S)
+        assert not thread.is_alive()

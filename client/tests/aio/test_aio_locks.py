@@ -5,6 +5,7 @@ The asyncio client and the threaded client share the algorithms, which test_lock
 
 import asyncio
 import gc
+import threading
 import weakref
 from collections.abc import Callable, Coroutine
 from typing import Any
@@ -141,7 +142,7 @@ def test_a_lock_that_is_garbage_collected_with_its_client_leaves_no_task_waiting
     play(cluster)
 
     async def main() -> None:
-        tasks_before = asyncio.all_tasks()
+        tasks_before, threads_before = asyncio.all_tasks(), set(threading.enumerate())
         held = aio.Client(cluster.leader.client_address).lock("jobs")
         assert await held.acquire()
         lease = weakref.ref(held._holder.place.lease)
@@ -155,6 +156,8 @@ def test_a_lock_that_is_garbage_collected_with_its_client_leaves_no_task_waiting
             await eventually(lambda: asyncio.all_tasks() <= tasks_before)
         finally:
             gc.enable()
+        # The client survives the first collection if its thread was just delivering a reply.
+        await eventually(lambda: gc.collect() >= 0 and set(threading.enumerate()) <= threads_before)
 
     asyncio.run(asyncio.wait_for(main(), WAIT_S))
 

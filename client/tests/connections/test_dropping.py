@@ -20,6 +20,8 @@ from metastore.client.aio.driver_thread import THREAD_NAME
 from metastore.client.cluster.status_client import ask_statuses
 from metastore.transport.protocol.schema import Op
 
+ThreadCount = Callable[[str], int]
+
 
 def descriptors_count() -> int:
     return len(os.listdir("/proc/self/fd"))
@@ -32,11 +34,17 @@ def wait_for(condition: Callable[[], bool]) -> None:
         time.sleep(0.001)
 
 
-def has_thread(name: str) -> bool:
-    return any(thread.name.startswith(name) for thread in threading.enumerate())
+@pytest.fixture
+def threads() -> ThreadCount:
+    """Returns a function that counts the threads with a name. It ignores the threads that earlier
+    tests have left."""
+    before = set(threading.enumerate())
+    return lambda name: sum(thread.name == name for thread in set(threading.enumerate()) - before)
 
 
-def test_a_garbage_collected_client_releases_its_file_descriptors_and_threads(cluster: Any) -> None:
+def test_a_garbage_collected_client_releases_its_file_descriptors_and_threads(
+    cluster: Any, threads: ThreadCount
+) -> None:
     cluster.answers[Op.LEASE_GRANT] = [0, 3, 0xABCDEF, 60]
     cluster.answers[Op.LEASE_KEEP_ALIVE] = [0, 3, 60]
 
@@ -63,7 +71,7 @@ def test_a_garbage_collected_client_releases_its_file_descriptors_and_threads(cl
 
     with pytest.warns(ResourceWarning, match="tcp://.* was dropped without close"):
         drop_clients()
-    wait_for(lambda: not has_thread("metastore-lease-abcdef"))
+    wait_for(lambda: not threads("metastore-lease-abcdef"))
 
 
 def test_the_garbage_collector_leaves_the_sockets_of_a_dropped_client_to_the_client(
@@ -100,14 +108,16 @@ def test_a_dropped_client_closes_its_sockets_even_if_warnings_are_errors(cluster
     wait_for(lambda: not cluster.sessions)
 
 
-def test_a_dropped_asyncio_client_ends_its_thread_even_if_warnings_are_errors(cluster: Any) -> None:
+def test_a_dropped_asyncio_client_ends_its_thread_even_if_warnings_are_errors(
+    cluster: Any, threads: ThreadCount
+) -> None:
     async def main() -> None:
         client = aio.Client(cluster.leader.client_address)
         await client.watch("a").get(0.0)
-        assert has_thread(THREAD_NAME)
+        assert threads(THREAD_NAME)
         with warnings.catch_warnings(action="error"), pytest.raises(ResourceWarning):
             client._bridge.__del__()
-        await asyncio.to_thread(wait_for, lambda: not has_thread(THREAD_NAME))
+        await asyncio.to_thread(wait_for, lambda: not threads(THREAD_NAME))
 
     asyncio.run(main())
 
@@ -128,26 +138,26 @@ def test_status_requests_close_their_sockets_if_a_later_one_gets_no_socket(clust
         assert not list(context._sockets)
 
 
-def test_the_pipeline_thread_ends_after_the_last_request_or_with_the_client(cluster: Any) -> None:
+def test_the_pipeline_thread_ends_after_the_last_request_or_with_the_client(
+    cluster: Any, threads: ThreadCount
+) -> None:
     with Client(cluster.leader.client_address) as client:
         for _ in range(2):
             assert client.pipeline().put("a", "1").result()
-            wait_for(lambda: not has_thread("metastore-pipeline"))
+            wait_for(lambda: not threads("metastore-pipeline"))
         cluster.leader.default_act = "ignore"
         client.pipeline().put("a", "1")
-        assert has_thread("metastore-pipeline")
-    wait_for(lambda: not has_thread("metastore-pipeline"))
+        assert threads("metastore-pipeline")
+    wait_for(lambda: not threads("metastore-pipeline"))
 
 
-def test_all_pipelines_of_a_client_share_one_thread(cluster: Any) -> None:
+def test_all_pipelines_of_a_client_share_one_thread(cluster: Any, threads: ThreadCount) -> None:
     cluster.leader.default_act = "ignore"
-    wait_for(lambda: not has_thread("metastore-pipeline"))
     with Client(cluster.leader.client_address) as client:
         pipelines = [client.pipeline() for _ in range(3)]
         for pipeline in pipelines * 3:
             pipeline.put("a", "1")
-        names = [thread.name for thread in threading.enumerate()]
-        assert names.count("metastore-pipeline") == 1
+        assert threads("metastore-pipeline") == 1
 
 
 def test_a_watch_works_without_another_reference_to_its_client(cluster: Any) -> None:
@@ -157,7 +167,9 @@ def test_a_watch_works_without_another_reference_to_its_client(cluster: Any) -> 
     assert watch.trouble == ""
 
 
-def test_a_garbage_collected_asyncio_client_with_a_lease_ends_its_thread(cluster: Any) -> None:
+def test_a_garbage_collected_asyncio_client_with_a_lease_ends_its_thread(
+    cluster: Any, threads: ThreadCount
+) -> None:
     cluster.answers[Op.LEASE_GRANT] = [0, 3, 7, 3]
 
     async def use() -> None:
@@ -168,7 +180,7 @@ def test_a_garbage_collected_asyncio_client_with_a_lease_ends_its_thread(cluster
     async def main() -> None:
         await use()
         # Repeated, because the thread may still refer to the client while it delivers a reply.
-        while has_thread(THREAD_NAME):
+        while threads(THREAD_NAME):
             gc.collect()
             await asyncio.sleep(0.001)
 

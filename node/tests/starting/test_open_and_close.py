@@ -88,10 +88,11 @@ def test_repeated_starts_and_stops_of_a_node_leak_no_descriptors_or_threads(
 ) -> None:
     settings = settings_of(tmp_path, has_keys=has_keys)
     run_until_it_asks_for_votes(settings, monkeypatch)
-    before = open_descriptors(), threading.active_count()
+    descriptors, threads = open_descriptors(), set(threading.enumerate())
     for _ in range(TIMES):
         run_until_it_asks_for_votes(settings, monkeypatch)
-    assert (open_descriptors(), threading.active_count()) == before
+    assert open_descriptors() <= descriptors  # those of earlier tests can be closed meanwhile
+    assert set(threading.enumerate()) <= threads
 
 
 @pytest.mark.parametrize("name", SOCKETS)
@@ -100,10 +101,11 @@ def test_a_start_that_fails_at_a_used_port_leaks_no_descriptors_or_threads(
 ) -> None:
     settings = settings_of(tmp_path, has_keys=True)
     run_until_it_asks_for_votes(settings, monkeypatch)
-    before = open_descriptors(), threading.active_count()
+    descriptors, threads = open_descriptors(), set(threading.enumerate())
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"tcp://127.0.0.1:{taken.getsockname()[1]}"
         blocked = replace(settings, **{f"{name}_bind": address})  # type: ignore[arg-type]
         with pytest.raises(BindFailed), loop_of(blocked):
             pytest.fail("the node started")
-    assert (open_descriptors(), threading.active_count()) == before
+    assert open_descriptors() <= descriptors  # those of earlier tests can be closed meanwhile
+    assert set(threading.enumerate()) <= threads
