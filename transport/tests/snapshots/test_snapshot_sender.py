@@ -3,6 +3,7 @@
 import contextlib
 import os
 import queue
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -18,7 +19,7 @@ from metastore.transport.snapshots.snapshot_frames import (
     decode_sender_frame,
     encode_body,
 )
-from metastore.transport.snapshots.snapshot_receiver import SnapshotSender
+from metastore.transport.snapshots.snapshot_receiver import SnapshotReceiver, SnapshotSender
 
 META = {"index": 7, "term": 2, "configuration": b"\x01\x02"}
 CHUNK = limits.SNAPSHOT_CHUNK_BYTES
@@ -60,11 +61,16 @@ def test_a_file_arrives_whole_with_its_meta_and_its_sender(
 
 
 def test_a_transfer_waits_for_a_receiver_that_is_not_there_yet(
-    open_receiver: Any, sender: SnapshotSender, source: Path, eventually: Any
+    open_receiver: Any, sender: SnapshotSender, source: Path, eventually: Any, monkeypatch: Any
 ) -> None:
     absent = open_receiver()
     absent.server.close()
     outcome = send(sender, absent.server.address, source)
+    # A receiver listens before it gets the members, and would decline the waiting offer until then.
+    has_members, serve = threading.Event(), SnapshotReceiver._serve
+    monkeypatch.setattr(
+        SnapshotReceiver, "_serve", lambda self: has_members.wait(WAIT_S) and serve(self)
+    )
 
     def open_or_none() -> Any:
         with contextlib.suppress(BindFailed):  # libzmq gives up a port in the background
@@ -72,6 +78,7 @@ def test_a_transfer_waits_for_a_receiver_that_is_not_there_yet(
         return None
 
     present = eventually(open_or_none)
+    has_members.set()
     assert outcome.get(timeout=WAIT_S) == (True, "")
     assert present.arrived.get(timeout=WAIT_S)[2].read_bytes() == CONTENT
 
