@@ -101,9 +101,8 @@ class HandshakeMonitor:
     """Reads the handshake events of all listening sockets on one thread.
 
     First call `watch` for each socket before it listens (CurveServer.watch does this), then
-    `start`. Close the sockets with close_router before you call `close`, because `close` uses a
-    socket that is still open, and sockets are not thread-safe. `died` is described in
-    socket_thread.py."""
+    `start`. Close the sockets with close_router before you call `close`. Otherwise, `close` would
+    change a socket that another thread still uses. `died` is described in socket_thread.py."""
 
     def __init__(self, context: Context, died: Died) -> None:
         self._context = context
