@@ -135,7 +135,7 @@ class _Examination:
             elif (count := self._entries_missing_since_start(answer)) > OLD_ENTRIES_MAX:
                 yield Problem(
                     f"node {node_id} is catching up, and lacks {count} entries",
-                    "wait until it has caught up, before you stop another node",
+                    "wait until it has caught up before you stop another node",
                 )
         for node_id in sorted(self._silent_s.keys() - self._answers.keys()):
             yield self._missing(node_id, {})  # the caller did not ask this member
