@@ -1,10 +1,9 @@
 """Opening and closing a node again and again in one process leaves nothing open (H5)."""
 
-import os
 import socket
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -78,8 +77,14 @@ def run_until_it_asks_for_votes(settings: Settings, monkeypatch: pytest.MonkeyPa
         assert loop.run() is ExitCode.OK
 
 
-def open_descriptors() -> int:
-    return len(os.listdir("/proc/self/fd"))
+def open_descriptors() -> set[tuple[str, str]]:
+    """Returns the number and the target of each descriptor. A count would miss a leak if a
+    descriptor of an earlier test is closed meanwhile."""
+    found = set()
+    for path in list(Path("/proc/self/fd").iterdir()):
+        with suppress(FileNotFoundError):  # the descriptor that listed the directory
+            found.add((path.name, str(path.readlink())))
+    return found
 
 
 @pytest.mark.parametrize("has_keys", [False, True], ids=["without keys", "with keys"])
@@ -91,7 +96,7 @@ def test_repeated_starts_and_stops_of_a_node_leak_no_descriptors_or_threads(
     descriptors, threads = open_descriptors(), set(threading.enumerate())
     for _ in range(TIMES):
         run_until_it_asks_for_votes(settings, monkeypatch)
-    assert open_descriptors() <= descriptors  # those of earlier tests can be closed meanwhile
+    assert open_descriptors() <= descriptors
     assert set(threading.enumerate()) <= threads
 
 
@@ -107,5 +112,5 @@ def test_a_start_that_fails_at_a_used_port_leaks_no_descriptors_or_threads(
         blocked = replace(settings, **{f"{name}_bind": address})  # type: ignore[arg-type]
         with pytest.raises(BindFailed), loop_of(blocked):
             pytest.fail("the node started")
-    assert open_descriptors() <= descriptors  # those of earlier tests can be closed meanwhile
+    assert open_descriptors() <= descriptors
     assert set(threading.enumerate()) <= threads
