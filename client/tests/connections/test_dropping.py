@@ -18,6 +18,7 @@ from watching_clients import WAIT_S
 from metastore.client import Client, aio
 from metastore.client.aio.driver_thread import THREAD_NAME
 from metastore.client.cluster.status_client import ask_statuses
+from metastore.client.errors import ClientClosed
 from metastore.transport.protocol.schema import Op
 
 ThreadCount = Callable[[str], int]
@@ -120,6 +121,21 @@ def test_a_dropped_asyncio_client_ends_its_thread_even_if_warnings_are_errors(
         await asyncio.to_thread(wait_for, lambda: not threads(THREAD_NAME))
 
     asyncio.run(main())
+
+
+def test_a_dropped_asyncio_client_refuses_calls(cluster: Any, threads: ThreadCount) -> None:
+    """The garbage collector can finalize a lock after its client. The lock then makes a call."""
+
+    async def main() -> None:
+        client = aio.Client(cluster.leader.client_address)
+        await client.watch("a").get(0.0)
+        with pytest.warns(ResourceWarning):
+            client._bridge.__del__()
+        await asyncio.to_thread(wait_for, lambda: not threads(THREAD_NAME))
+        with pytest.raises(ClientClosed):
+            await client.put("a", "1")
+
+    asyncio.run(asyncio.wait_for(main(), WAIT_S))
 
 
 def test_a_client_can_be_closed_after_the_program_destroyed_its_context(cluster: Any) -> None:

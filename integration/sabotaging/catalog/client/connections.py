@@ -364,4 +364,42 @@ CONNECTIONS: tuple[Fault, ...] = (
         caught_by="client/tests/connections/test_dropping.py::"
         "test_a_client_can_be_closed_after_the_program_destroyed_its_context",
     ),
+    Fault(
+        name="a dropped asyncio client warns before it stops its thread",
+        file="client/aio/bridge.py",
+        before="self._driving.drop()",
+        after='warnings.warn("dropped", ResourceWarning); self._driving.drop()',
+        breaks="If warnings are errors, the thread and its connections remain.",
+        caught_by="client/tests/connections/test_dropping.py::"
+        "test_a_dropped_asyncio_client_ends_its_thread_even_if_warnings_are_errors",
+    ),
+    Fault(
+        name="a dropped client warns before it closes its sockets",
+        file="client/connections/driver.py",
+        inside="Driver.__del__",
+        before="self._end()",
+        after='warnings.warn("dropped", ResourceWarning); self._end()',
+        breaks="If warnings are errors, the connections and the session remain.",
+        caught_by="client/tests/connections/test_dropping.py::"
+        "test_a_dropped_client_closes_its_sockets_even_if_warnings_are_errors",
+    ),
+    Fault(
+        name="a dropped asyncio client still accepts calls",
+        file="client/aio/bridge.py",
+        inside="Bridge.__del__",
+        before="self._is_closed = True",
+        breaks="A lock that was dropped with the client waits for a reply without end.",
+        caught_by="client/tests/connections/test_dropping.py::"
+        "test_a_dropped_asyncio_client_refuses_calls",
+    ),
+    Fault(
+        name="status forgets the known address of a restored member",
+        file="client/command/cluster/cluster_view.py",
+        before='members = {node_id: found or addresses.get(node_id, "") '
+        "for node_id, found in members.items()}",
+        after="pass",
+        breaks="The advice is to add an address that the settings already contain.",
+        caught_by="client/tests/command/test_commands.py::"
+        "test_status_keeps_the_known_address_of_a_stopped_member_that_has_registered_none",
+    ),
 )
