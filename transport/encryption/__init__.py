@@ -2,7 +2,7 @@
 
 curve_keys         key files, and the encryption options of a socket
 zap                checks the key of each new connection
-certificates       the end of a TLS certificate
+certificates       when a TLS certificate expires
 handshake_monitor  counts connections that fail before they send a key
 tls                the certificates of servers for HTTP and gRPC
 """

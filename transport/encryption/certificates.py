@@ -1,4 +1,4 @@
-"""The end of the validity of TLS certificates, for warnings in time."""
+"""Reads when a TLS certificate expires, so that a warning can be given before that."""
 
 from datetime import datetime
 from importlib.util import find_spec
