@@ -92,8 +92,10 @@ class Words:
     def normalize(self, text: str, command: Sequence[str] = ()) -> str:
         if any(word in command for word in _UNORDERED):
             text = self._sorted(text)
-        text = "\n".join(_log_line(line) for line in text.split("\n"))
-        text = self._names(text)
+        lines = [_log_line(line) for line in text.split("\n")]
+        # etcdctl logs this line while another goroutine logs the end of the download.
+        lines.sort(key=lambda line: '"msg": "fetching snapshot"' not in line)
+        text = self._names("\n".join(lines))
         if "hashkv" in command:
             found = list(dict.fromkeys(_HASH.findall(text)))
             text = _HASH.sub(lambda at: f"HASH {found.index(at[0])}", text)
