@@ -1,6 +1,7 @@
 """The examples of the guides do what the guides say, against three real nodes."""
 
 import fnmatch
+import gc
 import os
 import re
 import shlex
@@ -16,6 +17,15 @@ from shared_cluster import SharedCluster
 
 GUIDE = Path(__file__).resolve().parents[2] / "docs" / "guide"
 ENDPOINTS = 'endpoints = ["tcp://127.0.0.1:7002"]'
+
+
+@pytest.fixture(autouse=True)
+def small_heap() -> Iterator[None]:
+    """Hides the objects of the test runner from the garbage collector. On a busy machine, one
+    collection of them can take longer than the default timeout, which the examples use."""
+    gc.freeze()
+    yield
+    gc.unfreeze()
 
 
 def blocks(page: str, language: str) -> Iterator[tuple[int, str]]:
