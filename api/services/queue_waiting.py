@@ -30,7 +30,7 @@ from metastore.client.watches.watch import Event
 from metastore.transport import clock
 from metastore.transport.protocol import validation
 from metastore.transport.protocol.schema import COMPACTED, Operation
-from metastore.transport.protocol.watch_frames import WatchEvent
+from metastore.transport.protocol.watch_frames import WatchEvent, WatchFlag
 
 LEASE_TTL_S = 60  # of the lease for a caller that has none; this lease is not kept alive
 
@@ -79,7 +79,7 @@ class LinkWatch:
         self._news = asyncio.Event()
         self._unread: deque[WatchEvent] = deque()
         self._watches = [
-            link.follow_watch(key, range_end, start_revision, 0, self._news.set)
+            link.follow_watch(key, range_end, start_revision, WatchFlag.CURRENT, self._news.set)
             for key, range_end in ranges
         ]
 

@@ -5,7 +5,7 @@ thread-safe. No method blocks.
 """
 
 import itertools
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from metastore.client.connections import error_mapping
 from metastore.client.connections.client_keys import ClientSecurity
@@ -137,7 +137,7 @@ class ConnectionPool:
     def _detour_or_none(self, now: float) -> Connection | None:
         detour = self._detour
         if detour is None or detour.is_silent(now):
-            detour = self.any_or_none(now, self._avoided)
+            detour = self.any_or_none(now, [self._avoided])
         if detour is None:
             self.discovery.leader_id = 0
             self.ask_everyone(now)
@@ -156,13 +156,14 @@ class ConnectionPool:
         self._avoided = ""
         self.discovery.is_detouring = False
 
-    def any_or_none(self, now: float, avoided: str = "") -> Connection | None:
+    def any_or_none(self, now: float, avoided: Sequence[str] = ()) -> Connection | None:
         """Returns the connection to the first endpoint that answers and has data, in the order
-        given by the program. Tries the `avoided` endpoint last."""
+        given by the program. Tries the `avoided` endpoints last, in their order."""
         endpoints = list(self.discovery.endpoints())
-        if avoided in endpoints:
-            endpoints.remove(avoided)
-            endpoints.append(avoided)
+        for endpoint in avoided:
+            if endpoint in endpoints:
+                endpoints.remove(endpoint)
+                endpoints.append(endpoint)
         for endpoint in endpoints:
             connection = self.connection_or_none(endpoint, now)
             if connection is None or connection.is_silent(now):

@@ -8,7 +8,7 @@ Threads that only add calls wake the driving thread. One lock protects all state
 releases the lock while it waits for the connections.
 
 A pipeline adds calls for which no thread waits yet. `attend` drives them in the background while
-the program does something else.
+the program does something else. It also completes the move of a watch that no thread waits for.
 """
 
 import os
@@ -85,25 +85,30 @@ class Driver:
         self._check_caller()
         with self._lock:
             self._check_open()
-            if not self._is_attended:
-                # At the end of the process, no thread can start. Then the waiting threads drive.
-                with suppress(RuntimeError):
-                    self._environment.repeat(self.attend, ATTEND_S)
-                    self._is_attended = True
+            self._start_attending()
             self._pipelined_count += 1
             call.on_done = self._on_pipelined_done
             self._router.parked.append(call)
+
+    def _start_attending(self) -> None:
+        if not self._is_attended:
+            # At the end of the process, no thread can start. Then the waiting threads drive.
+            with suppress(RuntimeError):
+                self._environment.repeat(self.attend, ATTEND_S)
+                self._is_attended = True
 
     def _on_pipelined_done(self) -> None:
         self._pipelined_count -= 1
 
     def attend(self) -> bool:
-        """Does one turn for the calls of pipelines if no thread has done one recently. Returns
-        False if all these calls have ended, so that the background can stop."""
+        """Does one turn for pipelines and moving watches if no thread has done one recently.
+        Returns False if there are none left, so that the background can stop."""
         has_calls = False
         with self._lock:
             try:
-                if self._pipelined_count and not self.is_closed:
+                if (
+                    self._pipelined_count or self._router.watching.is_moving
+                ) and not self.is_closed:
                     if not self._is_driven and self.now() - self._turned_at >= ATTEND_S:
                         self._drive_once(0.0)
                     elif self._is_driven and self._router.parked:
@@ -147,6 +152,8 @@ class Driver:
             self._check_open()
             if not self._is_driven:
                 self._drive_once(0.0)
+            if self._router.watching.is_moving:
+                self._start_attending()  # a move takes several turns
 
     def wait(self, is_done: Predicate, deadline: float, *, asks: bool = False) -> bool:
         """Waits until `is_done` returns True. Returns False if the deadline passes first. The

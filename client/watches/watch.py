@@ -1,6 +1,7 @@
 """Watches: deliver every change of a key or a range once and in order, from any node.
 
-If the node of a watch fails, the watch continues on another node. The reader only notices a pause.
+If the node of a watch fails or loses its leader, the watch continues on another node. The reader
+only notices a pause, during which `is_current` is False.
 A watch has no thread of its own. The client receives events while any thread waits on the client.
 The node pauses while too many events are unread.
 """
@@ -9,12 +10,13 @@ import math
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Literal
 
 from metastore.client.arguments import check_number, check_timeout
 from metastore.client.connections.driver import Driver
-from metastore.client.errors import InvalidRequest, Unavailable
+from metastore.client.errors import ClientClosed, InvalidRequest, Unavailable
 from metastore.client.keys import key_range
 from metastore.client.process_bound import ProcessBound
 from metastore.client.recipes.coroutine_runner import run, run_each
@@ -62,6 +64,13 @@ class Reader(ProcessBound, ABC):
     def trouble(self) -> str:
         """The reason why no node serves the watch at the moment, or "" if a node serves it."""
         return "" if self._stream.is_answered else self._stream.trouble
+
+    @property
+    def is_current(self) -> bool:
+        """True while a node that follows the cluster serves the watch. Becomes False a few election
+        timeouts after the node has lost its leader, until another node has sent the missed changes.
+        Also False after the end of the watch."""
+        return self._stream.is_current
 
     @abstractmethod
     async def _next_batch_or_none(self, deadline: float) -> Batch | None:
@@ -122,6 +131,12 @@ class Watch(Reader):
     def __init__(self, driver: Driver, stream: WatchState) -> None:
         super().__init__(stream, driver.now)
         self._driver = driver
+
+    @property
+    def is_current(self) -> bool:
+        with suppress(ClientClosed):
+            self._driver.pump()  # no thread may have received the news of the node yet
+        return super().is_current
 
     def get(self, timeout_s: float | None = None) -> Event | None:
         """Returns the next event. Returns None if there is no event within `timeout_s` seconds or
@@ -219,6 +234,7 @@ def make_stream(
     if end and end != b"\0" and end <= start:
         raise InvalidRequest("range_end must be greater than key, or the range is empty")
     flags = bool(prev_kv) * WatchFlag.PREV_KV | bool(progress) * WatchFlag.PROGRESS
+    flags |= WatchFlag.CURRENT
     for name in [filters] if isinstance(filters, str) else filters:
         if name not in FILTERS:
             raise InvalidRequest(f"filters must be of {', '.join(FILTERS)}, not {name!r}")

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Sequence
 from metastore.client.connections import error_mapping
 from metastore.client.connections.connection import Connection
 from metastore.client.connections.connection_pool import ConnectionPool
+from metastore.client.connections.discovery import LOG
 from metastore.client.connections.pending_request import PendingRequest
 from metastore.client.errors import Compacted, MetastoreError, Unavailable
 from metastore.client.watches.watch_state import Batch, WatchState
@@ -19,7 +20,8 @@ from metastore.transport.protocol.watch_frames import Canceled, Events, Watched,
 
 # Seconds without a frame for a watch; a node sends a progress notification every 5 s.
 SILENCE_S_MAX = 12.0
-RETRY_S = 0.2  # seconds until the next attempt after a node has ended a watch
+RETRY_S = 0.2  # seconds until the next attempt after all nodes have ended a watch
+MOVE_S_MAX = 2.0  # seconds without a node after which the log reports a watch
 # Seconds that a call waits for an earlier watch. In this time, the client replaces a stopped node.
 DELAY_S_MAX = 2.0
 
@@ -34,6 +36,9 @@ class WatchManager:
         self._unsettled: dict[WatchState, None] = {}  # watches that no node serves
         # Watches with a number that no node has accepted yet, in the order of their numbers.
         self._beginning: dict[WatchState, None] = {}
+        # Watches that have lost their node and have no other one yet, and since when; oldest first.
+        self._moving: dict[WatchState, float] = {}
+        self._is_outage_logged = False
         # The last event list, encoded and decoded.
         self._decoded: tuple[bytes, Sequence[WatchEvent]] = (b"", ())
         nodes.on_cluster_replaced = self._on_cluster_replaced
@@ -42,6 +47,11 @@ class WatchManager:
     def is_unsettled(self) -> bool:
         """True if there is a watch without a node."""
         return bool(self._unsettled)
+
+    @property
+    def is_moving(self) -> bool:
+        """True if a watch has lost its node, and no other node has accepted it yet."""
+        return bool(self._moving or self._unsettled)
 
     def _on_cluster_replaced(self) -> None:
         """Marks all accepted watches as outdated, because their revisions belong to the history of
@@ -112,7 +122,14 @@ class WatchManager:
 
     def resume(self, now: float) -> None:
         """Assigns each watch without a node to a node."""
+        if self._moving and not self._is_outage_logged:
+            stream, since = next(iter(self._moving.items()))
+            if now - since > MOVE_S_MAX:
+                self._is_outage_logged = True
+                LOG.warning("watches and mirrors are not current: reason=%s", stream.trouble)
         for stream in list(self._unsettled):
+            if stream.is_created:
+                self._moving.setdefault(stream, now)
             if stream.retry_at > now:
                 continue
             if self._nodes.refusal is not None:
@@ -141,11 +158,7 @@ class WatchManager:
             text = "the cluster was restored from a backup; read the present state, and watch again"
             self._fail(stream, Compacted(text, frame.revision))
         elif isinstance(frame, Watched):
-            self._beginning.pop(stream, None)
-            stream.on_watched(frame)
-            if stream.wants_sign:  # the previous node has got the request, but has not answered it
-                notice = watch_frames.encode_progress_request(frame.request_id)
-                connection.queue_notice(notice)
+            self._on_watched(connection, stream, frame)
         elif isinstance(frame, Events):
             self._give_credit(stream, stream.on_events(frame, self._events_of(frame)))
         else:
@@ -155,7 +168,26 @@ class WatchManager:
                 text += str(frame.compact_revision)
                 self._fail(stream, Compacted(text, frame.compact_revision))
             else:
-                self._detach(stream, f"{connection.endpoint}: {frame.reason}", now + RETRY_S)
+                self._on_refused(stream, f"{connection.endpoint}: {frame.reason}", now)
+
+    def _on_watched(self, connection: Connection, stream: WatchState, frame: Watched) -> None:
+        self._beginning.pop(stream, None)
+        self._moving.pop(stream, None)
+        stream.on_watched(frame)
+        # The previous node may have left a request unanswered. After a move, the reply also shows
+        # that the watch has caught up.
+        if stream.wants_sign or stream.is_catching_up:
+            connection.queue_notice(watch_frames.encode_progress_request(frame.request_id))
+        if self._is_outage_logged and not self._moving:
+            self._is_outage_logged = False
+            # A warning, so that every log with the start of the outage also contains its end.
+            LOG.warning("watches and mirrors are current again: endpoint=%s", connection.endpoint)
+
+    def _on_refused(self, stream: WatchState, trouble: str, now: float) -> None:
+        """Tries the next node. There is no pause until all nodes have refused, because each new
+        watch may begin at a node that is cut off."""
+        untried = set(self._nodes.discovery.endpoints()) - {stream.endpoint, *stream.avoided}
+        self._detach(stream, trouble, 0.0 if untried else now + RETRY_S)
 
     def on_failure(self, connection: Connection, failure: envelope.Error, now: float) -> bool:
         """Processes the error reply of a node if it belongs to a watch. Returns False if it does
@@ -165,7 +197,7 @@ class WatchManager:
             return False
         text = f"{connection.endpoint}: {failure.message or failure.code}"
         if failure.code in (ErrorCode.NOT_LEADER, ErrorCode.UNAVAILABLE):
-            self._detach(stream, text, now + RETRY_S)
+            self._on_refused(stream, text, now)
         else:
             self._fail(stream, error_mapping.refusal(failure.code, text))
         return True
@@ -199,7 +231,7 @@ class WatchManager:
 
     def _fail(self, stream: WatchState, error: MetastoreError) -> None:
         stream.error = error
-        stream.endpoint = ""
+        stream.endpoint, stream.is_answered = "", False
         self._forget(stream)
         stream.notify()
 
@@ -210,6 +242,7 @@ class WatchManager:
     def _forget(self, stream: WatchState) -> None:
         self._streams.pop(stream, None)
         self._unsettled.pop(stream, None)
+        self._moving.pop(stream, None)
         self._beginning.pop(stream, None)
 
     def _events_of(self, frame: Events) -> Sequence[WatchEvent]:

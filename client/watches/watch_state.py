@@ -44,7 +44,9 @@ class WatchState:
         self.error: MetastoreError | None = None  # raised after the batches that have arrived
         self.endpoint = ""
         self.request_id = 0  # the request id on the connection to `endpoint`
-        self.avoided = ""  # the last endpoint that failed to serve the watch
+        # The endpoints that failed to serve the watch, the latest one last. Several nodes can be
+        # cut off together, so the watch must get to every node in turn.
+        self.avoided: list[str] = []
         self.retry_at = 0.0  # the earliest time of the next attempt, in seconds of `now()`
         self.heard_at = 0.0  # when the last frame of this watch arrived
         self.trouble = "no node has been reached yet"
@@ -57,6 +59,16 @@ class WatchState:
         self._credit_owed = 0
         self._lent_count = 0  # batches that were lent and not given back yet
         self.wants_sign = False  # whether the next progress notification is delivered
+        self._missed_revision = 0  # the revision of the node to which the watch has moved
+
+    @property
+    def is_current(self) -> bool:
+        """True if a node serves the watch, and has sent the changes that it missed meanwhile."""
+        return self.is_answered and not (self.is_closed or self.is_catching_up)
+
+    @property
+    def is_catching_up(self) -> bool:
+        return self.next_revision <= self._missed_revision
 
     def anew(self) -> "WatchState":
         """Returns a stream that has not been opened yet. The new stream begins with the first
@@ -80,11 +92,14 @@ class WatchState:
     def detach(self, trouble: str, retry_at: float) -> None:
         """Removes the watch from its endpoint. `trouble` is the reason, and `retry_at` is the
         earliest time of the next attempt."""
-        self.avoided, self.endpoint, self.request_id = self.endpoint, "", 0
+        self.avoided = [*(other for other in self.avoided if other != self.endpoint), self.endpoint]
+        self.endpoint, self.request_id = "", 0
         self.trouble, self.retry_at = trouble, retry_at
         self.is_answered = False
 
     def on_watched(self, frame: watch_frames.Watched) -> None:
+        if self.is_created and self._flags & WatchFlag.CURRENT:
+            self._missed_revision = frame.revision
         self.is_created = self.is_answered = True
         self.accepted_revision = frame.revision
         self.trouble = ""

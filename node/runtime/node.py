@@ -44,6 +44,7 @@ from metastore.node.runtime.ticks import Ticks
 from metastore.node.runtime.voting_rules import FormerLease, LoneVoter, LostTail
 from metastore.node.services.leader_tasks import LeaderTasks
 from metastore.node.services.lease_clock import LeaseClock
+from metastore.node.services.staleness import Staleness
 from metastore.node.services.watch_service import WatchService
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.identity import Identity, NotYetJoined
@@ -258,6 +259,7 @@ class Node:
         self.readiness = Readiness(
             core, self.store, self.members, asker + b"start/", settings.election_timeout_ticks
         )
+        self.staleness = Staleness(core, self.store, lambda: self.watches.count > 0, asker + b"w/")
         self.requests = RequestHandler(
             core,
             self.reads,
@@ -376,6 +378,7 @@ class Node:
 
     def on_read_index(self, context: bytes, read_index: int) -> None:
         self.readiness.confirm(context, read_index)
+        self.staleness.confirm(context, read_index)
 
     def send_messages(self) -> None:
         if self.round_trips.is_due:
@@ -409,6 +412,8 @@ class Node:
         is_stopping = self.requests.is_stopping
         self.leader_tasks.on_tick(is_stopping=is_stopping)
         self.checker.on_tick(is_stopping=is_stopping)
+        self.staleness.on_tick()
+        self.watches.set_stale(self.staleness.reason)
         self.watches.tick()
         self.follower_reports.on_tick()
         self.members.on_tick()

@@ -2,6 +2,7 @@
 
 watch_service      serves the watches of this node's clients
 watch_connections  records which clients have room for more events
+staleness          detects that this node no longer gets the changes of its cluster
 lease_clock        measures the remaining time of each lease
 leader_proposals   proposes entries that no client requested
 leader_tasks       proposes lease expiry, the quota alarm and compaction

@@ -36,12 +36,20 @@ class WatchClient:
 class OwnedWatch:
     """A watch of one client, with the request id that the client chose."""
 
-    __slots__ = ("client", "had_traffic", "request_id", "wants_progress", "watch")
+    __slots__ = (
+        "client",
+        "had_traffic",
+        "needs_current",
+        "request_id",
+        "wants_progress",
+        "watch",
+    )
 
     watch: Watch
 
-    def __init__(self, client: WatchClient, request_id: int) -> None:
+    def __init__(self, client: WatchClient, request_id: int, needs_current: bool) -> None:
         self.client = client
+        self.needs_current = needs_current
         self.request_id = request_id
         self.wants_progress = False
         self.had_traffic = False  # since the last progress notification

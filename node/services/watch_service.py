@@ -70,6 +70,7 @@ class WatchService:
         self._ticks = 0
         self._range_bytes = 0
         self._refusal_reason = ""
+        self._stale_reason = ""
         self.table = WatchTable()
         self._clients = WatchClients(reply, self._on_client_removed)
 
@@ -117,15 +118,17 @@ class WatchService:
             self._clients.answer(client, error)
             return
         watched = normal_range_or_none(frame.key, frame.range_end)
-        if self._refusal_reason or watched is None or self._is_full(client, watched):
-            reason = self._refusal_reason or (EMPTY_RANGE if watched is None else TOO_MANY)
+        needs_current = bool(frame.flags & WatchFlag.CURRENT)
+        refusal = self._refusal_reason or (self._stale_reason if needs_current else "")
+        if refusal or watched is None or self._is_full(client, watched):
+            reason = refusal or (EMPTY_RANGE if watched is None else TOO_MANY)
             self._clients.answer(client, encode_canceled(request_id, 0, reason))
             self._clients.forget_if_idle(client)
             return
         if not self.count:
             self._start_collecting()
         start = frame.start_revision or self._store.revision + 1
-        owned = OwnedWatch(client, request_id)
+        owned = OwnedWatch(client, request_id, needs_current)
         credit = min(CREDIT_MAX, frame.credit)
         owned.watch = self.table.add(owned, watched, _view(frame.flags), start, credit)
         client.watches[request_id] = owned
@@ -280,6 +283,16 @@ class WatchService:
         self._refusal_reason = reason
         if reason:
             self.cancel_denied(lambda identity, key, range_end: reason)
+
+    def set_stale(self, reason: str) -> None:
+        """Ends the watches with the flag CURRENT and refuses new ones, with this reason. A call
+        with "" allows them again."""
+        was_stale, self._stale_reason = bool(self._stale_reason), reason
+        if reason and not was_stale:
+            for client in self._clients:
+                for owned in list(client.watches.values()):
+                    if owned.needs_current:
+                        self._cancel(owned, reason=reason)
 
     def _on_client_removed(self, client: WatchClient) -> None:
         while client.watches:

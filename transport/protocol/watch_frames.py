@@ -44,11 +44,10 @@ class WatchFlag(IntFlag):
     NO_DELETE = 4
     PROGRESS = 8  # the client passes progress reports on to its user
     FRAGMENT = 16  # a revision that is too large for one frame may be split into several
+    CURRENT = 32  # a node that no longer gets the changes of its cluster ends or refuses the watch
 
 
-ALL_FLAGS = int(WatchFlag.PREV_KV | WatchFlag.NO_PUT | WatchFlag.NO_DELETE) | int(
-    WatchFlag.PROGRESS | WatchFlag.FRAGMENT
-)
+ALL_FLAGS = sum(map(int, WatchFlag))
 
 
 class Watch(NamedTuple):

@@ -46,10 +46,11 @@ def test_the_options_of_a_watch_are_sent_to_the_node(cluster: Any) -> None:
         client.watch("a/", prefix=True, start_revision=7, filters="put", prev_kv=True).close()
         client.watch("a", "b", filters=["delete"], progress=True).close()
     first, second = watches(cluster.leader)
+    always = WatchFlag.FRAGMENT | WatchFlag.CURRENT
     assert first[1:4] == (b"a/", b"a0", 7)
-    assert first.flags == WatchFlag.PREV_KV | WatchFlag.NO_PUT | WatchFlag.FRAGMENT
+    assert first.flags == WatchFlag.PREV_KV | WatchFlag.NO_PUT | always
     assert second[1:4] == (b"a", b"b", 0)
-    assert second.flags == WatchFlag.NO_DELETE | WatchFlag.PROGRESS | WatchFlag.FRAGMENT
+    assert second.flags == WatchFlag.NO_DELETE | WatchFlag.PROGRESS | always
     assert second.credit == watch_state.CREDIT_FRAMES
 
 

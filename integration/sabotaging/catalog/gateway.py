@@ -312,8 +312,8 @@ GATEWAY: tuple[Fault, ...] = (
     Fault(
         name="a progress request is lost with the connection",
         file="client/watches/watch_manager.py",
-        before="if stream.wants_sign:",
-        after="if False:",
+        before="if stream.wants_sign or stream.is_catching_up:",
+        after="if stream.is_catching_up:",
         breaks="After a failover, a progress request is answered late or never.",
         caught_by=(
             "client/tests/coordination/test_watch_revisions.py::"

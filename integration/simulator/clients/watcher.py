@@ -80,7 +80,8 @@ class Watcher(Agent):
         record = self.records[-1]
         start, end = prefix_range(record.prefix)
         next_revision = record.last + 1 if record.last else record.first
-        self._stream = stream = WatchState(start, end, next_revision, WatchFlag.PROGRESS)
+        flags = WatchFlag.PROGRESS | WatchFlag.CURRENT
+        self._stream = stream = WatchState(start, end, next_revision, flags)
         self.turning.on_turn = self._take
         self.turning.streams.add(stream)
         self.driver.open_stream(stream)

@@ -269,3 +269,18 @@ def test_a_connection_has_watches_until_the_last_one_ends(bench: Bench) -> None:
     assert bench.watching.has_watches(b"A")
     bench.watching.cancel_denied(lambda *_: "gone")
     assert not bench.watching.has_watches(b"A")
+
+
+def test_a_stale_node_ends_and_refuses_only_the_watches_that_must_be_current(bench: Bench) -> None:
+    """The watches of etcd clients lack the flag, because etcd serves them without a leader."""
+    bench.watch(1, flags=WatchFlag.CURRENT)
+    bench.watch(2)
+    bench.take()
+    bench.watching.set_stale("no leader")
+    bench.watch(3, flags=WatchFlag.CURRENT)
+    bench.watch(4)
+    ended = [("canceled", request_id, 0, "no leader") for request_id in (1, 3)]
+    assert bench.take() == [*ended, ("watched", 4, 1)]
+    bench.watching.set_stale("")
+    bench.watch(5, flags=WatchFlag.CURRENT)
+    assert bench.take() == [("watched", 5, 1)]

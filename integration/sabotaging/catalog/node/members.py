@@ -189,6 +189,28 @@ MEMBERS: tuple[Fault, ...] = (
         ),
     ),
     Fault(
+        name="a node that is cut off keeps its watches",
+        file="node/runtime/node.py",
+        before="self.watches.set_stale(self.staleness.reason)",
+        after="pass",
+        breaks="Mirrors keep old values, and a standby never becomes the leader.",
+        caught_by=(
+            "integration/clients/test_stale_watches.py::"
+            "test_a_watch_leaves_nodes_that_are_cut_off_and_misses_nothing"
+        ),
+    ),
+    Fault(
+        name="heartbeats alone prove that a node is current",
+        file="node/services/staleness.py",
+        before="elif not (self._has_watches() or self.reason):",
+        after="elif True:",
+        breaks="A watch stays on a node whose replies do not reach the leader.",
+        caught_by=(
+            "integration/clients/test_stale_watches.py::"
+            "test_a_watch_leaves_a_node_that_gets_heartbeats_but_cannot_reply"
+        ),
+    ),
+    Fault(
         name="a witness accepts watches",
         file="node/runtime/node.py",
         before='self.watches.refuse_all(self.fence.reason or (WITNESS if self.is_witness else ""))',
