@@ -72,6 +72,8 @@ if TYPE_CHECKING:
     from metastore.client.replicas.machine import StateMachine
     from metastore.client.replicas.replica import Replica
     from metastore.client.results import (
+        AddResult,
+        ClaimResult,
         DeleteResult,
         HashResult,
         KeyValue,
@@ -86,8 +88,10 @@ if TYPE_CHECKING:
 
 __all__ = [
     "ALL_KEYS",
+    "AddResult",
     "AnswerTooLarge",
     "Barrier",
+    "ClaimResult",
     "Client",
     "ClientClosed",
     "ClientMisused",

@@ -118,10 +118,17 @@ class Pipeline(ProcessBound):
         self._refuses_until = 0.0
 
     def put(
-        self, key: str | bytes, value: str | bytes, *, lease: ops.LeaseLike = None
+        self,
+        key: str | bytes,
+        value: str | bytes,
+        *,
+        lease: ops.LeaseLike = None,
+        ttl_s: int | None = None,
+        if_absent: bool = False,
     ) -> "Future[PutResult]":
         """Adds a request that stores a value, see Client.put."""
-        return self._add([ops.put(key, value, lease=lease)], decode_put)
+        operation = ops.put(key, value, lease=lease, ttl_s=ttl_s, if_absent=if_absent)
+        return self._add([operation], decode_put)
 
     def get(self, key: str | bytes, *, level: str = "linearizable") -> "Future[KeyValue | None]":
         """Adds a request that reads a key, see Client.get."""

@@ -6,6 +6,7 @@ Pure functions.
 from metastore.client.arguments import check_flag
 from metastore.client.arguments import to_bytes as to_bytes
 from metastore.client.errors import InvalidRequest
+from metastore.transport.protocol.schema import prefix_end
 
 ALL_KEYS = (b"\0", b"\0")
 """The range of the whole store: `client.range(*ALL_KEYS)`."""
@@ -17,10 +18,7 @@ def prefix_range(prefix: str | bytes) -> tuple[bytes, bytes]:
     prefix = to_bytes(prefix, "prefix")
     if not prefix:
         return ALL_KEYS
-    kept = prefix.rstrip(b"\xff")
-    # A prefix of only 0xff bytes has no successor: the range then ends with the last key there is.
-    range_end = kept[:-1] + bytes([kept[-1] + 1]) if kept else b"\0"
-    return prefix, range_end
+    return prefix, prefix_end(prefix)
 
 
 def key_range(key: str | bytes, range_end: str | bytes, *, prefix: bool) -> tuple[bytes, bytes]:

@@ -9,12 +9,19 @@ from collections.abc import Sequence
 from enum import IntEnum
 from typing import Protocol, TypeAlias, TypeVar
 
-from metastore.client.arguments import check_number, check_numbers, check_operations, check_ttl
+from metastore.client.arguments import (
+    INT64_MAX,
+    check_number,
+    check_numbers,
+    check_operations,
+    check_ttl,
+    to_name,
+)
 from metastore.client.comparisons import Comparison
 from metastore.client.errors import InvalidRequest
 from metastore.client.keys import key_range, to_bytes
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.schema import Op, Operation, SortOrder, SortTarget
+from metastore.transport.protocol.schema import Flag, Op, Operation, SortOrder, SortTarget
 
 
 class HasLeaseId(Protocol):
@@ -41,6 +48,8 @@ def put(
     value: str | bytes | None = None,
     *,
     lease: LeaseLike = None,
+    ttl_s: int | None = None,
+    if_absent: bool = False,
     prev_kv: bool = False,
     ignore_value: bool = False,
     ignore_lease: bool = False,
@@ -48,7 +57,9 @@ def put(
     """Sets the value of a key.
 
     lease: the key is deleted when this lease ends. None attaches the key to no lease.
-    prev_kv: the result contains the replaced version of the key.
+    ttl_s: the key is deleted after this number of seconds, at least 2. It gets a lease of its own.
+    if_absent: stores nothing if the key exists. The result is then false.
+    prev_kv: the result contains the version of the key that was there before.
     ignore_value, ignore_lease: the key, which must exist, keeps its current value or lease.
 
     Raises InvalidRequest if the value is missing and `ignore_value` is False.
@@ -57,7 +68,7 @@ def put(
         raise InvalidRequest(
             "value is missing; give one, or ignore_value=True to keep the present one"
         )
-    return schema.put(
+    plain = schema.put(
         to_bytes(key, "key"),
         b"" if value is None else to_bytes(value, "value"),
         lease=lease_id_of(lease),
@@ -65,6 +76,49 @@ def put(
         ignore_value=bool(ignore_value),
         ignore_lease=bool(ignore_lease),
     )
+    if ttl_s is None and not if_absent:
+        return plain
+    if ignore_value or ignore_lease:
+        raise InvalidRequest("ignore_value and ignore_lease cannot be used with ttl_s or if_absent")
+    return _extended(plain, Flag.IF_ABSENT if if_absent else 0, ttl_s)
+
+
+def put_next(
+    prefix: str | bytes, value: str | bytes, *, lease: LeaseLike = None, ttl_s: int | None = None
+) -> Operation:
+    """Creates a key that consists of `prefix` and a number with 20 digits, like a sequential node
+    of ZooKeeper. The result contains the key. The numbers have gaps. Each one is greater than all
+    earlier ones, even if their keys were deleted. `put` describes `lease` and `ttl_s`."""
+    return _extended(put(prefix, value, lease=lease), Flag.SEQUENTIAL, ttl_s)
+
+
+def _extended(plain: Operation, flags: int, ttl_s: int | None) -> Operation:
+    _, key, value, lease, plain_flags = plain
+    if ttl_s is not None:
+        check_ttl(ttl_s)
+        if lease:
+            raise InvalidRequest("ttl_s and lease exclude each other; give one of them")
+    return (int(Op.EXTENDED_PUT), key, value, lease, plain_flags | int(flags), ttl_s or 0)
+
+
+def add(key: str | bytes, amount: int = 1) -> Operation:
+    """Adds to the whole number that the key contains as text. A missing key counts as 0, and an
+    existing one keeps its lease. The result contains the new number, which has at most 64 bits."""
+    check_number("amount", amount, minimum=-INT64_MAX)
+    return (int(Op.ADD), to_bytes(key, "key"), amount, 0)
+
+
+def claim(
+    prefix: str | bytes, claims: str | bytes, *, lease: LeaseLike = None, counts: str | bytes = b""
+) -> Operation:
+    """Claims the first free key that starts with `prefix`. The result contains this key.
+
+    The key `prefix + name` is free if there is no key `claims + name`. The operation creates the
+    latter, so the key becomes free again when its claim is deleted or `lease` ends. With `counts`,
+    the operation also adds 1 to the key `counts + name`. It works in a full store, too.
+    """
+    prefixes = to_name(prefix, "prefix"), to_name(claims, "claims"), to_bytes(counts, "counts")
+    return schema.claim(*prefixes, lease_id_of(lease))
 
 
 def get(key: str | bytes, *, revision: int = 0) -> Operation:

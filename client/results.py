@@ -58,10 +58,35 @@ class KeyValue:
 @dataclass(frozen=True, slots=True)
 class PutResult:
     """The result of a put. `previous` is the replaced version of the key, or None if the key did
-    not exist. `previous` is also None if `prev_kv` was not set."""
+    not exist. `previous` is also None if `prev_kv` was not set.
+
+    `key` is the stored key, with its number after `ops.put_next`. If `if_absent` has found the key,
+    `key` is None and the result is false."""
 
     revision: int
     previous: KeyValue | None
+    key: bytes | None
+
+    def __bool__(self) -> bool:
+        return self.key is not None
+
+
+@dataclass(frozen=True, slots=True)
+class AddResult:
+    """The result of `ops.add`. `number` is the new value of the key."""
+
+    revision: int
+    number: int
+
+
+@dataclass(frozen=True, slots=True)
+class ClaimResult:
+    """The result of `ops.claim`. `item` is the claimed key, or None if no key was free. `count` is
+    how often the key has been claimed, or 0 if the claims are not counted."""
+
+    revision: int
+    item: KeyValue | None
+    count: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -184,6 +209,8 @@ class Refused:
 
 BatchResult: TypeAlias = (
     PutResult
+    | AddResult
+    | ClaimResult
     | DeleteResult
     | RangeResult
     | TxnResult
@@ -202,7 +229,12 @@ BatchResult: TypeAlias = (
 
 
 def _put(operation: Operation, result: Sequence[Any]) -> BatchResult:
-    return PutResult(result[1], None if result[2] is None else KeyValue(*result[2]))
+    key = operation[1] if len(result) == 3 else result[3]
+    return PutResult(result[1], None if result[2] is None else KeyValue(*result[2]), key)
+
+
+def _claim(operation: Operation, result: Sequence[Any]) -> BatchResult:
+    return ClaimResult(result[1], None if result[2] is None else KeyValue(*result[2]), result[3])
 
 
 def _delete(operation: Operation, result: Sequence[Any]) -> BatchResult:
@@ -224,6 +256,10 @@ def _done(operation: Operation, result: Sequence[Any]) -> BatchResult:
 
 _DECODERS: dict[int, Callable[[Operation, Sequence[Any]], BatchResult]] = {
     Op.PUT: _put,
+    Op.EXTENDED_PUT: _put,
+    Op.ADD: lambda _, result: AddResult(*result[1:]),
+    Op.CLAIM: _claim,
+    Op.SHARED_LEASE_GRANT: lambda _, result: LeaseGrant(*result[1:]),
     Op.DELETE_RANGE: _delete,
     Op.RANGE: _range,
     Op.FILTERED_RANGE: _range,

@@ -3,6 +3,7 @@
     contract                 the interface between a node and an engine
     state                    applies the entries of the log to the state of the cluster
     mvcc                     the semantics of keys, with transactions.py and reading/
+    atomic_operations        add, claim, and puts with a TTL, a condition or a sequence number
     leases, sessions, auth/  the other parts of the state, with alarms.py and scalars.py
     records                  the interface through which an engine stores the versions of keys
     state_store              the part of a store that is the same for both engines

@@ -11,11 +11,19 @@ from metastore.engines.mvcc import KeySpace
 from metastore.engines.reading.ranges import NO_END, select_within
 from metastore.engines.reading.response_budget import AnswerTooLarge, ResponseBudget
 from metastore.engines.state import State
-from metastore.transport.protocol.schema import Flag, Op, Operation, SortOrder, is_read_only
+from metastore.transport.protocol.schema import (
+    Flag,
+    Op,
+    Operation,
+    SortOrder,
+    is_read_only,
+    prefix_end,
+)
 
 READ_BYTES_MAX = 16 << 20  # in the reply of a write, which every replica makes
 
 _PUT, _DELETE_RANGE = int(Op.PUT), int(Op.DELETE_RANGE)
+_EXTENDED_PUT, _CLAIM = int(Op.EXTENDED_PUT), int(Op.CLAIM)
 _RANGE, _FILTERED = int(Op.RANGE), int(Op.FILTERED_RANGE)
 _TXN, _LEASE_REVOKE = int(Op.TXN), int(Op.LEASE_REVOKE)
 _LISTING = frozenset(map(int, (Op.LEASES, Op.LEASE_TIME_TO_LIVE, Op.AUTH)))
@@ -66,11 +74,11 @@ def _written(state: State, operations: Sequence[Operation], count_max: int) -> t
 
 def _may_read(operation: Operation) -> bool:
     code = operation[0]
-    if code == _PUT:
+    if code in (_PUT, _EXTENDED_PUT):
         return bool(operation[4] & _PREV_KV)
     if code == _DELETE_RANGE:
         return bool(operation[3] & _PREV_KV)
-    return code in (_TXN, _RANGE, _FILTERED) or _reads_lists(operation)
+    return code in (_TXN, _RANGE, _FILTERED, _CLAIM) or _reads_lists(operation)
 
 
 def _reads_lists(operation: Operation) -> bool:
@@ -93,7 +101,9 @@ def _read(state: State, operations: Sequence[Operation], room: ResponseBudget) -
             _read(state, operation[2], room)
             _read(state, operation[3], other)
             room.reduce_to(other)
-        elif code == _PUT:
+        elif code == _CLAIM:  # the first key stands for the first free one
+            select_within(room, records, operation[1], prefix_end(operation[1]), 0, 1, False)
+        elif code in (_PUT, _EXTENDED_PUT):
             record = records.get(operation[1])
             if record is not None:
                 room.take_one(record)

@@ -8,14 +8,17 @@ A replica whose state differs from the others is *fenced*: its node no longer se
 fenced replica still applies all entries, like the others.
 """
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from typing import Any, Protocol, TypeAlias
 
 from metastore.transport.protocol.schema import (
+    ATOMIC_OPERATIONS,
     CORRUPT_CLUSTER,
     NO_SPACE,
     Alarm,
     Code,
+    Flag,
     Op,
     Operation,
     Result,
@@ -26,7 +29,6 @@ Execute: TypeAlias = Callable[[Operation], Any]
 Table: TypeAlias = Mapping[int, Execute]
 
 _OK = int(Code.OK)
-_PUT = int(Op.PUT)
 _TXN = int(Op.TXN)
 _NO_SPACE: Result = (int(Code.RESOURCE_EXHAUSTED), NO_SPACE)
 _CORRUPT: Result = (int(Code.DATA_LOSS), CORRUPT_CLUSTER)
@@ -40,15 +42,17 @@ _WRITES = tuple(
             Op.PUT,
             Op.DELETE_RANGE,
             Op.TXN,
+            *ATOMIC_OPERATIONS,
             Op.COMPACT,
             Op.LEASE_GRANT,
+            Op.SHARED_LEASE_GRANT,
             Op.LEASE_REVOKE,
             Op.LEASE_EXPIRE,
         ),
     )
 )
-# The operations that can enlarge the store. A transaction counts if it contains a put.
-_GROWING = (_PUT, int(Op.LEASE_GRANT))
+# The operations that a full store can refuse, see `needs_space`.
+_GROWING = tuple(map(int, (Op.PUT, Op.LEASE_GRANT, Op.TXN, Op.EXTENDED_PUT, Op.ADD)))
 
 
 class Alarms:
@@ -133,36 +137,27 @@ def _without_space(table: Table) -> dict[int, Execute]:
     """Returns a copy of the table in which operations that can enlarge the store are refused.
 
     Deletes, reads, keep-alives and compactions stay allowed, because they are needed to free
-    space."""
-    growing = (code for code in _GROWING if code in table)
-    refusals: dict[int, Execute] = dict.fromkeys(growing, _refuse_for_space)
-    if _TXN in table:
-        execute_txn = table[_TXN]
-
-        def txn(operation: Operation) -> Result:
-            return _NO_SPACE if has_put(operation) else execute_txn(operation)
-
-        refusals[_TXN] = txn
-    return {**table, **refusals}
+    space. So do the writes with which consumers take and finish jobs, and hold locks."""
+    guarded = {
+        code: partial(_if_no_space_needed, table[code]) for code in _GROWING if code in table
+    }
+    return {**table, **guarded}
 
 
-def _refuse_for_space(_: Operation) -> Result:
-    return _NO_SPACE
+def _if_no_space_needed(execute: Execute, operation: Operation) -> Any:
+    return _NO_SPACE if needs_space(operation) else execute(operation)
 
 
 def _refuse_as_corrupt(_: Operation) -> Result:
     return _CORRUPT
 
 
-def has_put(operation: Operation) -> bool:
-    """Returns whether any branch of a transaction has a put, including nested transactions.
-
-    Branches that will not be taken count, too."""
-    branches: list[Sequence[Operation]] = [operation[2], operation[3]]
-    while branches:
-        for nested in branches.pop():
-            if nested[0] == _PUT:
-                return True
-            if nested[0] == _TXN:
-                branches += nested[2:]
-    return False
+def needs_space(operation: Operation) -> bool:
+    """Returns whether a full store refuses the operation. In a transaction, branches that will not
+    be taken count too, as in etcd."""
+    code = operation[0]
+    if code == _TXN:
+        return any(needs_space(nested) for branch in operation[2:] for nested in branch)
+    if code in (Op.EXTENDED_PUT, Op.ADD):
+        return not operation[4 if code == Op.EXTENDED_PUT else 3] & Flag.RESERVE
+    return code in _GROWING

@@ -8,6 +8,7 @@ from metastore.transport.protocol.schema import (
     KEY_NOT_PROVIDED,
     LEASE_NOT_FOUND,
     LEASE_PROVIDED,
+    LEASE_TTL_TOO_LARGE,
     TOO_MANY_OPERATIONS,
     VALUE_PROVIDED,
     Code,
@@ -30,6 +31,11 @@ TOO_MANY = _invalid(TOO_MANY_OPERATIONS)
 NO_SUCH_LEASE: Result = (int(Code.NOT_FOUND), LEASE_NOT_FOUND)
 IN_THE_FUTURE: Result = (int(Code.OUT_OF_RANGE), FUTURE_REVISION)
 COMPACTED_AWAY: Result = (int(Code.OUT_OF_RANGE), COMPACTED)
+NOT_A_NUMBER = _invalid("the value of the key is no whole number")
+NUMBER_TOO_LARGE = _invalid("the sum does not fit into 64 bits")
+PREFIXES_OVERLAP = _invalid("no prefix of a claim may begin with another one")
+TTL_TOO_LARGE: Result = (int(Code.OUT_OF_RANGE), LEASE_TTL_TOO_LARGE)
+TOO_MANY_LEASES: Result = (int(Code.RESOURCE_EXHAUSTED), "metastore: too many leases")
 
 IGNORES = int(Flag.IGNORE_VALUE | Flag.IGNORE_LEASE)
 

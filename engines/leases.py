@@ -11,12 +11,13 @@ from struct import error as StructError
 from typing import Protocol
 
 from metastore.engines.contract import LeaseChange, StorageDamaged
+from metastore.engines.error_results import TOO_MANY_LEASES, TTL_TOO_LARGE
 from metastore.engines.snapshots.background import in_order
 from metastore.transport.protocol.schema import (
     LEASE_EXISTS,
     LEASE_NOT_FOUND,
-    LEASE_TTL_TOO_LARGE,
     Code,
+    Op,
     Operation,
     Result,
 )
@@ -25,16 +26,16 @@ from metastore.transport.protocol.schema import (
 LEASE_TTL_MIN_S = 2
 LEASE_TTL_MAX_S = 9_000_000_000  # the maximum of etcd
 LEASES_MAX = 500_000  # about 200 MB
+SHARED_LEASES_EXTRA = 50_000  # so that keys with a TTL cannot use up the leases of locks
 CHOSEN_LEASE_MIN = 1 << 53  # ids that the store chooses are at least this large, as in etcd
 
 LEASE_FACT = b"lease/"
 LEASED_FACT = b"leased/"
-TOO_MANY_LEASES = "metastore: too many leases"
 
 _OK = int(Code.OK)
 _NOT_FOUND: Result = (int(Code.NOT_FOUND), LEASE_NOT_FOUND)
 _ID = Struct(">q")
-_LEASE = Struct(">qqq")
+_LEASE = Struct(">qqq?")
 _U64 = (1 << 64) - 1
 
 
@@ -44,11 +45,15 @@ class Lease:
     `renewed_at` is the index of the log entry that granted the lease or last renewed it. This index
     also distinguishes the lease from an earlier lease with the same id. `remaining_s` is the last
     checkpoint of the remaining time, or 0 if the whole `ttl_s` is left. The object was created at
-    the moment `moment` of its table, see Leases."""
+    the moment `moment` of its table, see Leases. A lease with `is_own` was made for a key with a
+    TTL, and ends when it has no key any more."""
 
-    __slots__ = ("keys", "moment", "remaining_s", "renewed_at", "ttl_s")
+    __slots__ = ("is_own", "keys", "moment", "remaining_s", "renewed_at", "ttl_s")
 
-    def __init__(self, ttl_s: int, renewed_at: int, remaining_s: int = 0) -> None:
+    def __init__(
+        self, ttl_s: int, renewed_at: int, remaining_s: int = 0, is_own: bool = False
+    ) -> None:
+        self.is_own = is_own
         self.ttl_s = ttl_s
         self.renewed_at = renewed_at
         self.remaining_s = remaining_s
@@ -74,6 +79,7 @@ class Leases:
         # lease clock of the node takes these changes.
         self._changes: dict[int, int] = {}
         self.changed_facts: dict[bytes, bytes | None] | None = None  # None if not collected
+        self.emptied: list[int] = []  # leases that have lost their last key in the current entry
 
     def __len__(self) -> int:
         return len(self._leases)
@@ -110,6 +116,8 @@ class Leases:
         place, is_there = _find(keys, key)
         if is_there:
             del keys[place]
+        if not keys:
+            self.emptied.append(lease)
         if self.changed_facts is not None:
             self.changed_facts[LEASED_FACT + _ID.pack(lease) + key] = None
 
@@ -119,17 +127,45 @@ class Leases:
         first, end = bisect_left(kept, keys[0]), bisect_right(kept, keys[-1])
         gone = set(keys)
         kept[first:end] = [key for key in kept[first:end] if key not in gone]
+        if not kept:
+            self.emptied.append(lease)
         if self.changed_facts is not None:
             name = LEASED_FACT + _ID.pack(lease)
             self.changed_facts.update((name + key, None) for key in keys)
 
+    @property
+    def is_full(self) -> bool:
+        return len(self._leases) >= LEASES_MAX
+
+    def add_own(self, ttl_s: int, revision: int) -> int:
+        """Adds the lease for a key with a TTL that is put at `revision`. Returns its id."""
+        lease = self.unused_id(revision, -len(self._leases))
+        self.add(lease, max(ttl_s, LEASE_TTL_MIN_S), is_own=True)
+        return lease
+
+    def remove_emptied(self) -> None:
+        """Removes the leases of keys with a TTL that were replaced or deleted. Otherwise, a key
+        that is put often would use up all leases. Must be called at the end of each entry."""
+        for lease in self.emptied:
+            found = self._leases.get(lease)
+            if found is not None and found.is_own and not found.keys:
+                self.remove(lease)
+        self.emptied.clear()
+
+    def unused_id(self, first: int, second: int) -> int:
+        """Returns an id that depends only on the two numbers and on the table."""
+        mixed = _mix(first ^ _mix(second))
+        while mixed >> 1 < CHOSEN_LEASE_MIN or self.exists(mixed >> 1):
+            mixed = _mix(mixed)
+        return mixed >> 1
+
     # Methods for the lease operations
 
-    def add(self, lease: int, ttl_s: int, index: int = 0) -> None:
+    def add(self, lease: int, ttl_s: int, index: int = 0, *, is_own: bool = False) -> None:
         """Adds a lease. `index` is the index of the entry that grants the lease.
 
         `index` is 0 if no entry of this log granted the lease."""
-        self._leases[lease] = added = Lease(ttl_s, index)
+        self._leases[lease] = added = Lease(ttl_s, index, is_own=is_own)
         added.moment = self._moment
         self._note(lease, added)
 
@@ -169,7 +205,9 @@ class Leases:
         kept = self._leases[lease]
         if kept.moment == self._moment:
             return kept
-        self._leases[lease] = copy = Lease(kept.ttl_s, kept.renewed_at, kept.remaining_s)
+        self._leases[lease] = copy = Lease(
+            kept.ttl_s, kept.renewed_at, kept.remaining_s, kept.is_own
+        )
         copy.keys, copy.moment = kept.keys[:], self._moment
         return copy
 
@@ -233,16 +271,17 @@ class LeaseOperations:
 
         `index` is the index of the log entry. `place` is the place of the operation in the entry.
         The chosen id depends on both, so it is the same on every replica."""
-        _, lease, ttl_s = operation
+        code, lease, ttl_s = operation
         if ttl_s > LEASE_TTL_MAX_S:
-            return (int(Code.OUT_OF_RANGE), LEASE_TTL_TOO_LARGE)
+            return TTL_TOO_LARGE
         if self._leases.exists(lease):
             return (int(Code.FAILED_PRECONDITION), LEASE_EXISTS)
-        if len(self._leases) >= LEASES_MAX:
-            return (int(Code.RESOURCE_EXHAUSTED), TOO_MANY_LEASES)
+        extra = SHARED_LEASES_EXTRA if code == Op.SHARED_LEASE_GRANT else 0
+        if len(self._leases) >= LEASES_MAX + extra:
+            return TOO_MANY_LEASES
         ttl_s = max(ttl_s, LEASE_TTL_MIN_S)
         if lease == 0:
-            lease = self._choose(index, place)
+            lease = self._leases.unused_id(index, place)
         self._leases.add(lease, ttl_s, index)
         return (_OK, self._keys.revision, lease, ttl_s)
 
@@ -295,12 +334,6 @@ class LeaseOperations:
             self._keys.delete_keys(found.keys)
         self._leases.remove(lease)
 
-    def _choose(self, index: int, place: int) -> int:
-        mixed = _mix(index ^ _mix(place))
-        while mixed >> 1 < CHOSEN_LEASE_MIN or self._leases.exists(mixed >> 1):
-            mixed = _mix(mixed)
-        return mixed >> 1
-
 
 def _facts(leases: Mapping[int, Lease]) -> Iterator[tuple[bytes, bytes]]:
     names = list(in_order(map(_ID.pack, leases)))
@@ -326,4 +359,4 @@ def _mix(number: int) -> int:
 
 
 def _encode(lease: Lease) -> bytes:
-    return _LEASE.pack(lease.ttl_s, lease.renewed_at, lease.remaining_s)
+    return _LEASE.pack(lease.ttl_s, lease.renewed_at, lease.remaining_s, lease.is_own)

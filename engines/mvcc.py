@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Protocol
 
 from metastore.engines import transactions
+from metastore.engines.atomic_operations import Cursors
 from metastore.engines.contract import Event
 from metastore.engines.error_results import (
     COMPACTED_AWAY,
@@ -45,10 +46,9 @@ _PREV_KV, _IGNORE_VALUE = int(Flag.PREV_KV), int(Flag.IGNORE_VALUE)
 _IGNORE_LEASE = int(Flag.IGNORE_LEASE)
 
 
-class LeaseKeys(Protocol):
+class LeaseKeys(transactions.TxnLeases, Protocol):
     """The part of the lease table that the key space uses: which keys are attached to a lease."""
 
-    def exists(self, lease: int) -> bool: ...
     def attach(self, lease: int, key: bytes) -> None: ...
     def detach(self, lease: int, key: bytes) -> None: ...
 
@@ -71,6 +71,7 @@ class KeySpace:
         "_put",
         "compacted_revision",
         "compaction_pauses",
+        "cursors",
         "events",
         "records",
         "revision",
@@ -95,6 +96,7 @@ class KeySpace:
         self.compaction_pauses = 0  # the number of readers that still need the old versions
         # The limit of the read-only request that is being served; None while entries are applied.
         self.room: ResponseBudget | None = None
+        self.cursors: Cursors = {}
         self._physically_compacted = 0
         self._old_counts = OldCounts()
         self._leases = leases
@@ -216,7 +218,11 @@ class KeySpace:
         )
 
     def txn(self, operation: Operation) -> Result:
-        return transactions.execute(self, operation, self._leases.exists)
+        return transactions.execute(self, self._leases, operation)
+
+    def atomic(self, operation: Operation) -> Result:
+        """Carries out one of schema.ATOMIC_OPERATIONS."""
+        return transactions.execute_atomic(self, self._leases, operation)
 
     def compact(self, operation: Operation) -> Result:
         """Makes all revisions before the given one unreadable.

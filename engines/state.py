@@ -30,6 +30,7 @@ from metastore.engines.records import Records
 from metastore.engines.scalars import SCALARS_FACT, Scalars, decode_scalars
 from metastore.engines.sessions import REPLY_FACT, SESSION_FACT, Sessions
 from metastore.transport.protocol.schema import (
+    ATOMIC_OPERATIONS,
     Code,
     MalformedRequest,
     Op,
@@ -126,8 +127,12 @@ class State:
             if internal[0] == entry.term:
                 for operation in internal[1]:
                     self._internal_table[operation[0]](operation)
+            self.leases.remove_emptied()
             return []
-        return list(map(self._answer, requests))
+        replies = list(map(self._answer, requests))
+        if self.leases.emptied:
+            self.leases.remove_emptied()
+        return replies
 
     def read(self, request: bytes) -> bytes:
         """Returns the encoded reply to a read-only request, from the current state. The reply is an
@@ -192,8 +197,10 @@ class State:
             int(Op.RANGE): keys.range,
             int(Op.FILTERED_RANGE): keys.range,
             int(Op.TXN): keys.txn,
+            **dict.fromkeys(ATOMIC_OPERATIONS, keys.atomic),
             int(Op.COMPACT): keys.compact,
             int(Op.LEASE_GRANT): self._grant,
+            int(Op.SHARED_LEASE_GRANT): self._grant,
             int(Op.LEASE_REVOKE): leases.revoke,
             int(Op.LEASE_KEEP_ALIVE): self._keep_alive,
             # Without the lease clock, because clocks differ between replicas.

@@ -5,11 +5,22 @@ This module reads operations, never records.
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from itertools import permutations
 from typing import NamedTuple
 
-from metastore.engines.error_results import KEY_TWICE, NO_KEY, TOO_MANY, put_refusal
+from metastore.engines.error_results import (
+    KEY_TWICE,
+    NEEDLESS_LEASE,
+    NO_KEY,
+    PREFIXES_OVERLAP,
+    TOO_MANY,
+    TTL_TOO_LARGE,
+    put_refusal,
+)
+from metastore.engines.leases import LEASE_TTL_MAX_S
 from metastore.engines.reading.ranges import NO_END
 from metastore.transport.protocol.schema import (
+    ATOMIC_OPERATIONS,
     TXN_OPERATIONS_MAX,
     Op,
     Operation,
@@ -49,7 +60,30 @@ def _field_refusal(operation: Operation, operations_max: int) -> Result | None:
         return _fields_refusal(operation, operations_max)
     if operation[0] == _PUT:
         return put_refusal(operation)
+    if operation[0] in ATOMIC_OPERATIONS:
+        return atomic_refusal(operation)
     return None if operation[1] else NO_KEY
+
+
+def atomic_refusal(operation: Operation) -> Result | None:
+    """Returns an error if one of schema.ATOMIC_OPERATIONS is not well-formed, else None."""
+    if not operation[1]:
+        return NO_KEY
+    if operation[0] == Op.EXTENDED_PUT:
+        _, _, _, lease, _, ttl_s = operation
+        if lease and ttl_s:
+            return NEEDLESS_LEASE
+        return TTL_TOO_LARGE if ttl_s > LEASE_TTL_MAX_S else None
+    if operation[0] == Op.CLAIM:
+        prefixes = operation[1:4] if operation[3] else operation[1:3]
+        if any(one.startswith(other) for one, other in permutations(prefixes, 2)):
+            return PREFIXES_OVERLAP
+    return None
+
+
+def writes_twice(operations: Sequence[Operation]) -> bool:
+    """Returns whether two of these puts and deletes write the same key."""
+    return _writes_or_none((_TXN, (), operations)) is None
 
 
 class _Writes(NamedTuple):

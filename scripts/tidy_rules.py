@@ -18,6 +18,7 @@ MODULES_MAX = 15  # in one package
 # Package with more modules -> reason
 LARGE_FOLDERS = {
     "node/raft": "one idea in one place: each module is a section of the paper",
+    "engines": "the state machine: each module is one kind of its operations",
 }
 LINE_COLUMNS_MAX = 100
 

@@ -56,6 +56,8 @@ class KeyCalls(Caller):
         value: str | bytes | None = None,
         *,
         lease: ops.LeaseLike = None,
+        ttl_s: int | None = None,
+        if_absent: bool = False,
         prev_kv: bool = False,
         ignore_value: bool = False,
         ignore_lease: bool = False,
@@ -64,6 +66,9 @@ class KeyCalls(Caller):
         """Stores a value under a key. With `prev_kv`, the result contains the previous value.
 
         lease: a Lease or its id. The cluster deletes the key when this lease ends.
+        ttl_s: the cluster deletes the key after this number of seconds, at least 2, also if the
+            program has ended. A later put of the key replaces this time.
+        if_absent: stores nothing if the key exists. The result is then false.
         ignore_value, ignore_lease: the key keeps its current value or lease. The key must exist.
 
         Raises InvalidRequest if `value` is missing without `ignore_value`. Raises RequestRefused if
@@ -73,6 +78,8 @@ class KeyCalls(Caller):
             key,
             value,
             lease=lease,
+            ttl_s=ttl_s,
+            if_absent=if_absent,
             prev_kv=prev_kv,
             ignore_value=ignore_value,
             ignore_lease=ignore_lease,

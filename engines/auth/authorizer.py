@@ -24,7 +24,7 @@ from metastore.transport.protocol.auth_ops import (
     Need,
     Permission,
 )
-from metastore.transport.protocol.schema import Code, Flag, Op, Operation, Result
+from metastore.transport.protocol.schema import Code, Flag, Op, Operation, Result, ranges_of
 
 OLD_REVISION: Final[Result] = (int(Code.INVALID_ARGUMENT), AUTH_OLD_REVISION)
 DENIED: Final[Result] = (int(Code.PERMISSION_DENIED), PERMISSION_DENIED)
@@ -148,6 +148,22 @@ def _may_put(caller: Caller, operation: Operation, keys_of_lease: KeysOfLease) -
     return not lease or caller.may_end(keys_of_lease(lease))
 
 
+def _may_extended_put(caller: Caller, operation: Operation, keys_of_lease: KeysOfLease) -> bool:
+    _, key, _, lease, flags, _ = operation
+    if flags & (Flag.PREV_KV | Flag.IF_ABSENT) and not caller.may_read(key):
+        return False
+    return caller.may_write(*ranges_of(operation)[0]) and caller.may_end(keys_of_lease(lease))
+
+
+def _may_add(caller: Caller, operation: Operation, _: KeysOfLease) -> bool:
+    return all(caller.may_read(*keys) and caller.may_write(*keys) for keys in ranges_of(operation))
+
+
+def _may_claim(caller: Caller, operation: Operation, keys_of_lease: KeysOfLease) -> bool:
+    may_attach = caller.may_end(keys_of_lease(operation[4]))
+    return may_attach and _may_add(caller, operation, keys_of_lease)
+
+
 def _may_range(caller: Caller, operation: Operation, _: KeysOfLease) -> bool:
     return caller.may_read(operation[1], operation[2])
 
@@ -203,6 +219,10 @@ _JUDGES: Mapping[int, Callable[[Caller, Operation, KeysOfLease], bool]] = {
     int(Op.RANGE): _may_range,
     int(Op.FILTERED_RANGE): _may_range,
     int(Op.TXN): _may_txn,
+    int(Op.EXTENDED_PUT): _may_extended_put,
+    int(Op.ADD): _may_add,
+    int(Op.CLAIM): _may_claim,
+    int(Op.SHARED_LEASE_GRANT): _may_as_anybody,
     int(Op.COMPACT): _may_as_user,
     int(Op.LEASE_GRANT): _may_as_anybody,
     int(Op.LEASE_REVOKE): _may_revoke,

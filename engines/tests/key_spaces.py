@@ -13,11 +13,17 @@ LEASE = 5
 class LeaseTable:
     """The keys of the leases that exist."""
 
+    is_full = False
+
     def __init__(self, *leases: int) -> None:
         self.keys: dict[int, set[bytes]] = {lease: set() for lease in leases}
 
     def exists(self, lease: int) -> bool:
         return lease in self.keys
+
+    def add_own(self, ttl_s: int, revision: int) -> int:
+        self.keys[revision] = set()
+        return revision
 
     def attach(self, lease: int, key: bytes) -> None:
         self.keys[lease].add(key)

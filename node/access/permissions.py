@@ -17,11 +17,14 @@ from metastore.transport.protocol.auth_ops import AuthAction
 from metastore.transport.protocol.envelope import ClientFrame, Hello, Request
 from metastore.transport.protocol.member_ops import MEMBERS, decode_member_request
 from metastore.transport.protocol.schema import (
+    ATOMIC_OPERATIONS,
     MalformedRequest,
     Op,
     Operation,
     decode_request,
     is_read_only,
+    prefix_end,
+    ranges_of,
 )
 from metastore.transport.protocol.watch_frames import Cancel, Credit, ProgressRequest, Watch
 
@@ -96,7 +99,9 @@ _ROLES: dict[int, AccessRole] = {
                 Op.PUT,
                 Op.DELETE_RANGE,
                 Op.TXN,
+                *ATOMIC_OPERATIONS,
                 Op.LEASE_GRANT,
+                Op.SHARED_LEASE_GRANT,
                 Op.LEASE_REVOKE,
                 Op.LEASE_KEEP_ALIVE,
             ),
@@ -116,6 +121,7 @@ _KEYLESS = frozenset(
         int,
         (
             Op.LEASE_GRANT,
+            Op.SHARED_LEASE_GRANT,
             Op.LEASE_KEEP_ALIVE,
             Op.SESSION,
             Op.SESSION_OPEN,
@@ -204,6 +210,9 @@ def _why_not_keys(
         return why_not_range(grants, operation[1], b"")
     if code in _RANGES:
         return why_not_range(grants, operation[1], operation[2])
+    if code in ATOMIC_OPERATIONS:
+        denials = (why_not_range(grants, *keys) for keys in ranges_of(operation))
+        return next(filter(None, denials), None)
     if code == _TXN:
         return _why_not_txn(grants, operation, keys_of_lease)
     if code == _TIME_TO_LIVE:
@@ -238,7 +247,7 @@ def _why_not_txn(grants: Grants, txn: Operation, keys_of_lease: KeysOfLease) -> 
 @lru_cache(maxsize=1024)
 def _keys_with(prefixes: tuple[bytes, ...]) -> KeySet:
     """Returns the set of all keys that begin with one of the prefixes."""
-    return KeySet((prefix, _end_of_prefix(prefix) or NO_END) for prefix in prefixes)
+    return KeySet((prefix, prefix_end(prefix)) for prefix in prefixes)
 
 
 def _is_inside(prefixes: Sequence[bytes], key: bytes, range_end: bytes) -> bool:
@@ -246,17 +255,10 @@ def _is_inside(prefixes: Sequence[bytes], key: bytes, range_end: bytes) -> bool:
     for prefix in prefixes:
         if not key.startswith(prefix):
             continue
-        end = _end_of_prefix(prefix)
-        if not range_end or not end or (range_end != NO_END and range_end <= end):
+        end = prefix_end(prefix)
+        if not range_end or end == NO_END or (range_end != NO_END and range_end <= end):
             return True
     return False
-
-
-@lru_cache(maxsize=1024)
-def _end_of_prefix(prefix: bytes) -> bytes:
-    """Returns the first key after all keys with this prefix, or b"" if there is no such key."""
-    head = prefix.rstrip(b"\xff")
-    return head[:-1] + bytes((head[-1] + 1,)) if head else b""
 
 
 def _role_denial(grants: Grants) -> Denial:

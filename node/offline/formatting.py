@@ -125,6 +125,13 @@ def _put(key: bytes, value: bytes, lease: int, flags: int) -> str:
     return f"put {shown(key)} = {stored}{lease_text}"
 
 
+def _extended_put(key: bytes, value: bytes, lease: int, flags: int, ttl_s: int) -> str:
+    words = [_put(key, value, lease, 0)]
+    words += ["with the next number"] * bool(flags & Flag.SEQUENTIAL)
+    words += [f"for {ttl_s} s"] * bool(ttl_s) + ["if it is absent"] * bool(flags & Flag.IF_ABSENT)
+    return " ".join(words)
+
+
 def _delete(key: bytes, range_end: bytes, flags: int) -> str:
     return f"delete {keys_shown(key, range_end)}"
 
@@ -177,7 +184,13 @@ _WORDS: dict[int, Callable[..., str]] = {
     Op.FILTERED_RANGE: _range,
     Op.TXN: _txn,
     Op.COMPACT: lambda revision, physical: f"compact at revision {revision}",
+    Op.EXTENDED_PUT: _extended_put,
+    Op.ADD: lambda key, amount, flags: f"add {amount} to {shown(key)}",
+    Op.CLAIM: lambda prefix, claims, counts, lease: (
+        f"claim the first free key of {shown(prefix)} in {shown(claims)} under lease {lease:x}"
+    ),
     Op.LEASE_GRANT: _grant,
+    Op.SHARED_LEASE_GRANT: _grant,
     Op.LEASE_REVOKE: lambda lease: f"revoke lease {lease:x}",
     Op.LEASE_KEEP_ALIVE: lambda lease: f"keep lease {lease:x} alive",
     Op.LEASE_TIME_TO_LIVE: lambda lease, keys: f"time to live of lease {lease:x}",

@@ -15,8 +15,12 @@ the other elements:
         min_mod_revision, max_mod_revision, min_create_revision, max_create_revision]
     [TXN, [compare, ...], [operation, ...], [operation, ...]]  the last two: success, failure
         compare = [result, target, key, range_end, operand]    operand: bytes for VALUE, else int
+    [EXTENDED_PUT, key, value, lease, flags, ttl_s]            ttl_s: the key gets its own lease
+    [ADD, key, amount, flags]                                  the value is a number in digits
+    [CLAIM, prefix, claims, counts, lease]                     three prefixes, see `claim`
     [COMPACT, revision, physical]
     [LEASE_GRANT, lease, ttl_s]                                lease 0: the engine chooses an id
+    [SHARED_LEASE_GRANT, lease, ttl_s]                         for recipes; works in a full store
     [LEASE_REVOKE, lease]  [LEASE_KEEP_ALIVE, lease]  [LEASE_TIME_TO_LIVE, lease, keys]  [LEASES]
     [HASH, revision]  [ALARMS]
     [ALARM_CHANGE, alarm, is_on]                  a cleared alarm returns if its cause remains
@@ -31,7 +35,10 @@ A result is an array that begins with its status (OK or an error code):
     DELETE_RANGE        [OK, revision, deleted, [prev, ...]]
     RANGE               [OK, revision, [kv, ...], more, count]
     TXN                 [OK, revision, succeeded, [result, ...]]
-    LEASE_GRANT         [OK, revision, lease, ttl_s]
+    EXTENDED_PUT        [OK, revision, prev | None, key | None]            None: nothing was stored
+    ADD                 [OK, revision, number]
+    CLAIM               [OK, revision, kv | None, count]                   None: no key is free
+    LEASE_GRANT         [OK, revision, lease, ttl_s]           also of SHARED_LEASE_GRANT
     LEASE_KEEP_ALIVE    [OK, revision, ttl_s]                  ttl_s 0: no such lease
     LEASE_TIME_TO_LIVE  [OK, revision, ttl_s, granted_ttl_s, [key, ...]]   ttl_s -1: no such lease
     LEASES              [OK, revision, [lease, ...]]
@@ -84,6 +91,10 @@ class Op(IntEnum):
     ALARMS = validation.ALARMS
     ALARM_CHANGE = validation.ALARM_CHANGE
     UNFENCE = validation.UNFENCE
+    EXTENDED_PUT = validation.EXTENDED_PUT
+    ADD = validation.ADD
+    CLAIM = validation.CLAIM
+    SHARED_LEASE_GRANT = validation.SHARED_LEASE_GRANT
     AS = validation.AS  # auth_ops.py describes AS and AUTH
     AUTH = validation.AUTH
     # Proposed only by the leader itself, see encode_internal:
@@ -97,9 +108,12 @@ class Op(IntEnum):
     CHECK = validation.CHECK  # [CHECK]: each replica computes the digest of its state at this entry
 
 
+# The operations that etcd does not have, and that read and write in one step.
+ATOMIC_OPERATIONS = frozenset((validation.EXTENDED_PUT, validation.ADD, validation.CLAIM))
+
+
 class Flag(IntFlag):
-    """Flags of PUT, DELETE_RANGE and the range operations. An operation ignores flags that do not
-    apply to it."""
+    """Flags of the operations on keys. An operation ignores flags that do not apply to it."""
 
     PREV_KV = 1
     IGNORE_VALUE = 2
@@ -107,6 +121,9 @@ class Flag(IntFlag):
     KEYS_ONLY = 8
     COUNT_ONLY = 16
     NO_COUNT = 32  # `count` is the number of returned items; avoids reading the whole range
+    IF_ABSENT = 64  # EXTENDED_PUT stores nothing if the key exists
+    SEQUENTIAL = 128  # EXTENDED_PUT appends a number to the key, greater than all earlier ones
+    RESERVE = 256  # EXTENDED_PUT and ADD work in a full store, so that consumers can empty it
 
 
 class SortOrder(IntEnum):
@@ -198,6 +215,28 @@ def put(
 ) -> Operation:
     """Returns a PUT operation. `lease` is a lease id; 0 means no lease."""
     return (validation.PUT, key, value, lease, prev_kv | ignore_value << 1 | ignore_lease << 2)
+
+
+def claim(prefix: bytes, claims: bytes, counts: bytes = b"", lease: int = 0) -> Operation:
+    """Returns a CLAIM operation. It finds the first key `prefix + name` for which there is no key
+    `claims + name`, and creates the latter with the lease. Unless `counts` is empty, it also adds 1
+    to `counts + name`."""
+    return (validation.CLAIM, prefix, claims, counts, lease)
+
+
+def prefix_end(prefix: bytes) -> bytes:
+    """Returns the `range_end` of all keys that start with `prefix`."""
+    kept = prefix.rstrip(b"\xff")
+    # A prefix of only 0xff bytes has no successor, so its range has no end.
+    return kept[:-1] + bytes([kept[-1] + 1]) if kept else b"\0"
+
+
+def ranges_of(operation: Operation) -> list[tuple[bytes, bytes]]:
+    """Returns (key, range_end) of all keys that one of ATOMIC_OPERATIONS can read or write."""
+    if operation[0] == validation.CLAIM:
+        return [(prefix, prefix_end(prefix)) for prefix in operation[1:4] if prefix]
+    is_prefix = operation[0] == validation.EXTENDED_PUT and operation[4] & Flag.SEQUENTIAL
+    return [(operation[1], prefix_end(operation[1]) if is_prefix else b"")]
 
 
 def delete_range(key: bytes, range_end: bytes = b"", *, prev_kv: bool = False) -> Operation:

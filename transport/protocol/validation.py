@@ -21,6 +21,7 @@ COMPACT, LEASE_GRANT, LEASE_REVOKE, LEASE_KEEP_ALIVE, LEASE_TIME_TO_LIVE = 6, 7,
 LEASES, HASH, SESSION, SESSION_OPEN, SESSION_CLOSE, ALARMS = 11, 12, 13, 14, 15, 16
 AS, AUTH = auth_ops.AS, auth_ops.AUTH  # the shapes of AUTH are in auth_validation.py
 ALARM_CHANGE, UNFENCE = 19, 20
+EXTENDED_PUT, ADD, CLAIM, SHARED_LEASE_GRANT = 21, 22, 23, 24
 LEASE_EXPIRE, LEASE_CHECKPOINT, ALARM, FENCE, CHECK = 32, 33, 34, 35, 36
 
 SHAPES: dict[int, tuple[type, ...]] = {
@@ -43,6 +44,10 @@ SHAPES: dict[int, tuple[type, ...]] = {
     ALARM_CHANGE: (int, int, bool),
     UNFENCE: (int, int),
     AS: (int, str, int),
+    EXTENDED_PUT: (int, bytes, bytes, int, int, int),
+    ADD: (int, bytes, int, int),
+    CLAIM: (int, bytes, bytes, bytes, int),
+    SHARED_LEASE_GRANT: (int, int, int),
 }
 # Only for entries that the leader itself proposes (schema.encode_internal). Clients cannot send
 # these operations, except COMPACT.
@@ -57,9 +62,9 @@ INTERNAL_SHAPES: dict[int, tuple[type, ...]] = {
 _SIMPLE = {SHAPES[code]: code for code in (DELETE_RANGE, RANGE)}  # the last field is the flags
 # The position of the flags. Unknown flags are refused, not ignored. A later release may define
 # them, and replicas of different releases would then apply the same entry differently.
-_FLAGS_AT = {PUT: 4, DELETE_RANGE: 3, RANGE: 5, FILTERED_RANGE: 5}
-_FLAGS_END = 1 << 6
-_IN_TXN = (PUT, DELETE_RANGE, RANGE, FILTERED_RANGE, TXN)
+_FLAGS_AT = {PUT: 4, DELETE_RANGE: 3, RANGE: 5, FILTERED_RANGE: 5, EXTENDED_PUT: 4, ADD: 3}
+_FLAGS_END = 1 << 9
+_IN_TXN = (PUT, DELETE_RANGE, RANGE, FILTERED_RANGE, TXN, EXTENDED_PUT, ADD, CLAIM)
 _HEADERS = (SESSION, AS)
 _WITH_IDS = (UNFENCE, FENCE)
 _ALARM_CHANGES, _ALARM_MAX = (ALARM, ALARM_CHANGE), 2

@@ -162,7 +162,7 @@ class ScriptedCluster:
     def _put(self, operation: Operation) -> PutResult:
         _, key, value, lease, _ = operation
         self.keys[key] = (value, self.revision, lease)
-        return PutResult(self.revision, None)
+        return PutResult(self.revision, None, operation[1])
 
     def _grant(self, lease: int, ttl_s: int) -> BatchResult:
         if lease in self.leases:

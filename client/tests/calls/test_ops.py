@@ -152,7 +152,7 @@ def test_a_put_accepts_a_lease_or_a_lease_id_and_all_flags() -> None:
 @pytest.mark.parametrize(
     ("operation", "result", "expected"),
     [
-        (ops.put("a", ""), [0, 3, KV], PutResult(3, KeyValue(*KV))),
+        (ops.put("a", ""), [0, 3, KV], PutResult(3, KeyValue(*KV), b"a")),
         (ops.delete("a"), [0, 3, 1, []], DeleteResult(3, 1, ())),
         (ops.get("a"), [0, 3, [KV], False, 1], RangeResult(3, (KeyValue(*KV),), False, 1)),
         (ops.compact(2), [0, 3], Done(3)),
@@ -183,7 +183,7 @@ def test_a_transactions_results_are_those_of_the_branch_taken(succeeded: bool) -
     operation = ops.txn(version("a") == 0, [nested], [ops.get("a")])
     inner = [[0, 3, True, [[0, 3, None]]]] if succeeded else [[0, 3, [KV], False, 1]]
     result = decode_result(operation, [0, 3, succeeded, inner])
-    expected: Any = (TxnResult(3, True, (PutResult(3, None),)),)
+    expected: Any = (TxnResult(3, True, (PutResult(3, None, b"b"),)),)
     if not succeeded:
         expected = (RangeResult(3, (KeyValue(*KV),), False, 1),)
     assert result == TxnResult(3, succeeded, expected)
@@ -209,7 +209,7 @@ def test_a_client_supports_txn_compact_hash_and_alarms(cluster: Any) -> None:
         assert client.txn(version("a") == 0, [ops.put("a", "1")]).succeeded
         with client.pipeline() as pipeline:
             future = pipeline.txn([version("a") == 0], [ops.put("a", "1")])
-        assert future.result().results == (PutResult(3, None),)
+        assert future.result().results == (PutResult(3, None, b"a"),)
         assert client.compact(2, physical=True) == 3
         assert client.hash(level="local").hash == 77
         assert client.alarms() == (1,)

@@ -6,11 +6,11 @@ import msgpack
 import pytest
 from state_machine import SEEN, Machine
 
-from metastore.engines.alarms import Alarms, allowed, has_put
+from metastore.engines.alarms import Alarms, allowed
 from metastore.engines.contract import EntryUnreadable
 from metastore.engines.scalars import Scalars, decode_scalars
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.schema import Alarm, Code, Op
+from metastore.transport.protocol.schema import Alarm, Code, Flag, Op
 
 REFUSAL = (Code.RESOURCE_EXHAUSTED, schema.NO_SPACE)
 CORRUPT = (Code.DATA_LOSS, "etcdserver: corrupt cluster")
@@ -32,6 +32,8 @@ def full() -> Machine:
     [
         A_PUT,
         (Op.LEASE_GRANT, 8, 30),
+        (Op.EXTENDED_PUT, b"k", b"", 0, 0, 5),
+        schema.txn([], [(Op.ADD, b"n", 1, 0)]),
         schema.txn([], [A_PUT]),
         schema.txn([], [], [A_PUT]),
         schema.txn([], [schema.txn([], [A_RANGE], [A_DELETE, A_PUT])]),
@@ -51,6 +53,9 @@ def test_the_nospace_alarm_refuses_puts_and_lease_grants(full: Machine, operatio
         A_DELETE,
         schema.txn([], [A_DELETE], [schema.txn([], [A_RANGE])]),
         (Op.COMPACT, 2, False),
+        (Op.SHARED_LEASE_GRANT, 8, 30),
+        (Op.EXTENDED_PUT, b"k", b"", 7, Flag.RESERVE, 0),
+        schema.txn([], [(Op.ADD, b"n", 1, Flag.RESERVE), schema.claim(b"k", b"taken/")]),
         (Op.LEASE_KEEP_ALIVE, 7),
         (Op.LEASE_REVOKE, 7),
         (Op.LEASES,),
@@ -157,6 +162,7 @@ def test_an_operation_that_an_alarm_allows_is_listed_here() -> None:
         Op.AS, Op.AUTH, Op.ALARM, Op.ALARM_CHANGE, Op.FENCE, Op.UNFENCE, Op.CHECK,
     }  # fmt: skip
     freeing_space = {Op.DELETE_RANGE, Op.COMPACT, Op.LEASE_REVOKE, Op.LEASE_EXPIRE}
+    freeing_space |= {Op.CLAIM, Op.SHARED_LEASE_GRANT}
     table = dict.fromkeys(map(int, Op), repr)
     for alarm, expected in ((Alarm.CORRUPT, harmless), (Alarm.NOSPACE, harmless | freeing_space)):
         during_alarm = allowed(table, Alarms([alarm]))
@@ -230,13 +236,3 @@ def test_a_deposed_leader_sets_no_alarm() -> None:
     machine = Machine()
     machine.lead((Op.ALARM, Alarm.NOSPACE, True), term=4, proposed_in=3)
     assert machine.state.alarms.as_tuple() == ()
-
-
-def test_has_put_finds_a_put_in_any_branch_of_a_transaction() -> None:
-    for depth in range(3):
-        txn = schema.txn([], [A_RANGE], [A_PUT])
-        assert has_put(txn)
-        assert not has_put(schema.txn([], [A_DELETE], [A_RANGE]))
-        for _ in range(depth):
-            txn = schema.txn([], [A_RANGE, txn])
-        assert has_put(txn)

@@ -45,6 +45,9 @@ ALLOWED: dict[str, Operation] = {
     "write under a lease whose keys may be written": put(b"p", b"2", lease=OWN),
     "delete": delete_range(b"w"),
     "delete with a look": delete_range(b"p", b"q", prev_kv=True),
+    "put with a TTL": (Op.EXTENDED_PUT, b"w", b"", 0, 0, 5),
+    "add": (Op.ADD, b"p-number", 1, 0),
+    "claim": schema.claim(b"p1", b"p2", b"p3", OWN),
     "empty transaction": txn([]),
     "transaction": txn(
         [compare(0, 0, b"a", 0), compare(0, 0, b"p", 0, b"q")],
@@ -63,12 +66,23 @@ ALLOWED: dict[str, Operation] = {
 }
 FOR_ANYBODY: dict[str, Operation] = {
     "grant a lease": (Op.LEASE_GRANT, 0, 60),
+    "grant a shared lease": (Op.SHARED_LEASE_GRANT, 0, 60),
     "keep a lease": (Op.LEASE_KEEP_ALIVE, FOREIGN),
     "alarms": (Op.ALARMS,),
     "open a session": (Op.SESSION_OPEN, 9),
     "close a session": (Op.SESSION_CLOSE, 9),
 }
 DENIED_TO_U: dict[str, Operation] = {
+    "put with a TTL what may be read": (Op.EXTENDED_PUT, b"a", b"", 0, 0, 5),
+    "put if absent what may not be read": (Op.EXTENDED_PUT, b"w", b"", 0, schema.Flag.IF_ABSENT, 0),
+    "put next beyond a single key": (Op.EXTENDED_PUT, b"w", b"", 0, schema.Flag.SEQUENTIAL, 0),
+    "extended put under a foreign lease": (Op.EXTENDED_PUT, b"p", b"", FOREIGN, 0, 0),
+    "add to what may not be read": (Op.ADD, b"w", 1, 0),
+    "add to what may not be written": (Op.ADD, b"a", 1, 0),
+    "claim other keys": schema.claim(b"z", b"p2"),
+    "claim into other keys": schema.claim(b"p1", b"z"),
+    "count claims in other keys": schema.claim(b"p1", b"p2", b"z"),
+    "claim under a foreign lease": schema.claim(b"p1", b"p2", lease=FOREIGN),
     "read another key": range_(b"z"),
     "read what may be written": range_(b"w"),
     "read beyond": range_(b"a", b"e\0"),

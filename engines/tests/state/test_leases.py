@@ -64,7 +64,7 @@ def test_more_leases_than_the_limit_are_refused(
 ) -> None:
     monkeypatch.setattr(leases, "LEASES_MAX", 1)
     grant(machine, 7)
-    refusal = (Code.RESOURCE_EXHAUSTED, leases.TOO_MANY_LEASES)
+    refusal = (Code.RESOURCE_EXHAUSTED, "metastore: too many leases")
     assert machine.one(Op.LEASE_GRANT, 8, 30) == refusal
     machine.one(Op.LEASE_REVOKE, 7)
     grant(machine, 8)

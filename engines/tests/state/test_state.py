@@ -153,7 +153,7 @@ def test_one_reply_per_request_in_order() -> None:
     assert [result[:2] for result in last] == [(0, 3), (0, 3), (0, 3)]
 
 
-UNREADABLE = [(99, b"k"), (*PUT, 0), (*PUT[:4], 64), schema.txn([], [(99, b"k")])]
+UNREADABLE = [(99, b"k"), (*PUT, 0), (*PUT[:4], 512), schema.txn([], [(99, b"k")])]
 
 
 @pytest.mark.parametrize("operation", UNREADABLE, ids=["code", "field", "flag", "nested"])

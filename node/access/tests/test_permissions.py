@@ -51,7 +51,11 @@ WRITES: dict[str, Operation] = {
     "txn with a txn that deletes": schema.txn(
         [], [schema.txn([], [schema.delete_range(b"app/k")])]
     ),
+    "extended put": (int(Op.EXTENDED_PUT), b"app/", b"", 0, int(schema.Flag.SEQUENTIAL), 0),
+    "add": (int(Op.ADD), b"app/k", 1, 0),
+    "claim": schema.claim(b"app/jobs/", b"app/taken/", b"app/counts/"),
     "grant": (int(Op.LEASE_GRANT), 0, 60),
+    "shared grant": (int(Op.SHARED_LEASE_GRANT), 0, 60),
     "revoke": (int(Op.LEASE_REVOKE), 1),
     "keep alive": (int(Op.LEASE_KEEP_ALIVE), 2),
 }

@@ -131,7 +131,8 @@ def test_restored_leases_have_their_full_time_to_live_and_their_keys(
     backup: Path, tmp_path: Path, engine: str
 ) -> None:
     def checkpointed(name: bytes, value: bytes) -> bytes:
-        return value[:16] + (3).to_bytes(8, "big") if name.startswith(LEASE_FACT) else value
+        is_lease = name.startswith(LEASE_FACT)
+        return value[:16] + (3).to_bytes(8, "big") + value[24:] if is_lease else value
 
     used = with_facts(backup, tmp_path / "used", checkpointed)
     make(used, tmp_path / "new", engine)

@@ -77,10 +77,10 @@ def test_a_client_result_is_converted_to_the_matching_history_result() -> None:
     item = Item("v", 5, 3, 2)
     assert result_of(there) == Result((Found(item),), revision=9)
     assert result_of(none) == Result((Found(None),), revision=9)
-    assert result_of(PutResult(9, None)) == Result((None,), revision=9)
+    assert result_of(PutResult(9, None, b"k")) == Result((None,), revision=9)
     assert result_of(DeleteResult(9, 1, ())) == Result((Existed(True),), revision=9)
     assert result_of(DeleteResult(9, 0, ())) == Result((Existed(False),), revision=9)
-    done = TxnResult(9, False, (there, PutResult(9, None)))
+    done = TxnResult(9, False, (there, PutResult(9, None, b"k")))
     assert result_of(done) == Result((Found(item), None), False, 9)
 
 

@@ -1,0 +1,149 @@
+"""Add, claim and the extended put: their results, alone and in transactions."""
+
+import random
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+from state_machine import SEEN, Machine
+
+from metastore.client import ops
+from metastore.engines import atomic_operations, leases
+from metastore.engines.contract import LogRecord
+from metastore.engines.error_results import (
+    KEY_TWICE,
+    NO_SUCH_LEASE,
+    NOT_A_NUMBER,
+    NUMBER_TOO_LARGE,
+    PREFIXES_OVERLAP,
+    TOO_MANY_LEASES,
+)
+from metastore.transport.protocol import schema
+from metastore.transport.protocol.schema import Op
+
+CLAIM = ops.claim("jobs/", "taken/", counts="counts/")
+
+
+@pytest.fixture
+def machine() -> Machine:
+    return Machine()
+
+
+def record(machine: Machine, key: str | bytes) -> Any:
+    return machine.read(*ops.get(key))[2][0]
+
+
+def test_add_begins_at_zero_and_keeps_the_lease(machine: Machine) -> None:
+    assert machine.run(ops.add("n", 5), ops.add("n", -7)) == ((0, 2, 5), (0, 3, -2))
+    machine.run(ops.put("limited", "10", ttl_s=60))
+    lease = record(machine, "limited")[5]
+    machine.run(ops.add("limited"))
+    assert record(machine, "limited")[1::4] == (b"11", lease)
+
+
+def test_a_repeated_request_of_a_session_is_applied_once(machine: Machine) -> None:
+    machine.run((Op.SESSION_OPEN, 1), ops.put("jobs/a", ""), ops.put("jobs/b", ""))
+    request = ((Op.SESSION, 1, 1, 1), ops.add("n"), ops.put_next("s/", ""), CLAIM)
+    first, keys = machine.run(*request), machine.keys()
+    assert (machine.run(*request), machine.keys()) == (first, keys)
+
+
+@pytest.mark.parametrize(
+    ("operation", "refusal"),
+    [
+        (ops.add("text"), NOT_A_NUMBER),
+        (ops.add("large"), NUMBER_TOO_LARGE),
+        (ops.add("first"), KEY_TWICE),
+        (ops.put("first", "", ttl_s=5), KEY_TWICE),
+        (ops.claim("text", "first"), KEY_TWICE),
+        (ops.claim("t", "claims/", lease=9), NO_SUCH_LEASE),
+        (ops.claim("t", "taken"), PREFIXES_OVERLAP),
+    ],
+)
+def test_a_refused_operation_leaves_its_whole_transaction_without_effect(
+    machine: Machine, operation: Any, refusal: Any
+) -> None:
+    machine.run(ops.put("text", "1_0"), ops.put("large", str(2**63 - 1)))
+    assert machine.one(*ops.txn([], [ops.put("first", "", ttl_s=9), operation])) == refusal
+    assert (machine.keys(), len(machine.state.leases)) == ([b"large", b"text"], 0)
+
+
+def test_the_keys_of_a_sequence_grow_and_replace_no_key(machine: Machine) -> None:
+    first = machine.one(*ops.put_next("s/", "a"))[3]
+    machine.run(ops.delete(first), ops.put(b"s/%020d" % 50_000, "planted"))
+    both = machine.one(*ops.txn([], [ops.put_next("s/", "b"), ops.put_next("s/", "c")]))[3]
+    assert first < both[0][3] < both[1][3]
+    stored = machine.read(*ops.range("s/", prefix=True))[2]
+    assert [item[1] for item in stored] == [b"planted", b"b", b"c"]
+
+
+def test_if_absent_stores_only_the_first_value(machine: Machine) -> None:
+    assert machine.one(*ops.put("k", "a", if_absent=True)) == (0, 2, None, b"k")
+    found = machine.one(*ops.put("k", "b", if_absent=True, prev_kv=True, ttl_s=5))
+    assert (found, len(machine.state.leases)) == ((0, 2, (b"k", b"a", 2, 2, 1, 0), None), 0)
+
+
+def test_a_key_with_a_ttl_ends_with_its_own_lease(machine: Machine) -> None:
+    machine.run(ops.txn([], [ops.put("a", "", ttl_s=60), ops.put("b", "", ttl_s=1)]))
+    assert [change.ttl_s for change in machine.state.take_lease_changes()] == [60, 2]
+    machine.lead((Op.LEASE_EXPIRE, record(machine, "b")[5], SEEN))
+    assert machine.keys() == [b"a"]
+
+
+@pytest.mark.parametrize("ending", [ops.put("k", ""), ops.delete("k")])
+def test_the_own_lease_of_a_key_ends_when_the_key_no_longer_uses_it(
+    machine: Machine, ending: Any
+) -> None:
+    machine.run(ops.lease_grant(60, 7), ops.put("k", "", lease=7))
+    machine.run(*[ops.put("k", "", ttl_s=3600)] * 10)
+    assert len(machine.state.leases) == 2
+    machine.reload()
+    machine.run(ending)
+    assert machine.state.leases.ids() == [7]
+
+
+def test_keys_with_a_ttl_leave_leases_for_locks(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(leases, "LEASES_MAX", 1)
+    assert machine.run(ops.put("a", "", ttl_s=5), ops.put("b", "", ttl_s=5))[1] == TOO_MANY_LEASES
+    assert machine.one(Op.SHARED_LEASE_GRANT, 7, 10)[0] == 0
+
+
+def test_a_claim_takes_the_first_free_key_and_counts(machine: Machine) -> None:
+    machine.run(ops.lease_grant(60, 7), *(ops.put(f"jobs/{name}", name) for name in "abc"))
+    leased = ops.claim("jobs/", "taken/", counts="counts/", lease=7)
+    both = machine.one(*ops.txn([], [leased, CLAIM]))[3]
+    assert [(result[2][1], result[3]) for result in both] == [(b"a", 1), (b"b", 1)]
+    machine.run(ops.lease_revoke(7))
+    found = [(result[2] and result[2][1], result[3]) for result in machine.run(*[CLAIM] * 3)]
+    assert found == [(b"a", 2), (b"c", 1), (None, 0)]
+
+
+def test_a_claim_does_not_visit_the_claims_of_all_other_workers(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    machine.run(*[ops.put_next("jobs/", "")] * 500)
+    records = machine.state.keys.records
+    get = Mock(wraps=records.get)
+    monkeypatch.setattr(records, "get", get)
+    machine.run(*[CLAIM] * 500)
+    assert get.call_count < 5 * 500
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_cursors_never_change_the_result_of_a_claim(
+    store: Any, seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A replica that has just started has no cursors, and must still agree with the others."""
+    monkeypatch.setattr(atomic_operations, "CURSOR_SKIPS_MIN", 0)
+    chance, restarted = random.Random(seed), Machine()
+    for index in range(1, 600):
+        name = chance.randrange(40)
+        job, claim = ops.delete(f"jobs/{name}"), ops.delete(f"taken/{name}")
+        choices = [CLAIM, CLAIM, CLAIM, ops.put(f"jobs/{name}", ""), job, claim]
+        choices += [ops.txn([], [job, claim]), ops.txn([], [CLAIM, CLAIM, ops.add("jobs/1")])]
+        choices += [ops.compact(restarted.state.keys.revision, physical=True)]
+        data = schema.encode_batch([schema.encode_request([chance.choice(choices)])])
+        restarted.state.keys.cursors.clear()
+        assert store.apply([LogRecord(1, index, 0, data)])[0].replies == restarted.apply(data)
