@@ -340,7 +340,7 @@ def error_of(refused: Refused) -> MetastoreError:
 def plain_words(message: str) -> str:
     """Returns the message without the prefixes that only clients of etcd expect."""
     if message == schema.NO_SPACE:
-        return "database space exceeded; delete keys and compact, or raise the setting quota_bytes"
+        return "database space exceeded; delete keys, or raise the setting quota_bytes"
     if message == schema.TOO_MANY_OPERATIONS:
         return f"a transaction has too many operations; at most {schema.TXN_OPERATIONS_MAX}"
     return message.removeprefix("etcdserver: ").removeprefix("mvcc: ")

@@ -216,7 +216,12 @@ class Store(Protocol):
     def key_count(self) -> int: ...
     @property
     def size_bytes(self) -> int:
-        """The size of all versions: keys, values and overhead. The quota limits this size."""
+        """The size of all versions: keys, values and overhead."""
+        ...
+
+    @property
+    def live_bytes(self) -> int:
+        """The part of `size_bytes` that the current versions of the existing keys take."""
         ...
 
     @property

@@ -73,6 +73,7 @@ class KeySpace:
         "compaction_pauses",
         "cursors",
         "events",
+        "live_bytes",
         "records",
         "revision",
         "room",
@@ -87,11 +88,13 @@ class KeySpace:
         revision: int = FIRST_REVISION,
         compacted_revision: int = 0,
         size_bytes: int = 0,
+        live_bytes: int = 0,
     ) -> None:
         self.records = records
         self.revision = revision
         self.compacted_revision = compacted_revision
         self.size_bytes = size_bytes
+        self.live_bytes = live_bytes
         self.events: list[Event] | None = None
         self.compaction_pauses = 0  # the number of readers that still need the old versions
         # The limit of the read-only request that is being served; None while entries are applied.
@@ -120,6 +123,7 @@ class KeySpace:
         previous = self._get(key)
         if previous is None:
             record: KeyValue = (key, value, revision, revision, 1, lease)
+            self.live_bytes += len(key) + len(value) + RECORD_OVERHEAD_BYTES
             if lease:
                 self._leases.attach(lease, key)
         else:
@@ -130,6 +134,7 @@ class KeySpace:
             elif lease != previous[5]:
                 self._move(key, previous[5], lease)
             record = (key, value, previous[2], revision, previous[4] + 1, lease)
+            self.live_bytes += len(value) - len(previous[1])
         self._put(record, previous)
         self.revision = revision
         self.size_bytes += len(key) + len(value) + RECORD_OVERHEAD_BYTES
@@ -189,6 +194,7 @@ class KeySpace:
         for lease, keys in leased.items():
             self._leases.detach_all(lease, keys)
         self.size_bytes += sum(map(record_bytes, tombstones))
+        self.live_bytes -= sum(map(record_bytes, deleted))
         if self.events is not None:
             self.events.extend(zip(tombstones, deleted, strict=True))
         self.revision = revision

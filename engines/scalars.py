@@ -1,4 +1,4 @@
-"""The single values of the state machine (revisions, size and alarms), stored as one fact."""
+"""The single values of the state machine (revisions, sizes and alarms), stored as one fact."""
 
 from typing import NamedTuple
 
@@ -7,7 +7,7 @@ import msgpack
 from metastore.engines.contract import StorageDamaged
 
 SCALARS_FACT = b"scalars"
-_TYPES = (int, int, int, tuple, tuple)
+_TYPES = (int, int, int, int, tuple, tuple)
 
 
 class Scalars(NamedTuple):
@@ -16,12 +16,12 @@ class Scalars(NamedTuple):
     revision: int = 1
     compacted_revision: int = 0
     size_bytes: int = 0
+    live_bytes: int = 0
     alarms: tuple[int, ...] = ()
     fenced: tuple[tuple[int, int], ...] = ()  # (node id, directory id), ascending
 
     def encode(self) -> bytes:
-        # Older releases have no field `fenced`, so an empty one is left out.
-        packed: bytes = msgpack.packb(self if self.fenced else self[:-1])
+        packed: bytes = msgpack.packb(self)
         return packed
 
 
@@ -29,8 +29,7 @@ def decode_scalars(value: bytes) -> Scalars:
     """Returns the decoded values. Raises StorageDamaged if the value is invalid."""
     try:
         scalars = msgpack.unpackb(value, use_list=False)
-        types = tuple(map(type, scalars))
-        if types in (_TYPES, _TYPES[:-1]):
+        if tuple(map(type, scalars)) == _TYPES:
             return Scalars(*scalars)
     except Exception:
         pass

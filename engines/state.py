@@ -77,6 +77,7 @@ class State:
             revision=scalars.revision,
             compacted_revision=scalars.compacted_revision,
             size_bytes=scalars.size_bytes,
+            live_bytes=scalars.live_bytes,
         )
         self._lease_operations = LeaseOperations(self.leases, self.keys)
         self._auth_operations = AuthOperations(self.auth, self.keys)
@@ -310,6 +311,7 @@ class State:
             keys.revision,
             keys.compacted_revision,
             keys.size_bytes,
+            keys.live_bytes,
             alarms.as_tuple(),
             alarms.fenced(),
         ).encode()

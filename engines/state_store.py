@@ -75,6 +75,10 @@ class StateStore:
         return self._state.keys.size_bytes
 
     @property
+    def live_bytes(self) -> int:
+        return self._state.keys.live_bytes
+
+    @property
     def alarms(self) -> Sequence[int]:
         return self._state.alarms.as_tuple()
 

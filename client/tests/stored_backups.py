@@ -15,5 +15,5 @@ def write_backup(path: Path) -> None:
     membership = Membership(ConfigurationState(voters=(1,)), removed=(7,), index=9)
     header = SnapshotHeader(SnapshotMeta(9, 2, membership.encode()), 3, 0)
     versions = [(b"a", b"1", 2, 2, 1, 0), (b"b", b"2", 3, 3, 1, 0)]
-    scalars = [(b"scalars", b"\x94\x03\x00\xcc\x80\x90")]
+    scalars = [(b"scalars", b"\x96\x03\x00\xcc\x80\xcc\x80\x90\x90")]
     write_snapshot(path, Files(), header, versions, (), scalars)

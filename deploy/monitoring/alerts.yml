@@ -80,14 +80,14 @@ groups:
 
       - alert: MetaStoreStoreNearlyFull
         expr: >
-          etcd_mvcc_db_total_size_in_bytes{job=~"metastore.*"}
+          metastore_quota_used_bytes{job=~"metastore.*"}
           / (etcd_server_quota_backend_bytes{job=~"metastore.*"} > 0) > 0.8
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: the store uses {{ $value | humanizePercentage }} of its quota"
           description: "Above quota_bytes, writes that add data are refused."
-          action: "Delete keys and run `metastore compact`, or increase quota_bytes on all nodes."
+          action: "Delete keys, or increase quota_bytes on all nodes. If auto_compact_revisions is 0, also run `metastore compact`."
 
       - alert: MetaStoreDiskNearlyFull
         expr: metastore_disk_free_bytes{job=~"metastore.*"} < 1e9

@@ -93,7 +93,7 @@ _SNAPSHOT = _blocks(
         (
             (b"lease/" + struct.pack(">q", 7), struct.pack(">qqq?", 60, 30, 1, False)),
             (b"leased/" + struct.pack(">q", 7) + b"b", b""),
-            (SCALARS_FACT, msgpack.packb((4, 1, 300, ()))),
+            (SCALARS_FACT, msgpack.packb((4, 1, 300, 200, (), ()))),
         ),
     ),
     (5, (2, 2, 200)),
@@ -101,7 +101,7 @@ _SNAPSHOT = _blocks(
 _SMALL_SNAPSHOT = _blocks(
     (1, (9, 2, _CONFIGURATION, 4, 1)),
     (2, (KV,)),
-    (4, ((SCALARS_FACT, msgpack.packb((4, 1, 300, ()))),)),
+    (4, ((SCALARS_FACT, msgpack.packb((4, 1, 300, 200, (), ()))),)),
     (5, (1, 1, 200)),
 )
 

@@ -11,7 +11,7 @@ from metastore.transport.protocol.schema import Alarm, Code
 
 QUOTA_BYTES = 200_000
 VALUE = b"x" * 2_000
-FULL = "database space exceeded; delete keys and compact, or raise the setting quota_bytes"
+FULL = "database space exceeded; delete keys, or raise the setting quota_bytes"
 
 
 def fill(client: Client) -> int:
@@ -55,7 +55,7 @@ def wait_for_alarms(cluster: NodeProcesses, expected: tuple[int, ...]) -> None:
 
 
 @BOTH_ENGINES
-def test_a_full_store_refuses_writes_on_every_replica_until_data_is_deleted_and_compacted(
+def test_a_full_store_refuses_writes_on_every_replica_until_data_is_deleted(
     make_cluster: Callable[..., NodeProcesses],
 ) -> None:
     cluster = make_cluster(3, ("--quota-bytes", str(QUOTA_BYTES)))
@@ -78,11 +78,26 @@ def test_a_full_store_refuses_writes_on_every_replica_until_data_is_deleted_and_
             lambda: "NOSPACE" in " ".join(details(cluster, leader).get("alarms", ())),
         )
 
-        # Reads, deletions and compactions are still possible.
+        # Reads and deletions are still possible.
         assert client.range("fill/", "fill0", count_only=True).count == count
         deleted = client.delete_range("fill/", "fill0")
         assert deleted.deleted == count
-        client.compact(deleted.revision)
         wait_for_alarms(cluster, ())
         written = client.put("fill/again", VALUE)
-        assert wait_for_same_hash(cluster, written.revision)[2] == deleted.revision
+        eventually(
+            "the deleted values are compacted",
+            lambda: details(cluster, leader)["store"]["size_bytes"] < QUOTA_BYTES / 2,
+        )
+        wait_for_same_hash(cluster, written.revision)
+
+
+@BOTH_ENGINES
+def test_a_burst_of_many_times_the_quota_does_not_fill_a_store_with_one_key(
+    make_cluster: Callable[..., NodeProcesses],
+) -> None:
+    cluster = make_cluster(1, ("--quota-bytes", str(QUOTA_BYTES), "--sync", "never"))
+    cluster.start()
+    with cluster.client() as client:
+        for _ in range(50):
+            client.put("key", bytes(QUOTA_BYTES // 5))
+        assert client.alarms() == ()

@@ -133,6 +133,7 @@ class Details:
     revision: int = 0
     compacted_revision: int = 0
     size_bytes: int = 0
+    used_bytes: int = 0  # the part that counts against the quota
     lease_count: int = 0
     watch_count: int = 0
     engine_limits: Sequence[str] = ()  # guarantees that the installed engine cannot give
@@ -282,6 +283,7 @@ class StatusBoard:
                 "revision": details.revision,
                 "compacted_revision": details.compacted_revision,
                 "size_bytes": details.size_bytes,
+                "used_bytes": details.used_bytes,
                 "quota_bytes": self._quota_bytes,
                 "leases": details.lease_count,
                 "watches": details.watch_count,

@@ -2,10 +2,10 @@
 
 from collections.abc import Container, Iterator
 
-from metastore.engines.contract import Store
 from metastore.node.monitoring.status_board import Details, PeerStatus
 from metastore.node.raft.model import Role
 from metastore.node.runtime.node import Node
+from metastore.node.services.space import Space
 from metastore.transport.protocol.schema import Alarm
 
 NEARLY_FULL = 0.9  # the share of the quota from which the status warns
@@ -15,24 +15,32 @@ _CORRUPT = (
 )
 
 
-def store_alarm(alarm: int, store: Store, quota_bytes: int) -> str:
+def store_alarm(alarm: int, space: Space) -> str:
     """Returns what the alarm means, and after a semicolon what the operator must do."""
     if alarm == Alarm.NOSPACE:
         return (
-            f"NOSPACE: the store has {store.size_bytes} bytes, quota_bytes is {quota_bytes}, and "
-            "writes are refused; delete keys, then run `metastore compact REVISION` with the "
-            f"newest revision (now {store.revision}; each deletion raises it)"
+            f"NOSPACE: the store has {space.used_bytes} bytes, quota_bytes is {space.quota_bytes}, "
+            f"and writes are refused; {_how_to_get_space(space)}"
         )
     return _CORRUPT if alarm == Alarm.CORRUPT else f"alarm {alarm}"
 
 
-def full_soon_or_none(store: Store, quota_bytes: int) -> str | None:
+def full_soon_or_none(space: Space) -> str | None:
     """Returns a warning if the store will soon refuse writes."""
-    if not quota_bytes or store.size_bytes <= NEARLY_FULL * quota_bytes or store.alarms:
+    if not space.quota_bytes or space.used_bytes <= NEARLY_FULL * space.quota_bytes:
         return None
     return (
-        f"the store has {store.size_bytes} bytes, and writes will be refused above quota_bytes = "
-        f"{quota_bytes}; delete keys and compact the history, or raise quota_bytes on all nodes"
+        f"the store has {space.used_bytes} bytes, and writes will be refused above quota_bytes = "
+        f"{space.quota_bytes}; {_how_to_get_space(space)}"
+    )
+
+
+def _how_to_get_space(space: Space) -> str:
+    if space.is_compacted_automatically:
+        return "delete keys, or raise quota_bytes on all nodes"
+    return (
+        "delete keys and run `metastore compact REVISION` with the revision of the last deletion, "
+        "or raise quota_bytes on all nodes"
     )
 
 
@@ -76,6 +84,7 @@ def details_of(node: Node) -> Details:
         revision=node.store.revision,
         compacted_revision=node.store.compacted_revision,
         size_bytes=node.store.size_bytes,
+        used_bytes=node.space.used_bytes,
         lease_count=len(node.leases),
         watch_count=node.watches.count,
         engine_limits=getattr(node.store, "limits", ()),  # only RocksDB stores have limits
@@ -107,11 +116,10 @@ def _alarms(node: Node) -> list[str]:
                 0, f"node {node_id} is fenced: {cause}; `metastore member replace {node_id}`"
             )
     alarms[:0] = node.health.problems()
-    quota_bytes = node.settings.quota_bytes
-    if (warning := full_soon_or_none(node.store, quota_bytes)) is not None:
+    if not node.store.alarms and (warning := full_soon_or_none(node.space)) is not None:
         alarms.insert(0, warning)
     for alarm in node.store.alarms:
-        alarms.insert(0, store_alarm(alarm, node.store, quota_bytes))
+        alarms.insert(0, store_alarm(alarm, node.space))
     if node.fence.is_fenced:
         alarms.insert(0, f"FENCED: {node.fence.reason}")
     if node.security is not None and node.security.access.problem:

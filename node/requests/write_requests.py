@@ -3,7 +3,7 @@
 All writes of one turn become one log entry, or several entries if they exceed ENTRY_BYTES_MAX.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from metastore.engines.contract import Store
 from metastore.node.membership.manager import MembershipManager
@@ -22,6 +22,9 @@ from metastore.transport.protocol.envelope import ErrorCode
 # together.
 APPENDS_IN_FLIGHT_MAX = 2
 WAITING_BYTES_MAX = 64 << 20
+# Smaller writes continue while the history is too large, so that locks and leases are not affected.
+LARGE_WRITE_BYTES = 1 << 10
+OVERFLOWING = "the history grows faster than it can be compacted; slow down, or raise quota_bytes"
 NO_PROPOSALS = "the leader takes no proposals right now"
 STOPPING = "this node is stopping"
 
@@ -30,8 +33,16 @@ class WriteRequests:
     """The writes of one node. `add` queues a write, and `flush` proposes all waiting writes."""
 
     def __init__(
-        self, core: RaftCore, store: Store, disk: Disk, members: MembershipManager, replies: Replies
+        self,
+        core: RaftCore,
+        store: Store,
+        disk: Disk,
+        members: MembershipManager,
+        replies: Replies,
+        is_overflowing: Callable[[], bool],
     ) -> None:
+        """`is_overflowing` returns whether large writes must wait for a compaction."""
+        self._is_overflowing = is_overflowing
         self._core = core
         self._raft = core.raft
         self._store = store
@@ -59,6 +70,8 @@ class WriteRequests:
         elif self._unchecked or self._store.applied.term != self._raft.term:
             self._unchecked.append((request, operations))
             self.waiting_bytes += len(request.data)
+        elif len(request.data) > LARGE_WRITE_BYTES and self._is_overflowing():
+            self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, OVERFLOWING)
         elif is_upgrading and (text := self._why_too_new(operations)):
             self._replies.refuse([request.waiter], ErrorCode.INVALID, text)
         else:

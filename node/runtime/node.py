@@ -44,6 +44,7 @@ from metastore.node.runtime.ticks import Ticks
 from metastore.node.runtime.voting_rules import FormerLease, LoneVoter, LostTail
 from metastore.node.services.leader_tasks import LeaderTasks
 from metastore.node.services.lease_clock import LeaseClock
+from metastore.node.services.space import Space
 from metastore.node.services.staleness import Staleness
 from metastore.node.services.watch_service import WatchService
 from metastore.node.settings.schema import Settings
@@ -209,17 +210,25 @@ class Node:
     def _make_state_services(self, identity: Identity) -> None:
         """Creates the components that depend on the applied state."""
         settings, core, store = self.settings, self.core, self.store
-        self.writes = WriteRequests(core, store, self.disk, self.members, self.replies)
+        self.writes = WriteRequests(
+            core,
+            store,
+            self.disk,
+            self.members,
+            self.replies,
+            lambda: self.leader_tasks.is_overflowing(),
+        )
         self.leases = LeaseClock(store, self.environment.clock)
         self.leases.restart()
         store.set_lease_clock(self.leases.remaining_s)
-        self.leader_tasks = LeaderTasks(
-            core,
+        self.space = Space(
             store,
-            self.leases,
             quota_bytes=settings.quota_bytes,
             auto_compact_revisions=settings.auto_compact_revisions,
-            propose_waiting=self.writes.propose_waiting,
+            tick_ms=settings.tick_ms,
+        )
+        self.leader_tasks: LeaderTasks = LeaderTasks(
+            core, store, self.leases, self.space, propose_waiting=self.writes.propose_waiting
         )
         self.watches = WatchService(
             store,
@@ -411,6 +420,8 @@ class Node:
         would take most of the time of an idle node."""
         is_stopping = self.requests.is_stopping
         self.leader_tasks.on_tick(is_stopping=is_stopping)
+        if self.leader_tasks.is_overflowing():
+            self.snapshots.hurry()  # the store deletes no old versions during a snapshot
         self.checker.on_tick(is_stopping=is_stopping)
         self.staleness.on_tick()
         self.watches.set_stale(self.staleness.reason)

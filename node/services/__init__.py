@@ -5,5 +5,6 @@ watch_connections  records which clients have room for more events
 staleness          detects that this node no longer gets the changes of its cluster
 lease_clock        measures the remaining time of each lease
 leader_proposals   proposes entries that no client requested
+space              decides when the history is compacted, and when the store is full
 leader_tasks       proposes lease expiry, the quota alarm and compaction
 """

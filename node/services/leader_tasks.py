@@ -1,8 +1,8 @@
 """Proposes what a leader does without a client: lease expiry, the quota alarm and compaction.
 
-On every node, this module also deletes compacted revisions physically. Read lease_clock.py and
-leader_proposals.py first. If another leader was elected in the meantime, the store refuses the
-entry.
+On every node, this module also deletes compacted revisions physically. Read lease_clock.py,
+space.py and leader_proposals.py first. If another leader was elected in the meantime, the store
+refuses the entry.
 """
 
 from collections.abc import Callable
@@ -11,12 +11,12 @@ from metastore.engines.contract import Store
 from metastore.node.raft.node import RaftCore
 from metastore.node.services.leader_proposals import LeaderProposals
 from metastore.node.services.lease_clock import LeaseClock
+from metastore.node.services.space import Space
 from metastore.transport.protocol.schema import Alarm, Op, Operation
 
 EXPIRATIONS_MAX = 512  # leases in one entry
 EXPIRED_KEYS_MAX = 3_000  # if the entry deletes this many keys, no further lease is added
 CHECKPOINTS_MAX = 512
-QUOTA_CLEAR_SHARE = 0.9  # of the quota; the gap prevents the alarm from changing too often
 COMPACT_SLICE_CHANGES = 500  # takes a few milliseconds
 IDLE_SLICES_MAX = 20  # per tick; avoids a busy loop if a store reports more work but cannot do it
 
@@ -32,9 +32,8 @@ class LeaderTasks:
         core: RaftCore,
         store: Store,
         leases: LeaseClock,
+        space: Space,
         *,
-        quota_bytes: int,
-        auto_compact_revisions: int,
         propose_waiting: Callable[[], None],
     ) -> None:
         """`propose_waiting` proposes the requests that wait in the leader. They may contain
@@ -42,8 +41,7 @@ class LeaderTasks:
         self._proposals = LeaderProposals(core, store)
         self._store = store
         self._leases = leases
-        self._quota_bytes = quota_bytes
-        self._auto_compact_revisions = auto_compact_revisions
+        self._space = space
         self._propose_waiting = propose_waiting
         self._compacted_to = -1  # up to this revision, old versions are physically deleted
         self._revision_at_tick = store.revision
@@ -63,11 +61,13 @@ class LeaderTasks:
         # up even if the writes never pause.
         self._budget = COMPACT_SLICE_CHANGES + 2 * new_revisions
         self._idle_slices = IDLE_SLICES_MAX
+        self._space.on_tick()
         if not is_stopping and self._proposals.may_propose():
             self._maybe_propose()
 
     def _maybe_propose(self) -> None:
-        operations = [*self._lease_operations(), *self._alarm(), *self._compaction()]
+        compaction = self._space.compaction(is_deleting=self.is_behind)
+        operations = [*self._lease_operations(), *self._space.alarm(), *compaction]
         if not operations:
             return
         self._propose_waiting()
@@ -88,23 +88,11 @@ class LeaderTasks:
             operations.append((int(Op.LEASE_CHECKPOINT), lease, renewed_at(lease), remaining_s))
         return operations
 
-    def _alarm(self) -> list[Operation]:
-        is_on = Alarm.NOSPACE in self._store.alarms
-        size, quota = self._store.size_bytes, self._quota_bytes
-        if not is_on and quota and size > quota:
-            return [(int(Op.ALARM), int(Alarm.NOSPACE), True)]
-        if is_on and (not quota or size < quota * QUOTA_CLEAR_SHARE):
-            return [(int(Op.ALARM), int(Alarm.NOSPACE), False)]
-        return []
-
-    def _compaction(self) -> list[Operation]:
-        keep = 0 if Alarm.CORRUPT in self._store.alarms else self._auto_compact_revisions
-        revision = self._store.revision
-        if not keep or revision - max(0, self._store.compacted_revision) <= 2 * keep:
-            return []
-        return [(int(Op.COMPACT), revision - keep, False)]
-
     # On every node
+
+    def is_overflowing(self) -> bool:
+        """Returns whether large writes must wait until the history is compacted."""
+        return self._space.is_overflowing(is_deleting=self.is_behind)
 
     @property
     def has_more(self) -> bool:

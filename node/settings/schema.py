@@ -261,19 +261,20 @@ class Settings(CheckingSettings, MetricsSettings, EtcdSettings):
     )
     quota_bytes: int = _setting(
         number_from(0, 1 << 50),
-        "The maximum size of the store: keys, values and their old versions. Above it, writes that"
-        " add data are refused until the size is below 90 % of this value. 0 means no limit. The "
-        "value of the leader applies.",
+        "The maximum size of the keys and values. Above it, writes that add data are refused until "
+        "the size is below 90 % of this value. The history is compacted to fit into the rest. 0 "
+        "means no limit. The value of the leader applies.",
         "If the value is too small, writes fail with `database space exceeded` although there is "
         "space. If it is too large, a node can run out of memory or disk space and stop.",
         2 << 30,
     )
     auto_compact_revisions: int = _setting(
         number_from(0, 1 << 50),
-        "The minimum number of revisions in the history. When there are twice as many, the leader "
-        "compacts the history to this length. 0 turns this off. The value of the leader applies.",
+        "The number of revisions that the history keeps if they fit into the quota. When there are "
+        "twice as many, the leader compacts the history to this length. 0 turns all automatic "
+        "compaction off. The value of the leader applies.",
         "With a small value, watches and reads of old revisions fail with `compacted` after a "
-        "short interruption. With 0, old versions stay until the quota is reached.",
+        "short interruption. With 0, old versions count against the quota, and fill it.",
         100_000,
     )
     rocksdb_driver: str = _setting(

@@ -104,7 +104,7 @@ class SnapshotManager:
         self._witnesses: frozenset[int] = frozenset()
         self._bytes_since = 0
         self._saving: SnapshotMeta | None = None
-        self._is_awaited = False  # a backup or a peer waits for the snapshot that is being saved
+        self._is_awaited = False  # other work waits for the snapshot that is being saved
         self._failed_index = 0  # after a failed snapshot, entries are counted from its index
         # Other threads set these values. Each change is a single assignment, so the loop never
         # reads a partial change.
@@ -150,8 +150,12 @@ class SnapshotManager:
         if self._saving is None:
             self._save(is_awaited=True)
         else:
-            self._is_awaited = True
+            self.hurry()
         return None
+
+    def hurry(self) -> None:
+        """Makes the snapshot that is being saved, if any, finish as soon as possible."""
+        self._is_awaited = True
 
     def _save(self, *, is_awaited: bool) -> None:
         self._bytes_since = 0

@@ -61,6 +61,11 @@ OF_NODES = (
         "gauge",
         "The same size, because there is nothing to defragment.",
     ),
+    Description(
+        "metastore_quota_used_bytes",
+        "gauge",
+        "Bytes that count against the quota. The history counts only without automatic compaction.",
+    ),
     Description("etcd_debugging_mvcc_keys_total", "gauge", "Number of keys."),
     Description("etcd_debugging_mvcc_current_revision", "gauge", "Newest revision of the store."),
     Description("etcd_debugging_mvcc_compact_revision", "gauge", "Last compacted revision."),

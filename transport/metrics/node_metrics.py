@@ -93,6 +93,7 @@ def _of_store(store: Mapping[str, Any]) -> Iterator[Metric]:
         ("etcd_server_quota_backend_bytes", store["quota_bytes"]),
         ("etcd_mvcc_db_total_size_in_bytes", store["size_bytes"]),
         ("etcd_mvcc_db_total_size_in_use_in_bytes", store["size_bytes"]),
+        ("metastore_quota_used_bytes", store["used_bytes"]),
         ("etcd_debugging_mvcc_keys_total", store["key_count"]),
         ("etcd_debugging_mvcc_current_revision", store["revision"]),
         ("etcd_debugging_mvcc_compact_revision", store["compacted_revision"]),

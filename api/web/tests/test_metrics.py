@@ -50,6 +50,7 @@ NUMBERS = {
     "etcd_server_quota_backend_bytes": 2_000_000,
     "etcd_mvcc_db_total_size_in_bytes": 500,
     "etcd_mvcc_db_total_size_in_use_in_bytes": 500,
+    "metastore_quota_used_bytes": 400,
     "etcd_debugging_mvcc_keys_total": 3,
     "etcd_debugging_mvcc_current_revision": 9,
     "etcd_debugging_mvcc_compact_revision": 4,

@@ -162,6 +162,7 @@ class ScriptedNode:
                 "revision": 9,
                 "compacted_revision": 4,
                 "size_bytes": 500,
+                "used_bytes": 400,
                 "quota_bytes": 2_000_000,
                 "leases": 1,
                 "watches": 2,

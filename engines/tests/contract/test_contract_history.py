@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 from engines_under_test import ALL, OPEN, hash_of, install, read, run, run_each, run_internal
 
-from metastore.engines.records import tombstone
+from metastore.engines.records import RECORD_OVERHEAD_BYTES, record_bytes, tombstone
 from metastore.transport.protocol.schema import (
     COMPACTED,
     FUTURE_REVISION,
@@ -149,6 +149,12 @@ def test_compaction_frees_what_cannot_be_read_any_more(reported: Any) -> None:
     finish_compaction(reported)
     assert reported.size_bytes < empty_again
     assert list(reported.scan()) == [(b"a", b"1")]
+
+
+def test_the_live_bytes_count_only_the_current_versions(reported: Any) -> None:
+    assert reported.live_bytes == record_bytes(A3) + record_bytes(C2)
+    run(reported, put(b"a", b"a longer value"), delete_range(b"c"))
+    assert reported.live_bytes == len(b"a") + len(b"a longer value") + RECORD_OVERHEAD_BYTES
 
 
 def test_a_compaction_proposed_by_the_leader_sets_the_compacted_revision(reported: Any) -> None:

@@ -207,4 +207,4 @@ def test_the_size_of_a_restored_store_excludes_compacted_versions(disk: Any) -> 
     again = opened(disk.files)
     while store.compact_step(10):
         pass
-    assert again.size_bytes == store.size_bytes
+    assert (again.size_bytes, again.live_bytes) == (store.size_bytes, store.live_bytes)

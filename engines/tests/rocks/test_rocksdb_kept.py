@@ -31,6 +31,7 @@ def test_leases_and_revisions_are_there_after_a_restart(tmp_path: Path) -> None:
     store.close()
     again = RocksStore(tmp_path / "data", node_id=7)
     assert (again.revision, again.size_bytes, again.key_count, again.last_applied) == known
+    assert again.live_bytes > 0
     assert read(again, (int(Op.LEASE_TIME_TO_LIVE), 5, True))[3:] == (60, (b"k",))
     again.close()
 

@@ -171,7 +171,7 @@ def test_the_digest_depends_on_all_scalars_except_the_size() -> None:
         assert digest is not None
         return digest.value
 
-    first = Scalars(5, 2, 100, (1,), ((3, 33),))
+    first = Scalars(5, 2, 100, 80, (1,), ((3, 33),))
     assert value(first._replace(size_bytes=99)) == value(first)
     others = [
         first._replace(revision=6),

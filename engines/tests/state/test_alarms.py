@@ -2,13 +2,11 @@
 
 from typing import Any
 
-import msgpack
 import pytest
 from state_machine import SEEN, Machine
 
 from metastore.engines.alarms import Alarms, allowed
 from metastore.engines.contract import EntryUnreadable
-from metastore.engines.scalars import Scalars, decode_scalars
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.schema import Alarm, Code, Flag, Op
 
@@ -209,12 +207,6 @@ def test_unfencing_a_node_removes_the_fences_of_all_its_directories() -> None:
 def test_no_client_can_fence() -> None:
     with pytest.raises(schema.MalformedRequest):
         schema.decode_request(schema.encode_request([(Op.FENCE, 3, 33, True)]))
-
-
-def test_a_state_without_fences_is_stored_in_the_format_of_older_releases() -> None:
-    assert len(msgpack.unpackb(Scalars(2, 1, 5, (1,)).encode())) == 4
-    fenced = Scalars(2, 1, 5, (1,), ((3, 33),))
-    assert decode_scalars(fenced.encode()) == fenced
 
 
 def test_a_repeated_session_command_stays_refused_after_the_nospace_alarm_is_cleared(

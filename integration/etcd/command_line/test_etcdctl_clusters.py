@@ -141,7 +141,9 @@ def test_a_learner_is_added_started_promoted_and_removed(
 def test_etcdctl_reports_and_frees_a_full_store_in_the_same_way_as_with_etcd(
     tmp_path: Path,
 ) -> None:
-    ours = NamedNodes(tmp_path, 1, ("--quota-bytes", str(QUOTA_BYTES)))
+    ours = NamedNodes(
+        tmp_path, 1, ("--quota-bytes", str(QUOTA_BYTES), "--auto-compact-revisions", "0")
+    )
     etcd = EtcdProcess(tmp_path, ["--quota-backend-bytes", str(QUOTA_BYTES)])
     try:
         ours.start_with_gateways()

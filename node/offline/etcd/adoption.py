@@ -26,6 +26,7 @@ from metastore.engines.records import (
     KeyValue,
     is_tombstone,
     mark_newest,
+    record_bytes,
     tombstone,
 )
 from metastore.engines.snapshots.snapshot_format import Fact, Order, SnapshotHeader, write_snapshot
@@ -129,7 +130,10 @@ class _EtcdContent:
         """Yields the version at the end of each row. Attaches live keys to their leases."""
         leases = self.state.leases
         for record, is_newest in mark_newest(row[-1] for row in rows):
-            if not is_newest or is_tombstone(record) or not record[LEASE]:
+            is_live = is_newest and not is_tombstone(record)
+            if is_live:
+                self.state.keys.live_bytes += record_bytes(record)
+            if not is_live or not record[LEASE]:
                 yield record
             elif leases.exists(record[LEASE]):
                 leases.attach(record[LEASE], record[KEY])

@@ -14,7 +14,7 @@ from metastore.engines.auth.tables import User
 from metastore.engines.contract import LogRecord, SnapshotMeta, StorageDamaged, Store
 from metastore.engines.files import Files
 from metastore.engines.memory.records import MemoryRecords
-from metastore.engines.records import KeyValue
+from metastore.engines.records import KeyValue, record_bytes
 from metastore.engines.snapshots.snapshot_format import (
     SnapshotHeader,
     SnapshotReader,
@@ -185,7 +185,7 @@ def test_restored_keys_keep_their_revisions_versions_history_and_leases(
     assert (made.revision, made.compacted_revision, made.key_count) == (7, 0, 4)
     with opened(tmp_path / "new", engine) as store:
         ((_, revision, items, _, _),) = ask(store, schema.range_(b"\0", b"\0"))
-        assert revision == 7
+        assert (revision, store.live_bytes) == (7, sum(map(record_bytes, items)))
         assert items == (
             (b"a", b"2", 2, 4, 2, 0),
             (b"b", b"2", 7, 7, 1, LEASE),

@@ -280,7 +280,7 @@ def test_alarms_and_fences_are_not_restored(backup: Path, tmp_path: Path) -> Non
         is_alarms = name == SCALARS_FACT
         if not is_alarms:
             return value
-        return msgpack.packb([*msgpack.unpackb(value)[:3], [1], [[3, 33]]])
+        return msgpack.packb([*msgpack.unpackb(value)[:4], [1], [[3, 33]]])
 
     make(with_facts(backup, tmp_path / "full", full), tmp_path / "new")
     with started(tmp_path / "new", "memory") as (store, _):

@@ -16,6 +16,7 @@ from metastore.node.services.leader_tasks import (
     IDLE_SLICES_MAX,
     LeaderTasks,
 )
+from metastore.node.services.space import AGE_MIN_S, Space
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.schema import Alarm, Op
 
@@ -45,7 +46,7 @@ class Store:
     def __init__(self) -> None:
         self.applied = SnapshotMeta(10, TERM)
         self.revision, self.compacted_revision = 1, -1
-        self.size_bytes = 0
+        self.size_bytes = self.live_bytes = 0
         self.alarms: list[int] = []
         self.slices: list[int] = []
         self.has_more = False
@@ -75,7 +76,7 @@ class Leases:
 
 
 class Bench:
-    def __init__(self) -> None:
+    def __init__(self, quota_bytes: int = 1000, kept_revisions: int = 100) -> None:
         self.core, self.store, self.leases = Core(), Store(), Leases()
         self.is_stopping = False
         self.propose_waiting: Callable[[], object] = bool
@@ -83,8 +84,12 @@ class Bench:
             self.core,  # type: ignore[arg-type]
             self.store,  # type: ignore[arg-type]
             self.leases,  # type: ignore[arg-type]
-            quota_bytes=1000,
-            auto_compact_revisions=100,
+            Space(
+                self.store,  # type: ignore[arg-type]
+                quota_bytes=quota_bytes,
+                auto_compact_revisions=kept_revisions,
+                tick_ms=1000,
+            ),
             propose_waiting=lambda: self.propose_waiting(),
         )
 
@@ -184,7 +189,7 @@ def test_one_entry_expires_a_limited_number_of_leases(bench: Bench) -> None:
 
 def test_all_proposals_of_one_tick_share_one_entry(bench: Bench) -> None:
     bench.leases.due, bench.leases.to_report = [7], [(8, 50)]
-    bench.store.size_bytes, bench.store.revision = 1001, 500
+    bench.store.live_bytes, bench.store.revision = 1001, 500
     assert bench.tick() == [
         (EXPIRE, 7, 70),
         (CHECKPOINT, 8, 80, 50),
@@ -199,7 +204,7 @@ def test_during_the_corrupt_alarm_the_leader_proposes_only_quota_alarms(bench: B
     at every tick.
     """
     bench.leases.due, bench.leases.to_report = [7], [(8, 50)]
-    bench.store.revision, bench.store.size_bytes = 500, 1001
+    bench.store.revision, bench.store.live_bytes = 500, 1001
     bench.store.alarms = [int(Alarm.CORRUPT)]
     assert bench.tick() == [(ALARM, int(Alarm.NOSPACE), True)]
 
@@ -208,22 +213,22 @@ def test_during_the_corrupt_alarm_the_leader_proposes_only_quota_alarms(bench: B
 
 
 def test_the_quota_alarm_is_raised_above_the_quota_and_cleared_well_below_it(bench: Bench) -> None:
-    bench.store.size_bytes = 1000
+    bench.store.live_bytes = 1000
     assert bench.tick() == []
-    bench.store.size_bytes = 1001
+    bench.store.live_bytes = 1001
     assert bench.tick() == [(ALARM, 1, True)]
     bench.apply_all()
     bench.store.alarms = [1]
     assert bench.tick() == []
-    bench.store.size_bytes = 900
+    bench.store.live_bytes = 900
     assert bench.tick() == []
-    bench.store.size_bytes = 899
+    bench.store.live_bytes = 899
     assert bench.tick() == [(ALARM, 1, False)]
 
 
-def test_without_a_quota_the_quota_alarm_is_cleared_and_never_raised(bench: Bench) -> None:
-    bench.keeping._quota_bytes = 0
-    bench.store.size_bytes = 1 << 60
+def test_without_a_quota_the_quota_alarm_is_cleared_and_never_raised() -> None:
+    bench = Bench(quota_bytes=0)
+    bench.store.live_bytes = bench.store.size_bytes = 1 << 60
     assert bench.tick() == []
     bench.store.alarms = [1]
     assert bench.tick() == [(ALARM, 1, False)]
@@ -242,10 +247,51 @@ def test_old_revisions_are_compacted_when_twice_the_configured_number_exists(ben
     assert bench.tick() == []
 
 
-def test_automatic_compaction_can_be_disabled(bench: Bench) -> None:
-    bench.keeping._auto_compact_revisions = 0
-    bench.store.revision = 1 << 40
+def test_without_automatic_compaction_the_history_stays_and_fills_the_store() -> None:
+    bench = Bench(kept_revisions=0)
+    bench.store.revision, bench.store.size_bytes = 1 << 40, 1001
+    assert bench.tick() == [(ALARM, 1, True)]
+    assert not bench.keeping.is_overflowing()
+
+
+@pytest.mark.parametrize(
+    ("live_bytes", "history_bytes", "revision"),
+    [(0, 500, 0), (0, 501, 40), (0, 1001, 80), (600, 200, 0), (600, 201, 40), (1000, 50, 0)],
+)
+def test_a_new_history_is_compacted_only_if_it_needs_half_of_what_the_live_data_leave(
+    bench: Bench, live_bytes: int, history_bytes: int, revision: int
+) -> None:
+    store = bench.store
+    store.revision, store.live_bytes, store.size_bytes = 80, live_bytes, live_bytes + history_bytes
+    assert bench.tick() == ([(COMPACT, revision, False)] if revision else [])
+
+
+def test_a_smaller_history_loses_only_the_revisions_above_the_minimum_age(bench: Bench) -> None:
+    bench.store.revision, bench.store.size_bytes = 30, 126
     assert bench.tick() == []
+    bench.store.revision = 80
+    assert not any(bench.tick() for _ in range(AGE_MIN_S))
+    assert any(bench.tick() == [(COMPACT, 30, False)] for _ in range(AGE_MIN_S // 5))
+
+
+def test_the_history_is_not_compacted_again_for_bytes_that_are_being_deleted(bench: Bench) -> None:
+    bench.store.revision, bench.store.compacted_revision, bench.store.size_bytes = 80, 40, 600
+    assert bench.tick() == []
+    bench.keeping.compact_a_little(is_idle=True)
+    assert bench.tick() == [(COMPACT, 60, False)]
+
+
+def test_deletions_that_no_compaction_can_remove_block_nothing(bench: Bench) -> None:
+    """The tombstones of the compacted revision stay until a write makes a newer revision."""
+    bench.store.revision = bench.store.compacted_revision = 80
+    bench.store.size_bytes, bench.store.alarms = 2000, [1]
+    bench.keeping.on_tick(is_stopping=True)
+    bench.keeping.compact_a_little(is_idle=True)
+    assert bench.tick() == [(ALARM, 1, False)]
+    bench.apply_all()
+    bench.store.alarms = []
+    assert bench.tick() == []
+    assert not bench.keeping.is_overflowing()
 
 
 def compact(bench: Bench, turns: int, *, is_idle: bool) -> list[int]:

@@ -216,13 +216,24 @@ NODE: tuple[Fault, ...] = (
     ),
     Fault(
         name="the quota alarm is cleared as soon as the size is below the quota",
-        file="node/services/leader_tasks.py",
+        file="node/services/space.py",
         before="if is_on and (not quota or size < quota * QUOTA_CLEAR_SHARE):",
         after="if is_on and (not quota or size < quota):",
         breaks="The cluster accepts and refuses writes in turns (I2).",
         caught_by=(
             "node/tests/services/test_leader_tasks.py::"
             "test_the_quota_alarm_is_raised_above_the_quota_and_cleared_well_below_it"
+        ),
+    ),
+    Fault(
+        name="large writes continue while the history has outgrown its room",
+        file="node/requests/write_requests.py",
+        before="elif len(request.data) > LARGE_WRITE_BYTES and self._is_overflowing():",
+        after="elif False:",
+        breaks="During a snapshot, a burst of writes takes all memory of the node.",
+        caught_by=(
+            "node/tests/serving/test_space.py::"
+            "test_only_large_writes_are_refused_until_a_history_above_the_quota_is_deleted"
         ),
     ),
     Fault(

@@ -137,7 +137,7 @@ def test_the_cluster_is_reported_as_unavailable_until_its_full_store_has_space_a
     assert len(verdict.problems) == 1
 
     with client:
-        client.compact(client.delete_range("key", prefix=True).revision)
+        client.delete_range("key", prefix=True)
         observed.run_for(5.0)
         client.put("key", b"x")
     for node_id in cluster.nodes:

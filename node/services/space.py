@@ -1,0 +1,95 @@
+"""The rules for the space of the store: when the history is compacted, and when the store is full.
+
+With automatic compaction, only the live data count against the quota. The history uses the *room*
+that the live data leave, and is compacted before it needs more. Without automatic compaction, the
+history counts, too, as in etcd. leader_tasks.py proposes what these rules decide.
+"""
+
+from collections import deque
+
+from metastore.engines.contract import Store
+from metastore.transport.protocol.schema import Alarm, Op, Operation
+
+QUOTA_CLEAR_SHARE = 0.9  # of the quota; the gap prevents the alarm from changing too often
+# A full store needs some history, too. Otherwise, each write would cause a compaction, and no watch
+# could resume.
+ROOM_SHARE_MIN = 0.1  # of the quota
+OLD_HISTORY_SHARE = 1 / 8  # of the room; a larger history loses all that is older than AGE_MIN_S
+HISTORY_SHARE = 1 / 2  # of the room; a larger history loses newer revisions, too
+AGE_MIN_S = 300
+AGE_STEPS = 10  # the age of a revision is known to a tenth of AGE_MIN_S
+
+
+class Space:
+    """Every node calls `on_tick`, so that a new leader knows the age of the history."""
+
+    def __init__(
+        self, store: Store, *, quota_bytes: int, auto_compact_revisions: int, tick_ms: int
+    ) -> None:
+        self._store = store
+        self.quota_bytes = quota_bytes
+        self._kept_revisions = auto_compact_revisions
+        self.is_compacted_automatically = auto_compact_revisions > 0
+        self._ticks = 0
+        self._ticks_per_step = -(-AGE_MIN_S * 1000 // (AGE_STEPS * tick_ms))
+        # The revision at each of the last steps. The first item is at least AGE_MIN_S old.
+        self._revisions = deque([0] * (AGE_STEPS + 2), maxlen=AGE_STEPS + 2)
+
+    def on_tick(self) -> None:
+        if self._ticks % self._ticks_per_step == 0:
+            self._revisions.append(self._store.revision)
+        self._ticks += 1
+
+    @property
+    def used_bytes(self) -> int:
+        """The bytes that count against the quota."""
+        store = self._store
+        return store.live_bytes if self.is_compacted_automatically else store.size_bytes
+
+    def alarm(self) -> list[Operation]:
+        """Returns the operation that raises or clears NOSPACE, if one is due."""
+        is_on = Alarm.NOSPACE in self._store.alarms
+        size, quota = self.used_bytes, self.quota_bytes
+        if not is_on and quota and size > quota:
+            return [(int(Op.ALARM), int(Alarm.NOSPACE), True)]
+        if is_on and (not quota or size < quota * QUOTA_CLEAR_SHARE):
+            return [(int(Op.ALARM), int(Alarm.NOSPACE), False)]
+        return []
+
+    def compaction(self, *, is_deleting: bool) -> list[Operation]:
+        """Returns the compaction that is due, if any. `is_deleting` states that the size still
+        includes versions of the last compaction."""
+        store, keep = self._store, self._kept_revisions
+        if not keep or Alarm.CORRUPT in store.alarms:
+            return []
+        compacted = max(0, store.compacted_revision)
+        revision = 0 if is_deleting else self._revision_by_bytes(compacted)
+        if store.revision - compacted > 2 * keep:
+            revision = max(revision, store.revision - keep)
+        return [(int(Op.COMPACT), revision, False)] if revision > compacted else []
+
+    def is_overflowing(self, *, is_deleting: bool) -> bool:
+        """Returns whether the history has outgrown its room, and a compaction will shrink it."""
+        store = self._store
+        if self._history_share() <= 1 or store.alarms:
+            return False
+        # The deletions of the newest revision remain until the next write, which must be possible.
+        return is_deleting or store.compacted_revision < store.revision
+
+    def _revision_by_bytes(self, compacted: int) -> int:
+        share, newest = self._history_share(), self._store.revision
+        if share > 1:
+            return newest
+        old = self._revisions[0] if share > OLD_HISTORY_SHARE else 0
+        if share > HISTORY_SHARE and old <= compacted:
+            # The bytes of each revision are unknown. So halve the history until it is small enough.
+            return (compacted + newest + 1) // 2
+        return old
+
+    def _history_share(self) -> float:
+        """Returns the share of its room that the history uses, or 0 if its size has no limit."""
+        quota = self.quota_bytes
+        if not quota or not self.is_compacted_automatically:
+            return 0.0
+        live = self._store.live_bytes
+        return (self._store.size_bytes - live) / max(quota - live, quota * ROOM_SHARE_MIN)
