@@ -19,6 +19,8 @@
     │   │   └── AnswerTooLarge the result does not fit into one message: set a limit, or use scan
     │   └── ClientMisused      a client used after a fork or in a signal handler, or an unheld lock
     │       └── ClientClosed   a client used after close(): create a new one
+    ├── Rejected               a state machine refused a command: this is the result of the command
+    ├── MachineStopped         a replica of a state machine cannot go on: the message has the remedy
     └── RequestsFailed         a group: some of several requests failed, each with an error above
 
 In a retry loop, catch OperationalError or one of its subclasses, but never MetastoreError.
@@ -164,6 +166,26 @@ class LeaseLost(OperationalError):
         super().__init__(f"lease {lease_id:x} is lost: {reason}")
         self.lease_id = lease_id
         self.reason = reason
+
+
+class Rejected(MetastoreError):
+    """Raise this error, or a subclass, in `apply` of a state machine to refuse a command.
+
+    The caller of Replica.apply gets the error, and all replicas go on with the next command.
+    """
+
+
+class MachineStopped(MetastoreError):
+    """The replica of a state machine has stopped, because it could differ from the other replicas.
+
+    The state machine has raised an exception that is not a result, its state cannot be saved or
+    differs from the saved one, or another process has a newer version. The next call starts again
+    from the saved state. `revision` names the failed command for Replica.skip, or is 0.
+    """
+
+    def __init__(self, message: str, revision: int = 0) -> None:
+        super().__init__(message)
+        self.revision = revision
 
 
 class RequestRefused(OperationalError):

@@ -1,7 +1,7 @@
 """Replicated state machines: objects of the program that have the same state in several processes.
 
-machine      what the program writes: StateMachine; and the encoding of commands and states
-command_log  the commands and the saved states, as keys of the store
-replica      Replica and AsyncReplica: pass each command to the object, in the same order
-             everywhere
+machine      what the program writes: StateMachine; the encoding and the digest of its values
+command_log  the commands and the saved state, as keys of the store
+follower     passes each command to the object, in the same order everywhere, or stops
+replica      Replica and AsyncReplica, which let many threads or tasks share a follower
 """

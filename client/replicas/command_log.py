@@ -1,157 +1,124 @@
-"""The commands and the saved states of a replicated state machine, as keys of the store.
+"""The commands and the saved state of a replicated state machine, as keys of the store.
 
-    <name>/log/commands/<epoch>/<id>   a command; its revision is its place in the order
-    <name>/log/state                   which state was saved last: its revision, and its parts
-    <name>/parts/<revision>/<number>   the parts of a saved state
-    <name>/newest                      written with each command; its revision shows the newest one
+    <name>/log/commands/<number>   a command; its revision is its place in the order
+    <name>/log/marks/skip          written when a command is skipped, which deletes the command
+    <name>/log/marks/state         describes the saved state; written when its commands are deleted
+    <name>/log/newest              written with each of these; contains the highest version
+    <name>/parts/<id>/<number>     the parts of a saved state
 
-The epoch of a command is the revision of the key `log/state` when the command was added. So the
-commands that a saved state replaces can be deleted as a few ranges. Those of the last epoch are
-kept, so that a process that is a little behind does not need the saved state.
+Commands and parts never change, and are deleted only together with the change of a mark. So a
+reader needs no old revision: if the marks are the same afterwards, it has missed nothing.
 """
 
-import itertools
-from collections.abc import Sequence
-from dataclasses import dataclass
-from typing import Any
+from contextlib import AbstractAsyncContextManager
+from typing import Any, NamedTuple
 
 from metastore.client import ops
 from metastore.client.calls.paging import scan_pages
-from metastore.client.comparisons import create_revision, mod_revision
-from metastore.client.errors import Unavailable
+from metastore.client.comparisons import mod_revision, value
 from metastore.client.keys import prefix_range
-from metastore.client.recipes.steps import Steps
-from metastore.client.replicas import machine
+from metastore.client.recipes.steps import Steps, WatchSteps
+from metastore.client.replicas.machine import decode, encode
 from metastore.client.results import KeyValue, RangeResult
 
 PART_BYTES = 1 << 20  # of a saved state; a request has room for about 1.5 MB
-DELETED_MAX = 1_000  # keys in one request
 
 
-@dataclass(frozen=True, slots=True)
-class Stored:
-    """Everything that the store contained at `revision`."""
+class Saved(NamedTuple):
+    """The description of a saved state."""
 
-    revision: int
-    state_revision: int  # the saved state contains all commands up to this revision
-    state: bytes | None  # None if it was not requested, or if no state was saved
-    commands: Sequence[KeyValue]  # those after `state_revision`, in order
+    version: int
+    revision: int  # of the last command that the state contains
+    digest: bytes
+    size_bytes: int
+    id: bytes  # of its parts
+
+
+class Head(NamedTuple):
+    """The end of the log."""
+
+    revision: int  # of the newest command or mark; 0 if there is none
+    version: int  # the highest version that has written
+    marks: dict[bytes, KeyValue]
 
 
 class CommandLog:
-    def __init__(self, steps: Steps, name: bytes) -> None:
+    def __init__(self, steps: Steps, name: bytes, version: int) -> None:
         self._steps = steps
+        self._version = b"%020d" % version
         self._commands = name + b"/log/commands/"
-        self._state_key = name + b"/log/state"
+        self._marks = name + b"/log/marks/"
+        self._state = self._marks + b"state"
+        self._newest = name + b"/log/newest"
         self._parts = name + b"/parts/"
-        self._newest = name + b"/newest"
-        self.range = prefix_range(name + b"/log/")
-        self._epoch = 0
-        # For the ids of the next commands. Several threads can add commands at the same time.
-        self._source = 0
-        self._numbers = itertools.count(1)
 
     def is_command(self, key: bytes) -> bool:
         return key.startswith(self._commands)
 
-    def on_state_saved(self, revision: int) -> None:
-        """Must be called when a process has saved a state at this revision."""
-        self._epoch = max(self._epoch, revision)
+    def saved_or_none(self, marks: dict[bytes, KeyValue]) -> Saved | None:
+        return Saved(*decode(marks[self._state].value)) if self._state in marks else None
 
-    def next_key(self) -> bytes:
-        """Returns a key for a new command. Another process may use the same key before."""
-        number = next(self._numbers)
-        return b"%s%016x/%016x-%x" % (self._commands, self._epoch, self._source, number)
+    def watch(self) -> AbstractAsyncContextManager[WatchSteps]:
+        """Watches the commands and the marks from now on."""
+        return self._steps.watch(self._commands, self._newest, 0)
 
-    async def append(self, key: bytes, data: bytes) -> int:
-        """Adds a command and returns its revision. Returns 0 if it must be added under another key.
-        Raises the errors of Client.txn."""
-        epoch = int(key.removeprefix(self._commands).partition(b"/")[0], 16)
+    async def head(self) -> Head:
+        found = await self._steps.range(self._marks, self._newest + b"\0")
+        marks = {item.key: item for item in found.items}
+        newest = marks.pop(self._newest, None)
+        return Head(newest.mod_revision, int(newest.value), marks) if newest else Head(0, 0, marks)
+
+    async def commands(self, first: KeyValue | None) -> list[KeyValue]:
+        """Returns the commands from `first` on, or all of them."""
+        start, end = prefix_range(self._commands)
+        return await self._scan(first.key if first else start, end)
+
+    async def state(self, saved: Saved) -> bytes:
+        parts = await self._scan(*prefix_range(self._parts + saved.id))
+        return b"".join(part.value for part in parts)
+
+    async def append(self, data: bytes) -> int:
+        """Adds a command and returns its revision. Returns 0 if a newer version has written."""
+        changes = [ops.put_next(self._commands, data), ops.put(self._newest, self._version)]
+        done = await self._steps.txn(value(self._newest) > self._version, [], changes)
+        return 0 if done.succeeded else done.revision
+
+    async def skip(self, command: KeyValue) -> bool:
+        """Deletes a command. Returns False if it was skipped before, or is part of the saved
+        state."""
+        changes = [ops.delete(command.key), ops.put(self._marks + b"skip", command.key)]
         done = await self._steps.txn(
-            [mod_revision(self._state_key) == epoch, create_revision(key) == 0],
-            [ops.put(key, data), ops.put(self._newest, b"")],
-            [ops.get(self._state_key)],
+            mod_revision(command.key) == command.mod_revision,
+            [*changes, ops.put(self._newest, ignore_value=True)],
         )
-        if done.succeeded:
-            return done.revision
-        # After a restore from a backup, the epoch can also be an earlier one.
-        self._epoch = max((item.mod_revision for item in _items_of(done.results[0])), default=0)
-        # Other processes that started at the same revision may use the same ids.
-        self._source = done.revision
-        return 0
+        return done.succeeded
 
-    async def newest_revision(self) -> int:
-        """Returns the revision of the newest command, or 0 if there is none. Linearizable."""
-        found = await self._steps.range(self._newest, b"", keys_only=True)
-        return found.items[0].mod_revision if found.items else 0
-
-    async def read(self, applied: int) -> Stored:
-        """Reads the commands that a process needs which has applied all up to `applied`. The result
-        contains the saved state only if it is newer. Raises Compacted if the revision was compacted
-        in the meantime."""
-        found = await self._steps.range(self._state_key, b"")
-        revision, state_revision, state = found.revision, 0, None
-        self._source = self._source or revision
-        if found.items:
-            self.on_state_saved(found.items[0].mod_revision)
-            state_revision, size = machine.decode(found.items[0].value)
-            if state_revision > applied:
-                prefix = b"%s%016x/" % (self._parts, state_revision)
-                state = b"".join([part.value for part in await self._scan(prefix, revision)])
-                if len(state) != size:
-                    raise Unavailable("the saved state was replaced while it was read; try again")
-        after = max(applied, state_revision)
-        commands = [
-            item for item in await self._scan(self._commands, revision) if item.mod_revision > after
+    async def save(self, saved: Saved, data: bytes, last: KeyValue) -> None:
+        """Replaces the commands up to `last` with their state. Does nothing if the state is
+        outdated."""
+        is_current = [
+            mod_revision(*prefix_range(self._marks)) < last.mod_revision,
+            mod_revision(last.key) == last.mod_revision,  # false in a cluster that was restored
+            value(self._newest) == self._version,
         ]
-        commands.sort(key=lambda item: item.mod_revision)
-        return Stored(revision, state_revision, state, commands)
-
-    async def save_state(self, applied: int, data: bytes) -> None:
-        """Saves the state after all commands up to `applied`, and deletes what it replaces. Does
-        nothing if another process saves a state at the same time."""
-        epoch = self._epoch
-        if applied < epoch:
-            return  # the commands of earlier epochs are deleted, so the state must contain them
-        prefix = b"%s%016x/" % (self._parts, applied)
-        for number in range(-(-len(data) // PART_BYTES)):
-            key = b"%s%08x" % (prefix, number)
-            part = data[number * PART_BYTES : (number + 1) * PART_BYTES]
-            # The same state can have several encodings, so two processes must not mix their parts.
-            done = await self._steps.txn(create_revision(key) == 0, [ops.put(key, part)])
-            if not done.succeeded:
+        start, end = prefix_range(self._parts + saved.id)
+        for offset in range(0, len(data), PART_BYTES):
+            part = ops.put(b"%s/%012x" % (start, offset), data[offset : offset + PART_BYTES])
+            if not (await self._steps.txn(is_current, [part])).succeeded:
                 return
-        value = machine.encode([applied, len(data)], "")
-        is_current = mod_revision(self._state_key) == epoch
-        done = await self._steps.txn(is_current, [ops.put(self._state_key, value)])
-        if done.succeeded:
-            self.on_state_saved(done.revision)
+        changes = [
+            ops.put(self._state, encode(tuple(saved), "a mark")),  # followers need this one first
+            ops.put(self._newest, self._version),
+            ops.delete(self._commands, last.key + b"\0"),
             # The parts of older states, also of processes that failed while they saved one.
-            await self._delete(self._parts, prefix)
-            await self._delete(self._commands, b"%s%016x/" % (self._commands, epoch))
+            ops.delete(self._parts, start),
+            ops.delete(end, prefix_range(self._parts)[1]),
+        ]
+        await self._steps.txn(is_current, changes)
 
-    async def _delete(self, start: bytes, end: bytes) -> None:
-        while True:
-            found = await self._steps.range(start, end, limit=DELETED_MAX, keys_only=True)
-            if found.items:
-                last = found.items[-1].key + b"\0"
-                await self._steps.txn([], [ops.delete(start, last)])
-            if not found.more:
-                return
+    async def _scan(self, start: bytes, end: bytes) -> list[KeyValue]:
+        async def read_page(key: bytes, range_end: bytes, **options: Any) -> RangeResult:
+            return await self._steps.range(key, range_end, **options | {"revision": 0})
 
-    async def _scan(self, prefix: bytes, revision: int) -> list[KeyValue]:
-        async def read_page(*arguments: bytes, **options: Any) -> RangeResult:
-            return await self._steps.range(*arguments, **options)
-
-        pages = scan_pages(
-            read_page,
-            *prefix_range(prefix),
-            revision=revision,
-            keys_only=False,
-            level="linearizable",
-        )
+        pages = scan_pages(read_page, start, end, revision=0, keys_only=False, level="linearizable")
         return [item async for page in pages for item in page]
-
-
-def _items_of(result: object) -> Sequence[KeyValue]:
-    return result.items if isinstance(result, RangeResult) else ()

@@ -1,21 +1,43 @@
 """The interface of a replicated state machine, and the encoding of its commands and states."""
 
+import hashlib
+import inspect
+import math
+from collections.abc import Callable
 from typing import Any, Protocol, TypeVar
 
 import msgpack
 
-from metastore.client.errors import InvalidRequest
+from metastore.client.errors import InvalidRequest, Rejected
 
 Command = TypeVar("Command", contravariant=True)
 Result = TypeVar("Result", covariant=True)
 State = TypeVar("State")
 
+# A container is encoded as an array that begins with the place of its type in this table. So is an
+# int that is too large for msgpack.
+_BUILDERS: dict[type, Callable[[Any], object]] = {
+    list: list,
+    tuple: tuple,
+    set: set,
+    frozenset: frozenset,
+    dict: lambda items: dict(zip(items[::2], items[1::2], strict=True)),
+    int: lambda items: int(items[0], 16),
+}
+_TYPES = tuple(_BUILDERS)
+
 
 class StateMachine(Protocol[Command, Result, State]):
     """An object whose state is the same in all processes that use it.
 
-    Commands and states consist of None, bool, int, float, str, bytes, list and dict. A tuple
-    becomes a list, so it cannot be the key of a dict.
+    Commands and states consist of None, bool, int, float, str, bytes, list, tuple, dict, set and
+    frozenset. Other types are refused, including subclasses such as defaultdict.
+
+    The class can have two attributes:
+
+    version: an int, 0 by default. When a process has sent a command, all processes with a lower
+        version stop.
+    rejections: a list of exception classes that `apply` raises as results, like Rejected.
     """
 
     def apply(self, command: Command) -> Result:
@@ -23,8 +45,8 @@ class StateMachine(Protocol[Command, Result, State]):
 
         Every process calls this method with the same commands in the same order. So the result and
         the new state may depend only on the command and the old state, and never on the time,
-        random numbers, the process or the order of a set. An exception is a result, too: Replica.
-        apply raises it.
+        random numbers, the process or the order of a set. Raise Rejected to refuse a command. An
+        exception that is not declared as a result stops the replica.
         """
         ...
 
@@ -33,20 +55,86 @@ class StateMachine(Protocol[Command, Result, State]):
         ...
 
     def restore(self, state: State) -> None:
-        """Replaces the state with one that `snapshot` has returned in some process."""
+        """Replaces the state with one that `snapshot` has returned in some process, in this version
+        or an earlier one."""
         ...
 
 
-def encode(value: object, what: str) -> bytes:
-    """Encodes a command or a state. Raises InvalidRequest if it contains other types."""
+def declarations_of(machine: object) -> tuple[int, tuple[type[Exception], ...]]:
+    """Returns the version of a state machine, and the exceptions that are results. Raises
+    InvalidRequest if the object is not a state machine."""
+    if isinstance(machine, type):
+        raise InvalidRequest(f"machine must be an object, not a class: write {machine.__name__}()")
+    for name in ("apply", "snapshot", "restore"):
+        method = getattr(machine, name, None)
+        if not callable(method):
+            raise InvalidRequest(f"the state machine {machine!r:.60} has no method {name}")
+        if inspect.iscoroutinefunction(method):
+            raise InvalidRequest(f"the method {name} of a state machine must not be `async`")
+    version, rejections = getattr(machine, "version", 0), getattr(machine, "rejections", ())
+    if type(version) is not int or not 0 <= version < 1 << 63:
+        raise InvalidRequest(f"the version of a state machine must be an int >= 0, not {version!r}")
+    if not isinstance(rejections, list | tuple) or not all(map(_can_be_result, rejections)):
+        raise InvalidRequest(
+            "rejections must be a list of exception classes that does not cover MemoryError or "
+            f"RecursionError, which occur only in some processes; not {rejections!r:.80}"
+        )
+    return version, (Rejected, *rejections)
+
+
+def _can_be_result(kind: object) -> bool:
+    is_exception = isinstance(kind, type) and issubclass(kind, Exception)
+    return is_exception and kind not in (*MemoryError.__mro__, *RecursionError.__mro__)
+
+
+def encode(value: object, what: str, *, is_canonical: bool = False) -> bytes:
+    """Encodes "a command" or "a state". Raises InvalidRequest if `decode` would not return exactly
+    this value."""
+    seen: set[int] = set()
+
+    def plain(item: Any) -> object:
+        kind = type(item)
+        if kind is int:
+            return item if item.bit_length() < 64 else (_TYPES.index(int), hex(item))
+        if kind is str or kind is bytes or kind is bool or item is None:
+            return item
+        if kind is float:  # the bits of a NaN depend on the processor
+            return math.nan if is_canonical and math.isnan(item) else item
+        if kind not in _BUILDERS:
+            raise TypeError(
+                f"it contains a {kind.__name__}; use only None, bool, int, float, str, bytes, "
+                "list, tuple, dict, set and frozenset, and no subclasses of them"
+            )
+        # A restored state would have two objects, and a command would change only one of them.
+        if what == "a state" and kind in (list, dict, set):
+            if id(item) in seen:
+                raise TypeError(f"it contains the same {kind.__name__} twice; use a copy or a key")
+            seen.add(id(item))
+        parts: list[Any]
+        if kind is dict:
+            pairs = list(zip(map(plain, item), map(plain, item.values()), strict=True))
+            if is_canonical:
+                pairs.sort(key=lambda pair: ascii(pair[0]))
+            parts = [part for pair in pairs for part in pair]
+        else:
+            parts = list(map(plain, item))
+            if is_canonical and kind in (set, frozenset):
+                parts.sort(key=ascii)
+        return (_TYPES.index(kind), *parts)
+
     try:
-        data: bytes = msgpack.packb(value)
-        decode(data)  # fails for a tuple as the key of a dict
-    except (TypeError, ValueError, OverflowError) as error:
-        text = f"{what} must consist of numbers, texts, bytes, lists, and dicts with simple keys"
-        raise InvalidRequest(f"{text}: {error}") from None
-    return data
+        return bytes(msgpack.packb(plain(value), unicode_errors="surrogatepass"))
+    except (TypeError, ValueError, RecursionError) as error:
+        raise InvalidRequest(f"{what} cannot be stored: {error}") from None
 
 
 def decode(data: bytes) -> Any:
-    return msgpack.unpackb(data, strict_map_key=False)
+    def build(items: list[Any]) -> object:
+        return _BUILDERS[_TYPES[items[0]]](items[1:])
+
+    return msgpack.unpackb(data, list_hook=build, unicode_errors="surrogatepass")
+
+
+def digest_of(state: object) -> bytes:
+    """Returns a digest that does not depend on the process, or on the order in sets and dicts."""
+    return hashlib.sha256(encode(state, "a state", is_canonical=True)).digest()

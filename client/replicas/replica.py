@@ -5,41 +5,32 @@ applied once, and all processes see the same order. A watch delivers the command
 """
 
 import asyncio
+import copy
 import inspect
-import logging
-import signal
+import math
 import threading
-import traceback
-from collections.abc import Callable, Iterator
-from contextlib import AsyncExitStack, contextmanager, suppress
-from dataclasses import dataclass
-from typing import Any, Generic, TypeVar, cast
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable
+from typing import Any, Generic, Literal, TypeVar, get_args
 
-from metastore.client.arguments import check_function, to_name
+from metastore.client.arguments import check_number, to_name
 from metastore.client.errors import (
-    ClientClosed,
     ClientMisused,
-    Compacted,
     InvalidRequest,
+    MachineStopped,
     MetastoreError,
-    OperationalError,
     OutcomeUnknown,
+    Unavailable,
 )
 from metastore.client.process_bound import ProcessBound
 from metastore.client.recipes.coroutine_runner import run
-from metastore.client.recipes.steps import LockingClient, WatchSteps
-from metastore.client.replicas.command_log import CommandLog
-from metastore.client.replicas.machine import StateMachine, decode, encode
-from metastore.client.watches.watch import Event
+from metastore.client.recipes.steps import LockingClient
+from metastore.client.replicas.follower import Follower, new_id
+from metastore.client.replicas.machine import StateMachine, encode
 
-SAVE_COMMANDS = 1_000  # after so many commands, or so many bytes, the state is saved
-SAVE_BYTES = 4 << 20
-SAVE_AGAIN_COMMANDS = 100  # until another process tries, if the one that should save has failed
-RESULT_S = 15.0  # seconds for a stored command to arrive here; a failover takes one to two
-LOCAL_READ_S_MAX = 1.0  # for applying commands, if they arrive faster than they are applied
-LOG = logging.getLogger("metastore.client")
-LEVELS = ("linearizable", "local")
+STALE_S = 5.0  # for which a replica relies on its watch alone
 
+Level = Literal["linearizable", "local"]
 Command = TypeVar("Command")
 Result = TypeVar("Result")
 Value = TypeVar("Value")
@@ -47,243 +38,128 @@ Machine = TypeVar("Machine", bound=StateMachine[Any, Any, Any], covariant=True)
 GivenMachine = TypeVar("GivenMachine", bound=StateMachine[Any, Any, Any])  # for arguments
 
 
-@dataclass(slots=True)
-class Outcome:
-    result: object = None
-    error: BaseException | None = None
+class BaseReplica(ProcessBound, ABC):
+    """The part that the replicas of the threaded and the asyncio client share."""
 
-
-class Follower:
-    """Applies the commands in their order. Only one thread or task may use it at a time, except
-    for `append`."""
-
-    def __init__(self, client: LockingClient, name: str | bytes, machine: Any) -> None:
-        _check_machine(machine)
-        self.machine = machine
+    def __init__(self, client: LockingClient, name: str | bytes, machine: object) -> None:
         self._steps = client.lock_steps()
-        self._log = CommandLog(self._steps, to_name(name))
-        self._watch: WatchSteps | None = None
-        self._stack = AsyncExitStack()
-        self._applied = 0  # revision of the last applied command or restored state
-        self._commands_count = self._commands_bytes = 0  # since the last saved state
-        self._awaited: dict[bytes, Outcome | None] = {}  # the commands of this process, by key
-        self._must_save = False
-        # Whether the state machine has exactly the commands up to `_applied`. An exception of a
-        # signal handler can prevent this at any point.
+        self._follower = Follower(self._steps, to_name(name), machine)
+        self._current_s = -math.inf  # the state has all commands that were acknowledged before
+        # False while the follower works, so that an exception at any point leaves it False.
         self._is_whole = True
+        self._failure: MetastoreError | None = None  # the last one of the follower
         self._is_closed = False
-        self._first_state = encode(machine.snapshot(), "a state")
 
-    async def append(self, command: object) -> tuple[bytes, int]:
-        """Adds a command to the log of all processes. Returns its key and its revision."""
-        data = encode(command, "a command")
-        if self._is_closed:
-            raise ClientMisused("this replica was closed; make a new one")
-        while True:
-            key = self._log.next_key()
-            self._awaited[key] = None  # it can arrive before the reply to the write
-            revision = 0
+    @abstractmethod
+    async def _locked(self, work: Callable[[], Awaitable[Value]]) -> Value:
+        """Runs the work while no other thread or task uses the follower."""
+
+    async def _apply(self, command: object) -> Any:
+        follower, command_id = self._follower, new_id()
+        data = encode((follower.version, command_id, command), "a command")
+        self._check_caller()
+        # A stopped replica must not add commands. An idle one may be too far behind to get results.
+        if self._current_s <= self._steps.now() - STALE_S:
+            await self._advance(self._steps.now() - STALE_S)
+        began_s, failure = self._steps.now(), None
+        try:
+            follower.outcomes[command_id] = None  # it can arrive before the reply to the write
+            revision = await follower.log.append(data)
+            if not revision:
+                raise follower.outdated()
             try:
-                revision = await self._log.append(key, data)
-            finally:
-                if not revision:
-                    self._awaited.pop(key, None)
-            if revision:
-                return key, revision
-
-    async def take_outcome(self, key: bytes, revision: int) -> Outcome:
-        """Applies all commands up to an own one, and returns what this one has returned."""
-        try:
-            await self.follow(revision)
-            outcome = self._awaited[key]
-        except (OperationalError, ClientMisused) as error:
-            # After Unavailable, the caller would repeat the command.
-            text = f"the command is stored, but its result did not arrive: {error}"
-            raise OutcomeUnknown(text) from error
+                await self._advance(began_s, revision=revision)
+            except MetastoreError as error:
+                failure = error
         finally:
-            self._awaited.pop(key, None)
-        if outcome is None:
-            text = "the command was applied, but this process was too far behind to get its result"
-            raise OutcomeUnknown(text)
-        return outcome
+            outcome = follower.outcomes.pop(command_id, None)
+        if outcome is None:  # after any other error, the caller could repeat the command
+            reason = failure or "it was skipped, or this process was too far behind"
+            raise OutcomeUnknown(f"the command is stored, but has no result: {reason}") from failure
+        await follower.maybe_save()
+        if outcome.rejection is not None:
+            raise outcome.rejection
+        return outcome.result
 
-    async def follow_newest(self) -> None:
-        """Applies all commands that were acknowledged before this call."""
-        newest = await self._log.newest_revision()
-        if newest < self._applied:  # the cluster was restored from a backup
-            with self._changing():
-                await self._stack.aclose()
-                self._begin_again()
-        await self.follow(newest)
+    async def _read(self, function: Callable[[Any], Any], level: str, stale_s: float) -> Any:
+        if not callable(function) or inspect.iscoroutinefunction(function):
+            raise InvalidRequest(f"function must be a plain function, not {function!r:.60}")
+        if level not in get_args(Level):
+            raise InvalidRequest(f"level must be 'linearizable' or 'local', not {level!r:.60}")
+        if not isinstance(stale_s, int | float) or not stale_s >= 0:
+            raise InvalidRequest(f"stale_s must be a number of seconds, not {stale_s!r:.60}")
+        since_s = self._steps.now() - (stale_s if level == "local" else 0)
+        return await self._advance(since_s, then=function)
 
-    async def follow(self, revision: int) -> None:
-        """Applies all commands up to `revision`. Raises OutcomeUnknown if they do not arrive."""
-        deadline = self._steps.now() + RESULT_S
-        with self._changing():
-            await self._opened()
-            while self._applied < revision:
-                if not await self._apply_next(deadline - self._steps.now()):
-                    text = f"a stored command did not arrive here within {RESULT_S:g} s"
-                    raise OutcomeUnknown(text)
-
-    async def follow_arrived(self) -> None:
-        """Applies the commands that have arrived."""
-        with self._changing():
-            await self._opened()
-            await self._steps.receive()
-            end_s = self._steps.now() + LOCAL_READ_S_MAX
-            while self._steps.now() < end_s and await self._apply_next(0.0):
-                pass
-
-    def state_to_save(self) -> tuple[int, bytes] | None:
-        """Returns the state and its revision if this process must save it now."""
-        if not self._must_save:
-            return None
-        self._must_save = False
+    async def _skip(self, revision: int) -> bool:
+        check_number("revision", revision, minimum=1)
         try:
-            return self._applied, encode(self.machine.snapshot(), "a state")
-        except InvalidRequest as error:  # the command of the caller was applied
-            LOG.error("the state of a state machine cannot be saved, so its log grows: %s", error)
-            return None
-
-    async def save(self, revision: int, state: bytes) -> None:
-        # The command of the caller was applied. If saving fails, a later command tries again.
-        with suppress(OperationalError, ClientClosed):
-            await self._log.save_state(revision, state)
-
-    async def close(self) -> None:
-        self._is_closed = True
-        await self._stack.aclose()
-
-    @contextmanager
-    def _changing(self) -> Iterator[None]:
-        if self._is_closed:
-            raise ClientMisused("this replica was closed; make a new one")
-        if not self._is_whole:
-            self._begin_again()
-        self._is_whole = False
-        try:
-            yield
-        except (MetastoreError, asyncio.CancelledError):  # others come from signal handlers
-            self._is_whole = True
-            raise
-        self._is_whole = True
-
-    def _begin_again(self) -> None:
-        """Prepares to apply all commands again, and to forget those applied so far."""
-        self.machine.restore(decode(self._first_state))
-        self._applied, self._watch, self._stack = 0, None, AsyncExitStack()
-
-    async def _opened(self) -> None:
-        while self._watch is None:
-            with suppress(Compacted):  # while reading, or before the watch began
-                stored = await self._log.read(self._applied)
-                if stored.state is not None:
-                    self.machine.restore(decode(stored.state))
-                    self._applied = stored.state_revision
-                self._commands_count = self._commands_bytes = 0
-                for item in stored.commands:
-                    self._apply(item.key, item.value, item.mod_revision)
-                watch = self._steps.watch(*self._log.range, stored.revision + 1)
-                self._watch = await self._stack.enter_async_context(watch)
-
-    async def _apply_next(self, timeout_s: float) -> bool:
-        """Waits for the next event. Returns False if there is none within `timeout_s` seconds."""
-        watch = self._watch
-        if watch is None:
-            await self._opened()  # this has applied all commands so far
-            return True
-        try:
-            event = await watch.get(max(0.0, timeout_s))
-        except Compacted:
-            # This process was too far behind, or the cluster was restored from a backup. The
-            # machine may then contain commands that the cluster no longer has.
-            await self._stack.aclose()
-            self._begin_again()
-            return True
-        if event is not None:
-            self._on_event(event)
-        return event is not None
-
-    def _on_event(self, event: Event) -> None:
-        item = event.item
-        if event.kind != "put":
-            return
-        if self._log.is_command(item.key):
-            self._apply(item.key, item.value, item.mod_revision)
-        else:
-            self._log.on_state_saved(item.mod_revision)
-            self._commands_count = self._commands_bytes = 0
-
-    def _apply(self, key: bytes, data: bytes, revision: int) -> None:
-        outcome = Outcome()
-        try:
-            outcome.result = self.machine.apply(decode(data))
-        except (KeyboardInterrupt, asyncio.CancelledError):
-            raise
-        except BaseException as error:
-            if _is_of_signal_handler(error):
+            await self._advance(self._steps.now())
+        except MachineStopped as error:
+            failed = self._follower.failed
+            if not error.revision:
                 raise
-            outcome.error = error  # the caller of Replica.apply gets it, in its process
-        self._applied = revision
-        was_due = self._is_due
-        self._commands_count += 1
-        self._commands_bytes += len(data)
-        if key in self._awaited:
-            self._awaited[key] = outcome
-            is_next_try = self._commands_count % SAVE_AGAIN_COMMANDS == 0
-            self._must_save |= self._is_due and (not was_due or is_next_try)
+            if failed is not None and failed.mod_revision == revision:
+                return await self._follower.log.skip(failed)
+        return False
 
-    @property
-    def _is_due(self) -> bool:
-        return self._commands_count >= SAVE_COMMANDS or self._commands_bytes >= SAVE_BYTES
-
-
-class AsyncReplica(ProcessBound, Generic[Machine]):
-    """The replica of the asyncio client, which has the methods of Replica as coroutines."""
-
-    def __init__(self, client: LockingClient, name: str | bytes, machine: Machine) -> None:
-        self._follower = Follower(client, name, machine)
-        self._lock = asyncio.Lock()
-
-    async def apply(
-        self: "AsyncReplica[StateMachine[Command, Result, Any]]", command: Command
-    ) -> Result:
-        """Applies the command in all processes, and returns the result of `machine.apply`."""
-        follower = self._follower
-        key, revision = await follower.append(command)
-        async with self._lock:
-            outcome = await follower.take_outcome(key, revision)
-            saved = follower.state_to_save()
-        if saved is not None:
-            await follower.save(*saved)
-        return cast(Result, _result_of(outcome))
-
-    async def read(
-        self, function: Callable[[Machine], Value], *, level: str = "linearizable"
-    ) -> Value:
-        """Calls `function(machine)` and returns its result."""
-        _check_read(function, level)
-        async with self._lock:
-            if level == "local":
-                await self._follower.follow_arrived()
-            else:
-                await self._follower.follow_newest()
-            return function(cast(Machine, self._follower.machine))
-
-    async def close(self) -> None:
-        """Ends the watch. The state machine stays as it is."""
+    async def _close(self) -> None:
+        self._is_closed = True
         await self._follower.close()
 
-    async def __aenter__(self) -> "AsyncReplica[Machine]":
-        return self
+    async def _advance(
+        self, since_s: float, *, revision: int = 0, then: Callable[[Any], Any] = lambda _: None
+    ) -> Any:
+        """Applies all commands that were acknowledged up to the time `since_s`, and returns
+        `then(machine)`. `revision` is that of a command that was sent after this time, or 0."""
+        self._check_caller()
+        failure_before = self._failure
 
-    async def __aexit__(self, *_: object) -> None:
-        await self.close()
+        async def work() -> Any:
+            self._check_open()
+            failure = self._failure
+            # If each waiting call tried again, the last one would wait for the sum of all limits.
+            if failure is not None and failure is not failure_before and self._current_s <= since_s:
+                raise copy.copy(failure) from failure.__cause__
+            if not self._is_whole:
+                self._current_s = -math.inf
+                self._follower.forget()
+            self._is_whole = False
+            try:
+                await self._follow(since_s, revision)
+            except BaseException as error:
+                self._is_whole = isinstance(error, Unavailable | asyncio.CancelledError)
+                if not self._is_whole:
+                    self._current_s = -math.inf
+                if isinstance(error, MetastoreError):
+                    self._failure = error
+                raise
+            self._is_whole, self._failure = True, None
+            return then(self._follower.machine)
+
+        return await self._locked(work)
+
+    async def _follow(self, since_s: float, revision: int) -> None:
+        if revision:
+            await self._follower.follow(revision)
+            self._current_s = max(self._current_s, since_s)
+        elif self._current_s > since_s:
+            await self._follower.follow_arrived()
+        else:
+            began_s = self._steps.now()
+            await self._follower.follow_newest()
+            self._current_s = began_s
+
+    def _check_caller(self) -> None:
+        self._check_open()
+
+    def _check_open(self) -> None:
+        if self._is_closed:
+            raise ClientMisused("this replica was closed; make a new one")
 
 
-class Replica(ProcessBound, Generic[Machine]):
-    """The copy of a state machine in this process. Several threads can use it.
+class Replica(BaseReplica, Generic[Machine]):
+    """The copy of a state machine in this process. Any number of threads can use it.
 
     class Stock:
         def __init__(self): self.items = {}
@@ -301,41 +177,51 @@ class Replica(ProcessBound, Generic[Machine]):
 
     def __init__(self, client: LockingClient, name: str | bytes, machine: Machine) -> None:
         """See Client.replica."""
-        self._follower = Follower(client, name, machine)
+        super().__init__(client, name, machine)
         self._lock = threading.Lock()
         self._user = 0  # the thread that holds the lock
 
     def apply(self: "Replica[StateMachine[Command, Result, Any]]", command: Command) -> Result:
         """Applies the command in all processes, and returns the result of `machine.apply`.
 
-        Raises the exception of `machine.apply`, or the errors of `Client.put`. If the call raises
-        OutcomeUnknown, the command may have been applied."""
-        follower = self._follower
-        self._check_caller()
-        key, revision = run(follower.append(command))
-        with self._locked():
-            outcome = run(follower.take_outcome(key, revision))
-            saved = follower.state_to_save()
-        if saved is not None:
-            run(follower.save(*saved))
-        return cast(Result, _result_of(outcome))
+        Raises Rejected or another exception that the machine declares as a result. After
+        OutcomeUnknown, the command may have been applied; if the replica stopped after the command
+        was stored, MachineStopped is its cause. After MachineStopped itself and the other errors of
+        `Client.put`, the command was not stored."""
+        result: Result = run(self._apply(command))
+        return result
 
-    def read(self, function: Callable[[Machine], Value], *, level: str = "linearizable") -> Value:
+    def read(
+        self,
+        function: Callable[[Machine], Value],
+        *,
+        level: Level = "linearizable",
+        stale_s: float = STALE_S,
+    ) -> Value:
         """Calls `function(machine)` and returns its result. No command is applied meanwhile.
 
-        With the level "linearizable", the machine contains all commands that were acknowledged
-        before the call, in any process. With "local", it contains those that have arrived here,
-        which needs no request."""
-        _check_read(function, level)
-        check_function("function", function)
-        with self._locked():
-            follower = self._follower
-            run(follower.follow_arrived() if level == "local" else follower.follow_newest())
-            return function(cast(Machine, follower.machine))
+        level: with "linearizable", the machine contains all commands that were acknowledged before
+            the call, in any process. With "local", it contains those that have arrived here.
+        stale_s: a local read contains at least the commands that are older than so many seconds.
+            It sends a request only if the replica cannot be sure of this.
+
+        Raises MachineStopped, or the errors of `Client.get`."""
+        result: Value = run(self._read(function, level, stale_s))
+        return result
+
+    def skip(self, revision: int) -> bool:
+        """Removes the command at which this replica stops, for all processes. Processes that have
+        applied the command start again without it.
+
+        revision: the attribute of MachineStopped, which is also in its message.
+
+        Returns False if the replica does not stop at this command, for example because another
+        process has skipped it. Raises the errors of `Client.put`."""
+        return run(self._skip(revision))
 
     def close(self) -> None:
         """Ends the watch. The state machine stays as it is."""
-        run(self._follower.close())
+        run(self._close())
 
     def __enter__(self) -> "Replica[Machine]":
         return self
@@ -344,50 +230,59 @@ class Replica(ProcessBound, Generic[Machine]):
         self.close()
 
     def _check_caller(self) -> None:
-        if self._user == threading.get_ident():
+        self._check_open()
+        if self._lock.locked() and self._user == threading.get_ident():
             text = "the state machine, and functions for `read`, must not use the replica"
             raise ClientMisused(text)
 
-    @contextmanager
-    def _locked(self) -> Iterator[None]:
-        self._check_caller()
+    async def _locked(self, work: Callable[[], Awaitable[Value]]) -> Value:
         with self._lock:
-            self._user = threading.get_ident()
             try:
-                yield
+                self._user = threading.get_ident()
+                return await work()
             finally:
                 self._user = 0
 
 
-def _is_of_signal_handler(error: BaseException) -> bool:
-    """Returns whether a signal handler of the program has raised the exception, for example to
-    limit the time of a call. The state machine itself raises the same exceptions in all
-    processes."""
-    handlers = {
-        getattr(signal.getsignal(number), "__code__", 0) for number in signal.valid_signals()
-    }
-    return any(frame.f_code in handlers for frame, _ in traceback.walk_tb(error.__traceback__))
+class AsyncReplica(BaseReplica, Generic[Machine]):
+    """The replica of the asyncio client, which has the methods of Replica as coroutines."""
 
+    def __init__(self, client: LockingClient, name: str | bytes, machine: Machine) -> None:
+        super().__init__(client, name, machine)
+        self._lock = asyncio.Lock()
 
-def _check_machine(machine: object) -> None:
-    if isinstance(machine, type):
-        raise InvalidRequest(f"machine must be an object, not a class: write {machine.__name__}()")
-    for name in ("apply", "snapshot", "restore"):
-        method = getattr(machine, name, None)
-        if not callable(method):
-            raise InvalidRequest(f"the state machine {machine!r:.60} has no method {name}")
-        if inspect.iscoroutinefunction(method):
-            raise InvalidRequest(f"the method {name} of a state machine must not be `async`")
+    async def apply(
+        self: "AsyncReplica[StateMachine[Command, Result, Any]]", command: Command
+    ) -> Result:
+        """Applies the command in all processes, and returns the result of `machine.apply`."""
+        result: Result = await self._apply(command)
+        return result
 
+    async def read(
+        self,
+        function: Callable[[Machine], Value],
+        *,
+        level: Level = "linearizable",
+        stale_s: float = STALE_S,
+    ) -> Value:
+        """Calls `function(machine)` and returns its result."""
+        result: Value = await self._read(function, level, stale_s)
+        return result
 
-def _check_read(function: object, level: str) -> None:
-    if not callable(function):
-        raise InvalidRequest(f"function must be a function of the machine, not {function!r:.60}")
-    if level not in LEVELS:
-        raise InvalidRequest(f"level must be one of {', '.join(LEVELS)}, not {level!r:.60}")
+    async def skip(self, revision: int) -> bool:
+        """Removes the command at which this replica stops, for all processes."""
+        return await self._skip(revision)
 
+    async def close(self) -> None:
+        """Ends the watch. The state machine stays as it is."""
+        await self._close()
 
-def _result_of(outcome: Outcome) -> object:
-    if outcome.error is not None:
-        raise outcome.error
-    return outcome.result
+    async def __aenter__(self) -> "AsyncReplica[Machine]":
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    async def _locked(self, work: Callable[[], Awaitable[Value]]) -> Value:
+        async with self._lock:
+            return await work()

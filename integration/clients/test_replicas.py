@@ -1,17 +1,28 @@
 """Replicated state machines: all processes apply the same commands in the same order."""
 
 import asyncio
+import math
 import random
-import signal
-import sys
 import threading
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from shared_cluster import SharedCluster
 
-from metastore.client import ClientMisused, Compacted, InvalidRequest, OutcomeUnknown, aio
-from metastore.client.replicas import command_log, replica
+from metastore.client import (
+    ClientMisused,
+    Compacted,
+    InvalidRequest,
+    MachineStopped,
+    OutcomeUnknown,
+    Rejected,
+    Replica,
+    Unavailable,
+    aio,
+)
+from metastore.client.coordination import BlockingSteps
+from metastore.client.replicas import command_log, follower
 from metastore.testing import SimulatedCluster
 
 
@@ -20,11 +31,10 @@ class Journal:
 
     def __init__(self) -> None:
         self.lines: list[Any] = []
-        self.restored_count = 0
 
     def apply(self, command: Any) -> int:
         if command == "refuse":
-            raise LookupError("refused")
+            raise Rejected("refused")
         self.lines.append(command)
         return len(self.lines)
 
@@ -33,7 +43,10 @@ class Journal:
 
     def restore(self, state: list[Any]) -> None:
         self.lines = list(state)
-        self.restored_count += 1
+
+
+def lines_of(machine: Journal) -> list[Any]:
+    return list(machine.lines)
 
 
 @pytest.fixture
@@ -55,65 +68,130 @@ def test_every_process_has_the_state_of_all_commands(simulated: SimulatedCluster
     assert late.read(lambda machine: machine.lines) == expected
 
 
-def test_a_local_read_needs_no_cluster_and_a_linearizable_one_has_every_command(
-    simulated: SimulatedCluster,
+def test_a_linearizable_read_has_every_command_that_its_watch_has_not_delivered_yet(
+    simulated: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    ann = simulated.client().replica("journal", Journal())
-    bob = simulated.client().replica("journal", Journal())
-    assert bob.read(lambda machine: machine.lines, level="local") == []
+    async def deliver_nothing(timeout_s: float) -> None:
+        simulated.run_for(timeout_s)
+
+    ann, bob = (simulated.client().replica("journal", Journal()) for _ in range(2))
+    assert bob.read(lines_of) == []
+    monkeypatch.setattr(bob._follower._watch, "get", deliver_nothing)
     ann.apply("new")
-    assert bob.read(lambda machine: list(machine.lines)) == ["new"]
+    assert bob.read(lines_of, level="local") == []
+    assert bob.read(lines_of) == ["new"]
 
 
-def test_an_exception_of_the_machine_is_the_result_of_the_command(
+def test_a_local_read_needs_no_cluster_until_it_could_be_too_stale(
     simulated: SimulatedCluster,
 ) -> None:
-    ann = simulated.client().replica("journal", Journal())
-    bob = simulated.client().replica("journal", Journal())
-    with pytest.raises(LookupError, match="refused"):
+    journal = simulated.client().replica("journal", Journal())
+    journal.apply("old")
+    simulated.partition([1], [2], [3])
+    simulated.run_for(4)
+    assert journal.read(lines_of, level="local") == ["old"]
+    simulated.run_for(2)
+    with pytest.raises(Unavailable):
+        journal.read(lines_of, level="local")
+    assert journal.read(lines_of, level="local", stale_s=math.inf) == ["old"]
+
+
+def test_a_declared_exception_is_the_result_of_the_command(simulated: SimulatedCluster) -> None:
+    class Dividing(Journal):
+        rejections = (ArithmeticError,)
+
+        def apply(self, command: Any) -> int:
+            return super().apply(command if command == "refuse" else 6 // command)
+
+    ann, bob = (simulated.client().replica("journal", Dividing()) for _ in range(2))
+    with pytest.raises(Rejected, match="refused"):
         ann.apply("refuse")
-    assert bob.apply("next") == 1
+    with pytest.raises(ZeroDivisionError):
+        ann.apply(0)
+    assert (bob.apply(2), ann.apply(3)) == (1, 2)
 
 
 def test_saved_states_replace_the_commands(
     simulated: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise the store would grow, and each new process would apply every command again."""
-    monkeypatch.setattr(replica, "SAVE_COMMANDS", 10)
+    monkeypatch.setattr(follower, "SAVE_COMMANDS", 10)
     monkeypatch.setattr(command_log, "PART_BYTES", 64)
     client = simulated.client()
     replicas = [simulated.client().replica("journal", Journal()) for _ in range(3)]
     chance = random.Random(1)
     for number in range(200):
         assert chance.choice(replicas).apply(number) == number + 1
-    assert len(client.range("journal/log/commands/", prefix=True).items) <= 3 * 10
+    assert len(client.range("journal/log/commands/", prefix=True).items) <= 10
+    assert len(client.range("journal/parts/", prefix=True).items) <= 5  # only the last state
     late = simulated.client().replica("journal", Journal())
     for one in (late, *replicas):
         assert one.read(lambda machine: machine.lines) == list(range(200))
-    assert late.read(lambda machine: machine.restored_count) == 1
 
 
-def test_a_process_that_was_far_behind_continues_with_a_saved_state(
+def test_a_large_state_is_saved_less_often(
     simulated: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(replica, "SAVE_COMMANDS", 10)
-    slow = simulated.client().replica("journal", Journal())
-    assert slow.apply(0) == 1
+    monkeypatch.setattr(follower, "SAVE_COMMANDS", 5)
     client = simulated.client()
-    fast = client.replica("journal", Journal())
-    for number in range(1, 100):
+    journal = client.replica("journal", Journal())
+    for _ in range(130):
+        journal.apply(bytes(1000))
+    mark = client.get("journal/log/marks/state")
+    assert mark is not None
+    assert 4 <= mark.version <= 6  # each state is about twice as large as the one before
+
+
+def test_a_process_that_was_far_behind_continues_although_each_read_meets_a_compaction(
+    simulated: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(follower, "SAVE_COMMANDS", 50)
+    client = simulated.client()
+    slow, fast = (
+        simulated.client().replica("journal", Journal()),
+        client.replica("journal", Journal()),
+    )
+    assert slow.apply(0) == 1
+    for number in range(1, 90):
         fast.apply(number)
-    client.compact(client.range("journal/", prefix=True).revision)
-    slow._follower._watch = None  # as after a long loss of its connection
-    assert slow.apply(100) == 101
-    assert slow.read(lambda machine: machine.lines) == list(range(101))
-    assert slow.read(lambda machine: machine.restored_count) == 1
+    read = BlockingSteps.range
+
+    async def compact_and_read(*arguments: Any, **options: Any) -> Any:
+        client.compact(client.put("other", "").revision)
+        return await read(*arguments, **options)
+
+    monkeypatch.setattr(BlockingSteps, "range", compact_and_read)
+    for number in (90, 91):  # with the saved state, and then with its own one
+        monkeypatch.setattr(slow._follower._watch, "get", end_as_compacted)
+        assert slow.apply(number) == number + 1
+    assert slow.read(lines_of) == list(range(92))
+
+
+def test_a_process_that_starts_while_the_state_is_saved_misses_no_command(
+    simulated: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(follower, "SAVE_COMMANDS", 5)
+    early, late = (simulated.client().replica("journal", Journal()) for _ in range(2))
+    early.apply(0)
+    read, numbers = late._follower.log.commands, iter(range(1, 7))
+
+    async def save_and_read(first: Any) -> Any:
+        for number in numbers:
+            early.apply(number)
+        return await read(first)
+
+    monkeypatch.setattr(late._follower.log, "commands", save_and_read)
+    assert late.read(lines_of) == list(range(7))
+
+
+async def end_as_compacted(timeout_s: float) -> None:
+    raise Compacted("compacted", 1)
 
 
 def test_no_command_is_lost_or_doubled_while_nodes_fail(
     simulated: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(replica, "SAVE_COMMANDS", 20)
+    monkeypatch.setattr(follower, "SAVE_COMMANDS", 20)
     replicas = [simulated.client().replica("journal", Journal()) for _ in range(3)]
     for number in range(120):
         if number % 40 == 10:
@@ -131,46 +209,29 @@ def test_a_stored_command_is_never_reported_as_not_applied(
 ) -> None:
     append = command_log.CommandLog.append
 
-    async def append_and_lose_the_quorum(log: Any, key: bytes, data: bytes) -> int:
-        revision = await append(log, key, data)
-        simulated.kill(1)
-        simulated.kill(2)
+    async def append_and_lose_the_quorum(log: Any, data: bytes) -> int:
+        revision = await append(log, data)
+        simulated.lose_power()
+        monkeypatch.setattr(journal._follower._watch, "get", end_as_compacted)
         return revision
 
     monkeypatch.setattr(command_log.CommandLog, "append", append_and_lose_the_quorum)
+    journal = simulated.client().replica("journal", Journal())
     with pytest.raises(OutcomeUnknown, match="the command is stored"):
-        simulated.client().replica("journal", Journal()).apply("once")
+        journal.apply("once")
 
 
-def test_a_state_that_could_not_be_restored_does_not_replace_the_commands(
-    simulated: SimulatedCluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    class WithTupleKeys(Journal):
-        def snapshot(self) -> Any:
-            return {("line", number): line for number, line in enumerate(self.lines)}
-
-    monkeypatch.setattr(replica, "SAVE_COMMANDS", 3)
-    early = simulated.client().replica("journal", WithTupleKeys())
-    for number in range(10):
-        early.apply(number)
-    late = simulated.client().replica("journal", WithTupleKeys())
-    assert late.read(lambda machine: machine.lines) == list(range(10))
-    assert "cannot be saved" in caplog.text
-
-
+@pytest.mark.parametrize("count", [5, 15])
 @pytest.mark.parametrize("reads_first", [False, True])
 def test_a_replica_forgets_the_commands_that_a_restored_cluster_does_not_have(
-    simulated: SimulatedCluster, monkeypatch: pytest.MonkeyPatch, reads_first: bool
+    simulated: SimulatedCluster, monkeypatch: pytest.MonkeyPatch, reads_first: bool, count: int
 ) -> None:
     """A client sees a restore as a compaction, after which the keys have their earlier values."""
-    monkeypatch.setattr(replica, "SAVE_COMMANDS", 10)
+    monkeypatch.setattr(follower, "SAVE_COMMANDS", 10)
     journal = simulated.client().replica("journal", Journal())
-    for number in range(15):
+    for number in range(count):
         journal.apply(number)
     simulated.client().delete("journal/", prefix=True)
-
-    async def end_as_compacted(timeout_s: float) -> None:
-        raise Compacted("the cluster was restored", 1)
 
     monkeypatch.setattr(journal._follower._watch, "get", end_as_compacted)
     if reads_first:
@@ -194,54 +255,11 @@ def test_a_local_read_in_asyncio_applies_all_commands_that_have_arrived(
     asyncio.run(main())
 
 
-class Interrupted(Journal):
-    """Its next command is interrupted by a signal handler."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.is_next = False
-
-    def apply(self, command: Any) -> int:
-        if self.is_next:
-            self.is_next = False
-            self.lines.append("half")
-            signal.raise_signal(signal.SIGUSR1)
-        return super().apply(command)
-
-
-@pytest.mark.parametrize("error_type", [KeyboardInterrupt, TimeoutError])
-def test_a_replica_is_whole_again_after_a_signal_has_interrupted_it(
-    simulated: SimulatedCluster, error_type: type[BaseException]
-) -> None:
-    def interrupt(*_: object) -> None:
-        raise error_type
-
-    machine = Interrupted()
-    mine = simulated.client().replica("journal", machine)
-    other = simulated.client().replica("journal", Journal())
-    before = signal.signal(signal.SIGUSR1, interrupt)
-    try:
-        mine.apply(1)
-        machine.is_next = True
-        with pytest.raises(error_type):
-            mine.apply(2)
-    finally:
-        signal.signal(signal.SIGUSR1, before)
-    assert mine.apply(3) == 3
-    assert mine.read(lambda one: list(one.lines)) == other.read(lambda one: list(one.lines))
-
-
-def test_a_machine_that_wants_to_exit_ends_only_the_program_that_sent_the_command(
-    simulated: SimulatedCluster,
-) -> None:
-    class Exiting(Journal):
-        def apply(self, command: Any) -> int:
-            return sys.exit(3) if command == "exit" else super().apply(command)
-
-    ann, bob = (simulated.client().replica("journal", Exiting()) for _ in range(2))
-    with pytest.raises(SystemExit):
-        ann.apply("exit")
-    assert bob.apply("next") == 1
+def test_both_replicas_have_the_same_public_names(simulated: SimulatedCluster) -> None:
+    client = simulated.client()
+    twins = [kind(client, "journal", Journal()) for kind in (Replica, aio.Replica)]
+    threaded, asynchronous = ([name for name in dir(one) if name[0] != "_"] for one in twins)
+    assert threaded == asynchronous == ["apply", "close", "read", "skip"]
 
 
 def test_misuse_is_refused(simulated: SimulatedCluster) -> None:
@@ -252,10 +270,13 @@ def test_misuse_is_refused(simulated: SimulatedCluster) -> None:
         client.replica("journal", Journal)  # type: ignore[type-var]
     with pytest.raises(InvalidRequest, match="must not be `async`"):
         client.replica("journal", type("Waiting", (Journal,), {"apply": asyncio.sleep})())
+    for declared in ({"version": "2"}, {"rejections": [Exception]}, {"rejections": KeyError}):
+        with pytest.raises(InvalidRequest, match="must be a"):
+            client.replica("journal", type("Declaring", (Journal,), declared)())
     journal = client.replica("journal", Journal())
-    with pytest.raises(InvalidRequest, match="a command must consist of"):
+    with pytest.raises(InvalidRequest, match="a command cannot be stored"):
         journal.apply(object())
-    with pytest.raises(InvalidRequest, match="level must be one of"):
+    with pytest.raises(InvalidRequest, match="level must be"):
         journal.read(len, level="lease")  # type: ignore[arg-type]
     with pytest.raises(ClientMisused, match="must not use the replica"):
         journal.read(lambda machine: journal.apply("inside"))
@@ -296,3 +317,44 @@ def test_threads_and_tasks_of_real_clients_share_a_state_machine(
     assert len(lines) == 125
     for name in range(4):
         assert [line[1] for line in lines if line[0] == name] == list(range(25))
+
+
+def test_a_burst_needs_about_one_request_for_each_command_even_if_tasks_are_cancelled(
+    shared_cluster: SharedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(follower, "SAVE_COMMANDS", 20)
+
+    async def main() -> None:
+        async with aio.Client(shared_cluster.endpoints) as client:
+            for name in ("txn", "range"):
+                monkeypatch.setattr(client, name, AsyncMock(wraps=getattr(client, name)))
+            journal = client.replica("replicas/burst", Journal())
+            tasks = [asyncio.create_task(journal.apply(number)) for number in range(400)]
+            await tasks[0]
+            for task in tasks[1::7]:
+                task.cancel()
+            results = await asyncio.gather(*tasks, return_exceptions=True)
+            assert sum(getattr(client, name).call_count for name in ("txn", "range")) < 450
+            lines = await journal.read(lines_of)
+            assert len(set(lines)) == len(lines)
+            for number, result in enumerate(results):
+                assert tasks[number].cancelled() or result == lines.index(number) + 1
+
+    asyncio.run(main())
+
+
+def test_calls_that_wait_together_fail_together(shared_cluster: SharedCluster) -> None:
+    """Otherwise each of them would read the whole log again, or wait for its own time limit."""
+
+    async def main() -> None:
+        async with aio.Client(shared_cluster.endpoints) as client:
+            await client.replica("replicas/failing", Journal()).apply("one")
+            machine = Mock(wraps=Journal(), version=0, rejections=())
+            machine.apply.side_effect = MemoryError
+            journal = client.replica("replicas/failing", machine)
+            calls = [journal.apply(number) for number in range(20)]
+            errors = await asyncio.gather(*calls, return_exceptions=True)
+            assert {type(error) for error in errors} == {MachineStopped}
+            assert machine.apply.call_count == 1
+
+    asyncio.run(main())

@@ -13,7 +13,7 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 
 from fault_runs.clients.holders import Leases, LockHolder
-from fault_runs.clients.recipe_users import JobWorker, Planner
+from fault_runs.clients.recipe_users import JobWorker, MachineUser, Planner
 from fault_runs.clients.registers import Counter, Registers
 from fault_runs.clients.round_log import RoundLog
 from fault_runs.clients.watchers import Watcher
@@ -30,6 +30,7 @@ KINDS: tuple[tuple[str, type[Worker]], ...] = (
     ("lock", LockHolder),
     ("planner", Planner),
     ("jobs", JobWorker),
+    ("machine", MachineUser),
 )
 WATCHERS_EACH = 2  # one connected to any node, one pinned to a single node
 STOP_LOAD, STOP = "stop the load", "stop"

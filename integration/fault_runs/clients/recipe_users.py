@@ -1,10 +1,11 @@
-"""Workers that use the recipes: one planner at a time, and a queue of jobs.
+"""Workers that use the recipes: one planner at a time, a queue of jobs, and a state machine.
 
 Each worker records what it did. `check_recipes` reads the records at the end.
 """
 
 import json
 import time
+import zlib
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Sequence
 from pathlib import Path
@@ -12,12 +13,19 @@ from typing import Any
 
 from fault_runs.checks.locks import Holding, check_lock
 from fault_runs.clients.workers import Worker
-from fault_runs.records import read_lines
+from fault_runs.records import FAILURE, SUCCESS, UNKNOWN, read_lines
 
 from metastore.client import Client, Leadership
-from metastore.client.errors import MetastoreError, TimedOut
+from metastore.client.errors import (
+    MachineStopped,
+    MetastoreError,
+    OutcomeUnknown,
+    TimedOut,
+    Unavailable,
+)
+from metastore.client.replicas import follower
 
-PLANNER, JOBS = "planner", "jobs"
+PLANNER, JOBS, MACHINE = "planner", "jobs", "machine"
 TTL_S = 4
 ADDED, DONE, DOUBTFUL = "added", "done", "doubtful"
 
@@ -103,6 +111,59 @@ class JobWorker(Worker):
                 _note(self._path, [outcome, job.text])
 
 
+class Tally:
+    """A state machine that remembers which commands it has applied. A command is the name of its
+    sender and a number."""
+
+    def __init__(self) -> None:
+        self.place = (0, 0)  # the number of commands, and a checksum of them in their order
+        self.applied: dict[str, int] = {}  # for each sender, one bit for each number
+
+    def apply(self, command: tuple[str, int]) -> tuple[int, int]:
+        sender, number = command
+        self.applied[sender] = self.applied.get(sender, 0) | 1 << number
+        self.place = (self.place[0] + 1, zlib.crc32(repr(command).encode(), self.place[1]))
+        return self.place
+
+    def snapshot(self) -> Any:
+        return self.place, self.applied
+
+    def restore(self, state: Any) -> None:
+        self.place, self.applied = state
+
+
+class MachineUser(Worker):
+    """Sends commands and reads the state. Now and then it begins with a new replica."""
+
+    def __init__(self, *args: Any) -> None:
+        super().__init__(*args)
+        follower.SAVE_COMMANDS = 50  # so that faults also meet the saving of states
+        self._path = self.shared.plan.history / f"{self.name}.commands"
+        self._replica = self.client.replica(MACHINE, Tally())
+        self._count = 0
+
+    def step(self) -> None:
+        if self.chance.random() < 0.02:
+            self._replica.close()
+            self._replica = self.client.replica(MACHINE, Tally())
+        command, outcome, place = None, SUCCESS, None
+        try:
+            if self.chance.random() < 0.6:
+                self._count += 1
+                command = (self.name, self._count)
+                place = self._replica.apply(command)
+            else:
+                place = self._replica.read(lambda machine: machine.place)
+        except Unavailable:
+            outcome = FAILURE
+        except OutcomeUnknown as error:
+            if isinstance(error.__cause__, MachineStopped):
+                raise
+            outcome = UNKNOWN
+        self.shared.counts[f"machine {'commands' if command else 'reads'}: {outcome}"] += 1
+        _note(self._path, [command, outcome, place])
+
+
 def _note(path: Path, line: Sequence[object]) -> None:
     with path.open("a") as file:
         file.write(json.dumps(line) + "\n")
@@ -112,7 +173,10 @@ def check_recipes(history: Path, client: Client) -> list[str]:
     """Returns the problems that the records of all workers show. The load must have ended."""
     leaderships = [Holding(*line) for line in _lines(history, "leaderships")]
     left = client.range(f"{JOBS}/jobs/", prefix=True).items
+    with client.replica(MACHINE, Tally()) as replica:
+        tally = replica.read(lambda machine: machine)
     return [
+        *check_commands(_lines(history, "commands"), tally),
         *check_lock(PLANNER, leaderships),
         *check_jobs(_lines(history, "jobs"), {item.text for item in left}),
     ]
@@ -132,6 +196,25 @@ def check_jobs(lines: Iterable[Sequence[str]], left: Collection[str]) -> list[st
         *(f"the job {name} was done twice" for name in sorted(twice)),
         *(f"the job {name} is in the queue although it is done" for name in sorted(back)),
     ]
+
+
+def check_commands(lines: Iterable[Sequence[Any]], last: Tally) -> list[str]:
+    """Checks that each command was applied as often as its outcome allows, and that all replicas
+    had the same state after the same number of commands. `last` is the state of a new replica."""
+    problems = []
+    checksums = defaultdict(set, {last.place[0]: {last.place[1]}})
+    for command, outcome, place in lines:
+        if command and outcome != UNKNOWN:
+            is_applied = bool(last.applied.get(command[0], 0) >> command[1] & 1)
+            if is_applied != (outcome == SUCCESS):
+                what = "was applied although it failed" if is_applied else "is lost"
+                problems.append(f"the command {command} {what}")
+        if place:
+            checksums[place[0]].add(place[1])
+    if last.place[0] != sum(bits.bit_count() for bits in last.applied.values()):
+        problems.append("a command was applied twice")
+    differing = sorted(count for count, found in checksums.items() if len(found) > 1)
+    return problems + [f"the replicas differ after {count} commands" for count in differing[:1]]
 
 
 def _lines(history: Path, kind: str) -> list[Any]:

@@ -1,7 +1,8 @@
-"""The checks of the recipes find lost and doubled jobs."""
+"""The checks of the recipes find lost and doubled jobs and commands."""
 
 import pytest
-from fault_runs.clients.recipe_users import ADDED, DONE, DOUBTFUL, check_jobs
+from fault_runs.clients.recipe_users import ADDED, DONE, DOUBTFUL, Tally, check_commands, check_jobs
+from fault_runs.records import FAILURE, SUCCESS, UNKNOWN
 
 ONE = [ADDED, "a/1"]
 
@@ -23,4 +24,29 @@ def test_jobs_are_done_once_unless_their_worker_was_in_doubt(
 ) -> None:
     found = check_jobs(lines, left)
     assert bool(found) == bool(problem)
+    assert all(problem in one for one in found)
+
+
+@pytest.mark.parametrize(
+    ("outcome", "applied", "problem"),
+    [
+        (SUCCESS, [1, 2], ""),
+        (UNKNOWN, [1], ""),
+        (UNKNOWN, [1, 2], ""),
+        (SUCCESS, [1], "is lost"),
+        (FAILURE, [1, 2], "although it failed"),
+        (SUCCESS, [1, 2, 2], "twice"),
+        (SUCCESS, [2, 1], "differ"),
+    ],
+)
+def test_commands_are_applied_once_and_in_one_order(
+    outcome: str, applied: list[int], problem: str
+) -> None:
+    seen, last = Tally(), Tally()
+    places = [seen.apply(("a", number)) for number in (1, 2)]
+    for number in applied:
+        last.apply(("a", number))
+    second = [["a", 2], outcome, places[1] if outcome == SUCCESS else None]
+    found = check_commands([[["a", 1], SUCCESS, places[0]], second], last)
+    assert len(found) == bool(problem)
     assert all(problem in one for one in found)

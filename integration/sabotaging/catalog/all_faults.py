@@ -5,6 +5,7 @@ from sabotaging.catalog.client.connections import CONNECTIONS
 from sabotaging.catalog.client.locks import LINE
 from sabotaging.catalog.client.pipeline import PIPELINE
 from sabotaging.catalog.client.recipes import RECIPES
+from sabotaging.catalog.client.replicas import REPLICAS
 from sabotaging.catalog.costs import COSTS
 from sabotaging.catalog.engines_log import ENGINES_LOG
 from sabotaging.catalog.engines_state import ENGINES_STATE
@@ -51,4 +52,5 @@ FAULTS: tuple[Fault, ...] = (
     *GATEWAY,
     *FORWARDING,
     *RECIPES,
+    *REPLICAS,
 )

@@ -176,31 +176,4 @@ CLIENT: tuple[Fault, ...] = (
         caught_by="client/tests/coordination/test_locks.py::"
         "test_the_timeout_of_a_lock_also_limits_the_lease_grant_if_no_node_runs",
     ),
-    Fault(
-        name="two processes add a command under the same key",
-        file="client/replicas/command_log.py",
-        before="[mod_revision(self._state_key) == epoch, create_revision(key) == 0],",
-        after="[mod_revision(self._state_key) == epoch],",
-        breaks="One of the commands is lost for processes that start later.",
-        caught_by="integration/clients/test_replicas.py::"
-        "test_every_process_has_the_state_of_all_commands",
-    ),
-    Fault(
-        name="a linearizable read of a state machine uses the commands that have arrived",
-        file="client/replicas/replica.py",
-        before="await self.follow(newest)",
-        after="pass",
-        breaks="A process does not see a result that another process has already received.",
-        caught_by="integration/clients/test_replicas.py::"
-        "test_a_local_read_needs_no_cluster_and_a_linearizable_one_has_every_command",
-    ),
-    Fault(
-        name="a process that was far behind keeps its old state",
-        file="client/replicas/replica.py",
-        before="self.machine.restore(decode(stored.state))",
-        after="pass",
-        breaks="Its state lacks the commands that a saved state has replaced.",
-        caught_by="integration/clients/test_replicas.py::"
-        "test_a_process_that_was_far_behind_continues_with_a_saved_state",
-    ),
 )

@@ -1,41 +1,8 @@
-"""Faults in the recipes and in the replicated state machines of the client."""
+"""Faults in the recipes of the client."""
 
 from sabotaging.faults import Fault
 
 RECIPES: tuple[Fault, ...] = (
-    Fault(
-        name="a stored command is reported as not applied",
-        file="client/replicas/replica.py",
-        before="except (OperationalError, ClientMisused) as error:",
-        after="except ClientMisused as error:",
-        breaks="The caller repeats the command, which is then applied twice.",
-        caught_by=(
-            "integration/clients/test_replicas.py::"
-            "test_a_stored_command_is_never_reported_as_not_applied"
-        ),
-    ),
-    Fault(
-        name="a state is saved although it cannot be decoded",
-        file="client/replicas/machine.py",
-        before="decode(data)",
-        after="pass",
-        breaks="The commands are deleted, and no new process can start.",
-        caught_by=(
-            "integration/clients/test_replicas.py::"
-            "test_a_state_that_could_not_be_restored_does_not_replace_the_commands"
-        ),
-    ),
-    Fault(
-        name="a replica keeps its state after a restore",
-        file="client/replicas/replica.py",
-        before="if newest < self._applied:",
-        after="if False:",
-        breaks="Running processes have commands that new processes lack.",
-        caught_by=(
-            "integration/clients/test_replicas.py::"
-            "test_a_replica_forgets_the_commands_that_a_restored_cluster_does_not_have"
-        ),
-    ),
     Fault(
         name="a mirror waits for more after each change",
         file="client/recipes/mirror.py",

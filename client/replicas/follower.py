@@ -1,0 +1,242 @@
+"""Applies the commands of a log to a state machine, and stops if the state could be wrong.
+
+All followers choose the same commands as save points, because the choice depends only on the log.
+At a save point, each follower computes the digest of its state, and the sender of the command saves
+the state. The others compare their digests with the saved one when it arrives.
+"""
+
+import asyncio
+import logging
+import os
+from collections import deque
+from collections.abc import Iterator
+from contextlib import AsyncExitStack, contextmanager
+from dataclasses import dataclass
+from typing import Any
+
+from metastore.client.errors import Compacted, MachineStopped, MetastoreError
+from metastore.client.recipes.steps import Steps, WatchSteps
+from metastore.client.replicas.command_log import CommandLog, Saved
+from metastore.client.replicas.machine import declarations_of, decode, digest_of, encode
+from metastore.client.results import KeyValue
+
+SAVE_COMMANDS = 1_000  # between two save points, or so many bytes; more if the state is large
+SAVE_BYTES = 4 << 20
+RECORD_BYTES = 64  # that the store needs for a command besides its value
+WATCH_S = 15.0  # until the log is read without the watch; a failover takes one to two seconds
+ARRIVED_S_MAX = 1.0  # for applying commands, if they arrive faster than they are applied
+LOG = logging.getLogger("metastore.client")
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    result: object = None
+    rejection: Exception | None = None
+
+
+class Follower:
+    """Only one thread or task may use it at a time. After an exception other than Unavailable or a
+    cancellation, the caller must call `forget`."""
+
+    def __init__(self, steps: Steps, name: bytes, machine: Any) -> None:
+        self.machine = machine
+        self.version, self._rejections = declarations_of(machine)
+        self.log = CommandLog(steps, name, self.version)
+        self.outcomes: dict[bytes, Outcome | None] = {}  # of the commands of this process, by id
+        self.failed: KeyValue | None = None  # the last command at which this follower stopped
+        self._steps = steps
+        self._name = name.decode(errors="backslashreplace")
+        self._first_state = encode(machine.snapshot(), "a state")
+        self._stack = AsyncExitStack()
+        self._watch: WatchSteps | None = None
+        self._revision = 0  # of the last command or mark that the state contains
+        self._last: KeyValue | None = None  # the last command since the state was restored
+        self._marks: dict[bytes, KeyValue] | None = None  # None if the state must be restored
+        self._marked_revision = self._saved_bytes = 0
+        self._count = self._bytes = 0  # of the commands since the last mark or save point
+        self._digests: dict[int, bytes] = {}  # of the save points since the last mark, by revision
+        self._to_save: deque[tuple[Saved, bytes, KeyValue]] = deque(maxlen=1)
+
+    def forget(self) -> None:
+        """Makes the next call start again from the saved state."""
+        self._watch = self._marks = self._last = None
+        self._digests.clear()
+        self._to_save.clear()
+
+    async def close(self) -> None:
+        await self._stack.aclose()
+
+    async def follow_newest(self) -> None:
+        """Applies all commands that were acknowledged before this call."""
+        if self._watch is not None:
+            newest = (await self.log.head()).revision
+            if newest >= self._revision:  # otherwise the cluster was restored from a backup
+                return await self.follow(newest)
+        return await self._load()
+
+    async def follow(self, revision: int) -> None:
+        """Applies all commands up to `revision`, which the cluster has reported."""
+        while self._watch is not None and self._revision < revision:
+            if not await self._follow_one(self._watch, WATCH_S):
+                self._watch = None
+        if self._watch is None:
+            await self._load()
+
+    async def follow_arrived(self) -> None:
+        await self._steps.receive()
+        end_s = self._steps.now() + ARRIVED_S_MAX
+        while self._watch is not None and self._steps.now() < end_s:
+            if not await self._follow_one(self._watch, 0.0):
+                break
+        await self.follow(0)
+
+    async def maybe_save(self) -> None:
+        """Saves the state of a save point of this process. Any thread can call it at any time."""
+        try:
+            point = self._to_save.pop()
+        except IndexError:
+            return
+        try:
+            await self.log.save(*point)
+        except MetastoreError as error:  # the caller must get the result of its command
+            LOG.warning("state machine %r will save its state later: %s", self._name, error)
+
+    def outdated(self) -> MachineStopped:
+        text = f"another process has used a newer version than {self.version}; upgrade this process"
+        return self._stopped(text)
+
+    async def _follow_one(self, watch: WatchSteps, timeout_s: float) -> bool:
+        """Handles the next event. Returns False if there is none within `timeout_s` seconds."""
+        try:
+            event = await watch.get(timeout_s)
+        except Compacted:
+            event = self._watch = None
+        if event is None:
+            return False
+        item = event.item
+        if item.mod_revision <= self._revision:
+            pass  # `_load` has read the change, or it is a deletion that belongs to a saved state
+        elif event.kind == "delete":
+            LOG.warning("state machine %r starts again: a command was removed", self._name)
+            self.forget()
+        elif self.log.is_command(item.key):
+            self._apply(item)
+        else:
+            self._on_marks({**(self._marks or {}), item.key: item})
+            self._revision = item.mod_revision
+        return True
+
+    async def _load(self) -> None:
+        """Reads the log up to its end, and begins a new watch. Needs no history, so a compaction
+        cannot disturb it."""
+        self._watch = None
+        await self._stack.aclose()
+        watch = await self._stack.enter_async_context(self.log.watch())
+        head = await self.log.head()
+        while True:
+            if head.version > self.version:
+                raise self.outdated()
+            marks, saved = head.marks, self.log.saved_or_none(head.marks)
+            goes_on = marks == self._marks
+            last = self._last if goes_on else None
+            state = await self.log.state(saved) if saved and not goes_on else self._first_state
+            commands = await self.log.commands(last)
+            revision, head = head.revision, await self.log.head()
+            if last is not None and last not in commands[:1]:
+                self.forget()  # the cluster has lost commands, for example by a restore
+            elif head.marks == marks:
+                break
+        if not goes_on:
+            self._on_marks(marks)
+            self._restore(state, saved.digest if saved and saved.version == self.version else None)
+            self._last = None
+        for command in commands[bool(last) :]:
+            self._apply(command)
+        self._revision = max(revision, self._last.mod_revision if self._last else 0)
+        self._watch = watch
+
+    def _on_marks(self, marks: dict[bytes, KeyValue]) -> None:
+        saved = self.log.saved_or_none(marks)
+        if saved and self._digests.get(saved.revision, saved.digest) != saved.digest:
+            raise self._stopped(
+                f"its state at revision {saved.revision} differs from the one that another process "
+                "has saved; only `apply` may change the state, and in the same way everywhere"
+            )
+        self._marks, self._saved_bytes = marks, saved.size_bytes if saved else 0
+        self._marked_revision = max((mark.mod_revision for mark in marks.values()), default=0)
+        self._count = self._bytes = 0
+        self._digests.clear()
+
+    def _apply(self, item: KeyValue) -> None:
+        with self._stopping(f"the command of revision {item.mod_revision}", item):
+            version, command_id, command = decode(item.value)
+            if version > self.version:
+                raise self.outdated()
+            try:
+                outcome = Outcome(self.machine.apply(command))
+            except self._rejections as rejection:
+                outcome = Outcome(rejection=rejection)
+        self._revision, self._last = item.mod_revision, item
+        is_own = command_id in self.outcomes
+        if item.mod_revision > self._marked_revision:
+            self._count += 1
+            self._bytes += len(item.value) + RECORD_BYTES
+            is_due = self._count >= SAVE_COMMANDS or self._bytes >= SAVE_BYTES
+            # The saved states must not cost much more than the commands between them.
+            if is_due and self._bytes >= self._saved_bytes:
+                self._count = self._bytes = 0
+                if version == self.version:
+                    self._on_save_point(item, is_own=is_own)
+            elif not self._marks and not self._digests and self._count.bit_count() == 1:
+                self._checked_state()  # so that even a short test of the program finds mistakes
+        if is_own:
+            self.outcomes[command_id] = outcome
+
+    def _on_save_point(self, last: KeyValue, *, is_own: bool) -> None:
+        data, digest = self._checked_state()
+        self._digests[last.mod_revision] = digest
+        if is_own:
+            saved = Saved(self.version, last.mod_revision, digest, len(data), new_id())
+            self._to_save.append((saved, data, last))
+
+    def _checked_state(self) -> tuple[bytes, bytes]:
+        """Returns the encoded state and its digest, if a new process could start with them."""
+        with self._stopping("`snapshot`"):
+            state = self.machine.snapshot()
+            data, digest = encode(state, "a state"), digest_of(state)
+        self._restore(data, digest)
+        return data, digest
+
+    def _restore(self, data: bytes, digest: bytes | None) -> None:
+        with self._stopping("`restore`"):
+            self.machine.restore(decode(data))
+            if digest is not None and digest_of(self.machine.snapshot()) != digest:
+                raise ValueError("`snapshot` returns another state than the one that was restored")
+
+    @contextmanager
+    def _stopping(self, what: str, command: KeyValue | None = None) -> Iterator[None]:
+        try:
+            yield
+        except MachineStopped:
+            raise
+        except (Exception, asyncio.CancelledError) as error:
+            self.failed, revision = command, command.mod_revision if command else 0
+            text = f"{what} failed with {error!r}"
+            if command:
+                text += (
+                    "; to refuse a command, raise metastore.Rejected; if it fails in every "
+                    f"process, correct the program or call replica.skip({revision})"
+                )
+            raise self._stopped(text, revision, error) from error
+
+    def _stopped(
+        self, reason: str, revision: int = 0, cause: BaseException | None = None
+    ) -> MachineStopped:
+        error = MachineStopped(f"state machine {self._name!r} has stopped: {reason}", revision)
+        LOG.error("%s", error, exc_info=cause)
+        return error
+
+
+def new_id() -> bytes:
+    """Returns an id that no other process uses, even after a fork."""
+    return os.urandom(12).hex().encode()
