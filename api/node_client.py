@@ -34,12 +34,13 @@ from metastore.client.connections.sessions import HEADER_BYTES_MAX
 from metastore.client.connections.system_environment import SystemEnvironment
 from metastore.client.watches.watch_state import WatchState
 from metastore.transport import clock
-from metastore.transport.protocol import auth_ops
+from metastore.transport.protocol import auth_ops, validation
 from metastore.transport.protocol.envelope import MemberAddresses, ReadLevel
 from metastore.transport.protocol.member_ops import MEMBER_OPERATIONS
 from metastore.transport.protocol.schema import REQUEST_BYTES_MAX, Operation, range_
 
 REQUEST_TIMEOUT_S = 7.0  # as in etcd: 5 s plus twice the election timeout
+DELETE_TIMEOUT_S = 600.0  # for a request that can delete many keys, while there is a leader
 STALE_ATTEMPTS_MAX = 8  # of one call, while users and roles keep changing
 # The limit for the keys of a watch. The rest of the frame contains numbers.
 WATCH_BYTES_MAX = REQUEST_BYTES_MAX - 1024
@@ -390,14 +391,16 @@ class NodeClient:
     ) -> Sequence[Sequence[Any]]:
         now = clock.now()
         limit_s = self._timeout_s if timeout_s is None else timeout_s
-        call = PendingRequest(operations, level, now + limit_s, use_sessions=True)
+        may_take_long = timeout_s is None and _may_delete_many(operations[-1])
+        deadline = now + (DELETE_TIMEOUT_S if may_take_long else limit_s)
+        call = PendingRequest(operations, level, deadline, use_sessions=True)
         if len(call.request) > REQUEST_BYTES_MAX - HEADER_BYTES_MAX:
             # The node would close the connection, and all calls on it would have to start again.
             raise ApiError(Status.INVALID_ARGUMENT, TOO_LARGE)
         if not self._discovery.is_reached and now >= self._next_look_at:
             self._look_for_own_node(now)
         try:
-            await self._bridge.perform(call)
+            await (self._perform_while_led if may_take_long else self._bridge.perform)(call)
         except errors.MetastoreError as error:
             raise translated(error) from None
         if call.error is not None:
@@ -416,9 +419,32 @@ class NodeClient:
                     break
         return call.results
 
+    async def _perform_while_led(self, call: PendingRequest) -> None:
+        """Waits for a call that may take long. Without a leader, the usual time limit applies.
+
+        A client that gets an error for a delete that is still running may send it again."""
+        performing = asyncio.ensure_future(self._bridge.perform(call))
+        try:
+            while not (await asyncio.wait((performing,), timeout=self._timeout_s))[0]:
+                status = (await self.statuses((self.status_address,), LOOK_S))[self.status_address]
+                if not (status.get("leader_id") or performing.done()):
+                    raise ApiError(Status.UNAVAILABLE, TIMED_OUT)
+            await performing
+        finally:
+            performing.cancel()
+
     def _look_for_own_node(self, now: float) -> None:
         """Sends a read to the own node while it is not reachable. Calls can succeed without this
         node. But only its own reply shows that the node is back, perhaps with another id."""
         self._next_look_at = now + LOOK_S
         with suppress(errors.MetastoreError):  # the call that caused this check reports the error
             self._bridge.send(PendingRequest((_PROBE,), ReadLevel.LOCAL, now + LOOK_S))
+
+
+def _may_delete_many(operation: Operation) -> bool:
+    code = operation[0]
+    if code == validation.TXN:
+        return any(_may_delete_many(step) for branch in operation[2:] for step in branch)
+    return code == validation.LEASE_REVOKE or (
+        code == validation.DELETE_RANGE and bool(operation[2])
+    )

@@ -1,14 +1,14 @@
-"""Computes the cost of a request, so that the leader can refuse it before it is in the log.
+"""Computes how much a write reads, so that the leader can refuse it before it is in the log.
 
-The cost is not a rule of the replicated state. Each replica applies every entry of the log,
-regardless of its own limits.
+Every replica makes the reply of a write in one step. The cost is not a rule of the replicated
+state. Each replica applies every entry of the log, regardless of its own limits.
 """
 
+import math
 from collections.abc import Sequence
 
-from metastore.engines.contract import Cost
 from metastore.engines.mvcc import KeySpace
-from metastore.engines.reading.ranges import NO_END, select_within
+from metastore.engines.reading.ranges import select_within
 from metastore.engines.reading.response_budget import AnswerTooLarge, ResponseBudget
 from metastore.engines.state import State
 from metastore.transport.protocol.schema import (
@@ -20,56 +20,28 @@ from metastore.transport.protocol.schema import (
     prefix_end,
 )
 
-READ_BYTES_MAX = 16 << 20  # in the reply of a write, which every replica makes
+READ_BYTES_MAX = 16 << 20
+READ_KEYS_MAX = 100_000  # as many as in the reply of a read
 
 _PUT, _DELETE_RANGE = int(Op.PUT), int(Op.DELETE_RANGE)
 _EXTENDED_PUT, _CLAIM = int(Op.EXTENDED_PUT), int(Op.CLAIM)
-_RANGE, _FILTERED = int(Op.RANGE), int(Op.FILTERED_RANGE)
-_TXN, _LEASE_REVOKE = int(Op.TXN), int(Op.LEASE_REVOKE)
+_RANGE, _FILTERED, _TXN = int(Op.RANGE), int(Op.FILTERED_RANGE), int(Op.TXN)
 _LISTING = frozenset(map(int, (Op.LEASES, Op.LEASE_TIME_TO_LIVE, Op.AUTH)))
 _PREV_KV, _COUNT_ONLY, _NO_COUNT = int(Flag.PREV_KV), int(Flag.COUNT_ONLY), int(Flag.NO_COUNT)
 
 
-def cost_of(state: State, operations: Sequence[Operation], count_max: int) -> Cost:
-    """Returns the cost of a write. Stops counting the deleted keys at `count_max`. A write that
-    reads as many keys reads too much."""
-    deleted, leased = _written(state, operations, count_max)
+def cost_of(state: State, operations: Sequence[Operation]) -> float:
+    """Returns the larger share of the two limits that the write reads, from 0.0 to 1.0. Returns
+    infinity if the write exceeds a limit."""
     reading = [operation for operation in operations if _may_read(operation)]
     if not reading:
-        return Cost(deleted, leased)
-    room = ResponseBudget(READ_BYTES_MAX, count_max - 1)
+        return 0.0
+    room = ResponseBudget(READ_BYTES_MAX, READ_KEYS_MAX)
     try:
         _read(state, reading, room)
     except AnswerTooLarge:
-        return Cost(deleted, leased, reads_too_much=True)
-    return Cost(deleted, leased, READ_BYTES_MAX - room.bytes_left)
-
-
-def _written(state: State, operations: Sequence[Operation], count_max: int) -> tuple[int, int]:
-    """Returns `deleted_keys` and `leased_keys` of Cost. Both are incomplete if `deleted_keys` is at
-    least `count_max`."""
-    deleted = leased = 0
-    for operation in operations:
-        if deleted >= count_max:
-            break
-        code = operation[0]
-        if code == _PUT:
-            if operation[3]:
-                _, key, _, lease, _ = operation
-                if not state.leases.is_attached(lease, key):
-                    leased = max(leased, len(state.leases.keys_of(lease)))
-        elif code == _DELETE_RANGE:
-            _, key, range_end, _ = operation
-            if range_end:
-                end = None if range_end == NO_END else range_end
-                deleted += state.keys.records.count(key, end, count_max - deleted)
-        elif code == _LEASE_REVOKE:
-            deleted += len(state.leases.keys_of(operation[1]))
-        elif code == _TXN:
-            branches = [_written(state, branch, count_max - deleted) for branch in operation[2:]]
-            deleted += max(branch[0] for branch in branches)
-            leased = max(leased, *(branch[1] for branch in branches))
-    return deleted, leased
+        return math.inf
+    return 1.0 - min(room.bytes_left / READ_BYTES_MAX, room.keys_left / READ_KEYS_MAX)
 
 
 def _may_read(operation: Operation) -> bool:

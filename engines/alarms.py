@@ -24,7 +24,8 @@ from metastore.transport.protocol.schema import (
     Result,
 )
 
-# Returns a Result, or None for an operation that the leader itself proposed.
+# Returns a Result, or None for an operation that the leader itself proposed. An operation that can
+# delete keys returns this value through records.Sliced.
 Execute: TypeAlias = Callable[[Operation], Any]
 Table: TypeAlias = Mapping[int, Execute]
 

@@ -7,10 +7,10 @@ of the node match these protocols structurally.
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
-from typing import Any, NamedTuple, Protocol, TypeAlias, runtime_checkable
+from typing import Any, Protocol, TypeAlias, runtime_checkable
 
 from metastore.engines.reading.response_budget import ResponseBudget
-from metastore.engines.records import KeyValue
+from metastore.engines.records import KeyValue, Sliced
 from metastore.transport.protocol.schema import Operation
 
 STANDALONE = "standalone"
@@ -164,6 +164,9 @@ class Applied:
 Event: TypeAlias = tuple[KeyValue, KeyValue | None]
 """(new version, previous live version or None). After a delete, the new version is a tombstone."""
 
+KeySpan: TypeAlias = tuple[bytes, bytes]
+"""The keys from the first to the last one, both included."""
+
 
 @dataclass(frozen=True, slots=True)
 class LeaseChange:
@@ -174,21 +177,6 @@ class LeaseChange:
 
     lease: int
     ttl_s: int
-
-
-class Cost(NamedTuple):
-    """The cost of a request if it were applied to the current state.
-
-    `deleted_keys` is the number of keys that the request deletes. For a transaction, the branch
-    that deletes more keys counts. `leased_keys` is the number of keys that are already attached to
-    a lease to which the request attaches another key. If there are several such leases, the largest
-    one counts. `read_bytes` is the size of the records in the reply. `reads_too_much` is whether
-    the reply would exceed the limits for a write, because every replica makes that reply."""
-
-    deleted_keys: int
-    leased_keys: int
-    read_bytes: int = 0
-    reads_too_much: bool = False
 
 
 class Store(Protocol):
@@ -229,15 +217,9 @@ class Store(Protocol):
         """The active alarms of the whole cluster."""
         ...
 
-    @property
-    def deleted_keys_max(self) -> int:
-        """The number of keys that this engine can delete in a fraction of a second."""
-        ...
-
-    def cost_of(self, operations: Sequence[Operation]) -> Cost:
-        """Returns the cost of a request with these operations.
-
-        The leader can refuse an expensive request before the request is in the log."""
+    def cost_of(self, operations: Sequence[Operation]) -> float:
+        """Returns how much a write would read from the current state, as a share of the limits in
+        admission.py. The result is infinite if the write exceeds a limit."""
         ...
 
     @property
@@ -252,6 +234,21 @@ class Store(Protocol):
         `data` has no requests; a new leader appends such an entry. An operation that cannot be
         carried out gets an error as its result. Raises EntryUnreadable if an entry cannot be
         decoded, because malformed requests are refused before they reach the log."""
+        ...
+
+    def apply_in_slices(
+        self, entries: Sequence[LogEntry], slice_keys: int
+    ) -> Sliced[Sequence[Applied]]:
+        """Does the same as `apply`, but pauses whenever about `slice_keys` keys were deleted."""
+        ...
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether `apply_in_slices` has paused, so that the state contains a part of a delete.
+
+        `revision`, `key_count`, the sizes, `history` and the events then show the state before
+        the entries. `compact_step` does nothing. Methods that would show or replace the current
+        state raise StorageFailed. If the store is closed meanwhile, no part of the delete stays."""
         ...
 
     def skip(self, index: int, term: int, configuration: bytes) -> None:
@@ -288,8 +285,10 @@ class Store(Protocol):
         """Starts or stops keeping events for `take_events`."""
         ...
 
-    def take_events(self) -> Sequence[Event]:
-        """Returns the events since the last call, in order. Events of one revision are adjacent."""
+    def take_events(self) -> tuple[Sequence[Event], KeySpan | None]:
+        """Returns the events since the last call, in order. Events of one revision are adjacent.
+
+        After a large delete, also returns the keys for which only `history` has all events."""
         ...
 
     def take_lease_changes(self) -> Sequence[LeaseChange]:
@@ -318,8 +317,9 @@ class Store(Protocol):
         The result is not a copy. It is valid until the next entry is applied."""
         ...
 
-    def history(self, first: int, last: int) -> Iterator[Event]:
-        """Yields the events with first <= revision <= last.
+    def history(self, first: int, last: int, skipped: int = 0) -> Iterator[Event]:
+        """Yields the events with first <= revision <= last, without the first `skipped` events of
+        the revision `first`.
 
         `first` must be at least `compacted_revision`. No entry may be applied while the iterator is
         in use. The previous version in an event is None if compaction removed that version."""

@@ -12,6 +12,7 @@ from typing import Protocol
 
 from metastore.engines.contract import LeaseChange, StorageDamaged
 from metastore.engines.error_results import TOO_MANY_LEASES, TTL_TOO_LARGE
+from metastore.engines.records import Sliced
 from metastore.engines.snapshots.background import in_order
 from metastore.transport.protocol.schema import (
     LEASE_EXISTS,
@@ -109,7 +110,7 @@ class Leases:
         if not is_there:
             keys.insert(place, key)
         if self.changed_facts is not None:
-            self.changed_facts[LEASED_FACT + _ID.pack(lease) + key] = b""
+            self.changed_facts[leased_fact(lease, key)] = b""
 
     def detach(self, lease: int, key: bytes) -> None:
         keys = self._to_change(lease).keys
@@ -119,7 +120,7 @@ class Leases:
         if not keys:
             self.emptied.append(lease)
         if self.changed_facts is not None:
-            self.changed_facts[LEASED_FACT + _ID.pack(lease) + key] = None
+            self.changed_facts[leased_fact(lease, key)] = None
 
     def detach_all(self, lease: int, keys: Sequence[bytes]) -> None:
         # One by one, a list would move all later keys for each key.
@@ -256,7 +257,7 @@ class KeysOfLeases(Protocol):
 
     revision: int
 
-    def delete_keys(self, keys: Sequence[bytes], /) -> int: ...
+    def delete_leased(self, lease: int, /) -> Sliced[None]: ...
 
 
 class LeaseOperations:
@@ -285,11 +286,11 @@ class LeaseOperations:
         self._leases.add(lease, ttl_s, index)
         return (_OK, self._keys.revision, lease, ttl_s)
 
-    def revoke(self, operation: Operation) -> Result:
+    def revoke(self, operation: Operation) -> Sliced[Result]:
         lease = operation[1]
         if not self._leases.exists(lease):
             return _NOT_FOUND
-        self._end(lease)
+        yield from self._end(lease)
         return (_OK, self._keys.revision)
 
     def keep_alive(self, operation: Operation, index: int) -> Result:
@@ -315,24 +316,27 @@ class LeaseOperations:
 
     # Operations that only the leader itself proposes
 
-    def expire(self, operation: Operation) -> None:
+    def expire(self, operation: Operation) -> Sliced[None]:
         """Ends an expired lease, unless it was renewed or granted again after the leader's check.
 
         In that case, the client has already received a successful reply, so the lease must stay."""
         _, lease, renewed_at = operation
         found = self._leases.get(lease)
         if found is not None and found.renewed_at == renewed_at:
-            self._end(lease)
+            yield from self._end(lease)
 
     def set_remaining(self, operation: Operation) -> None:
         self._leases.set_remaining(*operation[1:])
 
-    def _end(self, lease: int) -> None:
+    def _end(self, lease: int) -> Sliced[None]:
         """Removes a lease and deletes all its keys in ascending order, at one revision."""
-        found = self._leases.get(lease)
-        if found is not None and found.keys:
-            self._keys.delete_keys(found.keys)
+        yield from self._keys.delete_leased(lease)
         self._leases.remove(lease)
+
+
+def leased_fact(lease: int, key: bytes) -> bytes:
+    """Returns the name of the fact that the key is attached to the lease. Its value is empty."""
+    return LEASED_FACT + _ID.pack(lease) + key
 
 
 def _facts(leases: Mapping[int, Lease]) -> Iterator[tuple[bytes, bytes]]:

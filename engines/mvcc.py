@@ -5,12 +5,12 @@ no random numbers and no hash order. The space quota is not checked here; state.
 while the alarm NOSPACE is set.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Protocol
 
 from metastore.engines import transactions
 from metastore.engines.atomic_operations import Cursors
-from metastore.engines.contract import Event
+from metastore.engines.contract import Event, KeySpan, StorageDamaged
 from metastore.engines.error_results import (
     COMPACTED_AWAY,
     IGNORES,
@@ -21,7 +21,7 @@ from metastore.engines.error_results import (
     put_refusal,
 )
 from metastore.engines.reading.range_counts import OldCounts
-from metastore.engines.reading.ranges import read_range, select
+from metastore.engines.reading.ranges import SLICE_KEYS, read_range, select
 from metastore.engines.reading.response_budget import ResponseBudget
 from metastore.engines.records import (
     CREATE,
@@ -32,14 +32,18 @@ from metastore.engines.records import (
     VERSION,
     KeyValue,
     Records,
+    Sliced,
     record_bytes,
 )
 from metastore.transport.protocol.schema import Flag, Op, Operation, Result
 
 FIRST_REVISION = 1  # the revision of an empty store; the first write has revision 2
-# The number of changes that a physical COMPACT processes immediately. The rest is processed in the
-# background, because a long history would block the loop of every node.
+# The number of changes that a physical COMPACT processes before its reply. The rest is processed in
+# the background, because a long history would block the loop of every node.
 COMPACT_AT_ONCE_CHANGES = 1_000
+DELETED_AT_ONCE = 500  # keys in one slice; takes about 2 ms in memory, and 10 ms with RocksDB
+BYTES_PER_KEY = 4096  # deleting values of this size counts as one more key of the slice
+EVENTS_MAX = 1_000  # a delete adds no events beyond this number; see `unreported`
 
 _RANGE = int(Op.RANGE)
 _PREV_KV, _IGNORE_VALUE = int(Flag.PREV_KV), int(Flag.IGNORE_VALUE)
@@ -51,6 +55,7 @@ class LeaseKeys(transactions.TxnLeases, Protocol):
 
     def attach(self, lease: int, key: bytes) -> None: ...
     def detach(self, lease: int, key: bytes) -> None: ...
+    def keys_of(self, lease: int) -> Sequence[bytes]: ...
 
     def detach_all(self, lease: int, keys: Sequence[bytes]) -> None:
         """Detaches keys, which must be in ascending order."""
@@ -61,14 +66,21 @@ class KeySpace:
     """All versions of all keys under one revision counter. Owned by one thread.
 
     Methods with an `operation` return its result. The operation must have been checked by
-    schema.decode_request. Every new version is appended to `events`, unless `events` is None."""
+    schema.decode_request. Methods that can delete keys work in slices. Between two slices, the key
+    space contains a part of a revision, which no client may see.
+
+    Every new version is appended to `events`, unless `events` is None. The events of a large delete
+    are left out, and `unreported` then includes their keys."""
 
     __slots__ = (
         "_get",
+        "_is_compaction_urgent",
         "_leases",
+        "_left_in_slice",
         "_old_counts",
         "_physically_compacted",
         "_put",
+        "_slice_keys",
         "compacted_revision",
         "compaction_pauses",
         "cursors",
@@ -78,6 +90,7 @@ class KeySpace:
         "revision",
         "room",
         "size_bytes",
+        "unreported",
     )
 
     def __init__(
@@ -96,11 +109,14 @@ class KeySpace:
         self.size_bytes = size_bytes
         self.live_bytes = live_bytes
         self.events: list[Event] | None = None
+        self.unreported: KeySpan | None = None
         self.compaction_pauses = 0  # the number of readers that still need the old versions
         # The limit of the read-only request that is being served; None while entries are applied.
         self.room: ResponseBudget | None = None
         self.cursors: Cursors = {}
         self._physically_compacted = 0
+        self._is_compaction_urgent = False
+        self._slice_keys = self._left_in_slice = DELETED_AT_ONCE
         self._old_counts = OldCounts()
         self._leases = leases
         self._get = records.get  # the hot path
@@ -159,33 +175,48 @@ class KeySpace:
         if new:
             self._leases.attach(new, key)
 
-    def delete_range(self, operation: Operation) -> Result:
+    def begin_slice(self, keys_max: int) -> None:
+        """Begins a slice. This one and all later ones end after about `keys_max` deleted keys.
+
+        Operations share a slice, so many small deletes are interrupted like a large one."""
+        self._slice_keys = self._left_in_slice = keys_max
+
+    def delete_range(self, operation: Operation) -> Sliced[Result]:
         if not operation[1]:
             return NO_KEY
-        return self.delete_range_at(operation, self.revision + 1)
+        return (yield from self.delete_range_at(operation, self.revision + 1))
 
-    def delete_range_at(self, operation: Operation, revision: int) -> Result:
+    def delete_range_at(self, operation: Operation, revision: int) -> Sliced[Result]:
         """Deletes all keys of the range at `revision`.
 
         If the range contains no key, the revision of the store does not change."""
         _, key, range_end, flags = operation
-        deleted = select(self.records, key, range_end)
-        self._delete(deleted, revision)
-        return (0, self.revision, len(deleted), deleted if flags & _PREV_KV else ())
+        limit = min(SLICE_KEYS, self._slice_keys)
+        count = 0
+        previous: list[KeyValue] = []
+        while deleted := select(self.records, key, range_end, 0, limit):
+            yield from self._delete(deleted, revision)
+            count += len(deleted)
+            if flags & _PREV_KV:
+                previous += deleted
+            if len(deleted) < limit or not range_end:
+                break
+            key = deleted[-1][KEY] + b"\0"  # the smallest key after the last one
+        return (0, self.revision, count, previous if flags & _PREV_KV else ())
 
-    def delete_keys(self, keys: Iterable[bytes]) -> int:
-        """Deletes the keys that exist, in key order and at one revision. Returns their number."""
-        found = [self._get(key) for key in sorted(set(keys))]
-        deleted = [record for record in found if record is not None]
-        self._delete(deleted, self.revision + 1)
-        return len(deleted)
+    def delete_leased(self, lease: int) -> Sliced[None]:
+        """Deletes all keys of the lease, in key order and at one revision."""
+        revision, limit = self.revision + 1, min(SLICE_KEYS, self._slice_keys)
+        while keys := self._leases.keys_of(lease)[:limit]:
+            deleted = [record for record in map(self._get, keys) if record is not None]
+            if len(deleted) < len(keys) or any(record[LEASE] != lease for record in deleted):
+                raise StorageDamaged(f"the lease {lease} lists a key that is not attached to it")
+            yield from self._delete(deleted, revision)
 
-    def _delete(self, deleted: list[KeyValue], revision: int) -> None:
-        """Deletes the keys of the given records.
+    def _delete(self, deleted: list[KeyValue], revision: int) -> Sliced[None]:
+        """Deletes the keys of the given records, and pauses if the slice is then full.
 
         All other requests wait meanwhile, so the work for each key is as small as possible."""
-        if not deleted:
-            return
         tombstones = self.records.delete(deleted, revision)
         leased: dict[int, list[bytes]] = {}
         for record in deleted:
@@ -194,10 +225,18 @@ class KeySpace:
         for lease, keys in leased.items():
             self._leases.detach_all(lease, keys)
         self.size_bytes += sum(map(record_bytes, tombstones))
-        self.live_bytes -= sum(map(record_bytes, deleted))
-        if self.events is not None:
-            self.events.extend(zip(tombstones, deleted, strict=True))
+        deleted_bytes = sum(map(record_bytes, deleted))
+        self.live_bytes -= deleted_bytes
         self.revision = revision
+        if self.events is not None and len(self.events) + len(deleted) <= EVENTS_MAX:
+            self.events.extend(zip(tombstones, deleted, strict=True))
+        elif self.events is not None:
+            first, last = self.unreported or (deleted[0][KEY], b"")
+            self.unreported = (min(first, deleted[0][KEY]), max(last, deleted[-1][KEY]))
+        self._left_in_slice -= len(deleted) + deleted_bytes // BYTES_PER_KEY
+        if self._left_in_slice <= 0:
+            yield
+            self._left_in_slice = self._slice_keys
 
     def range(self, operation: Operation, *, may_encode: bool = False) -> Result:
         """Carries out a RANGE or a FILTERED_RANGE. The result contains the records, not copies.
@@ -223,7 +262,7 @@ class KeySpace:
             self.records, operation, self.revision, known, room, may_encode=may_encode
         )
 
-    def txn(self, operation: Operation) -> Result:
+    def txn(self, operation: Operation) -> Sliced[Result]:
         return transactions.execute(self, self._leases, operation)
 
     def atomic(self, operation: Operation) -> Result:
@@ -234,16 +273,22 @@ class KeySpace:
         """Makes all revisions before the given one unreadable.
 
         `compact_step` deletes the old versions later. If the operation requests a physical
-        compaction, the first COMPACT_AT_ONCE_CHANGES changes are processed immediately."""
+        compaction, `compact_if_urgent` deletes the first ones."""
         _, revision, is_physical = operation
         if revision <= self.compacted_revision:
             return COMPACTED_AWAY
         if revision > self.revision:
             return IN_THE_FUTURE
         self.compacted_revision = revision
-        if is_physical:
-            self.compact_step(COMPACT_AT_ONCE_CHANGES)
+        self._is_compaction_urgent |= bool(is_physical)
         return (0, self.revision)
+
+    def compact_if_urgent(self) -> None:
+        """Must be called after a group of entries. Within the group, all old versions must stay,
+        because an engine needs them to undo an interrupted delete."""
+        if self._is_compaction_urgent:
+            self._is_compaction_urgent = False
+            self.compact_step(COMPACT_AT_ONCE_CHANGES)
 
     def compact_step(self, changes_max: int) -> bool:
         """Runs one slice of the physical compaction, or nothing while `compaction_pauses` is not 0.
@@ -259,12 +304,12 @@ class KeySpace:
             self._physically_compacted = revision
         return not is_done
 
-    def history(self, first: int, last: int) -> Iterator[Event]:
+    def history(self, first: int, last: int, skipped: int = 0) -> Iterator[Event]:
         """Yields the events with first <= revision <= last; see contract.Store.
 
         The previous version in an event is None if the event is at or below the compacted revision.
         This holds even if the previous version is not yet physically deleted."""
-        for record in self.records.changes(first, last):
+        for record in self.records.changes(first, last, skipped):
             previous = None
             # The first version of a key has no previous version.
             if record[MOD] > self.compacted_revision and record[CREATE] != record[MOD]:

@@ -5,8 +5,17 @@ record of a deletion and has version 0. The semantics of etcd (mvcc.py and the m
 are written once, on top of this protocol. So an engine only has to store records.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
-from typing import Final, NamedTuple, Protocol, TypeAlias
+from collections.abc import Generator, Iterable, Iterator, Sequence
+from typing import Final, NamedTuple, Protocol, TypeAlias, TypeVar
+
+T = TypeVar("T")
+
+Sliced: TypeAlias = Generator[None, None, T]
+"""Work that may delete many keys. Each `next` carries out one slice. The generator returns the
+result, which does not depend on the size of the slices."""
+
+Place: TypeAlias = tuple[int, int]
+"""A place in the list of changes: (revision, number of earlier changes of this revision)."""
 
 KeyValue: TypeAlias = tuple[bytes, bytes, int, int, int, int]
 """(key, value, create_revision, mod_revision, version, lease)"""
@@ -21,6 +30,16 @@ LEASE: Final = 5
 # The bytes that a version takes in addition to its key and value, on average over the engines. This
 # overhead is part of the size that the quota limits.
 RECORD_OVERHEAD_BYTES = 64
+
+
+def at_once(work: Sliced[T]) -> T:
+    """Carries out all slices and returns the result."""
+    try:
+        while True:
+            next(work)
+    except StopIteration as end:
+        result: T = end.value
+        return result
 
 
 def tombstone(key: bytes, revision: int) -> KeyValue:
@@ -99,13 +118,13 @@ class Records(Protocol):
         ...
 
     def added_keys(
-        self, start: bytes, end: bytes | None, revision: int, last: int, changes_max: int
-    ) -> tuple[int, int]:
-        """Returns how many more live keys the range had at a later revision than at `revision`, and
-        this later revision. The number is negative if more keys were deleted than created.
+        self, start: bytes, end: bytes | None, first: Place, changes_max: int
+    ) -> tuple[int, Place | None]:
+        """Returns how many live keys the changes from `first` on have added to the range. The
+        number is negative if more keys were deleted than created.
 
-        The later revision is `last`, unless there are more than `changes_max` changes until then. 0
-        means no limit. All changes of one revision are counted together."""
+        Examines at most `changes_max` changes; 0 means no limit. Also returns the place from which
+        the next call must continue, or None if no change is left."""
         ...
 
     def select(self, start: bytes, end: bytes | None, limit: int) -> list[KeyValue]:
@@ -131,12 +150,12 @@ class Records(Protocol):
         early after `visited_max` keys, unless this is 0."""
         ...
 
-    def changes(self, first: int, last: int) -> Iterator[KeyValue]:
+    def changes(self, first: int, last: int, skipped: int = 0) -> Iterator[KeyValue]:
         """Yields every version, including tombstones, with first <= mod_revision <= last.
 
         The versions come by ascending revision. Within a revision, the versions come in the order
-        of their addition. The caller may stop early. The records must not change during the
-        iteration.
+        of their addition. The first `skipped` changes of the revision `first` are left out. The
+        caller may stop early. The records must not change during the iteration.
         """
         ...
 

@@ -16,7 +16,8 @@ This module does not use the disk. A store keeps the `records` (all versions of 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain
-from typing import TypeAlias
+from types import GeneratorType
+from typing import Any, TypeAlias
 
 from metastore.engines.alarms import AlarmOperations, Alarms, allowed
 from metastore.engines.auth.authorizer import Authorizer
@@ -26,7 +27,7 @@ from metastore.engines.contract import EntryUnreadable, LeaseChange, LogEntry, S
 from metastore.engines.leases import LEASE_FACT, LEASED_FACT, LeaseOperations, Leases
 from metastore.engines.mvcc import KeySpace
 from metastore.engines.reading.encoded_records import encode_read_results
-from metastore.engines.records import Records
+from metastore.engines.records import Records, Sliced, at_once
 from metastore.engines.scalars import SCALARS_FACT, Scalars, decode_scalars
 from metastore.engines.sessions import REPLY_FACT, SESSION_FACT, Sessions
 from metastore.transport.protocol.schema import (
@@ -44,7 +45,8 @@ from metastore.transport.protocol.schema import (
 )
 
 Fact: TypeAlias = tuple[bytes, bytes]
-_Table: TypeAlias = dict[int, Callable[[Operation], Result]]
+# A function returns a Result. If its operation can delete keys, it returns Sliced[Result].
+_Table: TypeAlias = dict[int, Callable[[Operation], Any]]
 
 HASH_ELSEWHERE = "metastore: a hash must be the only operation of its request"
 NOT_A_READ = "only reads are answered without the log"
@@ -96,6 +98,7 @@ class State:
             **dict.fromkeys((_LEASES, _AUTH), self._lists_within_room),
             _TIME_TO_LIVE: self._time_to_live,
             int(Op.RANGE): partial(self.keys.range, may_encode=True),
+            int(Op.TXN): lambda operation: at_once(self.keys.txn(operation)),
         }
         self._choose_tables()
 
@@ -112,6 +115,12 @@ class State:
         """Applies one entry. Returns one encoded reply per request of the entry, in order, and no
         replies for an internal entry of the leader. Raises EntryUnreadable if the entry cannot be
         decoded; then nothing of the entry has been applied."""
+        replies = at_once(self.apply_in_slices(entry))
+        self.keys.compact_if_urgent()
+        return replies
+
+    def apply_in_slices(self, entry: LogEntry) -> Sliced[list[bytes]]:
+        """Does the same as `apply`, except for the physical compaction."""
         self._index = entry.index
         self._place = 0
         try:
@@ -127,10 +136,13 @@ class State:
             # Such a leader must not let leases expire.
             if internal[0] == entry.term:
                 for operation in internal[1]:
-                    self._internal_table[operation[0]](operation)
-            self.leases.remove_emptied()
-            return []
-        replies = list(map(self._answer, requests))
+                    work = self._internal_table[operation[0]](operation)
+                    if type(work) is GeneratorType:
+                        yield from work
+        replies = []
+        for operations in requests:
+            reply = yield from self._answer(operations)
+            replies.append(reply)
         if self.leases.emptied:
             self.leases.remove_emptied()
         return replies
@@ -144,12 +156,16 @@ class State:
             return _invalid(str(error))
         if not is_read_only(operations):
             return _invalid(NOT_A_READ)
-        return encode_read_results(self._run(self._read_table, operations))
+        table = self._read_table
+        if operations[0][0] == _AS:
+            table, operations = self._as_user(table, operations)
+        return encode_read_results([table[operation[0]](operation) for operation in operations])
 
     def read_lists(self, operation: Operation) -> Result:
         """Returns the result of a LEASES, a LEASE_TIME_TO_LIVE or an AUTH that only reads, as when
         the operation is applied."""
-        return self._all_operations[operation[0]](operation)
+        result: Result = self._all_operations[operation[0]](operation)
+        return result
 
     def _lists_within_room(self, operation: Operation) -> Result:
         return self._within_room(self.read_lists(operation))
@@ -159,34 +175,39 @@ class State:
             self.keys.room.take_lists(result)
         return result
 
-    def _answer(self, operations: Sequence[Operation]) -> bytes:
-        first = operations[0][0]
-        if first == _SESSION:
-            return self._answer_once(operations)
-        if first == _AS:
-            return encode_results(self._run(self._table, operations))
-        table = self._table
-        return encode_results([table[operation[0]](operation) for operation in operations])
-
-    def _answer_once(self, operations: Sequence[Operation]) -> bytes:
-        _, session, sequence, answered_below = operations[0]
-        kept = self.sessions.begin(session, sequence, answered_below, self._next_place())
-        if kept is not None:
-            return kept
-        reply = encode_results(self._run(self._table, operations[1:]))
-        self.sessions.keep(session, sequence, reply)
+    def _answer(self, operations: Sequence[Operation]) -> Sliced[bytes]:
+        """Carries out one request and returns its reply. A request with a SESSION header is carried
+        out only once."""
+        table, is_numbered = self._table, operations[0][0] == _SESSION
+        if is_numbered:
+            _, session, sequence, answered_below = operations[0]
+            kept = self.sessions.begin(session, sequence, answered_below, self._next_place())
+            if kept is not None:
+                return kept
+            operations = operations[1:]
+        if operations[0][0] == _AS:
+            table, operations = self._as_user(table, operations)
+        results = []
+        for operation in operations:
+            result = table[operation[0]](operation)
+            results.append((yield from result) if type(result) is GeneratorType else result)
+        reply = encode_results(results)
+        if is_numbered:
+            self.sessions.keep(session, sequence, reply)
         return reply
 
-    def _run(self, table: _Table, operations: Sequence[Operation]) -> list[Result]:
-        """Runs the operations and returns their results. If the first operation is an AS header,
-        the user in the header needs permission for all operations. Otherwise no operation is run,
-        and every result is the same error."""
-        if operations[0][0] == _AS:
-            header, *operations = operations
-            refusal = self._guard.refusal_or_none(header, operations)
-            if refusal is not None:
-                return [refusal] * len(operations)
-        return [table[operation[0]](operation) for operation in operations]
+    def _as_user(
+        self, table: _Table, operations: Sequence[Operation]
+    ) -> tuple[_Table, Sequence[Operation]]:
+        """Returns the table for a request with an AS header, and the operations after the header.
+
+        The user needs permission for all operations. Otherwise, the table returns the same error
+        for each of them."""
+        header, *operations = operations
+        refusal = self._guard.refusal_or_none(header, operations)
+        if refusal is not None:
+            table = {operation[0]: lambda _: refusal for operation in operations}
+        return table, operations
 
     # The tables of operations, and the operations that involve more than the keys
 
@@ -216,7 +237,7 @@ class State:
             int(Op.AUTH): self._auth_operations.execute,
         }
 
-    def _internal_operations(self) -> dict[int, Callable[[Operation], object]]:
+    def _internal_operations(self) -> _Table:
         return {
             int(Op.LEASE_EXPIRE): self._lease_operations.expire,
             int(Op.LEASE_CHECKPOINT): self._lease_operations.set_remaining,
@@ -304,6 +325,18 @@ class State:
         if scalars != self._stored_scalars:
             changed[SCALARS_FACT] = self._stored_scalars = scalars
         return changed
+
+    def take_changed_attachments(self) -> dict[bytes, bytes | None]:
+        """Does the same as `take_changed_facts`, but only for the facts that attach a key to a
+        lease. A delete changes one of them for each key."""
+        changed = self._changed or {}
+        names = [name for name in changed if name.startswith(LEASED_FACT)]
+        return {name: changed.pop(name) for name in names}
+
+    @property
+    def stored_revision(self) -> int:
+        """The revision at the last call of `take_changed_facts`."""
+        return decode_scalars(self._stored_scalars).revision
 
     def _scalars(self) -> bytes:
         keys, alarms = self.keys, self.alarms

@@ -4,22 +4,26 @@ StateStore answers calls from the current state. Each engine adds the code that 
 durable.
 """
 
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 
 from metastore.engines.admission import cost_of
 from metastore.engines.contract import (
     STANDALONE,
-    Cost,
+    Applied,
     Event,
+    KeySpan,
     LeaseChange,
+    LogEntry,
     RaftNode,
     RaftStatus,
     SnapshotMeta,
     StorageFailed,
 )
+from metastore.engines.mvcc import DELETED_AT_ONCE
 from metastore.engines.reading.response_budget import ResponseBudget
-from metastore.engines.records import KeyValue
+from metastore.engines.records import KeyValue, Sliced, at_once
 from metastore.engines.snapshots.background import Work
 from metastore.engines.snapshots.digests import Digest, FrozenState, digest_of
 from metastore.engines.state import State
@@ -28,11 +32,10 @@ from metastore.transport.protocol.schema import Operation
 DIGESTER = "digester"  # the name of the background work that computes a digest
 
 
-class StateStore:
+class StateStore(ABC):
     """The base class of all stores. contract.Store documents the public methods. The subclass of
     each engine decides how and when `_state` and `applied` change."""
 
-    deleted_keys_max: int
     _work: Work
 
     def __init__(self, node_id: int, raft: RaftNode | None, state: State) -> None:
@@ -40,6 +43,9 @@ class StateStore:
         self._raft = raft
         self._state = state
         self.applied = SnapshotMeta()
+        self.is_busy = False
+        self._before = (0, 0, 0, 0)  # the values of four properties while the store is busy
+        self._has_missed_events = False  # whether events were first wanted while the store was busy
         self._gone_leases: list[LeaseChange] = []  # ended because their state was replaced
         self._report_digest: Callable[[Digest], None] | None = None
 
@@ -60,7 +66,7 @@ class StateStore:
 
     @property
     def revision(self) -> int:
-        return self._state.keys.revision
+        return self._before[0] if self.is_busy else self._state.keys.revision
 
     @property
     def compacted_revision(self) -> int:
@@ -68,15 +74,15 @@ class StateStore:
 
     @property
     def key_count(self) -> int:
-        return len(self._state.keys.records)
+        return self._before[1] if self.is_busy else len(self._state.keys.records)
 
     @property
     def size_bytes(self) -> int:
-        return self._state.keys.size_bytes
+        return self._before[2] if self.is_busy else self._state.keys.size_bytes
 
     @property
     def live_bytes(self) -> int:
-        return self._state.keys.live_bytes
+        return self._before[3] if self.is_busy else self._state.keys.live_bytes
 
     @property
     def alarms(self) -> Sequence[int]:
@@ -89,7 +95,32 @@ class StateStore:
     def report_digests(self, report: Callable[[Digest], None]) -> None:
         self._report_digest = report
 
+    def apply(self, entries: Sequence[LogEntry]) -> Sequence[Applied]:
+        return at_once(self.apply_in_slices(entries, DELETED_AT_ONCE))
+
+    def apply_in_slices(
+        self, entries: Sequence[LogEntry], slice_keys: int
+    ) -> Sliced[Sequence[Applied]]:
+        """Raises StorageFailed if an entry is not the next one, before anything is applied. If an
+        entry were left out or applied twice, this replica would differ from the others."""
+        for before, entry in enumerate(entries, self.applied.index):
+            self._check_next(entry.index, before)
+        keys = self._state.keys
+        keys.begin_slice(slice_keys)
+        self._before = (keys.revision, len(keys.records), keys.size_bytes, keys.live_bytes)
+        applied: list[Applied] = []
+        for _ in self._apply(entries, applied):
+            self.is_busy = True
+            yield
+            self.is_busy = False
+        return applied
+
+    @abstractmethod
+    def _apply(self, entries: Sequence[LogEntry], applied: list[Applied]) -> Sliced[None]:
+        """Applies the entries, and adds their replies to `applied`."""
+
     def read(self, request: bytes, room: ResponseBudget | None = None) -> bytes:
+        self._refuse_if_busy()
         keys = self._state.keys
         keys.room = room
         try:
@@ -100,17 +131,21 @@ class StateStore:
     def collect_events(self, wanted: bool) -> None:
         keys = self._state.keys
         if not wanted:
-            keys.events = None
+            keys.events = keys.unreported = None
         elif keys.events is None:
             keys.events = []
+            self._has_missed_events = self.is_busy
 
-    def take_events(self) -> Sequence[Event]:
+    def take_events(self) -> tuple[Sequence[Event], KeySpan | None]:
         keys = self._state.keys
-        events = keys.events
-        if not events:
-            return ()
-        keys.events = []
-        return events
+        if self.is_busy or keys.events is None:
+            return (), None
+        taken = (keys.events, keys.unreported)
+        keys.events, keys.unreported = [], None
+        if self._has_missed_events:
+            self._has_missed_events = False
+            return (), None  # the watches then read all new revisions from the history
+        return taken
 
     def take_lease_changes(self) -> Sequence[LeaseChange]:
         changes = [*self._gone_leases, *self._state.take_lease_changes()]
@@ -127,11 +162,11 @@ class StateStore:
     def lease_keys(self, lease: int) -> Sequence[bytes]:
         return self._state.leases.keys_of(lease)
 
-    def cost_of(self, operations: Sequence[Operation]) -> Cost:
-        return cost_of(self._state, operations, self.deleted_keys_max + 1)
+    def cost_of(self, operations: Sequence[Operation]) -> float:
+        return cost_of(self._state, operations)
 
-    def history(self, first: int, last: int) -> Iterator[Event]:
-        return self._state.keys.history(first, last)
+    def history(self, first: int, last: int, skipped: int = 0) -> Iterator[Event]:
+        return self._state.keys.history(first, last, skipped)
 
     def _takes_check(self) -> bool:
         """Returns whether the last applied entry requested a digest that must now be computed.
@@ -158,7 +193,12 @@ class StateStore:
 
         start(DIGESTER, partial(digest_of, frozen, self._work.is_closing, self._work.pause), done)
 
+    def _refuse_if_busy(self) -> None:
+        if self.is_busy:
+            raise StorageFailed("the state was used in the middle of a delete")
+
     def _check_next(self, index: int, before: int) -> None:
+        self._refuse_if_busy()
         if index != before + 1:
             raise StorageFailed(f"entry {index} is not the one after {before}")
 

@@ -26,7 +26,17 @@ from metastore.engines.error_results import (
 )
 from metastore.engines.reading.ranges import select, select_within
 from metastore.engines.reading.response_budget import ResponseBudget
-from metastore.engines.records import CREATE, LEASE, MOD, VALUE, VERSION, Records, tombstone
+from metastore.engines.records import (
+    CREATE,
+    LEASE,
+    MOD,
+    VALUE,
+    VERSION,
+    Records,
+    Sliced,
+    at_once,
+    tombstone,
+)
 from metastore.engines.txn_validation import atomic_refusal, txn_refusal, writes_twice
 from metastore.transport.protocol.schema import (
     ATOMIC_OPERATIONS,
@@ -67,7 +77,7 @@ class Keys(Protocol):
 
     def range(self, operation: Operation) -> Result: ...
     def put_at(self, operation: Operation, revision: int) -> Result: ...
-    def delete_range_at(self, operation: Operation, revision: int) -> Result: ...
+    def delete_range_at(self, operation: Operation, revision: int) -> Sliced[Result]: ...
 
 
 class TxnLeases(Protocol):
@@ -86,20 +96,21 @@ class _Plan(NamedTuple):
     steps: list[_Step]
 
 
-def execute(keys: Keys, leases: TxnLeases, operation: Operation) -> Result:
+def execute(keys: Keys, leases: TxnLeases, operation: Operation) -> Sliced[Result]:
     """Executes a TXN operation and returns its result. Returns an error result, and writes nothing,
     if any check fails. Raises AnswerTooLarge if the transaction reads or compares more than
     `keys.room` allows."""
-    return txn_refusal(operation) or _execute(keys, leases, operation)
+    return txn_refusal(operation) or (yield from _execute(keys, leases, operation))
 
 
 def execute_atomic(keys: Keys, leases: TxnLeases, operation: Operation) -> Result:
     """Executes one of schema.ATOMIC_OPERATIONS, as a transaction of this one operation."""
-    result = atomic_refusal(operation) or _execute(keys, leases, (_TXN, (), (operation,), ()))
+    alone = (_TXN, (), (operation,), ())
+    result = atomic_refusal(operation) or at_once(_execute(keys, leases, alone))
     return result if result[0] else result[3][0]
 
 
-def _execute(keys: Keys, leases: TxnLeases, operation: Operation) -> Result:
+def _execute(keys: Keys, leases: TxnLeases, operation: Operation) -> Sliced[Result]:
     resolver = Resolver(keys.records, keys.cursors, keys.revision, keys.compacted_revision)
     try:
         plan = _plan(keys, resolver, operation)
@@ -113,7 +124,7 @@ def _execute(keys: Keys, leases: TxnLeases, operation: Operation) -> Result:
     refusal = refusal or _range_problem(keys, operations)
     if refusal is not None:
         return refusal
-    results = _run(keys, leases, plan, keys.revision + 1)
+    results = yield from _run(keys, leases, plan, keys.revision + 1)
     return (0, keys.revision, plan.succeeded, results)
 
 
@@ -181,12 +192,13 @@ def _range_problem(keys: Keys, operations: Sequence[Operation]) -> Result | None
     return None
 
 
-def _run(keys: Keys, leases: TxnLeases, plan: _Plan, revision: int) -> list[Result]:
+def _run(keys: Keys, leases: TxnLeases, plan: _Plan, revision: int) -> Sliced[list[Result]]:
     """Applies all writes at `revision`. Reads of the current state include the earlier writes."""
     results: list[Result] = []
     for step in plan.steps:
         if isinstance(step, _Plan):
-            results.append((0, _NO_REVISION, step.succeeded, _run(keys, leases, step, revision)))
+            nested = yield from _run(keys, leases, step, revision)
+            results.append((0, _NO_REVISION, step.succeeded, nested))
         elif isinstance(step, Resolved):
             for _, key, value, lease, flags in step.puts:
                 own = leases.add_own(step.ttl_s, revision) if step.ttl_s else 0
@@ -195,7 +207,7 @@ def _run(keys: Keys, leases: TxnLeases, plan: _Plan, revision: int) -> list[Resu
         elif step[0] == _PUT:
             results.append(keys.put_at(step, revision))
         elif step[0] == _DELETE_RANGE:
-            results.append(keys.delete_range_at(step, revision))
+            results.append((yield from keys.delete_range_at(step, revision)))
         else:
             results.append(keys.range(step))
     return results

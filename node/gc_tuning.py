@@ -1,10 +1,11 @@
 """Excludes the state of a node from Python's garbage collector.
 
 process.py uses this module around the start. system_environment.py uses this module when a snapshot
-was saved or has replaced the state. Reference counting frees nearly all objects of a node, and the
-collector only finds reference cycles. A full collection examines the dict of all keys, and all
-threads must wait. With a million keys, a full collection took 140 to 260 ms, which is longer than a
-heartbeat interval. After the keys were excluded, it took no measurable time.
+was saved or has replaced the state, and during a large delete. Reference counting frees nearly all
+objects of a node, and the collector only finds reference cycles. A full collection examines the
+dict of all keys, and all threads must wait. With a million keys, a full collection took 140 to
+260 ms, which is longer than a heartbeat interval. After the keys were excluded, it took no
+measurable time.
 """
 
 import gc

@@ -218,6 +218,22 @@ def test_an_unanswered_request_raises_the_timeout_error_of_etcd() -> None:
         play(cluster, body)
 
 
+def test_a_delete_of_a_range_has_no_short_time_limit_while_there_is_a_leader() -> None:
+    async def body(link: NodeClient) -> None:
+        deleting = asyncio.ensure_future(link.ask(CALLER, schema.delete_range(b"a", b"z")))
+        for _ in range(2):
+            with pytest.raises(ApiError):
+                await link.ask(CALLER, PUT)
+        assert not deleting.done()
+        cluster.leader_id = 0
+        with pytest.raises(ApiError, match=failures.TIMED_OUT):
+            await deleting
+
+    with cluster_of(1) as cluster:
+        cluster[1].default_act = "ignore"
+        play(cluster, body, timeout_s=0.05)
+
+
 def test_a_local_read_is_sent_to_another_node_if_the_own_replica_is_fenced() -> None:
     async def body(link: NodeClient) -> None:
         assert (await link.ask(CALLER, READ, level=ReadLevel.LOCAL))[0] == 0

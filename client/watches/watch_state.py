@@ -53,7 +53,7 @@ class WatchState:
         self.accepted_revision = 0  # the revision of the node when it accepted the watch
         # Called by the driving thread after each change, while the driver's lock is held.
         self.on_news: Callable[[], None] | None = None
-        self._flags = flags | WatchFlag.FRAGMENT
+        self._flags = flags
         self._batches: deque[Batch] = deque()
         self._fragments: list[WatchEvent] = []  # events of a revision that is not complete yet
         self._credit_owed = 0
@@ -113,10 +113,10 @@ class WatchState:
     def on_events(self, frame: watch_frames.Events, events: Sequence[WatchEvent]) -> int:
         """Processes a frame with its decoded events. Returns the credit that must be sent back
         immediately."""
-        if not events:
+        if not frame.events:  # an empty list of events is no progress: it ends a large revision
             self._on_progress(frame.revision)
             return 0
-        if events[0][0][MOD] < self.next_revision:
+        if events and events[0][0][MOD] < self.next_revision:
             events = [event for event in events if event[0][MOD] >= self.next_revision]
         if frame.is_fragment:
             self._fragments += events

@@ -11,11 +11,20 @@ import time
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from heapq import merge
-from itertools import chain, groupby, islice, repeat
+from itertools import chain, groupby, repeat
 from operator import itemgetter
 
 from metastore.engines.memory.key_order import KeyOrder
-from metastore.engines.records import KEY, MOD, VERSION, KeyValue, OldPage, record_bytes, tombstone
+from metastore.engines.records import (
+    KEY,
+    MOD,
+    VERSION,
+    KeyValue,
+    OldPage,
+    Place,
+    record_bytes,
+    tombstone,
+)
 from metastore.engines.snapshots.snapshot_format import Order, shared_revisions
 
 DISSOLVED_AT_ONCE = 1000  # records per step; freeing them takes well below a millisecond
@@ -123,20 +132,23 @@ class MemoryRecords:
         return min(found, limit) if limit else found
 
     def added_keys(
-        self, start: bytes, end: bytes | None, revision: int, last: int, changes_max: int
-    ) -> tuple[int, int]:
+        self, start: bytes, end: bytes | None, first: Place, changes_max: int
+    ) -> tuple[int, Place | None]:
         changes = self._changes
-        low = bisect_right(changes, revision, self._first, key=_mod)
-        high = bisect_right(changes, last, low, key=_mod)
-        if 0 < changes_max < high - low:
-            last = changes[low + changes_max - 1][MOD]
-            high = bisect_right(changes, last, low, key=_mod)
+        low = self._begin_of(first[0]) + first[1]
+        high = low + changes_max if changes_max else len(changes)
         added = 0
-        for key, _, _, _, version, _ in islice(changes, low, high):
+        for key, _, _, _, version, _ in changes[low:high]:
             # Version 1 was created by its change, and version 0 is a tombstone.
             if version < 2 and start <= key and (end is None or key < end):
                 added += 1 if version else -1
-        return added, last
+        if high >= len(changes):
+            return added, None
+        revision = changes[high][MOD]
+        return added, (revision, high - self._begin_of(revision))
+
+    def _begin_of(self, revision: int) -> int:
+        return bisect_left(self._changes, revision, self._first, key=_mod)
 
     def select(self, start: bytes, end: bytes | None, limit: int) -> list[KeyValue]:
         live = self._live
@@ -159,9 +171,9 @@ class MemoryRecords:
                 return OldPage(found, key + b"\0", visited)
         return OldPage(found, None, visited)
 
-    def changes(self, first: int, last: int) -> Iterator[KeyValue]:
+    def changes(self, first: int, last: int, skipped: int = 0) -> Iterator[KeyValue]:
         changes = self._changes
-        low = bisect_left(changes, first, self._first, key=_mod)
+        low = self._begin_of(first) + skipped
         for place in range(low, bisect_right(changes, last, low, key=_mod)):
             yield changes[place]
 

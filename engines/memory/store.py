@@ -32,12 +32,12 @@ from metastore.engines.memory.snapshot_files import (
     snapshot_name,
 )
 from metastore.engines.mvcc import KeySpace
+from metastore.engines.records import Sliced
 from metastore.engines.snapshots.background import BackgroundWork, Work
 from metastore.engines.snapshots.hash_replies import hash_reply
 from metastore.engines.snapshots.snapshot_format import SnapshotHeader, check_bytes, write_snapshot
 from metastore.engines.state_store import StateStore
 
-DELETED_KEYS_MAX = 20_000  # per request; one key takes about ten microseconds on a busy machine
 # The pause after each block of a slow snapshot. A block takes about a millisecond, so the writer
 # leaves more than nine tenths of the time to the loop.
 SLOW_PAUSE_S = 0.012
@@ -53,8 +53,6 @@ class MemoryStore(StateStore):
     Raises StorageDamaged if the newest snapshot is damaged. An older one cannot replace it, because
     the log entries between the two may have been removed. Raises StorageFailed if the directory
     cannot be read or written."""
-
-    deleted_keys_max = DELETED_KEYS_MAX
 
     def __init__(
         self,
@@ -82,14 +80,9 @@ class MemoryStore(StateStore):
         except OSError as error:
             raise StorageFailed(f"loading the snapshot in {directory}: {error}") from error
 
-    def apply(self, entries: Sequence[LogEntry]) -> Sequence[Applied]:
-        """Applies entries and returns their replies. Raises StorageFailed if an entry is not the
-        next one. If an entry were left out or applied twice, this replica would differ from the
-        other replicas."""
-        applied = []
+    def _apply(self, entries: Sequence[LogEntry], applied: list[Applied]) -> Sliced[None]:
         for entry in entries:
-            self._check_next(entry.index, self.applied.index)
-            replies = self._state.apply(entry)
+            replies = yield from self._state.apply_in_slices(entry)
             self.applied = SnapshotMeta(entry.index, entry.term, self.applied.configuration)
             applied.append(Applied(entry.index, replies))
             if self._takes_check():
@@ -97,7 +90,7 @@ class MemoryStore(StateStore):
                 # tables of leases and sessions.
                 versions = self._records.freeze(self.revision).versions()
                 self._start_digest(self._start, versions, self._state.all_facts())
-        return applied
+        self._state.keys.compact_if_urgent()
 
     def skip(self, index: int, term: int, configuration: bytes) -> None:
         """Marks an entry as applied. Raises StorageFailed if the entry is not the next one. If
@@ -106,6 +99,7 @@ class MemoryStore(StateStore):
         self.applied = SnapshotMeta(index, term, configuration or self.applied.configuration)
 
     def hash_at(self, revision: int, done: Callable[[bytes], None]) -> None:
+        self._refuse_if_busy()
         keys = self._state.keys
         versions = self._records.freeze(keys.revision).versions()
         revisions = (revision, keys.compacted_revision, keys.revision)
@@ -113,7 +107,7 @@ class MemoryStore(StateStore):
         self._start(_HASHER, work, done)
 
     def compact_step(self, changes_max: int) -> bool:
-        return self._state.keys.compact_step(changes_max)
+        return self.is_busy or self._state.keys.compact_step(changes_max)
 
     # Snapshots
 
@@ -126,6 +120,7 @@ class MemoryStore(StateStore):
         list of keys and the tables of leases and sessions. If writing fails, `done` gets the
         exception, and the store works as before. Raises ValueError if a snapshot is already being
         written."""
+        self._refuse_if_busy()
         if self._work.count(_WRITER):
             raise ValueError("a snapshot is already being written")
         keys, meta = self._state.keys, self.applied
@@ -186,6 +181,7 @@ class MemoryStore(StateStore):
         """Replaces the state by the snapshot in `received`. Prepares the snapshot first if this has
         not been done. Raises the same errors as `prepare_snapshot`, and ValueError if the snapshot
         is older than the state."""
+        self._refuse_if_busy()
         if meta.index < self.last_applied:
             raise ValueError(f"snapshot {meta.index} is behind the state at {self.last_applied}")
         path, loaded = self._prepared or (None, None)
@@ -202,6 +198,7 @@ class MemoryStore(StateStore):
         self._replace(loaded)
 
     def scan(self) -> Iterator[tuple[bytes, bytes]]:
+        self._refuse_if_busy()
         return iter([record[:2] for record in self._records.select(b"", None, 0)])
 
     def close(self) -> None:

@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 from typing import TypeAlias
 
 from metastore.engines.reading.response_budget import ReadUnfinished
+from metastore.engines.records import Place
 
 Scan: TypeAlias = Callable[[bytes, bytes | None, int], tuple[int, bytes | None]]
 """Counts the rows from a start to an end, at most a given number (0: no limit). Returns this count
@@ -105,22 +106,22 @@ class OldCounts:
     longer read, and are then replaced like all others.
 
     `unfinished` contains at most RANGES_MAX counts that another call must continue, as {(revision,
-    start, end): (revision of the last change counted, keys added since the first revision)}."""
+    start, end): (place of the next change to count, keys added since the first revision)}."""
 
     __slots__ = ("_revisions", "unfinished")
 
     def __init__(self) -> None:
         self._revisions: dict[int, RangeCounts] = {}  # by last use, oldest first
-        self.unfinished: dict[tuple[int, bytes, bytes | None], tuple[int, int]] = {}
+        self.unfinished: dict[tuple[int, bytes, bytes | None], tuple[Place, int]] = {}
 
     def interrupt(
-        self, revision: int, start: bytes, end: bytes | None, reached: int, added: int
+        self, revision: int, start: bytes, end: bytes | None, rest: Place, added: int
     ) -> None:
         """Stores an unfinished count and raises ReadUnfinished."""
         self.unfinished.pop((revision, start, end), None)
         if len(self.unfinished) >= RANGES_MAX:
             del self.unfinished[next(iter(self.unfinished))]
-        self.unfinished[revision, start, end] = (reached, added)
+        self.unfinished[revision, start, end] = (rest, added)
         raise ReadUnfinished
 
     def add(self, revision: int, start: bytes, end: bytes | None, count: int) -> None:

@@ -89,8 +89,8 @@ def _count_old(
         nearest = known.nearest_or_none(*place)
         if nearest is not None and nearest[0] == key:
             return nearest[1]
-        added, reached = records.added_keys(key, end, revision, newest, FEW_CHANGES)
-        if reached == newest:
+        added, rest = records.added_keys(key, end, (revision + 1, 0), FEW_CHANGES)
+        if rest is None:
             return records.count(key, end, at_once=at_once) - added
         # If the client reads page after page, only the keys of the previous page are read again.
         unknown = (key, end) if nearest is None else (nearest[0], key)
@@ -98,14 +98,14 @@ def _count_old(
         if page.rest is None:
             found = len(page.records)
             return found if nearest is None else nearest[1] - found
-    reached, before = known.unfinished.get(place, (revision, 0))
-    added, reached = records.added_keys(key, end, reached, newest, at_once)
-    if reached < newest:
-        known.interrupt(*place, reached, before + added)
+    first, before = known.unfinished.get(place, ((revision + 1, 0), 0))
+    added, rest = records.added_keys(key, end, first, at_once)
+    if rest is not None:
+        known.interrupt(*place, rest, before + added)
     try:
         total = records.count(key, end, at_once=at_once) - before - added
     except ReadUnfinished:
-        known.interrupt(*place, reached, before + added)
+        known.interrupt(*place, (newest + 1, 0), before + added)
     known.unfinished.pop(place, None)
     return total
 

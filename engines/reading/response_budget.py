@@ -55,6 +55,10 @@ class ResponseBudget:
     def bytes_left(self) -> int:
         return self._bytes_left
 
+    @property
+    def keys_left(self) -> int:
+        return self._keys_left
+
     def copy(self) -> "ResponseBudget":
         return ResponseBudget(self._bytes_left, self._keys_left)
 

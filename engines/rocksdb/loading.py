@@ -1,8 +1,9 @@
-"""Loads a received snapshot file into new column families, next to the data in use.
+"""Loads a state: from the database at a start, or from a received snapshot file.
 
-The file is read as a stream, so neither the file nor its content is ever completely in memory. The
-rows are written without the write-ahead log, because a partial load is useless after a crash. A
-flush at the end makes the families durable.
+A file is loaded into new column families, next to the data in use. The file is read as a stream, so
+neither the file nor its content is ever completely in memory. The rows are written without the
+write-ahead log, because a partial load is useless after a crash. A flush at the end makes the
+families durable.
 """
 
 from collections.abc import Callable
@@ -11,14 +12,20 @@ from typing import NamedTuple
 
 from metastore.engines.contract import SnapshotMeta, StorageDamaged
 from metastore.engines.files import Files
-from metastore.engines.records import KEY, MOD, KeyValue, is_tombstone, mark_newest
+from metastore.engines.leases import leased_fact
+from metastore.engines.records import KEY, LEASE, MOD, KeyValue, is_tombstone, mark_newest
 from metastore.engines.rocksdb.binding import Binding, Write
 from metastore.engines.rocksdb.encoding import change_key, encode_record, past_key
+from metastore.engines.rocksdb.overlay import OverlaidFamily
 from metastore.engines.rocksdb.records import FamilyNames, RocksRecords, family_names
 from metastore.engines.snapshots.snapshot_format import SnapshotReader, WritingStopped
 from metastore.engines.state import State
 
 LOAD_BYTES = 1 << 20  # approximate size of one write
+UNDONE_AT_ONCE = 100  # changes in one write
+# This fact exists while the database contains slices of entries that are not completely applied.
+# Its value is the revision before these entries, as decimal digits.
+UNFINISHED_FACT = b"unfinished"
 
 
 class Prepared(NamedTuple):
@@ -31,12 +38,30 @@ class Prepared(NamedTuple):
     state: State
 
 
-def open_state(driver: Binding, names: FamilyNames, live_keys: int) -> tuple[RocksRecords, State]:
+def open_state(
+    driver: Binding, names: FamilyNames, live_keys: int, *, may_write: bool = True
+) -> tuple[RocksRecords, State]:
     """Returns the records and the state stored in the families `names`. `live_keys` is the number
     of live keys in them. Raises StorageDamaged if the data is damaged, and StorageFailed if the
-    data cannot be read."""
-    records = RocksRecords(driver, names, live_keys)
-    state = State(records, driver.iterate(names.facts, b"", None))
+    data cannot be read.
+
+    The slices of an interrupted delete are undone. Without `may_write`, this happens in memory."""
+    records, facts = RocksRecords(driver, names, live_keys), OverlaidFamily(driver, names.facts)
+
+    def write() -> None:
+        if may_write:
+            driver.write([*records.take_writes(), *facts.take()])
+
+    if (revision := facts.get(UNFINISHED_FACT)) is not None:
+        for count, versions in enumerate(records.undo_after(int(revision)), 1):
+            for record, value in zip(versions, (None, b""), strict=True):
+                if record is not None and record[LEASE]:
+                    facts.set(leased_fact(record[LEASE], record[KEY]), value)
+            if count % UNDONE_AT_ONCE == 0:
+                write()
+        facts.set(UNFINISHED_FACT, None)
+        write()
+    state = State(records, facts.rows(b"", None))
     state.collects_facts = True
     return records, state
 

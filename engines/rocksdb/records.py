@@ -21,6 +21,7 @@ from metastore.engines.records import (
     VALUE,
     KeyValue,
     OldPage,
+    Place,
     is_tombstone,
     record_bytes,
     tombstone,
@@ -142,21 +143,20 @@ class RocksRecords:
         return self._counts.count(start, end, self._current.count, at_once)
 
     def added_keys(
-        self, start: bytes, end: bytes | None, revision: int, last: int, changes_max: int
-    ) -> tuple[int, int]:
+        self, start: bytes, end: bytes | None, first: Place, changes_max: int
+    ) -> tuple[int, Place | None]:
         added = 0
-        rows = self._changes.rows_now(change_key(revision + 1), change_key(last + 1))
-        for number, (stored, key) in enumerate(rows):
-            if 0 < changes_max <= number and change_revision(stored) != revision:
-                return added, revision
+        for number, (stored, key) in enumerate(self._changes.rows_now(change_key(*first), None)):
             revision = change_revision(stored)
+            if 0 < changes_max == number:
+                return added, (revision, change_place(stored))
             if start <= key and (end is None or key < end):
                 details = change_details_or_none(stored) or self._find_details(key, revision)
                 if details.is_tombstone:
                     added -= 1
                 elif not details.older_revision:
                     added += 1
-        return added, last
+        return added, None
 
     def select(self, start: bytes, end: bytes | None, limit: int) -> list[KeyValue]:
         return [decode_record(data) for _, data in self._current.read(start, end, limit)]
@@ -179,10 +179,10 @@ class RocksRecords:
                 return OldPage(found, key + b"\0", visited)
         return OldPage(found, None, visited)
 
-    def changes(self, first: int, last: int) -> Iterator[KeyValue]:
+    def changes(self, first: int, last: int, skipped: int = 0) -> Iterator[KeyValue]:
         """Raises StorageDamaged if a version is missing. The exception is raised during the
         iteration."""
-        rows = self._changes.rows(change_key(first), change_key(last + 1))
+        rows = self._changes.rows(change_key(first, skipped), change_key(last + 1))
         return (self._version(key, change_revision(stored)) for stored, key in rows)
 
     def shared_revisions(self, first: int, last: int) -> Iterator[tuple[int, Sequence[bytes]]]:
@@ -218,6 +218,28 @@ class RocksRecords:
         is_done = len(oldest) <= changes_max
         self._compact_from = change_key(revision + 1) if is_done else oldest[-1][0]
         return is_done, freed
+
+    def undo_after(self, revision: int) -> Iterator[tuple[KeyValue | None, KeyValue | None]]:
+        """Removes the changes after `revision`, one per step. Yields the live version that the step
+        has removed, and the one that it has restored. The number of live keys is not changed.
+
+        The first change of a key restores the key completely. So after a crash between two steps,
+        another call continues correctly."""
+        for stored, key in self._changes.rows(change_key(revision + 1), None):
+            self._changes.set(stored, None)
+            self._past.set(past_key(key, change_revision(stored)), None)
+            removed = self.get(key)
+            if removed is not None and removed[MOD] <= revision:
+                yield None, None
+                continue
+            restored = self._newest_past(key, revision + 1)
+            if restored is None or is_tombstone(restored):
+                self._current.set(key, None)
+                yield removed, None
+            else:
+                self._past.set(past_key(key, restored[MOD]), None)
+                self._current.set(key, encode_record(restored))
+                yield removed, restored
 
     def _take_places(self, revision: int, count: int) -> range:
         """Reserves and returns the places of the next `count` changes in `revision`."""

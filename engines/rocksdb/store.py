@@ -5,9 +5,12 @@ After a crash, the database contains either the whole write or nothing of it. No
 applied twice or left out. The store does not sync this write. The Raft log syncs the same
 write-ahead log before any other part depends on the write. Only the facts, such as leases and
 sessions, are kept in memory.
+
+A large delete does not fit one write. Its slices are written without the applied index, and the
+next start undoes them if the last write is missing.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -24,6 +27,7 @@ from metastore.engines.contract import (
 )
 from metastore.engines.files import Files
 from metastore.engines.reading.response_budget import ResponseBudget
+from metastore.engines.records import Sliced
 from metastore.engines.rocksdb.binding import (
     CACHE_BYTES,
     WRITE_BUFFER_BYTES,
@@ -33,7 +37,7 @@ from metastore.engines.rocksdb.binding import (
 )
 from metastore.engines.rocksdb.encoding import StoreMeta
 from metastore.engines.rocksdb.generations import Generations, stored_generation
-from metastore.engines.rocksdb.loading import Prepared, load_snapshot, open_state
+from metastore.engines.rocksdb.loading import UNFINISHED_FACT, Prepared, load_snapshot, open_state
 from metastore.engines.rocksdb.log import RocksLog
 from metastore.engines.rocksdb.open_iterators import OpenIterators
 from metastore.engines.rocksdb.opening import open_database
@@ -42,11 +46,9 @@ from metastore.engines.rocksdb.snapshots import Frozen, Snapshots
 from metastore.engines.snapshots.background import BackgroundWork, Work
 from metastore.engines.snapshots.hash_replies import hash_reply, reply_or_refusal
 from metastore.engines.snapshots.snapshot_format import SnapshotHeader, WritingStopped
-from metastore.engines.state import State
 from metastore.engines.state_store import StateStore
 
 _DATABASE, _SNAPSHOTS = "database", "snapshots"  # names in the store's directory
-DELETED_KEYS_MAX = 3_000  # per request; one key takes about 50 microseconds on a busy machine
 _WRITER, _HASHER = "snapshot-writer", "hasher"
 
 
@@ -58,8 +60,6 @@ class RocksStore(StateStore):
     an open `driver`, which the store also closes. Raises StorageDamaged if stored data is damaged,
     and StorageFailed if the database cannot be opened. Raises EngineMissing if the binding to
     RocksDB is not available."""
-
-    deleted_keys_max = DELETED_KEYS_MAX
 
     def __init__(
         self,
@@ -83,6 +83,7 @@ class RocksStore(StateStore):
         self._prepared: Prepared | None = None
         self._installs = 0  # number of installs that have begun
         self._failure: str | None = None
+        self._has_slices = False  # whether the database has UNFINISHED_FACT
         if driver is None:
             driver = self._open_driver(cache_bytes, write_buffer_bytes)
         self._driver = driver
@@ -99,30 +100,31 @@ class RocksStore(StateStore):
             self._snapshots.start(stored.applied.index)
             self.raft_log = RocksLog(driver)
 
-    def apply(self, entries: Sequence[LogEntry]) -> Sequence[Applied]:
-        """Raises StorageFailed if an entry is not the next one, before anything is applied.
-        Applying a wrong entry, or one entry twice, would make this replica differ from the others.
-        After any other failure, the state in memory may be ahead of the database. The store then
-        refuses all further work."""
+    def _apply(self, entries: Sequence[LogEntry], applied: list[Applied]) -> Sliced[None]:
+        """After a failure, the state in memory may be ahead of the database. The store then refuses
+        all further work."""
         self._refuse_if_failed()
-        for before, entry in enumerate(entries, self.applied.index):
-            self._check_next(entry.index, before)
         if not entries:
-            return ()
+            return
         state = self._state
-        # Compaction pauses while a checkpoint is created. Otherwise the deleted versions would be
-        # missing from the checkpoint.
-        state.keys.compaction_pauses = self._work.count(_WRITER)
         try:
-            applied = []
-            for entry in entries:
-                applied.append(Applied(entry.index, state.apply(entry)))
-                if self._takes_check():
-                    self._digest_as_of(entry)
+            for _ in self._apply_in_memory(entries, applied):
+                self._write_slice()
+                yield
+            # Compaction pauses while a checkpoint is created. Otherwise the deleted versions would
+            # be missing from the checkpoint.
+            state.keys.compaction_pauses = self._work.count(_WRITER)
+            state.keys.compact_if_urgent()
             self._write_as_of(entries[-1])
         except Exception as error:
             raise self._failed(error) from error
-        return applied
+
+    def _apply_in_memory(self, entries: Sequence[LogEntry], applied: list[Applied]) -> Sliced[None]:
+        for entry in entries:
+            replies = yield from self._state.apply_in_slices(entry)
+            applied.append(Applied(entry.index, replies))
+            if self._takes_check():
+                self._digest_as_of(entry)
 
     def skip(self, index: int, term: int, configuration: bytes) -> None:
         """Raises StorageFailed in the same cases as `apply`. If `configuration` is empty, the
@@ -139,6 +141,7 @@ class RocksStore(StateStore):
         return super().read(request, room)
 
     def hash_at(self, revision: int, done: Callable[[bytes], None]) -> None:
+        self._refuse_if_busy()
         keys = self._state.keys
         versions = self._walks.start(self._records.versions())
         known = (keys.compacted_revision, keys.revision)
@@ -154,14 +157,17 @@ class RocksStore(StateStore):
         versions = self._walks.start(self._records.versions())
         self._start_digest(self._work.start, versions, self._walks.start(facts))
 
-    def history(self, first: int, last: int) -> Iterator[Event]:
-        return self._walks.start(super().history(first, last))
+    def history(self, first: int, last: int, skipped: int = 0) -> Iterator[Event]:
+        return self._walks.start(super().history(first, last, skipped))
 
     def scan(self) -> Iterator[tuple[bytes, bytes]]:
+        self._refuse_if_busy()
         return self._walks.start(self._records.scan())
 
     def compact_step(self, changes_max: int) -> bool:
         self._refuse_if_failed()
+        if self.is_busy:
+            return True
         keys = self._state.keys
         keys.compaction_pauses = self._work.count(_WRITER)
         try:
@@ -181,6 +187,7 @@ class RocksStore(StateStore):
         """Creates a checkpoint, so the caller's waiting time does not grow with the amount of data.
         A checkpoint takes little work, so `may_be_slow` has no effect. After a failed snapshot, the
         store remains usable. Raises ValueError if another snapshot is being written."""
+        self._refuse_if_busy()
         if self._work.count(_WRITER):
             raise ValueError("a snapshot is already being written")
         keys, names = self._state.keys, self._generations.names
@@ -225,6 +232,7 @@ class RocksStore(StateStore):
         """Prepares the snapshot first if another one or none is prepared. Raises ValueError if the
         snapshot is older than the state."""
         self._refuse_if_failed()
+        self._refuse_if_busy()
         if meta.index < self.applied.index:
             raise ValueError(f"snapshot {meta.index} is behind the state at {self.applied.index}")
         prepared = self._prepared
@@ -275,7 +283,8 @@ class RocksStore(StateStore):
     def _flip(self, prepared: Prepared) -> None:
         """Replaces the state with the prepared one in one atomic write. A crash before this write
         leaves the old state, and a crash after it leaves the new state."""
-        writes = _fact_writes(family_names(prepared.generation).facts, prepared.state)
+        facts = prepared.state.take_changed_facts()
+        writes = _fact_writes(family_names(prepared.generation).facts, facts)
         meta = StoreMeta(prepared.meta, len(prepared.records))
         self._driver.write([*writes, *self._generations.flip(prepared.generation, meta)])
         self._driver.sync()
@@ -289,11 +298,25 @@ class RocksStore(StateStore):
 
     def _write(self, applied: SnapshotMeta) -> None:
         """Writes one batch: all changes since the last batch, and the applied index after them."""
-        writes = self._records.take_writes()
-        writes += _fact_writes(self._generations.names.facts, self._state)
-        writes.append(self._generations.applied(StoreMeta(applied, len(self._records))))
-        self._driver.write(writes)
+        facts = self._state.take_changed_facts()
+        if self._has_slices:
+            facts[UNFINISHED_FACT], self._has_slices = None, False
+        self._write_rows(facts, self._generations.applied(StoreMeta(applied, len(self._records))))
         self.applied = applied
+
+    def _write_slice(self) -> None:
+        """Writes the changes that `open_state` can undo. All others wait for `_write`."""
+        facts = self._state.take_changed_attachments()
+        if not self._has_slices:
+            facts[UNFINISHED_FACT], self._has_slices = b"%d" % self._state.stored_revision, True
+        self._write_rows(facts)
+
+    def _write_rows(self, facts: Mapping[bytes, bytes | None], *others: Write) -> None:
+        """Writes one batch: the changed records, the facts and the other rows."""
+        writes = self._records.take_writes()
+        writes += _fact_writes(self._generations.names.facts, facts)
+        writes += others
+        self._driver.write(writes)
 
     def _save(self, frozen: Frozen, installs: int) -> Exception | None:
         try:
@@ -317,5 +340,5 @@ class RocksStore(StateStore):
         return failure
 
 
-def _fact_writes(family: str, state: State) -> list[Write]:
-    return [(family, name, value) for name, value in state.take_changed_facts().items()]
+def _fact_writes(family: str, facts: Mapping[bytes, bytes | None]) -> list[Write]:
+    return [(family, name, value) for name, value in facts.items()]

@@ -25,6 +25,9 @@ class LeaseTable:
         self.keys[revision] = set()
         return revision
 
+    def keys_of(self, lease: int) -> Sequence[bytes]:
+        return sorted(self.keys[lease])
+
     def attach(self, lease: int, key: bytes) -> None:
         self.keys[lease].add(key)
 

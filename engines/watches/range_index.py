@@ -35,6 +35,11 @@ def is_in_range(key: bytes, watched: Range) -> bool:
     return start <= key and (range_end == NO_END or key < range_end)
 
 
+def overlaps(watched: Range, first: bytes, last: bytes) -> bool:
+    """Returns whether the range contains a key from `first` to `last`, both included."""
+    return first <= watched[0] <= last or is_in_range(first, watched)
+
+
 class WatchedRanges(Generic[T]):
     """Stores one value per range. The caller creates the values."""
 

@@ -15,13 +15,12 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
-from metastore.engines.contract import Event
+from metastore.engines.contract import Event, KeySpan
 from metastore.engines.records import KEY, MOD, is_tombstone, record_bytes
-from metastore.engines.watches.range_index import Range, WatchedRanges
+from metastore.engines.watches.range_index import Range, WatchedRanges, overlaps
 
 FRAME_BYTES: Final = 1 << 20  # a frame is filled with whole revisions up to this size
 TOGETHER_MAX: Final = 1_024  # maximum number of watches that share a slice of the history
-REVISION_BYTES_MAX: Final = 60 << 20  # of one revision, for a watch that does not allow fragments
 
 
 class View(NamedTuple):
@@ -30,36 +29,35 @@ class View(NamedTuple):
     with_previous: bool = False
     without_puts: bool = False
     without_deletes: bool = False
-    in_fragments: bool = False
 
 
 class Position(NamedTuple):
-    """The next revision that a watch needs. The first `sent` events of this revision have already
-    been sent; only events that the view selects are counted."""
+    """The next revision that a watch needs. A large revision is read and sent in parts. The watch
+    then needs none of its first `skipped` events, of any key. Of the later events that its range
+    and view select, the first `sent` have already been sent."""
 
     revision: int
+    skipped: int = 0
     sent: int = 0
 
 
 class Piece:
-    """The content of one frame. `events` is None if a revision is too large for one frame."""
+    """The content of one frame. The last piece of a large revision can be without events."""
 
     __slots__ = ("_encoded", "end", "events", "is_fragment", "revision")
 
-    def __init__(
-        self, events: Sequence[Event] | None, end: Position, *, is_fragment: bool = False
-    ) -> None:
+    def __init__(self, events: Sequence[Event], end: Position) -> None:
         self.events = events
         self.end = end  # the position of the watch after this piece
         self.revision = end.revision - 1  # complete up to this revision once the piece is sent
-        self.is_fragment = is_fragment
+        self.is_fragment = bool(end.skipped or end.sent)  # whether a revision is incomplete
         self._encoded: bytes | None = None
 
     def encoded(self, encode: Callable[[Sequence[Event]], bytes]) -> bytes:
         """Returns the encoded events. The first call encodes the events for all watches that share
         this piece."""
         if self._encoded is None:
-            self._encoded = encode(self.events or ())
+            self._encoded = encode(self.events)
         return self._encoded
 
 
@@ -153,15 +151,22 @@ class WatchTable:
         watch.watched_range.synced.pop(watch, None)
         self.ready.pop(watch, None)
 
-    def publish(self, events: Sequence[Event], revision: int) -> Sequence[PendingEvents]:
+    def publish(
+        self, events: Sequence[Event], revision: int, unreported: KeySpan | None = None
+    ) -> Sequence[PendingEvents]:
         """Cuts the new events into pieces for the synced watches. `events` are all events since the
-        last call, up to the newest `revision`. Returns the pieces of each watch with new events in
-        its range. The caller must then call `settle` or `wait` for each returned watch."""
+        last call, up to the newest `revision`, except for some with keys in `unreported`. Returns
+        the pieces of each watch with new events in its range. The caller must then call `settle` or
+        `wait` for each returned watch."""
         first = self.published + 1
-        if not events or events[0][0][MOD] != first or events[-1][0][MOD] != revision:
+        if unreported is not None:
+            # A large delete. Watches of other keys must not wait until its events have been read.
+            touched = (one for one in self._watched_ranges if overlaps(one.watched, *unreported))
+            self._fall_behind(touched, revision)
+        elif not events or events[0][0][MOD] != first or events[-1][0][MOD] != revision:
             # A snapshot was installed. Only the history contains the events in between, so the
             # synced watches must catch up.
-            self._fall_behind(revision)
+            self._fall_behind(self._watched_ranges, revision)
             return ()
         self.published = revision
         by_spot: dict[WatchedRange, list[Event]] = {}
@@ -170,10 +175,10 @@ class WatchTable:
                 if watched_range.synced:
                     by_spot.setdefault(watched_range, []).append(event)
         synced = ((watched_range, list(watched_range.synced)) for watched_range in by_spot)
-        return self._cut_for(synced, by_spot, Position(first), revision + 1)
+        return self._cut_for(synced, by_spot, Position(first), Position(revision + 1))
 
-    def _fall_behind(self, revision: int) -> None:
-        synced = [watch for watched_range in self._watched_ranges for watch in watched_range.synced]
+    def _fall_behind(self, ranges: Iterable[WatchedRange], revision: int) -> None:
+        synced = [watch for watched_range in ranges for watch in watched_range.synced]
         positions = [self.position_of(watch) for watch in synced]
         self.published = revision
         for watch, position in zip(synced, positions, strict=True):
@@ -183,16 +188,15 @@ class WatchTable:
         self, history: Iterable[Event], events_max: int
     ) -> tuple[Sequence[PendingEvents], int]:
         """Cuts one slice of the history for the first ready watch and for other ready watches
-        inside the slice. `history` must contain the events from the revision of the first ready
-        watch up to `published`. The slice ends with the revision in which it reaches `events_max`
-        events.
+        inside the slice. `history` must contain the events from the position of the first ready
+        watch up to `published`. See `read_slice` for `events_max`.
 
         Returns the pieces for each watch, and the number of events that were read. The caller must
         then call `settle` or `wait` for each returned watch."""
-        start = next(iter(self.ready)).position.revision
-        events, end = read_slice(history, events_max, self.published + 1)
+        start = next(iter(self.ready)).position._replace(sent=0)
+        events, end = read_slice(history, events_max, start, self.published + 1)
         by_watchers: dict[WatchedRange, list[Watch]] = {}
-        within = (watch for watch in self.ready if start <= watch.position.revision < end)
+        within = (watch for watch in self.ready if _is_within(watch.position, start, end))
         for watch in islice(within, TOGETHER_MAX):
             by_watchers.setdefault(watch.watched_range, []).append(watch)
         by_spot: dict[WatchedRange, list[Event]] = {}
@@ -200,7 +204,7 @@ class WatchTable:
             for watched_range in self._watched_ranges.find(event[0][KEY]):
                 if watched_range in by_watchers:
                     by_spot.setdefault(watched_range, []).append(event)
-        dues = self._cut_for(by_watchers.items(), by_spot, Position(start), end)
+        dues = self._cut_for(by_watchers.items(), by_spot, start, end)
         return dues, len(events)
 
     def _cut_for(
@@ -208,38 +212,51 @@ class WatchTable:
         watchers: Iterable[tuple[WatchedRange, list[Watch]]],
         by_spot: dict[WatchedRange, list[Event]],
         first: Position,
-        end: int,
+        end: Position,
     ) -> Sequence[PendingEvents]:
         dues: list[PendingEvents] = []
         for watched_range, watches in watchers:
-            shared: dict[tuple[View, Position], Sequence[Piece]] = {}
+            shared: dict[tuple[View, Position], tuple[Sequence[Piece], Position]] = {}
             for watch in watches:
                 start = max(watch.position, first)
-                pieces: Sequence[Piece] | None = shared.get((watch.view, start))
-                if pieces is None:
-                    pieces = cut(by_spot.get(watched_range, ()), watch.view, start, end)
-                    shared[watch.view, start] = pieces
-                # A watch can start at a future revision. A slice that ends before that revision
-                # must not move the watch back.
-                dues.append(PendingEvents(watch, start, pieces, max(start, Position(end))))
+                made = shared.get((watch.view, start))
+                if made is None:
+                    made = cut(by_spot.get(watched_range, ()), watch.view, start, end)
+                    shared[watch.view, start] = made
+                dues.append(PendingEvents(watch, start, *made))
         return dues
 
 
+def _is_within(position: Position, start: Position, end: Position) -> bool:
+    """Returns whether a watch can continue with the slice from `start` to `end`."""
+    if position.revision == start.revision:
+        return position.skipped == start.skipped
+    return not position.skipped and start.revision < position.revision < end.revision
+
+
 def read_slice(
-    history: Iterable[Event], events_max: int, end: int, bytes_max: int = 4 * FRAME_BYTES
-) -> tuple[Sequence[Event], int]:
-    """Reads whole revisions until there are `events_max` events or `bytes_max` bytes. Returns the
-    events and the next revision to read, which is `end` if `history` has no more events."""
+    history: Iterable[Event],
+    events_max: int,
+    start: Position,
+    end: int,
+    bytes_max: int = 4 * FRAME_BYTES,
+) -> tuple[Sequence[Event], Position]:
+    """Reads at most `events_max` events or about `bytes_max` bytes, from the position `start` on.
+    Returns the events and the position after them, which is the revision `end` if `history` has no
+    more events. The slice ends within a revision only if it contains no other one."""
     events: list[Event] = []
-    size, revision = 0, 0
+    size = whole_count = 0
+    revision = start.revision
     for event in history:
         if event[0][MOD] != revision:
-            revision = event[0][MOD]
-            if len(events) >= events_max or size >= bytes_max:
-                return events, revision
+            revision, whole_count = event[0][MOD], len(events)
+        if len(events) >= events_max or size >= bytes_max:
+            if revision == start.revision:
+                return events, Position(revision, start.skipped + len(events))
+            return events[:whole_count], Position(revision)
         events.append(event)
         size += _event_bytes(event)
-    return events, end
+    return events, Position(end)
 
 
 def _event_bytes(event: Event) -> int:
@@ -247,58 +264,58 @@ def _event_bytes(event: Event) -> int:
     return record_bytes(event[0]) + (record_bytes(previous) if previous is not None else 0)
 
 
-def cut(events: Sequence[Event], view: View, start: Position, end: int) -> Sequence[Piece]:
-    """Cuts the events of one range into pieces, from `start` up to but not including revision
-    `end`. The pieces contain only the events that `view` selects. All events of a revision are in
-    one piece, unless the view allows fragments. If a revision is too large for one frame, its piece
-    has no events and is the last piece."""
+def cut(
+    events: Sequence[Event], view: View, start: Position, end: Position
+) -> tuple[Sequence[Piece], Position]:
+    """Cuts the events of one range into pieces, from `start` up to `end`. Returns the pieces and
+    the position of the watch after them. The pieces contain only the events that `view` selects.
+    A revision is split only if it is too large for one frame, or if `end` lies within it."""
+    if end <= start:  # the watch starts at a future revision
+        return (), start
     pieces: list[Piece] = []
     filling: list[Event] = []
     size = 0
 
-    def close(end: Position, *, is_fragment: bool = False) -> None:
+    def close(end: Position) -> None:
         nonlocal filling, size
         if filling:
-            pieces.append(Piece(filling, end, is_fragment=is_fragment))
+            pieces.append(Piece(filling, end))
         filling, size = [], 0
 
-    for revision, run in _runs(events, view, start):
+    runs = _runs(events, view, start.revision)
+    if start.sent:
+        run = runs.get(start.revision, [])
+        if end.revision == start.revision:
+            end = end._replace(sent=max(0, start.sent - len(run)))
+        del run[: start.sent]
+    for revision, run in runs.items():
         run_size = sum(map(_event_bytes, run))
         if filling and size + run_size > FRAME_BYTES:
             close(Position(revision))
-        if run_size <= FRAME_BYTES or len(run) == 1:
+        if run_size <= FRAME_BYTES:
             filling += run
             size += run_size
-        elif view.in_fragments:
-            sent = start.sent if revision == start.revision else 0
-            for event in run:
-                if filling and size + _event_bytes(event) > FRAME_BYTES:
-                    close(Position(revision, sent), is_fragment=True)
-                filling.append(event)
-                size += _event_bytes(event)
-                sent += 1
-        elif run_size <= REVISION_BYTES_MAX:
-            filling = run
-            size = run_size
-        else:
-            pieces.append(Piece(None, Position(revision)))
-            return pieces
-    close(Position(end))
-    return pieces
+            continue
+        _, skipped, first = start if revision == start.revision else Position(revision)
+        for sent, event in enumerate(run, first):
+            if filling and size + _event_bytes(event) > FRAME_BYTES:
+                close(Position(revision, skipped, sent))
+            filling.append(event)
+            size += _event_bytes(event)
+    close(end)
+    if start.skipped and not pieces and end.revision > start.revision:
+        pieces.append(Piece((), end))  # the client may have fragments, and waits for their end
+    return pieces, end
 
 
-def _runs(
-    events: Sequence[Event], view: View, start: Position
-) -> Iterable[tuple[int, list[Event]]]:
-    """Returns each revision with those events that `view` selects and that have not been sent."""
+def _runs(events: Sequence[Event], view: View, first: int) -> dict[int, list[Event]]:
+    """Returns each revision from `first` on, with those events that `view` selects."""
     by_revision: dict[int, list[Event]] = {}
     for record, previous in events:
-        if record[MOD] < start.revision:
+        if record[MOD] < first:
             continue
         if view.without_deletes if is_tombstone(record) else view.without_puts:
             continue
         event = (record, previous if view.with_previous else None)
         by_revision.setdefault(record[MOD], []).append(event)
-    if start.sent and start.revision in by_revision:
-        del by_revision[start.revision][: start.sent]
-    return by_revision.items()
+    return by_revision

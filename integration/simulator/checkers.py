@@ -152,7 +152,7 @@ class StandingCheckers:
     def _check_state(self, node: SimulatedNode) -> None:
         """Checks that replicas with the same applied index have the same state (I5)."""
         store = node.real.store
-        if not node.holds_data:
+        if not node.holds_data or store.is_busy:  # a busy store has applied a part of a group
             return
         state = (
             store.revision,

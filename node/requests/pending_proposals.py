@@ -49,7 +49,7 @@ Waiter: TypeAlias = tuple[bytes, int]
 
 
 class Request(NamedTuple):
-    """`weight` is the share of the work that one log entry may cause, see large_writes.py.
+    """`weight` is the share of the reads that one log entry may cause, see Store.cost_of.
     `arrival_s` is the time of arrival, see request_times.py."""
 
     identity: bytes

@@ -45,7 +45,8 @@ class ReadRequests:
         """Serves the read now if this is possible. Otherwise, the read waits."""
         has_lease = level == ReadLevel.LEASE and self._lease_holds()
         is_free = has_lease or level == ReadLevel.LOCAL
-        if is_free and not (self.pending.has_ready or self.reader.is_turn_over):
+        reader = self.reader
+        if is_free and not (self.pending.has_ready or reader.is_turn_over or reader.is_busy):
             self._serve(request, self._ticks.count)
         elif not self.pending.has_room(request):
             text = f"reads of more than {READS_BYTES_MAX} bytes are waiting; slow down"
@@ -71,6 +72,8 @@ class ReadRequests:
 
         Returns whether some reads must wait for the next turn. The limit ensures that the ticks
         continue."""
+        if self.reader.is_busy:
+            return True
         for tick, request in self.pending.take_ready(self.reader.last_applied):
             self._serve(request, tick)
             if self.reader.is_turn_over:

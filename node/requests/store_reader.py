@@ -68,6 +68,11 @@ class StoreReader:
     def is_turn_over(self) -> bool:
         return self.reading_s >= READING_S_PER_TURN
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether all reads must wait, because the store is in the middle of a delete."""
+        return self._store.is_busy
+
     def end_turn(self) -> None:
         self.reading_s = 0.0
 

@@ -5,13 +5,13 @@ All writes of one turn become one log entry, or several entries if they exceed E
 
 from collections.abc import Callable, Sequence
 
+from metastore.engines.admission import READ_BYTES_MAX, READ_KEYS_MAX
 from metastore.engines.contract import Store
 from metastore.node.membership.manager import MembershipManager
 from metastore.node.monitoring.request_times import HEADERS, SEVERAL, Groups
 from metastore.node.raft.errors import ProposalDropped
 from metastore.node.raft.model import Role
 from metastore.node.raft.node import RaftCore
-from metastore.node.requests.large_writes import Refusal, weight_or_refusal
 from metastore.node.requests.pending_proposals import PendingProposals, Request, split_by_size
 from metastore.node.requests.replies import Replies
 from metastore.node.runtime.environment import Disk
@@ -27,6 +27,10 @@ LARGE_WRITE_BYTES = 1 << 10
 OVERFLOWING = "the history grows faster than it can be compacted; slow down, or raise quota_bytes"
 NO_PROPOSALS = "the leader takes no proposals right now"
 STOPPING = "this node is stopping"
+READS_TOO_MUCH = (
+    f"the request writes, and would also read or return more than {READ_KEYS_MAX} keys or "
+    f"{READ_BYTES_MAX >> 20} MiB; read in a request of its own, and delete without prev_kv"
+)
 
 
 class WriteRequests:
@@ -51,9 +55,10 @@ class WriteRequests:
         self._replies = replies
         self.pending = PendingProposals()
         self._waiting: list[Request] = []
-        # Writes that arrived before this leader had applied all entries of earlier leaders. Their
-        # cost and the cluster version cannot be checked yet.
+        # Writes whose cost and cluster version cannot be checked yet: this leader has not applied
+        # all entries of earlier leaders, or the checks have already read much in this turn.
         self._unchecked: list[tuple[Request, Sequence[schema.Operation]]] = []
+        self._checked_weight = 0.0  # of the writes that were checked since the last proposal
         self.waiting_bytes = 0  # of both lists
         self._waiting_times: Groups = {}  # of `_waiting`
         self._times: dict[int, Groups] = {}  # of the proposed writes, by the index of their entry
@@ -67,7 +72,7 @@ class WriteRequests:
         elif self.waiting_bytes + len(request.data) > WAITING_BYTES_MAX:
             text = "too many requests are waiting; slow down"
             self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, text)
-        elif self._unchecked or self._store.applied.term != self._raft.term:
+        elif self._unchecked or self._checked_weight >= 1.0 or self._is_new_leader:
             self._unchecked.append((request, operations))
             self.waiting_bytes += len(request.data)
         elif len(request.data) > LARGE_WRITE_BYTES and self._is_overflowing():
@@ -75,15 +80,20 @@ class WriteRequests:
         elif is_upgrading and (text := self._why_too_new(operations)):
             self._replies.refuse([request.waiter], ErrorCode.INVALID, text)
         else:
-            weight = weight_or_refusal(self._store, operations)
-            if isinstance(weight, Refusal):
-                self._replies.refuse([request.waiter], weight.code, weight.message)
+            weight = self._store.cost_of(operations)
+            self._checked_weight += weight
+            if weight > 1.0:
+                self._replies.refuse([request.waiter], ErrorCode.INVALID, READS_TOO_MUCH)
                 return
             self._waiting.append(request._replace(weight=weight) if weight else request)
             has_several = len(operations) > 1 and operations[-2][0] not in HEADERS
             key = (request.arrival_s, SEVERAL if has_several else operations[-1][0])
             self._waiting_times[key] = self._waiting_times.get(key, 0) + 1
             self.waiting_bytes += len(request.data)
+
+    @property
+    def _is_new_leader(self) -> bool:
+        return self._store.applied.term != self._raft.term
 
     def _why_too_new(self, operations: Sequence[schema.Operation]) -> str:
         """Returns the error text if a member could not apply the operations, otherwise ""."""
@@ -99,8 +109,8 @@ class WriteRequests:
 
     @property
     def has_more(self) -> bool:
-        """Returns whether `flush` can now propose writes that had to wait for older entries."""
-        is_ready = bool(self._unchecked) and self._store.applied.term == self._raft.term
+        """Returns whether `flush` can now propose writes that had to wait for their check."""
+        is_ready = bool(self._unchecked) and not self._is_new_leader
         return is_ready and self._disk.outstanding < APPENDS_IN_FLIGHT_MAX
 
     def flush(self) -> None:
@@ -110,7 +120,8 @@ class WriteRequests:
 
     def propose_waiting(self) -> None:
         """Proposes the waiting writes, even if the disk is behind."""
-        if self._unchecked and self._store.applied.term == self._raft.term:
+        self._checked_weight = 0.0
+        if self._unchecked and not self._is_new_leader:
             unchecked, self._unchecked = self._unchecked, []
             self.waiting_bytes -= sum(len(request.data) for request, _ in unchecked)
             for request, operations in unchecked:

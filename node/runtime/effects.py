@@ -14,6 +14,8 @@ from dataclasses import replace
 from typing import Protocol
 
 from metastore.engines.contract import SnapshotMeta, Store
+from metastore.engines.mvcc import DELETED_AT_ONCE
+from metastore.engines.records import Sliced
 from metastore.node.raft.errors import RaftError
 from metastore.node.raft.messages import (
     InstallSnapshot,
@@ -32,9 +34,8 @@ from metastore.node.storage.snapshots import SnapshotManager
 from metastore.node.storage.witness import without_data
 from metastore.transport.metrics.histogram import DURATION_BOUNDS_S, Histogram
 
-# One entry can delete thousands of keys, so a node that catches up could spend a second on applying
-# entries. The node acknowledges nothing during this time. If the quorum needs this node, all
-# clients wait.
+# A node that catches up or deletes many keys could spend many seconds on applying entries. The node
+# sends and acknowledges nothing during this time.
 APPLYING_S_PER_TURN = 0.02
 # The clock is checked after each group of entries. A group grows up to this size while groups are
 # applied within QUICK_S.
@@ -59,6 +60,10 @@ class Applied(Protocol):
 
     def on_applied(self) -> None:
         """Called after each group of applied entries, before their replies are sent."""
+        ...
+
+    def on_paused(self) -> None:
+        """Called after each slice of a large delete, except the last one."""
         ...
 
     def on_installed(self, configuration: bytes) -> None:
@@ -114,7 +119,9 @@ class Effects:
         self._applied_count = 0
         self._group_size = 1  # entries that are applied before the clock is checked
         self.applying_s_per_turn = APPLYING_S_PER_TURN  # simulations set it to 0
-        self.applying = Histogram()  # durations of all groups of entries since the start
+        self.slice_keys = DELETED_AT_ONCE  # simulations set it to 1
+        self._slices: Sliced[None] | None = None  # the rest of a group that deletes many keys
+        self.applying = Histogram()  # durations of all groups and slices since the start
         self._latest = stored = mirror.initial_state()[0]  # the newest, even if not on disk
         self._term_and_vote = (stored.term, stored.voted_for)  # as last submitted to the disk
         self._unwritten: HardState | None = None  # with a new commit index, not yet submitted
@@ -239,32 +246,44 @@ class Effects:
             else:
                 self._outbox.add(response)
 
-    def finish_applying(self) -> None:
-        """Applies all entries that the core has handed out. Must be called before the core receives
-        a snapshot."""
-        self._apply_until(math.inf)
+    def finish_applying(self) -> bool:
+        """Applies all entries that the core has handed out. Must succeed before the core receives a
+        snapshot. Returns False if a large delete is in the way; the caller then tries again."""
+        while self._unapplied:
+            self._apply_next()
+            if self._slices is not None:
+                return False
+        return True
 
-    def finish_started(self) -> None:
+    def finish_started(self) -> bool:
         """Applies the rest of entries that the core handed out together, if some were applied.
 
         After that, the core has reported everything as applied that a snapshot of the store can
-        contain. Must be called before the log is compacted up to such a snapshot."""
-        if self._applied_count:
-            started = self._unapplied[0]
-            while self._unapplied and self._unapplied[0] is started:
-                self._apply_next()
+        contain. Must succeed before the log is compacted up to such a snapshot. Returns False like
+        `finish_applying`."""
+        while self._applied_count or self._slices is not None:
+            self._apply_next()
+            if self._slices is not None:
+                return False
+        return True
 
     def _apply_until(self, end_s: float) -> None:
-        """Applies at least one group of entries, if there are any."""
+        """Applies at least one group of entries or one slice, if there are any."""
         while self._unapplied:
             self._apply_next()
             if self._clock() >= end_s:
                 return
 
     def _apply_next(self) -> None:
+        """Applies the next group of entries, or its next slice."""
         message, began_s = self._unapplied[0], self._clock()
-        self._applied_count += self._apply_group(message.entries, self._applied_count)
-        self._node.on_applied()
+        slices, self._slices = self._slices or self._apply_group(message.entries), None
+        for _ in slices:
+            self._slices = slices
+            self._node.on_paused()
+            break
+        else:
+            self._node.on_applied()
         took_s = self._clock() - began_s
         self.applying.counts[bisect_left(DURATION_BOUNDS_S, took_s)] += 1
         self.applying.total += took_s
@@ -276,29 +295,27 @@ class Effects:
                 self._core.step(response)
             self._snapshots.maybe_save()
 
-    def _apply_group(self, entries: Sequence[Entry], start: int) -> int:
-        """Applies some of the entries from position `start` on. Returns the number of applied
-        entries."""
-        first, applied = entries[start], self._store.last_applied
-        if first.index != applied + 1:
-            raise RaftFailed(f"entry {first.index} to apply after {applied}")
+    def _apply_group(self, entries: Sequence[Entry]) -> Sliced[None]:
+        """Applies some of the entries from position `_applied_count` on, and counts them there."""
+        start = self._applied_count
+        first, last_applied = entries[start], self._store.last_applied
+        if first.index != last_applied + 1:
+            raise RaftFailed(f"entry {first.index} to apply after {last_applied}")
         if first.type is not EntryType.NORMAL:
             self._change_configuration(first)
-            return 1
-        group = []
+            self._applied_count += 1
+            return
+        group: list[Entry] = []
         for entry in entries[start : start + self._group_size]:
             if entry.type is not EntryType.NORMAL:
                 break
             group.append(entry)
-        self._apply_normal(group)
-        return len(group)
-
-    def _apply_normal(self, entries: Sequence[Entry]) -> None:
-        if self._node.is_witness:
-            # The sender includes the data until it has applied the entry with this node's role.
-            entries = without_data(entries)
+        # The sender includes the data until it has applied the entry with this node's role.
+        entries = without_data(group) if self._node.is_witness else group
+        all_applied = yield from self._store.apply_in_slices(entries, self.slice_keys)
+        self._applied_count += len(entries)
         writes = self._node.requests.writes
-        for entry, applied in zip(entries, self._store.apply(entries), strict=True):
+        for entry, applied in zip(entries, all_applied, strict=True):
             self._snapshots.note_applied(len(entry.data))
             writes.on_applied(entry.index, entry.term, applied.replies)
 

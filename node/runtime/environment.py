@@ -192,7 +192,8 @@ class Environment(Protocol):
     ) -> Registering: ...
 
     def tidy_memory(self) -> None:
-        """Must be called after the state was replaced or saved completely; see gc_tuning.py."""
+        """Must be called after the state was replaced or saved completely, and between the slices
+        of a delete; see gc_tuning.py."""
         ...
 
     def close(self) -> None:

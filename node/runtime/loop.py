@@ -68,6 +68,7 @@ class NodeLoop:
         self.has_more = False  # whether the next turn has work even without new input
         self._had_requests = False  # since the last tick
         self._has_sent_only_heartbeats = False
+        self._postponed: list[Saved | Received] = []  # reports that wait for a large delete
         self._turn_began = 0.0
         self._last_turn_s = 0.0
         # Whether the inbox and the sockets may have input. `run` sets the values after each poll,
@@ -146,6 +147,8 @@ class NodeLoop:
         node = self.node
         self._turn_began = self._clock()
         items = node.inbox.drain() if self._has_items else ()
+        if self._postponed:
+            items, self._postponed = [*self._postponed, *items], []
         for item in items:
             self._on_item(item)
         # The ticks are counted directly before the messages of the peers. A heartbeat is a promise
@@ -267,8 +270,10 @@ class NodeLoop:
         node = self.node
         if isinstance(saved.error, StorageDamaged):
             raise saved.error
+        if not node.effects.finish_started():
+            self._postponed.append(saved)
+            return
         node.health.on_snapshot(saved.error)
-        node.effects.finish_started()
         meta = node.snapshots.on_saved(saved)
         node.environment.tidy_memory()
         if meta is not None:
@@ -286,7 +291,9 @@ class NodeLoop:
             return
         # The core uses the member list of the snapshot as soon as it receives the message. A
         # membership change that was committed before must not be applied after that.
-        node.effects.finish_applying()
+        if not node.effects.finish_applying():
+            self._postponed.append(received)
+            return
         self._step(message)
         # Installs the snapshot. If the core ignores it, there can be many entries to apply.
         node.effects.carry_out_some()

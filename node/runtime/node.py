@@ -376,6 +376,10 @@ class Node:
             self.watches.publish()
         self.update_fence()
 
+    def on_paused(self) -> None:
+        self.leases.stop()
+        self.environment.tidy_memory()
+
     def on_installed(self, configuration: bytes) -> None:
         self.members.on_installed(configuration)
         self.environment.tidy_memory()

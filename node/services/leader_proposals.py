@@ -25,9 +25,10 @@ class LeaderProposals:
         """Returns whether this node leads and may propose an entry of its own.
 
         An entry of the current term must be applied first. Until then, the state may still lack
-        changes from the time of an earlier leader, such as the renewal of a lease."""
+        changes from the time of an earlier leader, such as the renewal of a lease. In the middle of
+        a delete, the state is no basis for a decision either."""
         core, applied = self._core, self._store.applied
-        if core.role is not Role.LEADER or applied.term != core.term:
+        if core.role is not Role.LEADER or applied.term != core.term or self._store.is_busy:
             return False
         if self._under_way is not None:
             index, term = self._under_way

@@ -15,7 +15,6 @@ from metastore.node.services.space import Space
 from metastore.transport.protocol.schema import Alarm, Op, Operation
 
 EXPIRATIONS_MAX = 512  # leases in one entry
-EXPIRED_KEYS_MAX = 3_000  # if the entry deletes this many keys, no further lease is added
 CHECKPOINTS_MAX = 512
 COMPACT_SLICE_CHANGES = 500  # takes a few milliseconds
 IDLE_SLICES_MAX = 20  # per tick; avoids a busy loop if a store reports more work but cannot do it
@@ -78,12 +77,8 @@ class LeaderTasks:
             return []  # the store would refuse the expiry at every tick
         renewed_at = self._store.lease_renewed_at
         operations: list[Operation] = []
-        keys_count = 0
         for lease in self._leases.expired(EXPIRATIONS_MAX):
             operations.append((int(Op.LEASE_EXPIRE), lease, renewed_at(lease)))
-            keys_count += len(self._store.lease_keys(lease))
-            if keys_count >= EXPIRED_KEYS_MAX:
-                break  # further leases expire at the next tick, so that requests are served between
         for lease, remaining_s in self._leases.checkpoints(CHECKPOINTS_MAX):
             operations.append((int(Op.LEASE_CHECKPOINT), lease, renewed_at(lease), remaining_s))
         return operations

@@ -6,6 +6,8 @@ entries that follow from the time. This module makes no decisions and proposes n
 Every node runs this clock, so a new leader has the remaining time of each lease. A deadline is
 measured from the moment when this node applied the grant or the renewal. This moment is never
 before the client's request.
+
+The clock stands still during a large delete, because no client can renew a lease meanwhile.
 """
 
 import math
@@ -44,7 +46,9 @@ class LeaseClock:
 
     def __init__(self, store: Store, clock: Callable[[], float] = time.monotonic) -> None:
         self._store = store
-        self._clock = clock
+        self._real_clock = clock
+        self._stopped_at: float | None = None
+        self._stopped_s = 0.0  # the sum of all earlier stops
         self._leases: dict[int, _LeaseTimes] = {}
         self._queue: list[tuple[float, int]] = []  # a heap of (time, lease); some are outdated
         self._expired: dict[int, None] = {}  # in the order of their expiry
@@ -54,6 +58,15 @@ class LeaseClock:
 
     def __len__(self) -> int:
         return len(self._leases)
+
+    def _clock(self) -> float:
+        now = self._real_clock() if self._stopped_at is None else self._stopped_at
+        return now - self._stopped_s
+
+    def stop(self) -> None:
+        """Stops the time of all leases until the next call of `take_changes`."""
+        if self._stopped_at is None:
+            self._stopped_at = self._real_clock()
 
     def restart(self) -> None:
         """Replaces all times. The store must be about to report every existing lease, as after an
@@ -65,6 +78,9 @@ class LeaseClock:
         self.take_changes()
 
     def take_changes(self) -> None:
+        if self._stopped_at is not None:
+            self._stopped_s += self._real_clock() - self._stopped_at
+            self._stopped_at = None
         now = self._clock()
         for lease, ttl_s in [(c.lease, c.ttl_s) for c in self._store.take_lease_changes()]:
             self._expired.pop(lease, None)

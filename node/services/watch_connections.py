@@ -16,8 +16,6 @@ ANSWERS_WAITING_MAX: Final = 40_000  # stored answers for one client without roo
 SEND_FRAMES_MAX: Final = 1_024  # frames with events, in one publish or one flush
 SEND_BYTES_MAX: Final = 16 << 20
 
-TOO_LARGE = "metastore: a revision is too large for one frame; watch it in fragments"
-
 Reply: TypeAlias = Callable[[bytes, Sequence[bytes]], Delivery]
 
 
@@ -137,23 +135,18 @@ class Room:
 class Sending:
     """The next frames of one watch, limited by its credit and the remaining room."""
 
-    __slots__ = ("end", "frames", "owned", "refusal", "start")
+    __slots__ = ("end", "frames", "owned", "start")
 
     def __init__(self, pending: PendingEvents, room: Room) -> None:
         self.owned: OwnedWatch = pending.watch.owner
         self.start: Position = pending.start
         self.end: Position = pending.end  # position of the watch after these frames
         self.frames: list[bytes] = []
-        self.refusal = ""  # reason if the watch must end after these frames
         position = pending.start
         for piece in pending.pieces:
             has_credit = len(self.frames) < pending.watch.credit
             if not has_credit or not room or not self.owned.client.has_room:
                 self.end = position
-                return
-            if piece.events is None:
-                self.end = position
-                self.refusal = TOO_LARGE
                 return
             data = piece.encoded(encode_event_list)
             request_id = self.owned.request_id

@@ -158,9 +158,9 @@ class WatchService:
         called after each apply and after the installation of a snapshot."""
         if not self.count:
             return
-        events = self._store.take_events()
+        events, unreported = self._store.take_events()
         if events or self._store.revision != self.table.published:
-            self._send(self.table.publish(events, self._store.revision), Room())
+            self._send(self.table.publish(events, self._store.revision, unreported), Room())
 
     def flush(self) -> bool:
         """Sends events to watches that are behind, up to a limit. Called once per turn. Returns
@@ -171,12 +171,12 @@ class WatchService:
         ready = self.table.ready
         while ready and room and events_left > 0:
             first = next(iter(ready))
-            revision = first.position.revision
+            revision, skipped, _ = first.position
             if revision < self._store.compacted_revision:
                 self._cancel(first.owner, self._store.compacted_revision)
                 events_left -= 1
                 continue
-            history = self._store.history(revision, self.table.published)
+            history = self._store.history(revision, self.table.published, skipped)
             pending, events_read = self.table.catch_up(history, SLICE_EVENTS_MAX)
             events_left -= events_read + len(pending)
             self._send(pending, room)
@@ -191,7 +191,7 @@ class WatchService:
             if sending.frames:
                 by_client.setdefault(sending.owned.client, []).append(sending)
             else:
-                self._finish(sending)
+                self._settle(sending.owned, sending.end)
         for client, sendings in by_client.items():
             frames = [frame for sending in sendings for frame in sending.frames]
             is_sent = self._clients.send(client, frames)
@@ -199,15 +199,9 @@ class WatchService:
                 if is_sent:
                     sending.owned.watch.credit -= len(sending.frames)
                     sending.owned.had_traffic = True
-                    self._finish(sending)
+                    self._settle(sending.owned, sending.end)
                 else:
                     self._settle(sending.owned, sending.start)
-
-    def _finish(self, sending: Sending) -> None:
-        if sending.refusal:
-            self._cancel(sending.owned, reason=sending.refusal)
-        else:
-            self._settle(sending.owned, sending.end)
 
     def _settle(self, owned: OwnedWatch, position: Position) -> None:
         if owned.has_ended:
@@ -322,5 +316,4 @@ def _view(flags: int) -> View:
         bool(flags & WatchFlag.PREV_KV),
         bool(flags & WatchFlag.NO_PUT),
         bool(flags & WatchFlag.NO_DELETE),
-        bool(flags & WatchFlag.FRAGMENT),
     )

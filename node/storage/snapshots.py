@@ -105,6 +105,7 @@ class SnapshotManager:
         self._bytes_since = 0
         self._saving: SnapshotMeta | None = None
         self._is_awaited = False  # other work waits for the snapshot that is being saved
+        self._is_requested = False  # a backup needs a snapshot, which waits for a large delete
         self._failed_index = 0  # after a failed snapshot, entries are counted from its index
         # Other threads set these values. Each change is a single assignment, so the loop never
         # reads a partial change.
@@ -126,10 +127,10 @@ class SnapshotManager:
 
         If the file of the newest snapshot is missing, a new snapshot is written even without new
         entries. Otherwise, the peer would have to wait until a client writes."""
-        if self._saving is not None:
+        if self._saving is not None or self._store.is_busy:
             return
         index = self._store.last_applied
-        if self._is_missing and index > self._failed_index:
+        if self._is_requested or (self._is_missing and index > self._failed_index):
             self._save(is_awaited=True)
         elif self._is_due(index - max(self._mirror.newest.index, self._failed_index)):
             self._save(is_awaited=False)
@@ -148,7 +149,8 @@ class SnapshotManager:
         if latest is not None and latest.index == self._store.last_applied:
             return latest
         if self._saving is None:
-            self._save(is_awaited=True)
+            self._is_requested = True
+            self.maybe_save()
         else:
             self.hurry()
         return None
@@ -159,7 +161,7 @@ class SnapshotManager:
 
     def _save(self, *, is_awaited: bool) -> None:
         self._bytes_since = 0
-        self._is_missing = False
+        self._is_missing = self._is_requested = False
         self._is_awaited = is_awaited
         index = self._store.last_applied
 

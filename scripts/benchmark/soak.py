@@ -17,8 +17,6 @@ from benchmark import load
 from benchmark.workload import BEAT_KEY, KINDS, Kind, Workload
 
 from metastore.client import MetastoreError
-from metastore.engines.memory.store import MemoryStore
-from metastore.engines.rocksdb.store import RocksStore
 from metastore.testing import LocalCluster
 from metastore.transport.protocol import envelope, schema, watch_frames
 from metastore.transport.protocol.envelope import ErrorCode
@@ -34,7 +32,7 @@ SETTINGS = {
     "heartbeat_ms": 100,
     "election_timeout_ms": 1_000,
 }
-_STORES = {"memory": MemoryStore, "rocksdb": RocksStore}
+LARGE_KEYS = 20_000  # of the large delete
 _TEMPORARY = (ErrorCode.UNAVAILABLE, ErrorCode.NOT_LEADER, ErrorCode.OUTCOME_UNKNOWN)
 
 
@@ -120,14 +118,12 @@ class Caller:
 class Soak:
     """Sends requests and measures replies until the time is over."""
 
-    def __init__(
-        self, endpoints: Sequence[str], large_keys: int, show_progress: Callable[[str], None]
-    ) -> None:
+    def __init__(self, endpoints: Sequence[str], show_progress: Callable[[str], None]) -> None:
         self._endpoints = endpoints
         self._show_progress = show_progress
         self._context: load.Context = zmq.Context()
         self._poller = zmq.Poller()
-        self._workload = Workload(large_keys)
+        self._workload = Workload(LARGE_KEYS)
         self.times = {kind.name: Times() for kind in KINDS}
         self.times["event of a watch"] = Times()
         self._callers: dict[zmq.Socket[bytes], tuple[Caller, Kind]] = {}
@@ -235,7 +231,7 @@ def run(engine: str, seconds: float, slowest_s: float, show_progress: Callable[[
     """
     with LocalCluster(3, engine=engine, settings=SETTINGS) as cluster:
         endpoints = [cluster.address(node_id, "client") for node_id in cluster.node_ids]
-        soak = Soak(endpoints, _STORES[engine].deleted_keys_max, show_progress)
+        soak = Soak(endpoints, show_progress)
         is_over = Event()
         members = Thread(target=_change_members, args=(cluster, is_over, show_progress))
         members.start()

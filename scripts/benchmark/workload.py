@@ -33,11 +33,11 @@ def _queued(number: int) -> bytes:
 class Workload:
     """Creates the next request of each kind. Use one instance in one thread only."""
 
-    large_keys: int  # number of keys that the engine's largest delete may have
+    large_keys: int  # number of keys that the large delete removes
     revision: int = 1  # newest revision seen in a reply
     written: int = 0  # keys added to the queue
     taken: int = 0  # keys deleted from the queue
-    large: int = 0  # keys that the next largest delete will find
+    large: int = 0  # keys that the next large delete will find
     leases: int = 0
     numbers: dict[str, int] = field(default_factory=dict)
 
@@ -118,7 +118,7 @@ KINDS = (
     Kind("10 new keys", Workload.add, connections=4, in_flight=2),
     Kind("delete", Workload.delete, connections=4, in_flight=2),
     Kind(f"delete of {TAKEN:,} keys", Workload.delete_range, pause_s=0.1),
-    Kind("largest delete", Workload.delete_many, pause_s=1.0),
+    Kind("large delete", Workload.delete_many, pause_s=1.0),
     Kind("get", Workload.get, connections=8, in_flight=2),
     Kind("get of an old revision", Workload.get_old),
     Kind("range of 100", Workload.read_range, connections=2),

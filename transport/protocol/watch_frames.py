@@ -43,8 +43,7 @@ class WatchFlag(IntFlag):
     NO_PUT = 2
     NO_DELETE = 4
     PROGRESS = 8  # the client passes progress reports on to its user
-    FRAGMENT = 16  # a revision that is too large for one frame may be split into several
-    CURRENT = 32  # a node that no longer gets the changes of its cluster ends or refuses the watch
+    CURRENT = 16  # a node that no longer gets the changes of its cluster ends or refuses the watch
 
 
 ALL_FLAGS = sum(map(int, WatchFlag))

@@ -244,7 +244,7 @@ def test_an_event_that_arrives_just_before_a_compaction_is_still_read(
             assert (await anext(watch)).item.mod_revision == 4
             # The client thread pauses after its first answer. Another event arrives meanwhile.
             event = ((b"a", b"", 5, 5, 1, 0), None)
-            watch._stream.on_events(watch_frames.Events(1, 5, b"", is_fragment=False), [event])
+            watch._stream.on_events(watch_frames.Events(1, 5, b"x", is_fragment=False), [event])
             watch._stream.error = Compacted("compacted", 9)
             reader = asyncio.create_task(watch.get(WAIT_S))
             await asyncio.sleep(0)

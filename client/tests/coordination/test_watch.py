@@ -46,7 +46,7 @@ def test_the_options_of_a_watch_are_sent_to_the_node(cluster: Any) -> None:
         client.watch("a/", prefix=True, start_revision=7, filters="put", prev_kv=True).close()
         client.watch("a", "b", filters=["delete"], progress=True).close()
     first, second = watches(cluster.leader)
-    always = WatchFlag.FRAGMENT | WatchFlag.CURRENT
+    always = WatchFlag.CURRENT
     assert first[1:4] == (b"a/", b"a0", 7)
     assert first.flags == WatchFlag.PREV_KV | WatchFlag.NO_PUT | always
     assert second[1:4] == (b"a", b"b", 0)
@@ -140,7 +140,7 @@ def test_an_event_that_arrives_together_with_a_compaction_is_read_first(
             batch = take_batch(stream)
             if stream.error is None:  # another thread drives now
                 event = ((b"a", b"", 5, 5, 1, 0), None)
-                stream.on_events(watch_frames.Events(1, 5, b"", is_fragment=False), [event])
+                stream.on_events(watch_frames.Events(1, 5, b"x", is_fragment=False), [event])
                 stream.error = Compacted("compacted", 9)
             return batch
 

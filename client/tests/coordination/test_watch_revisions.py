@@ -69,6 +69,14 @@ def test_fragments_of_a_revision_are_joined_despite_a_progress_report_in_between
         assert [len(next(revisions).events) for _ in range(2)] == [1, 2]
 
 
+def test_an_empty_list_of_events_ends_the_fragments_of_a_revision() -> None:
+    stream = watch_state.WatchState(b"a", b"z", 4, 0)
+    for revision, events in ((3, [put(b"b", 4)]), (4, [])):
+        data = watch_frames.encode_event_list(events)
+        stream.on_events(watch_frames.Events(1, revision, data, bool(events)), events)
+    assert stream.take()[0] == watch_state.Batch(4, [put(b"b", 4)])
+
+
 def test_a_progress_report_between_fragments_does_not_skip_their_events() -> None:
     stream = watch_state.WatchState(b"a", b"z", 4, 0)
     events = [put(b"b", 4), put(b"c", 5)]

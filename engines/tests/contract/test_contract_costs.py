@@ -2,6 +2,7 @@
 request.
 """
 
+import math
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
@@ -10,7 +11,6 @@ import pytest
 from engines_under_test import ALL, read, run, run_each
 
 from metastore.engines import admission
-from metastore.engines.contract import Cost
 from metastore.engines.reading import ranges, response_budget
 from metastore.engines.reading.response_budget import (
     FRAMING_BYTES,
@@ -32,7 +32,6 @@ from metastore.transport.protocol.schema import (
 )
 
 GRANT = (int(Op.LEASE_GRANT), 7, 60)
-REVOKE = (int(Op.LEASE_REVOKE), 7)
 
 
 def filled(store: Any) -> Any:
@@ -41,47 +40,22 @@ def filled(store: Any) -> Any:
     return store
 
 
-def test_the_cost_of_a_delete_is_the_number_of_keys_in_its_range(store: Any) -> None:
+def test_a_delete_costs_only_the_keys_that_it_returns(store: Any, monkeypatch: Any) -> None:
+    monkeypatch.setattr(admission, "READ_KEYS_MAX", 2)
     filled(store)
-    assert store.cost_of([delete_range(b"a", b"c")]) == Cost(2, 0)
-    assert store.cost_of([delete_range(*ALL), REVOKE]) == Cost(5, 0)
-    cost = store.cost_of([delete_range(b"a"), put(b"a", b""), range_(*ALL)])
-    assert cost == Cost(0, 0, read_bytes=3 * (1 + FRAMING_BYTES))
+    assert store.cost_of([delete_range(*ALL), (int(Op.LEASE_REVOKE), 7)]) == 0
+    assert store.cost_of([delete_range(b"a", b"b", prev_kv=True)]) == 0.5
+    assert store.cost_of([delete_range(*ALL, prev_kv=True)]) == math.inf
 
 
-def test_a_transaction_costs_what_its_more_expensive_branch_does(store: Any) -> None:
-    filled(store)
-    one, all_ = delete_range(b"a", b"b"), delete_range(*ALL)
-    nested = txn((), [txn((), [one], [all_])], [one])
-    assert store.cost_of([txn((), [one], [all_]), nested]) == Cost(6, 0)
-
-
-def test_attaching_a_key_to_a_lease_costs_the_number_of_keys_already_attached(store: Any) -> None:
-    filled(store)
-    assert store.cost_of([put(b"d", b"", lease=7)]) == Cost(0, 2)
-    assert store.cost_of([txn((), [put(b"d", b"", lease=7)], ())]) == Cost(0, 2)
-    assert store.cost_of([put(b"b", b"", lease=7), put(b"d", b"", lease=8)]) == Cost(0, 0)
-    assert list(store.lease_keys(7)) == [b"b", b"c"]
-
-
-def test_the_cost_of_deletes_is_counted_only_until_the_limit_is_exceeded(
+def test_a_transaction_costs_what_its_more_expensive_branch_does(
     store: Any, monkeypatch: Any
 ) -> None:
-    monkeypatch.setattr(type(store), "deleted_keys_max", 1)
+    monkeypatch.setattr(admission, "READ_KEYS_MAX", 8)
     filled(store)
-    assert store.cost_of([delete_range(b"a", b"z")]).deleted_keys == 2
-    counted: list[int] = []
-    records = store._state.keys.records
-    count = records.count
-
-    def counting(*arguments: Any) -> int:
-        counted.append(count(*arguments))
-        return counted[-1]
-
-    monkeypatch.setattr(type(records), "count", lambda _, *arguments: counting(*arguments))
-    deletes = [delete_range(b"a", b"b"), *[delete_range(b"a", b"z")] * 9]
-    assert store.cost_of([*deletes, txn((), deletes)]).deleted_keys == 2
-    assert sum(counted) == 2
+    one, all_ = range_(b"a", b"b"), range_(*ALL)
+    nested = txn((), [txn((), [one], [all_])], [one])
+    assert store.cost_of([txn((), [one], [all_]), nested]) == 6 / 8
 
 
 @pytest.mark.parametrize(
@@ -94,19 +68,19 @@ def test_lists_of_leases_or_users_in_a_write_request_have_a_read_cost(
 ) -> None:
     filled(store)
     run_each(store, auth(AuthAction.USER_ADD, "u", b""))
-    one = store.cost_of([put(b"a", b""), listing]).read_bytes
+    one = store.cost_of([put(b"a", b""), listing]) * admission.READ_BYTES_MAX
     assert one > FRAMING_BYTES
     monkeypatch.setattr(admission, "READ_BYTES_MAX", 10 * one)
-    assert store.cost_of([put(b"a", b""), *[listing] * 10]) == Cost(0, 0, 10 * one)
-    assert store.cost_of([put(b"a", b""), *[listing] * 11]).reads_too_much
+    assert store.cost_of([put(b"a", b""), *[listing] * 10]) == 1
+    assert store.cost_of([put(b"a", b""), *[listing] * 11]) == math.inf
 
 
 def test_a_log_entry_is_applied_even_if_its_cost_exceeds_the_limit(
     store: Any, monkeypatch: Any
 ) -> None:
-    monkeypatch.setattr(type(store), "deleted_keys_max", 1)
+    monkeypatch.setattr(admission, "READ_KEYS_MAX", 1)
     filled(store)
-    assert run(store, delete_range(*ALL))[0][2] == 3
+    assert len(run(store, delete_range(*ALL, prev_kv=True))[0][3]) == 3
 
 
 def read_in_slices(
@@ -135,9 +109,9 @@ def test_a_large_range_is_counted_in_slices_while_clients_write(
     records = store._state.keys.records
     counted, most = records.added_keys, []
 
-    def counting(*arguments: Any) -> tuple[int, int]:
+    def counting(*arguments: Any) -> Any:
         most.append(arguments[-1])
-        return tuple(counted(*arguments))  # type: ignore[return-value]
+        return counted(*arguments)
 
     monkeypatch.setattr(type(records), "added_keys", lambda _, *arguments: counting(*arguments))
     for number in range(50):

@@ -100,19 +100,19 @@ def test_the_history_contains_every_change_with_the_previous_version(reported: A
 
 def test_take_events_returns_each_event_once_in_the_order_of_the_history(store: Any) -> None:
     run(store, put(b"z", b""))
-    assert not store.take_events()
+    assert not store.take_events()[0]
     store.collect_events(True)
-    assert not store.take_events()
+    assert not store.take_events()[0]
     run_each(store, put(b"a", b"1"), put(b"b", b"1"))
     store.collect_events(True)  # a second time: nothing is lost
     run(store, delete_range(b"a", b"c"))
-    taken = list(store.take_events())
+    taken = list(store.take_events()[0])
     assert taken == list(store.history(3, 5))
     assert len(taken) == 4
-    assert not store.take_events()
+    assert not store.take_events()[0]
     store.collect_events(False)
     run(store, put(b"c", b""))
-    assert not store.take_events()
+    assert not store.take_events()[0]
 
 
 # Compaction

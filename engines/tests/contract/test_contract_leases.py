@@ -45,7 +45,7 @@ def test_revoking_a_lease_deletes_its_keys_in_one_revision(store: Any) -> None:
     run_each(store, GRANT, put(b"b", b"", lease=7), put(b"a", b"", lease=7), put(b"c", b""))
     store.take_events()
     assert run(store, (Op.LEASE_REVOKE, 7)) == ((Code.OK, 5),)
-    assert [(new[0], new[3]) for new, _ in store.take_events()] == [(b"a", 5), (b"b", 5)]
+    assert [(new[0], new[3]) for new, _ in store.take_events()[0]] == [(b"a", 5), (b"b", 5)]
     assert [key for key, _ in store.scan()] == [b"c"]
     assert run(store, put(b"k", b"", lease=7)) == ((Code.NOT_FOUND, LEASE_NOT_FOUND),)
 
@@ -152,8 +152,8 @@ def test_an_installed_snapshot_reports_new_and_removed_leases_as_changes(
     changes = {change.lease: change.ttl_s for change in target.take_lease_changes()}
     assert changes == {7: 60, 8: 50, 9: 0}
     assert read(target, time_to_live(7))[2] == 14, "the clock is still asked"
-    assert not target.take_events(), "an install is no event"
+    assert not target.take_events()[0], "an install is no event"
     run(target, (Op.ALARM_CHANGE, int(Alarm.CORRUPT), False))
     run(target, put(b"new", b""))
-    assert [new[0] for new, _ in target.take_events()] == [b"new"]
+    assert [new[0] for new, _ in target.take_events()[0]] == [b"new"]
     assert read(target, (Op.RANGE, *ALL, 0, 0, 0))[4] == 3

@@ -6,6 +6,7 @@ import pytest
 from key_spaces import empty_keys, out_of_range
 
 from metastore.engines.mvcc import KeySpace
+from metastore.engines.records import at_once
 from metastore.transport.protocol.schema import (
     COMPACTED,
     FUTURE_REVISION,
@@ -91,7 +92,7 @@ def test_keys_only_returns_records_without_their_values(keys: KeySpace) -> None:
 
 
 def test_a_read_at_an_older_revision_returns_the_keys_of_that_revision(keys: KeySpace) -> None:
-    keys.delete_range(delete_range(b"b"))
+    at_once(keys.delete_range(delete_range(b"b")))
     assert read(keys, range_(*EVERYTHING)) == ([b"a", b"c"], False, 2)
     assert keys.range(range_(*EVERYTHING, revision=5)) == (
         Code.OK,

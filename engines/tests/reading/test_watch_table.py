@@ -34,7 +34,7 @@ def gone(key: bytes, revision: int) -> Event:
 
 
 def keys_of(piece: Piece) -> bytes:
-    return b"".join(record[0] for record, _ in piece.events or ())
+    return b"".join(record[0] for record, _ in piece.events)
 
 
 # Cutting
@@ -45,20 +45,10 @@ def test_a_piece_contains_whole_revisions_up_to_the_size_limit(
 ) -> None:
     monkeypatch.setattr(watch_table, "FRAME_BYTES", 3 * 65)
     events = [event(b"a", 2), event(b"b", 3), event(b"c", 3), event(b"d", 4), event(b"e", 9)]
-    pieces = cut(events, View(), Position(2), 12)
+    pieces = cut(events, View(), Position(2), Position(12))[0]
     assert [keys_of(piece) for piece in pieces] == [b"abc", b"de"]
-    assert [piece.end for piece in pieces] == [(4, 0), (12, 0)]
+    assert [piece.end for piece in pieces] == [(4, 0, 0), (12, 0, 0)]
     assert [piece.revision for piece in pieces] == [3, 11]
-
-
-def test_a_revision_over_the_size_limit_is_not_split_and_gets_its_own_piece(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(watch_table, "FRAME_BYTES", 2 * 65)
-    events = [event(b"a", 2), *(event(key, 3) for key in (b"b", b"c", b"d")), event(b"e", 4)]
-    pieces = cut(events, View(), Position(2), 5)
-    assert [keys_of(piece) for piece in pieces] == [b"a", b"bcd", b"e"]
-    assert not any(piece.is_fragment for piece in pieces)
 
 
 def test_a_watch_can_continue_at_the_end_position_of_any_fragment(
@@ -67,18 +57,18 @@ def test_a_watch_can_continue_at_the_end_position_of_any_fragment(
     monkeypatch.setattr(watch_table, "FRAME_BYTES", 2 * 65)
     keys = [b"b", b"c", b"d", b"e", b"f"]
     events = [event(b"a", 2), *(event(key, 3) for key in keys), event(b"g", 4)]
-    view = View(in_fragments=True)
-    pieces = cut(events, view, Position(2), 5)
+    view = View()
+    pieces = cut(events, view, Position(2), Position(5))[0]
     reported = [(keys_of(piece), piece.is_fragment, piece.end) for piece in pieces]
     assert reported == [
-        (b"a", False, (3, 0)),
-        (b"bc", True, (3, 2)),
-        (b"de", True, (3, 4)),
-        (b"fg", False, (5, 0)),
+        (b"a", False, (3, 0, 0)),
+        (b"bc", True, (3, 0, 2)),
+        (b"de", True, (3, 0, 4)),
+        (b"fg", False, (5, 0, 0)),
     ]
     assert [piece.revision for piece in pieces] == [2, 2, 2, 4]
     for number, piece in enumerate(pieces):
-        rest = cut(events, view, piece.end, 5)
+        rest = cut(events, view, piece.end, Position(5))[0]
         assert [(keys_of(it), it.is_fragment, it.end) for it in rest] == reported[number + 1 :]
 
 
@@ -87,9 +77,9 @@ def test_previous_versions_are_included_only_on_request_and_count_towards_the_si
 ) -> None:
     events = [event(b"a", 2, old=b"x" * 200), event(b"b", 3, old=b"y" * 200)]
     monkeypatch.setattr(watch_table, "FRAME_BYTES", 300)
-    (piece,) = cut(events, View(), Position(2), 4)
-    assert [previous for _, previous in piece.events or ()] == [None, None]
-    pieces = cut(events, View(with_previous=True), Position(2), 4)
+    (piece,) = cut(events, View(), Position(2), Position(4))[0]
+    assert [previous for _, previous in piece.events] == [None, None]
+    pieces = cut(events, View(with_previous=True), Position(2), Position(4))[0]
     assert [piece.events for piece in pieces] == [[events[0]], [events[1]]]
 
 
@@ -104,17 +94,7 @@ def test_previous_versions_are_included_only_on_request_and_count_towards_the_si
 )
 def test_watch_filters_remove_only_puts_or_deletes(view: View, left: bytes) -> None:
     events = [event(b"a", 2), gone(b"b", 2), event(b"c", 3)]
-    assert b"".join(map(keys_of, cut(events, view, Position(2), 4))) == left
-
-
-def test_a_revision_too_large_for_a_frame_becomes_a_last_piece_without_events(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(watch_table, "FRAME_BYTES", 65)
-    monkeypatch.setattr(watch_table, "REVISION_BYTES_MAX", 2 * 65)
-    events = [event(b"a", 2), *(event(key, 3) for key in (b"b", b"c", b"d")), event(b"e", 4)]
-    pieces = cut(events, View(), Position(2), 5)
-    assert [piece.events and len(piece.events) for piece in pieces] == [1, None]
+    assert b"".join(map(keys_of, cut(events, view, Position(2), Position(4))[0])) == left
 
 
 @given(st.integers(0, 1 << 30))
@@ -124,17 +104,16 @@ def test_all_pieces_together_contain_every_event_once(seed: int) -> None:
     for revision in range(2, chance.randint(3, 12)):
         for number in range(chance.choice((1, 1, 2, 6))):
             events.append(event(b"%d" % number, revision, bytes(chance.choice((0, 50, 400)))))
-    view = View(in_fragments=chance.random() < 0.5)
+    view = View()
     seen: list[Event] = []
     start = position = Position(chance.randint(1, 4))
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(watch_table, "FRAME_BYTES", 500)
-        while pieces := cut(events, view, position, 20):
+        while pieces := cut(events, view, position, Position(20))[0]:
             for piece in pieces[: chance.randint(1, 2)]:
-                seen += piece.events or ()
+                seen += piece.events
                 assert piece.end > position
                 position = piece.end
-                assert view.in_fragments or not position.sent
                 assert piece.is_fragment == bool(position.sent)
                 complete = {record[3] for record, _ in seen}
                 assert piece.revision == position.revision - 1
@@ -145,15 +124,16 @@ def test_all_pieces_together_contain_every_event_once(seed: int) -> None:
 # Slices of history
 
 
-def test_a_slice_of_the_history_ends_only_between_revisions() -> None:
+def test_a_slice_of_the_history_ends_within_a_revision_only_if_it_has_no_other_one() -> None:
     history = [event(b"a", 2), event(b"b", 3), event(b"c", 3), event(b"d", 4)]
-    assert read_slice(iter(history), 1, 5) == (history[:1], 3)
-    assert read_slice(iter(history), 2, 5) == (history[:3], 4)
-    assert read_slice(iter(history), 3, 5) == (history[:3], 4)
-    assert read_slice(iter(history), 4, 5) == (history, 5)
-    assert read_slice(iter(history), 9, 5) == (history, 5)
-    assert read_slice(iter(()), 9, 5) == ([], 5)
-    assert read_slice(iter(history), 9, 5, bytes_max=2 * 65) == (history[:3], 4)
+    start = Position(2)
+    assert read_slice(history, 1, start, 5) == (history[:1], Position(3))
+    assert read_slice(history, 2, start, 5) == (history[:1], Position(3))
+    assert read_slice(history, 3, start, 5) == (history[:3], Position(4))
+    assert read_slice(history, 4, start, 5) == (history, Position(5))
+    assert read_slice((), 9, start, 5) == ([], Position(5))
+    assert read_slice(history, 9, start, 5, bytes_max=3 * 65) == (history[:3], Position(4))
+    assert read_slice(history[1:], 1, Position(3, 7), 5) == (history[1:2], Position(3, 8))
 
 
 # Positions
@@ -180,7 +160,7 @@ def test_only_synced_watches_get_what_is_published(all_watches: WatchTable) -> N
         all_watches.settle(watch, watch.position)
     assert list(all_watches.ready) == [behind]
     dues = all_watches.publish([event(b"a", 6), event(b"b", 7), event(b"a", 8)], 8)
-    assert reported(dues) == {"synced": (b"aba", (9, 0)), "future": (b"a", (9, 0))}
+    assert reported(dues) == {"synced": (b"aba", (9, 0, 0)), "future": (b"a", (9, 0, 0))}
     for due in dues:
         all_watches.settle(due.watch, due.end)
     positions = [all_watches.position_of(w).revision for w in (synced, behind, waiting, other)]
@@ -202,9 +182,9 @@ def test_ready_watches_share_a_slice_of_the_history_and_return_to_the_queue(
     dues, looked_at = all_watches.catch_up(iter(history), 2)
     assert looked_at == 2
     assert reported(dues) == {
-        "first": (b"ab", (5, 0)),
-        "within": (b"b", (5, 0)),
-        "other": (b"", (5, 0)),
+        "first": (b"ab", (5, 0, 0)),
+        "within": (b"b", (5, 0, 0)),
+        "other": (b"", (5, 0, 0)),
     }
     for due in dues:
         all_watches.settle(due.watch, due.end)
@@ -251,7 +231,7 @@ def test_synced_watches_catch_up_from_the_history_after_a_gap_in_published_event
         all_watches.settle(watch, watch.position)
     assert all_watches.publish(events, revision) == ()
     assert list(all_watches.ready) == [synced]
-    assert [w.position for w in (synced, waits)] == [(6, 0), (6, 0)]
+    assert [w.position for w in (synced, waits)] == [(6, 0, 0), (6, 0, 0)]
     assert [w.is_synced for w in (synced, waits, future)] == [False, False, True]
 
 

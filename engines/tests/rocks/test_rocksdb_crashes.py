@@ -4,6 +4,7 @@ D1, D5)."""
 import shutil
 import threading
 from collections.abc import Callable, Sequence
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +14,7 @@ from rocks_crashes import Power, PowerLoss, every_cut, open_cut_store
 
 from metastore.engines.contract import LogRecord, SnapshotMeta, StorageFailed
 from metastore.engines.files import Files
+from metastore.engines.rocksdb import loading
 from metastore.engines.rocksdb.opening import open_database
 from metastore.engines.rocksdb.store import RocksStore
 from metastore.engines.snapshots.snapshot_format import verify
@@ -20,6 +22,7 @@ from metastore.transport.protocol.schema import (
     Code,
     CompareResult,
     CompareTarget,
+    Op,
     compare,
     decode_results,
     delete_range,
@@ -291,3 +294,29 @@ def test_the_reply_to_a_failed_request_contains_the_failure(tmp_path: Path) -> N
     failed = decode_results(applied[2].replies[0])
     assert (failed[0][2], failed[1][0]) == (False, Code.INVALID_ARGUMENT)
     store.close()
+
+
+def test_a_delete_is_undone_after_a_crash_at_any_step_of_the_delete_and_of_the_undoing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(loading, "UNDONE_AT_ONCE", 1)
+    keys = [b"k%d" % number for number in range(4)]
+    request = encode_request([put(b"k0", b"newer"), delete_range(*ALL)])
+
+    def fill(store: Any) -> None:
+        run(store, (Op.LEASE_GRANT, 7, 60), *(put(key, b"v", lease=7) for key in keys))
+
+    def delete_and_undo(store: Any) -> None:
+        slices = store.apply_in_slices([LogRecord(2, 2, 0, encode_batch([request]))], 1)
+        for _ in keys[1:]:
+            next(slices)
+        loading.open_state(store._driver, store._generations.names, len(keys))
+
+    cuts = 0
+    for left in every_cut(tmp_path, fill, delete_and_undo):
+        cuts += 1
+        with closing(RocksStore(left, node_id=7)) as store:
+            assert list(store.scan()) == [(key, b"v") for key in keys]
+            assert list(store.lease_keys(7)) == keys
+            assert len(list(store._records.versions())) == len(keys)
+    assert cuts > 2 * len(keys)

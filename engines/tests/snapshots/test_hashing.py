@@ -4,7 +4,7 @@ from key_spaces import empty_keys
 
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.mvcc import KeySpace
-from metastore.engines.records import KeyValue, tombstone
+from metastore.engines.records import KeyValue, at_once, tombstone
 from metastore.engines.snapshots.hashing import hash_versions, visible
 from metastore.transport.protocol.schema import Op, delete_range, put
 
@@ -14,7 +14,7 @@ def written() -> KeySpace:
     for place in range(3):
         keys.put(put(b"a", b"%d" % place))
         keys.put(put(b"b", b"%d" % place))
-    keys.delete_range(delete_range(b"a"))
+    at_once(keys.delete_range(delete_range(b"a")))
     keys.put(put(b"c", b""))
     return keys
 
@@ -52,7 +52,7 @@ def test_a_hash_at_a_revision_ignores_what_came_later() -> None:
     then = hash_of(keys)
     revision = keys.revision
     keys.put(put(b"b", b"later"))
-    keys.delete_range(delete_range(b"c"))
+    at_once(keys.delete_range(delete_range(b"c")))
     assert hash_of(keys, revision) == then != hash_of(keys)
 
 

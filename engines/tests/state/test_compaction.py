@@ -5,7 +5,7 @@ from key_spaces import all_versions, empty_keys, out_of_range
 
 from metastore.engines import mvcc
 from metastore.engines.mvcc import KeySpace
-from metastore.engines.records import record_bytes, tombstone
+from metastore.engines.records import at_once, record_bytes, tombstone
 from metastore.transport.protocol.schema import (
     COMPACTED,
     FUTURE_REVISION,
@@ -64,6 +64,7 @@ def test_a_finished_compaction_does_not_examine_the_records_again(
 ) -> None:
     keys = written()
     keys.compact(compact(5, physical=True))
+    keys.compact_if_urgent()
     monkeypatch.setattr(type(keys.records), "compact", None)
     assert not keys.compact_step(2)
 
@@ -71,6 +72,7 @@ def test_a_finished_compaction_does_not_examine_the_records_again(
 def test_a_physical_compaction_is_finished_when_the_request_returns() -> None:
     keys = written()
     keys.compact(compact(6, physical=True))
+    keys.compact_if_urgent()
     assert [record[3] for record in all_versions(keys)] == [6]
     assert not keys.compact_step(1)
 
@@ -81,6 +83,7 @@ def test_a_long_physical_compaction_goes_on_in_the_background(
     monkeypatch.setattr(mvcc, "COMPACT_AT_ONCE_CHANGES", 2)
     keys = written()
     keys.compact(compact(6, physical=True))
+    keys.compact_if_urgent()
     assert len(all_versions(keys)) > 1
     while keys.compact_step(1):
         pass
@@ -89,11 +92,12 @@ def test_a_long_physical_compaction_goes_on_in_the_background(
 
 def test_deleted_keys_have_no_size_after_a_compaction() -> None:
     keys = written()
-    keys.delete_range(delete_range(b"k"))
+    at_once(keys.delete_range(delete_range(b"k")))
     keys.put(put(b"other", b""))
-    keys.delete_range(delete_range(b"other"))
+    at_once(keys.delete_range(delete_range(b"other")))
     keys.put(put(b"x", b""))
     keys.compact(compact(keys.revision, physical=True))
+    keys.compact_if_urgent()
     assert keys.size_bytes == record_bytes((b"x", b"", 0, 0, 0, 0))
 
 
@@ -101,6 +105,7 @@ def test_a_paused_compaction_removes_no_versions() -> None:
     keys = written()
     keys.compaction_pauses = 1
     keys.compact(compact(6, physical=True))
+    keys.compact_if_urgent()
     assert keys.compact_step(100), "there is more to do"
     assert len(all_versions(keys)) == 5
     keys.compaction_pauses = 0
@@ -119,11 +124,12 @@ def test_a_reopened_key_space_continues_an_unfinished_compaction() -> None:
 
 def test_the_history_contains_the_compacted_revision_without_the_previous_version() -> None:
     keys = written(3)
-    keys.delete_range(delete_range(b"k"))
+    at_once(keys.delete_range(delete_range(b"k")))
     events = list(keys.history(4, 5))
     assert events[0][1] is not None
     for is_physical in (False, True):
         keys.compact(compact(3 if not is_physical else 4, physical=is_physical))
+        keys.compact_if_urgent()
     assert list(keys.history(4, 5)) == [
         ((b"k", b"2", 2, 4, 3, 0), None),
         (tombstone(b"k", 5), (b"k", b"2", 2, 4, 3, 0)),

@@ -3,7 +3,7 @@
 import pytest
 from key_spaces import LEASE, LeaseTable, all_versions, content, empty_keys, invalid
 
-from metastore.engines.records import record_bytes, tombstone
+from metastore.engines.records import at_once, record_bytes, tombstone
 from metastore.transport.protocol.schema import (
     KEY_NOT_FOUND,
     KEY_NOT_PROVIDED,
@@ -37,7 +37,7 @@ def test_a_put_increments_the_version_and_keeps_the_create_revision() -> None:
 def test_a_key_created_again_after_a_delete_has_version_1() -> None:
     keys = empty_keys()
     keys.put(put(b"k", b"1"))
-    keys.delete_range(delete_range(b"k"))
+    at_once(keys.delete_range(delete_range(b"k")))
     keys.put(put(b"k", b"2"))
     assert keys.records.get(b"k") == (b"k", b"2", 4, 4, 1, 0)
 
@@ -47,16 +47,21 @@ def test_a_delete_removes_all_keys_of_its_range_in_one_revision() -> None:
     for key in (b"b", b"a", b"c"):
         keys.put(put(key, b"v"))
     gone = [keys.records.get(key) for key in (b"a", b"b")]
-    assert keys.delete_range(delete_range(b"a", b"c", prev_kv=True)) == (Code.OK, 5, 2, gone)
+    assert at_once(keys.delete_range(delete_range(b"a", b"c", prev_kv=True))) == (
+        Code.OK,
+        5,
+        2,
+        gone,
+    )
     assert list(keys.records.changes(5, 5)) == [tombstone(b"a", 5), tombstone(b"b", 5)]
-    assert keys.delete_range(delete_range(b"c", b"\x00")) == (Code.OK, 6, 1, ())
+    assert at_once(keys.delete_range(delete_range(b"c", b"\x00"))) == (Code.OK, 6, 1, ())
 
 
 def test_a_delete_of_nothing_makes_no_revision() -> None:
     keys = empty_keys()
     keys.put(put(b"k", b"v"))
     for nothing in (delete_range(b"a"), delete_range(b"l", b"m"), delete_range(b"z", b"a")):
-        assert keys.delete_range(nothing) == (Code.OK, 2, 0, ())
+        assert at_once(keys.delete_range(nothing)) == (Code.OK, 2, 0, ())
     assert keys.revision == 2
 
 
@@ -65,7 +70,7 @@ def test_no_operation_takes_an_empty_key() -> None:
     refused = invalid(KEY_NOT_PROVIDED)
     assert keys.put(put(b"", b"v")) == refused
     assert keys.put(put(b"", b"v", ignore_value=True)) == refused
-    assert keys.delete_range(delete_range(b"", b"\x00")) == refused
+    assert at_once(keys.delete_range(delete_range(b"", b"\x00"))) == refused
     assert keys.range(range_(b"")) == refused
     assert keys.range(range_(b"", b"\x00")) == refused
     assert keys.revision == 1
@@ -87,7 +92,7 @@ def test_a_put_may_keep_the_value_or_the_lease() -> None:
 def test_a_put_cannot_keep_the_value_or_lease_of_a_missing_key(kept: str) -> None:
     keys = empty_keys()
     keys.put(put(b"k", b"v"))
-    keys.delete_range(delete_range(b"k"))
+    at_once(keys.delete_range(delete_range(b"k")))
     assert keys.put(put(b"k", b"", **{kept: True})) == invalid(KEY_NOT_FOUND)
     assert keys.revision == 3
 
@@ -121,7 +126,7 @@ def test_a_deleted_key_is_detached_from_its_lease() -> None:
     leases = LeaseTable(LEASE)
     keys = empty_keys(leases)
     keys.put(put(b"k", b"v", lease=LEASE))
-    keys.delete_range(delete_range(b"k"))
+    at_once(keys.delete_range(delete_range(b"k")))
     assert leases.keys == {LEASE: set()}
 
 
@@ -133,15 +138,15 @@ def test_a_put_reports_an_unknown_lease_before_a_missing_key() -> None:
     assert keys.revision == 1
 
 
-def test_delete_keys_deletes_in_one_revision_and_in_key_order() -> None:
+def test_the_keys_of_a_lease_are_deleted_in_one_revision_and_in_key_order() -> None:
     leases = LeaseTable(LEASE)
     keys = empty_keys(leases)
     for key in (b"b", b"a"):
         keys.put(put(key, b"v", lease=LEASE))
-    assert keys.delete_keys([b"b", b"missing", b"a"]) == 2
+    at_once(keys.delete_leased(LEASE))
     assert list(keys.records.changes(4, 9)) == [tombstone(b"a", 4), tombstone(b"b", 4)]
     assert leases.keys == {LEASE: set()}
-    assert keys.delete_keys([b"a"]) == 0
+    at_once(keys.delete_leased(LEASE))
     assert keys.revision == 4
 
 
@@ -154,8 +159,8 @@ def test_every_change_of_a_key_is_an_event_with_the_previous_version() -> None:
     keys.events = []
     keys.put(put(b"k", b"1"))
     keys.put(put(b"k", b"2"))
-    keys.txn(txn((), [delete_range(b"k"), put(b"l", b"v")]))
-    keys.delete_keys([b"l"])
+    at_once(keys.txn(txn((), [delete_range(b"k"), put(b"l", b"v")])))
+    at_once(keys.delete_range(delete_range(b"l")))
     one, two = (b"k", b"1", 3, 3, 1, 0), (b"k", b"2", 3, 4, 2, 0)
     other = (b"l", b"v", 5, 5, 1, 0)
     assert keys.events == [
@@ -173,7 +178,7 @@ def test_the_event_of_a_recreated_key_has_no_previous_version() -> None:
     keys = empty_keys()
     keys.events = []
     keys.put(put(b"k", b"1"))
-    keys.delete_range(delete_range(b"k"))
+    at_once(keys.delete_range(delete_range(b"k")))
     keys.put(put(b"k", b"2"))
     assert keys.events[-1] == ((b"k", b"2", 4, 4, 1, 0), None)
     assert list(keys.history(4, 4)) == keys.events[-1:]
@@ -184,6 +189,6 @@ def test_the_size_counts_every_version_and_tombstone() -> None:
     keys.put(put(b"key", b"value"))
     keys.put(put(b"key", b"v"))
     keys.put(put(b"key", b"", ignore_value=True))
-    keys.delete_range(delete_range(b"key"))
+    at_once(keys.delete_range(delete_range(b"key")))
     assert keys.size_bytes == sum(map(record_bytes, all_versions(keys)))
     assert content(keys) == {}

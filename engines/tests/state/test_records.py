@@ -15,7 +15,7 @@ from record_changes import delete, put, versions
 from rocks_records import PlainRecords, SearchingRecords, rocks_records
 
 from metastore.engines.memory.records import MemoryRecords
-from metastore.engines.records import KeyValue, Records, record_bytes, tombstone
+from metastore.engines.records import KeyValue, Place, Records, record_bytes, tombstone
 from metastore.engines.rocksdb.encoding import encode_record
 
 Maker = Callable[[], AbstractContextManager[Records]]
@@ -81,7 +81,7 @@ def check_reads(records: Records, model: Model, newest: int, start: bytes, end: 
             then = model.live_at(start, until, revision)
             assert records.select_at(start, until, revision, 0).records == then
             assert records.select_at(start, until, revision, 1).records == then[:1]
-            check_added_keys(records, len(now) - len(then), start, until, revision, newest)
+            check_added_keys(records, len(now) - len(then), start, until, revision)
     assert len(records) == len(model.live_at(b"", None, newest))
     for key in KEYS:
         for revision in range(max(1, model.compacted), newest + 1):
@@ -94,15 +94,16 @@ def check_reads(records: Records, model: Model, newest: int, start: bytes, end: 
 
 
 def check_added_keys(
-    records: Records, added: int, start: bytes, end: bytes | None, revision: int, newest: int
+    records: Records, added: int, start: bytes, end: bytes | None, revision: int
 ) -> None:
-    """The sum must be the same in one call and in slices of one change."""
-    assert records.added_keys(start, end, revision, newest, 0) == (added, newest)
+    """The sum must be the same in one call and in slices of one change, even within a revision."""
+    assert records.added_keys(start, end, (revision + 1, 0), 0) == (added, None)
     total = 0
-    while revision < newest:
-        part, reached = records.added_keys(start, end, revision, newest, 1)
-        assert reached > revision
-        total, revision = total + part, reached
+    rest: Place | None = (revision + 1, 0)
+    while rest is not None:
+        part, rest = records.added_keys(start, end, rest, 1)
+        assert abs(part) <= 1
+        total += part
     assert total == added
 
 

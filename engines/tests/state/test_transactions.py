@@ -6,6 +6,7 @@ import pytest
 from key_spaces import LEASE, LeaseTable, content, empty_keys, invalid, out_of_range
 
 from metastore.engines.mvcc import KeySpace
+from metastore.engines.records import at_once
 from metastore.transport.protocol.schema import (
     COMPACTED,
     DUPLICATE_KEY,
@@ -45,7 +46,8 @@ def keys() -> KeySpace:
 
 
 def holds(keys: KeySpace, *compares: object) -> bool:
-    status, revision, succeeded, results = keys.txn(txn(compares))  # type: ignore[arg-type]
+    operation = txn(compares)  # type: ignore[arg-type]
+    status, revision, succeeded, results = at_once(keys.txn(operation))
     assert (status, revision, results) == (Code.OK, keys.revision, [])
     return bool(succeeded)
 
@@ -112,7 +114,7 @@ def test_a_transaction_succeeds_if_all_comparisons_hold_or_if_there_are_none(
 def test_a_transaction_returns_the_results_of_the_chosen_branch_in_order(keys: KeySpace) -> None:
     no = compare(VERSION, EQUAL, b"a", 1)
     failure = [put(b"c", b"3", prev_kv=True), range_(b"c"), delete_range(b"b")]
-    assert keys.txn(txn([no], [put(b"x", b"")], failure)) == (
+    assert at_once(keys.txn(txn([no], [put(b"x", b"")], failure))) == (
         Code.OK,
         5,
         False,
@@ -127,7 +129,7 @@ def test_a_transaction_returns_the_results_of_the_chosen_branch_in_order(keys: K
 
 def test_each_result_contains_the_revision_at_the_time_of_its_operation(keys: KeySpace) -> None:
     steps = [range_(b"a"), delete_range(b"x"), put(b"c", b""), delete_range(b"x"), range_(b"a")]
-    results = keys.txn(txn((), steps))[3]
+    results = at_once(keys.txn(txn((), steps)))[3]
     assert [result[1] for result in results] == [4, 4, 5, 5, 5]
 
 
@@ -135,22 +137,22 @@ def test_a_transaction_creates_one_revision_for_all_writes_and_none_without_writ
     keys: KeySpace,
 ) -> None:
     nested = txn((), [put(b"d", b"")])
-    assert keys.txn(txn((), [put(b"c", b""), nested, delete_range(b"a", b"c")]))[1] == 5
+    assert at_once(keys.txn(txn((), [put(b"c", b""), nested, delete_range(b"a", b"c")])))[1] == 5
     assert [record[0] for record in keys.records.changes(5, 5)] == [b"c", b"d", b"a", b"b"]
     for nothing in ([], [range_(b"a")], [delete_range(b"x")], [txn((), [])]):
-        assert keys.txn(txn((), nothing))[1] == 5
+        assert at_once(keys.txn(txn((), nothing)))[1] == 5
     assert keys.revision == 5
 
 
 def test_a_read_of_an_older_revision_does_not_see_the_transaction(keys: KeySpace) -> None:
     steps = [put(b"a", b"new"), range_(b"a", revision=4), range_(b"a")]
-    _, before, after = keys.txn(txn((), steps))[3]
+    _, before, after = at_once(keys.txn(txn((), steps)))[3]
     assert [before[2][0][1], after[2][0][1]] == [b"1", b"new"]
 
 
 def test_a_nested_transaction_has_no_revision_of_its_own(keys: KeySpace) -> None:
     nested = txn([compare(VERSION, EQUAL, b"a", 7)], (), [put(b"c", b"")])
-    assert keys.txn(txn((), [nested])) == (
+    assert at_once(keys.txn(txn((), [nested]))) == (
         Code.OK,
         5,
         True,
@@ -161,7 +163,7 @@ def test_a_nested_transaction_has_no_revision_of_its_own(keys: KeySpace) -> None
 def test_nested_comparisons_use_the_state_before_the_transaction(keys: KeySpace) -> None:
     is_there = compare(VERSION, GREATER, b"c", 0)
     nested = txn([is_there], [put(b"yes", b"")], [put(b"no", b"")])
-    keys.txn(txn((), [put(b"c", b""), nested]))
+    at_once(keys.txn(txn((), [put(b"c", b""), nested])))
     assert b"no" in content(keys)
 
 
@@ -169,7 +171,7 @@ def test_a_transaction_moves_keys_between_leases() -> None:
     leases = LeaseTable(LEASE, 6)
     keys = empty_keys(leases)
     keys.put(put(b"a", b"", lease=LEASE))
-    keys.txn(txn((), [put(b"a", b"", lease=6), put(b"b", b"", lease=LEASE)]))
+    at_once(keys.txn(txn((), [put(b"a", b"", lease=6), put(b"b", b"", lease=LEASE)])))
     assert leases.keys == {LEASE: {b"b"}, 6: {b"a"}}
 
 
@@ -178,7 +180,7 @@ def test_a_transaction_moves_keys_between_leases() -> None:
 
 def refused(keys: KeySpace, operation: Operation) -> object:
     before = keys.revision, content(keys)
-    result = keys.txn(operation)
+    result = at_once(keys.txn(operation))
     assert (keys.revision, content(keys)) == before
     return result
 
@@ -201,7 +203,7 @@ def test_an_invalid_operation_in_the_chosen_branch_refuses_the_transaction(
     keys.compact((6, 3, False))
     assert refused(keys, txn((), [put(b"first", b""), step])) == error
     assert refused(keys, txn((), [put(b"first", b""), txn((), [step])])) == error
-    assert keys.txn(txn((), [put(b"first", b"")], [step]))[0] == Code.OK
+    assert at_once(keys.txn(txn((), [put(b"first", b"")], [step])))[0] == Code.OK
 
 
 def test_puts_are_checked_before_ranges(keys: KeySpace) -> None:
@@ -242,7 +244,7 @@ def puts(count: int, prefix: bytes = b"k") -> list[Operation]:
 
 def test_128_operations_are_allowed_in_each_list(keys: KeySpace) -> None:
     yes = compare(VERSION, EQUAL, b"a", 2)
-    assert keys.txn(txn([yes] * 128, puts(128), puts(128)))[0] == Code.OK
+    assert at_once(keys.txn(txn([yes] * 128, puts(128), puts(128))))[0] == Code.OK
     for too_many in (
         txn([yes] * 129),
         txn((), puts(129)),
@@ -255,7 +257,7 @@ def test_a_nested_transaction_shares_the_operation_limit_of_the_outer_one(keys: 
     def nested(outer: int, inner: int) -> Operation:
         return txn((), [*puts(outer - 1), txn((), puts(inner, b"n"))])
 
-    assert keys.txn(nested(64, 64))[0] == Code.OK
+    assert at_once(keys.txn(nested(64, 64)))[0] == Code.OK
     assert refused(keys, nested(64, 65)) == invalid(TOO_MANY_OPERATIONS)
     assert refused(keys, nested(128, 1)) == invalid(TOO_MANY_OPERATIONS)
 
@@ -303,8 +305,8 @@ def test_no_key_is_written_twice_on_a_branch(keys: KeySpace, steps: list[Operati
 def test_a_transaction_that_cannot_write_a_key_twice_is_accepted(
     keys: KeySpace, steps: list[Operation]
 ) -> None:
-    assert keys.txn(txn((), steps))[0] == Code.OK
+    assert at_once(keys.txn(txn((), steps)))[0] == Code.OK
 
 
 def test_both_branches_may_write_one_key(keys: KeySpace) -> None:
-    assert keys.txn(txn((), [A], [DELETE_A]))[0] == Code.OK
+    assert at_once(keys.txn(txn((), [A], [DELETE_A])))[0] == Code.OK

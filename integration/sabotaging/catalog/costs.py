@@ -105,14 +105,14 @@ COSTS: tuple[Fault, ...] = (
         ),
     ),
     Fault(
-        name="a write that deletes any number of keys is added to the log",
-        file="node/requests/large_writes.py",
-        before="if cost.deleted_keys > keys_max:",
+        name="a large delete is carried out in one step",
+        file="engines/mvcc.py",
+        before="if self._left_in_slice <= 0:",
         after="if False:",
-        breaks="All nodes stop serving requests until the last key is deleted.",
+        breaks="The leader sends no heartbeats until the last key is deleted.",
         caught_by=(
-            "node/tests/serving/test_large_writes.py::"
-            "test_a_request_that_would_delete_too_many_keys_is_refused"
+            "node/tests/loop/test_large_deletes.py::"
+            "test_a_leader_sends_heartbeats_during_a_delete_and_replies_at_its_end"
         ),
     ),
     Fault(
@@ -148,28 +148,6 @@ COSTS: tuple[Fault, ...] = (
         caught_by=(
             "engines/tests/snapshots/test_snapshot_writing.py::"
             "test_snapshots_and_digests_encode_leases_and_sessions_in_a_background_thread"
-        ),
-    ),
-    Fault(
-        name="a lease may have any number of keys",
-        file="node/requests/large_writes.py",
-        before="if cost.leased_keys >= keys_max:",
-        after="if False:",
-        breaks="When the lease ends, all its keys are deleted in one long step.",
-        caught_by=(
-            "node/tests/serving/test_large_writes.py::"
-            "test_a_lease_gets_only_as_many_keys_as_can_be_deleted_at_once"
-        ),
-    ),
-    Fault(
-        name="any number of leases with many keys expire in one log entry",
-        file="node/services/leader_tasks.py",
-        before="if keys_count >= EXPIRED_KEYS_MAX:",
-        after="if False:",
-        breaks="The nodes serve no requests until all keys of these leases are deleted.",
-        caught_by=(
-            "node/tests/services/test_leader_tasks.py::"
-            "test_one_entry_expires_only_leases_with_a_limited_number_of_keys"
         ),
     ),
     Fault(

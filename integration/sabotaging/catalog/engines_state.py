@@ -63,8 +63,8 @@ ENGINES_STATE: tuple[Fault, ...] = (
     ),
     Fault(
         name="a store applies an entry that is not the next one",
-        file="engines/memory/store.py",
-        before="self._check_next(entry.index, self.applied.index)",
+        file="engines/state_store.py",
+        before="self._check_next(entry.index, before)",
         after="pass",
         breaks=(
             "An entry can be skipped or applied twice, and this replica differs from the others "
@@ -78,11 +78,8 @@ ENGINES_STATE: tuple[Fault, ...] = (
     Fault(
         name="RocksDB: the applied index is written before the data of the entries",
         file="engines/rocksdb/store.py",
-        before="writes.append(self._generations.applied(StoreMeta(applied, len(self._records))))",
-        after=(
-            "self._driver.write([self._generations.applied(StoreMeta(applied, "
-            "len(self._records)))])"
-        ),
+        before="writes += others",
+        after="self._driver.write(others)",
         breaks=(
             "After a crash between the two writes, the changes of the last entries are missing "
             "(A13)."
@@ -90,6 +87,60 @@ ENGINES_STATE: tuple[Fault, ...] = (
         caught_by=(
             "engines/tests/rocks/test_rocksdb_crashes.py::"
             "test_the_applied_index_matches_the_stored_data_after_a_crash_at_any_step"
+        ),
+    ),
+    Fault(
+        name="RocksDB: a start keeps the slices of an interrupted delete",
+        file="engines/rocksdb/loading.py",
+        before="enumerate(records.undo_after(int(revision)), 1)",
+        after="enumerate((), 1)",
+        breaks="The node has a part of a delete, and its reply and history differ from the others.",
+        caught_by=(
+            "engines/tests/contract/test_contract_slices.py::"
+            "test_a_restart_in_the_middle_of_a_delete_leaves_no_part_of_it"
+        ),
+    ),
+    Fault(
+        name="RocksDB: a start undoes a delete that was complete",
+        file="engines/rocksdb/store.py",
+        before="facts[UNFINISHED_FACT], self._has_slices = None, False",
+        after="self._has_slices = False",
+        breaks="Deleted keys return, and all later writes are lost.",
+        caught_by=(
+            "engines/tests/contract/test_contract_slices.py::"
+            "test_a_restart_in_the_middle_of_a_delete_leaves_no_part_of_it"
+        ),
+    ),
+    Fault(
+        name="reads are served in the middle of a delete",
+        file="node/requests/store_reader.py",
+        before="return self._store.is_busy",
+        after="return False",
+        breaks="The store refuses the read, and the node stops.",
+        caught_by=(
+            "node/tests/loop/test_large_deletes.py::"
+            "test_reads_and_backups_wait_for_the_end_of_a_delete"
+        ),
+    ),
+    Fault(
+        name="leases lose time while a delete delays their renewals",
+        file="node/runtime/node.py",
+        before="self.leases.stop()",
+        after="pass",
+        breaks="A large delete ends the locks of running programs.",
+        caught_by=(
+            "node/tests/loop/test_large_deletes.py::test_leases_lose_no_time_during_a_delete"
+        ),
+    ),
+    Fault(
+        name="watches do not read the events of a large delete from the history",
+        file="engines/watches/watch_table.py",
+        before="self._fall_behind(touched, revision)",
+        after="pass",
+        breaks="A watch misses the events of a large delete.",
+        caught_by=(
+            "node/tests/services/test_watch_service_turns.py::"
+            "test_a_large_delete_is_sent_in_slices_and_does_not_delay_watches_of_other_keys"
         ),
     ),
     Fault(
@@ -230,8 +281,8 @@ ENGINES_STATE: tuple[Fault, ...] = (
     Fault(
         name="the keys of a lease remain after the lease has ended",
         file="engines/leases.py",
-        before="self._keys.delete_keys(found.keys)",
-        after="pass",
+        before="yield from self._keys.delete_leased(lease)",
+        after="yield from ()",
         breaks="The lock of a crashed program is never released (F5).",
         caught_by="engines/tests/state/test_leases.py::test_the_expiry_of_a_lease_deletes_its_keys",
     ),

@@ -185,8 +185,10 @@ class SimulatedNode:
         chance = self.simulation.chance(f"slow store {self.node_id}/{self.starts}")
         if chance.random() < SLOW_STORES:
             # A turn takes no simulated time, so the node would never stop in the middle of a
-            # backlog. Without any time, it applies one group of entries per turn.
+            # backlog. Without any time, it applies one group of entries per turn, or
+            # deletes one key.
             loop.node.effects.applying_s_per_turn = 0.0
+            loop.node.effects.slice_keys = 1
         self._identity = replace(self._identity, has_log=True)
         self.loop = loop
         loop.begin()

@@ -51,7 +51,7 @@ class SingleNodes:
         (applied,) = self.store.apply([record])
         for change in self.store.take_lease_changes():
             self._count_down(change.lease, change.ttl_s)
-        if events := self.store.take_events():
+        if events := self.store.take_events()[0]:
             for node in self.nodes.values():
                 node.publish(list(events))
         return applied.replies[0] if applied.replies else None

@@ -14,6 +14,7 @@ from tempfile import TemporaryDirectory
 
 from metastore.engines.contract import RecoveredLog, SnapshotMeta, StorageDamaged
 from metastore.engines.rocksdb.generations import META, Generations, stored_generation
+from metastore.engines.rocksdb.loading import open_state
 from metastore.engines.rocksdb.log import RocksLog
 from metastore.engines.rocksdb.opening import open_database
 from metastore.engines.rocksdb.records import RocksRecords, family_names
@@ -75,9 +76,8 @@ def _read_state(driver: UnwrittenDriver) -> Held:
     if number is None:  # the first start was interrupted, and the next start begins again
         return Held(SnapshotMeta(), State(RocksRecords(driver, family_names(1))))
     meta = Generations(driver).meta()
-    names = family_names(number)
-    records = RocksRecords(driver, names, meta.live_keys)
-    return Held(meta.applied, State(records, driver.iterate(names.facts, b"", None)))
+    _, state = open_state(driver, family_names(number), meta.live_keys, may_write=False)
+    return Held(meta.applied, state)
 
 
 @contextmanager

@@ -2,7 +2,7 @@
 term, and only for a reason.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 import pytest
 
@@ -12,7 +12,6 @@ from metastore.node.raft.model import Role
 from metastore.node.services.leader_tasks import (
     COMPACT_SLICE_CHANGES,
     EXPIRATIONS_MAX,
-    EXPIRED_KEYS_MAX,
     IDLE_SLICES_MAX,
     LeaderTasks,
 )
@@ -50,13 +49,10 @@ class Store:
         self.alarms: list[int] = []
         self.slices: list[int] = []
         self.has_more = False
-        self.keys_of_each_lease = 1
+        self.is_busy = False
 
     def lease_renewed_at(self, lease: int) -> int:
         return lease * 10
-
-    def lease_keys(self, lease: int) -> Sequence[bytes]:
-        return [b"k"] * self.keys_of_each_lease
 
     def compact_step(self, changes_max: int) -> bool:
         self.slices.append(changes_max)
@@ -111,10 +107,10 @@ def bench() -> Bench:
 # --- leases
 
 
-def test_one_entry_expires_only_leases_with_a_limited_number_of_keys(bench: Bench) -> None:
-    bench.leases.due = [7, 8, 9]
-    bench.store.keys_of_each_lease = EXPIRED_KEYS_MAX // 2
-    assert bench.tick() == [(EXPIRE, 7, 70), (EXPIRE, 8, 80)]
+def test_no_lease_expires_in_the_middle_of_a_delete(bench: Bench) -> None:
+    bench.leases.due = [7]
+    bench.store.is_busy = True
+    assert bench.tick() == []
 
 
 def test_the_proposal_to_expire_a_lease_contains_its_last_renewal(

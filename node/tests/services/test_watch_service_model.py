@@ -13,6 +13,7 @@ from typing import Any, cast
 import pytest
 from watchers import PROGRESS_TICKS, Bench, commit, install
 
+from metastore.engines import mvcc
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.watches import watch_table
 from metastore.engines.watches.range_index import is_in_range
@@ -163,7 +164,7 @@ class World:
         chance = self.chance
         self.clients += 1
         start = chance.choice((0, chance.randint(1, self.model.revision + 5)))
-        flags = chance.choice((0, 1, 2, 4, 6)) | chance.choice((0, WatchFlag.FRAGMENT))
+        flags = chance.choice((0, 1, 2, 4, 6))
         key, range_end = chance.choice(RANGES)
         viewer = Viewer(b"%d" % self.clients, key, range_end, flags, start, 0)
         self.viewers.append(viewer)
@@ -225,21 +226,18 @@ class World:
             self.canceled += 1
             return
         events = decode_event_list(frame.events)
-        if events:
+        if frame.events:
             assert viewer.credit > 0
             viewer.credit -= 1
             self.events_seen += len(events)
-        if frame.is_fragment:
-            assert viewer.flags & WatchFlag.FRAGMENT
         whole = [*viewer.fragments, *events]
         expected: list[WatchEvent] = []
         for revision in range(viewer.next_revision, frame.revision + 1):
             expected += self.model.seen(revision, viewer)
-        if frame.is_fragment or (viewer.fragments and not events):
+        if frame.is_fragment or (viewer.fragments and not frame.events):
             next_ = max(viewer.next_revision, frame.revision + 1)
             parts = expected + self.model.seen(next_, viewer)
             assert same(whole, parts[: len(whole)])
-            assert len(whole) < len(parts)
             self.fragments_seen += frame.is_fragment
             viewer.fragments = whole
             return
@@ -278,7 +276,8 @@ def test_every_watch_receives_each_event_once_or_is_canceled_by_a_compaction(
 ) -> None:
     monkeypatch.setattr(watch_table, "FRAME_BYTES", 400)
     monkeypatch.setattr(watch_service, "FLUSH_EVENTS_MAX", 20)
-    monkeypatch.setattr(watch_service, "SLICE_EVENTS_MAX", 5)
+    monkeypatch.setattr(watch_service, "SLICE_EVENTS_MAX", (1, 2, 5, 5)[first_seed // 10])
+    monkeypatch.setattr(mvcc, "EVENTS_MAX", first_seed // 10)
     monkeypatch.setattr(watch_connections, "SEND_FRAMES_MAX", 6)
     worlds = [World(seed, tmp_path / str(seed)) for seed in range(first_seed, first_seed + 10)]
     for world in worlds:

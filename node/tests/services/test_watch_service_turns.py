@@ -4,15 +4,16 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 import pytest
-from watchers import PLENTY, Bench, commit, install
+from watchers import PLENTY, PROGRESS_TICKS, Bench, commit, install
 
-from metastore.engines.contract import Event
+from metastore.engines import mvcc
+from metastore.engines.contract import Event, LogRecord
 from metastore.engines.memory.store import MemoryStore
-from metastore.engines.records import MOD
+from metastore.engines.records import MOD, at_once
 from metastore.engines.watches import watch_table
 from metastore.node.services import watch_connections, watch_service
-from metastore.transport.protocol.schema import delete_range, put, txn
-from metastore.transport.protocol.watch_frames import WatchFlag, encode_event_list
+from metastore.transport.protocol.schema import delete_range, encode_batch, encode_request, put, txn
+from metastore.transport.protocol.watch_frames import encode_event_list
 
 ALL = (b"\0", b"\0")
 
@@ -29,14 +30,13 @@ def test_past_events_are_split_into_frames_of_about_the_size_limit(
 
 @pytest.mark.parametrize("start", [0, 2])
 @pytest.mark.parametrize("credit", [1, 2, PLENTY])
-def test_a_revision_above_the_size_limit_is_split_only_if_the_watch_accepts_fragments(
+def test_a_revision_above_the_size_limit_is_split_into_fragments(
     bench: Bench, monkeypatch: pytest.MonkeyPatch, start: int, credit: int
 ) -> None:
     monkeypatch.setattr(watch_table, "FRAME_BYTES", 1_000)
 
     def watch() -> None:
-        bench.watch(1, *ALL, start=start, flags=WatchFlag.FRAGMENT, credit=credit)
-        bench.watch(2, *ALL, start=start, client=b"B")
+        bench.watch(1, *ALL, start=start, credit=credit)
 
     if not start:
         watch()
@@ -47,42 +47,47 @@ def test_a_revision_above_the_size_limit_is_split_only_if_the_watch_accepts_frag
     for _ in range(6):
         bench.flush()
         bench.credit(1, credit)
-    in_fragments, whole = bench.take()[1:], bench.take(b"B")[1:]
-    for frames in (in_fragments, whole):
-        events = [event for frame in frames for event in frame[3]]
-        assert [event.partition("@")[2] for event in events] == list("2333334")
+    in_fragments = bench.take()[1:]
+    events = [event for frame in in_fragments for event in frame[3]]
+    assert [event.partition("@")[2] for event in events] == list("2333334")
     of_large = [f for f in in_fragments if any(event.endswith("@3") for event in f[3])]
     assert [frame[0] for frame in of_large] == ["fragment", "fragment", "events"]
     assert [frame[2] for frame in of_large[:2]] == [2, 2]  # revision 3 is not complete yet
-    of_large = [f for f in whole if any(event.endswith("@3") for event in f[3])]
-    assert [(frame[0], len(frame[3])) for frame in of_large] == [("events", 5)]
 
 
-def test_a_revision_too_large_for_a_frame_cancels_a_watch_without_fragments(
+def test_a_large_delete_is_sent_in_slices_and_does_not_delay_watches_of_other_keys(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(watch_table, "FRAME_BYTES", 1_000)
-    monkeypatch.setattr(watch_table, "REVISION_BYTES_MAX", 1_200)
-    bench.watch(1, *ALL)
-    bench.watch(2, *ALL, flags=WatchFlag.FRAGMENT)
-    bench.watch(3, *ALL, start=1, client=b"B", credit=0)
-    bench.commit(put(b"a", b"1"), txn([], [put(bytes([98 + n]), bytes(300)) for n in range(5)]))
-    frames = bench.take()
-    assert [f[0] for f in frames if f[1] == 1] == ["watched", "events", "canceled"]
-    assert (
-        frames[-1] == ("canceled", 1, 0, watch_connections.TOO_LARGE)
-        or (
-            "canceled",
-            1,
-            0,
-            watch_connections.TOO_LARGE,
-        )
-        in frames
-    )
-    assert [f[0] for f in frames if f[1] == 2] == ["watched", "events", *["fragment"] * 2, "events"]
-    bench.credit(3, 5, client=b"B")
+    monkeypatch.setattr(mvcc, "EVENTS_MAX", 2)
+    monkeypatch.setattr(watch_service, "SLICE_EVENTS_MAX", 2)
+    bench.commit(*(put(b"k%d" % n, b"") for n in range(5)))
+    bench.watch(1, b"k", b"l")
+    bench.watch(2, b"k1", client=b"B")
+    bench.watch(3, b"z", client=b"C")
+    bench.commit(txn([], [put(b"z", b"1"), delete_range(b"k", b"l")]))
+    assert bench.take(b"C")[1:] == [("events", 3, 7, ["z=1@7"])]
     bench.flush()
-    assert [f[0] for f in bench.take(b"B")] == ["watched", "events", "canceled"]
+    assert bench.take()[1:] == [
+        ("fragment", 1, 6, ["k0 gone@7"]),
+        ("fragment", 1, 6, ["k1 gone@7", "k2 gone@7"]),
+        ("events", 1, 7, ["k3 gone@7", "k4 gone@7"]),
+    ]
+    assert bench.take(b"B")[1:] == [("fragment", 2, 6, ["k1 gone@7"]), ("events", 2, 7, [])]
+
+
+def test_the_first_watch_gets_all_events_of_a_delete_in_whose_middle_it_began(bench: Bench) -> None:
+    bench.commit(*(put(b"k%d" % n, b"") for n in range(3)))
+    data = encode_batch([encode_request([delete_range(*ALL)])])
+    slices = bench.store.apply_in_slices([LogRecord(1, 4, 0, data)], 1)
+    next(slices)
+    bench.watch(1, *ALL)
+    next(slices)
+    bench.flush()
+    bench.tick(2 * PROGRESS_TICKS)
+    assert set(bench.take()) == {("watched", 1, 4), ("progress", 1, 4)}
+    at_once(slices)
+    bench.flush()
+    assert bench.take() == [("events", 1, 5, ["k0 gone@5", "k1 gone@5", "k2 gone@5"])]
 
 
 def test_past_events_are_sent_in_limited_turns_that_all_watches_share(
@@ -96,8 +101,8 @@ def test_past_events_are_sent_in_limited_turns_that_all_watches_share(
     looked_at: list[int] = []
     history = bench.store.history
 
-    def counted(first: int, last: int) -> Iterator[Event]:
-        for event in history(first, last):
+    def counted(first: int, last: int, skipped: int) -> Iterator[Event]:
+        for event in history(first, last, skipped):
             looked_at.append(event[0][MOD])
             yield event
 
@@ -121,15 +126,15 @@ def test_watches_of_the_same_range_share_one_read_of_the_history_and_one_encodin
 ) -> None:
     encoded: list[int] = []
     looks: list[int] = []
-    history: Callable[[int, int], Iterator[Event]] = bench.store.history
+    history: Callable[[int, int, int], Iterator[Event]] = bench.store.history
 
     def encode(events: Sequence[Event]) -> bytes:
         encoded.append(len(events))
         return encode_event_list(events)
 
-    def look(first: int, last: int) -> Iterator[Event]:
+    def look(first: int, last: int, skipped: int) -> Iterator[Event]:
         looks.append(first)
-        return history(first, last)
+        return history(first, last, skipped)
 
     monkeypatch.setattr(watch_connections, "encode_event_list", encode)
     monkeypatch.setattr(bench.store, "history", look)

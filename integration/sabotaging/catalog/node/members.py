@@ -257,11 +257,11 @@ MEMBERS: tuple[Fault, ...] = (
     Fault(
         name="a new leader checks the size of a write against an old state",
         file="node/requests/write_requests.py",
-        before="elif self._unchecked or self._store.applied.term != self._raft.term:",
+        before="elif self._unchecked or self._checked_weight >= 1.0 or self._is_new_leader:",
         after="elif False:",
-        breaks="A delete of a million keys enters the log and blocks every node.",
+        breaks="A write that reads a million keys enters the log and blocks every node.",
         caught_by=(
-            "node/tests/serving/test_large_writes.py::"
+            "node/tests/serving/test_writes_that_read.py::"
             "test_a_new_leader_checks_writes_only_after_it_has_applied_all_older_entries"
         ),
     ),

@@ -1,0 +1,107 @@
+"""A node continues its work in the cluster between the slices of a delete."""
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+from leader_messages import append, normal
+from runtime import ELECTION_TICKS, Runtime, ask, get, put, results
+
+from metastore.node.raft.messages import AppendEntriesReply, Heartbeat, HeartbeatReply
+from metastore.node.raft.model import Role
+from metastore.node.runtime.loop import NodeLoop
+from metastore.node.storage.snapshots import Received, Saved
+from metastore.transport.protocol import schema
+from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.schema import Op
+
+KEYS = 3 * ELECTION_TICKS
+FILL = schema.encode_request([schema.put(b"k%d" % number, b"") for number in range(KEYS)])
+DELETE = schema.encode_request([schema.delete_range(b"k", b"l")])
+GRANT = schema.encode_request([(int(Op.LEASE_GRANT), 7, 10)])
+
+
+def one_key_per_turn(node: Runtime) -> Runtime:
+    node.effects.slice_keys, node.effects.applying_s_per_turn = 1, 0.0
+    return node
+
+
+@pytest.fixture
+def deleting(leader: Runtime) -> Runtime:
+    """A leader with the lease 7 that has deleted the first key for request 1."""
+    node = one_key_per_turn(leader)
+    ask(node, 0, GRANT)
+    ask(node, 0, FILL)
+    node.settle()
+    node.acknowledge()
+    node.answers()
+    ask(node, 1, DELETE)
+    node.settle()
+    last, term = node.core.last_index, node.core.term
+    node.core.step(AppendEntriesReply(sender=2, to=1, term=term, index=last))
+    node.effects.carry_out_some()
+    assert node.store.is_busy
+    return node
+
+
+def test_a_leader_sends_heartbeats_during_a_delete_and_replies_at_its_end(
+    deleting: Runtime,
+) -> None:
+    node = deleting
+    while node.store.is_busy:
+        assert node.answers() == []
+        node.core.tick()
+        node.effects.carry_out_some()
+        assert Heartbeat in map(type, node.sent())
+        node.core.step(HeartbeatReply(sender=2, to=1, term=node.core.term))
+    assert (results(node), node.store.key_count, node.core.role) == ([1], 0, Role.LEADER)
+
+
+def test_a_follower_replies_to_heartbeats_during_a_delete(
+    make_runtime: Callable[..., Runtime],
+) -> None:
+    node = one_key_per_turn(make_runtime((1, 2, 3)))
+    node.step(append([normal(2, FILL), normal(3, DELETE)], commit=2))
+    node.settle()
+    node.sent()
+    for _ in range(KEYS + 1):
+        assert node.store.key_count == KEYS
+        node.core.tick()
+        node.core.step(Heartbeat(sender=2, to=1, term=2, commit_index=3))
+        node.effects.carry_out_some()
+        assert list(map(type, node.sent())) == [HeartbeatReply]
+    assert (node.store.key_count, node.core.term) == (0, 2)
+
+
+def test_reads_and_backups_wait_for_the_end_of_a_delete(deleting: Runtime) -> None:
+    node = deleting
+    ask(node, 2, get(), ReadLevel.LOCAL)
+    ask(node, 3, put(1))
+    node.reads.serve()
+    assert (node.snapshots.save_now(), node.answers()) == (None, [])
+    node.turn()
+    assert results(node) == [1, 2]
+    assert node.inbox.get(timeout=30) == Saved(None)
+    assert node.store.latest_snapshot() == node.store.applied
+
+
+def test_leases_lose_no_time_during_a_delete(deleting: Runtime) -> None:
+    node: Any = deleting
+    node.environment.now_s += 60
+    node.turn()
+    node.environment.now_s += 9
+    assert node.leases.expired(9) == []
+    node.environment.now_s += 1
+    assert node.leases.expired(9) == [7]
+
+
+@pytest.mark.parametrize("kind", ["saved", "received"])
+def test_a_report_about_a_snapshot_does_not_finish_a_delete_in_one_step(
+    deleting: Runtime, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, kind: str
+) -> None:
+    monkeypatch.setattr(deleting.snapshots, "to_message", lambda received: object())
+    report = Saved(None) if kind == "saved" else Received(2, {}, tmp_path)
+    loop = NodeLoop(deleting)
+    loop._on_item(report)
+    assert (deleting.store.is_busy, loop._postponed) == (True, [report])
