@@ -6,6 +6,7 @@ and proposes a log entry when a lease has expired.
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from heapq import heappop, heappush
 from struct import Struct
 from struct import error as StructError
 from typing import Protocol
@@ -28,6 +29,7 @@ LEASE_TTL_MIN_S = 2
 LEASE_TTL_MAX_S = 9_000_000_000  # the maximum of etcd
 LEASES_MAX = 500_000  # about 200 MB
 SHARED_LEASES_EXTRA = 50_000  # so that keys with a TTL cannot use up the leases of locks
+EMPTIED_AT_ONCE = 2_000  # leases; part of the rules of the replicated state
 CHOSEN_LEASE_MIN = 1 << 53  # ids that the store chooses are at least this large, as in etcd
 
 LEASE_FACT = b"lease/"
@@ -63,6 +65,11 @@ class Lease:
         self.moment = 0
 
     @property
+    def is_emptied(self) -> bool:
+        """Whether this lease belonged to a key with a TTL that was replaced or deleted."""
+        return self.is_own and not self.keys
+
+    @property
     def to_live_s(self) -> int:
         return self.remaining_s or self.ttl_s
 
@@ -80,7 +87,7 @@ class Leases:
         # lease clock of the node takes these changes.
         self._changes: dict[int, int] = {}
         self.changed_facts: dict[bytes, bytes | None] | None = None  # None if not collected
-        self.emptied: list[int] = []  # leases that have lost their last key in the current entry
+        self.emptied: list[int] = []  # a heap that includes all own leases without a key
 
     def __len__(self) -> int:
         return len(self._leases)
@@ -113,12 +120,12 @@ class Leases:
             self.changed_facts[leased_fact(lease, key)] = b""
 
     def detach(self, lease: int, key: bytes) -> None:
-        keys = self._to_change(lease).keys
-        place, is_there = _find(keys, key)
+        changed = self._to_change(lease)
+        place, is_there = _find(changed.keys, key)
         if is_there:
-            del keys[place]
-        if not keys:
-            self.emptied.append(lease)
+            del changed.keys[place]
+        if changed.is_emptied:
+            heappush(self.emptied, lease)
         if self.changed_facts is not None:
             self.changed_facts[leased_fact(lease, key)] = None
 
@@ -128,8 +135,8 @@ class Leases:
         first, end = bisect_left(kept, keys[0]), bisect_right(kept, keys[-1])
         gone = set(keys)
         kept[first:end] = [key for key in kept[first:end] if key not in gone]
-        if not kept:
-            self.emptied.append(lease)
+        if self._leases[lease].is_emptied:
+            heappush(self.emptied, lease)
         if self.changed_facts is not None:
             name = LEASED_FACT + _ID.pack(lease)
             self.changed_facts.update((name + key, None) for key in keys)
@@ -144,14 +151,18 @@ class Leases:
         self.add(lease, max(ttl_s, LEASE_TTL_MIN_S), is_own=True)
         return lease
 
-    def remove_emptied(self) -> None:
-        """Removes the leases of keys with a TTL that were replaced or deleted. Otherwise, a key
-        that is put often would use up all leases. Must be called at the end of each entry."""
-        for lease in self.emptied:
-            found = self._leases.get(lease)
-            if found is not None and found.is_own and not found.keys:
+    def remove_emptied(self, entry_bytes: int) -> None:
+        """Removes emptied leases, those with the lowest ids first. Otherwise, a key that is put
+        often would use up all leases. Must be called at the end of each entry.
+
+        The limit is higher than the number of puts in the entry. Only a large delete leaves leases
+        for later entries, because removing all of them would block the node."""
+        left = EMPTIED_AT_ONCE + entry_bytes // 8
+        while self.emptied and left:
+            lease = heappop(self.emptied)
+            if (found := self._leases.get(lease)) is not None and found.is_emptied:
                 self.remove(lease)
-        self.emptied.clear()
+                left -= 1
 
     def unused_id(self, first: int, second: int) -> int:
         """Returns an id that depends only on the two numbers and on the table."""
@@ -243,6 +254,7 @@ class Leases:
         except (KeyError, StructError):
             raise StorageDamaged(f"a fact that is no lease: {name!r}") from None
         self._changes = {lease: kept.to_live_s for lease, kept in sorted(self._leases.items())}
+        self.emptied = [lease for lease in self._changes if self._leases[lease].is_emptied]
 
     def _note(self, lease: int, kept: Lease | None) -> None:
         self._changes.pop(lease, None)  # the new change must be the last one in the dict

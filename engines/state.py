@@ -131,20 +131,19 @@ class State:
             # An error reply would be wrong: replicas with the release that wrote the entry can
             # decode and apply it.
             raise EntryUnreadable(entry, error) from None
-        if internal is not None:
-            # If the terms differ, the leader that created the operations was deposed in between.
-            # Such a leader must not let leases expire.
-            if internal[0] == entry.term:
-                for operation in internal[1]:
-                    work = self._internal_table[operation[0]](operation)
-                    if type(work) is GeneratorType:
-                        yield from work
+        # If the terms differ, the leader that created the operations was deposed in between. Such a
+        # leader must not let leases expire.
+        if internal is not None and internal[0] == entry.term:
+            for operation in internal[1]:
+                work = self._internal_table[operation[0]](operation)
+                if type(work) is GeneratorType:
+                    yield from work
         replies = []
         for operations in requests:
             reply = yield from self._answer(operations)
             replies.append(reply)
         if self.leases.emptied:
-            self.leases.remove_emptied()
+            self.leases.remove_emptied(len(entry.data))
         return replies
 
     def read(self, request: bytes) -> bytes:

@@ -43,6 +43,8 @@ class Staleness:
         return BEHIND if self._core.hears_leader else NO_LEADER
 
     def on_tick(self) -> None:
+        if self._store.is_busy and self._core.hears_leader:
+            return  # all other nodes carry out the same delete
         self._tick += 1
         if self._unapplied:
             self._take_applied()

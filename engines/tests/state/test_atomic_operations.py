@@ -147,3 +147,19 @@ def test_cursors_never_change_the_result_of_a_claim(
         data = schema.encode_batch([schema.encode_request([chance.choice(choices)])])
         restarted.state.keys.cursors.clear()
         assert store.apply([LogRecord(1, index, 0, data)])[0].replies == restarted.apply(data)
+
+
+def test_the_leases_of_many_deleted_keys_with_a_ttl_end_over_several_entries(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(leases, "EMPTIED_AT_ONCE", 5)
+    machine, restarted = Machine(), Machine()
+    for one in (machine, restarted):
+        one.run(*(ops.put(f"k{number}", "", ttl_s=60) for number in range(20)))
+        one.run(ops.delete("k", prefix=True))
+    restarted.reload()
+    for _ in range(3):
+        assert restarted.state.leases.ids() == machine.state.leases.ids() != []
+        for one in (machine, restarted):
+            one.apply(b"")
+    assert len(restarted.state.leases) == len(machine.state.leases) == 0

@@ -92,8 +92,8 @@ ENGINES_STATE: tuple[Fault, ...] = (
     Fault(
         name="RocksDB: a start keeps the slices of an interrupted delete",
         file="engines/rocksdb/loading.py",
-        before="enumerate(records.undo_after(int(revision)), 1)",
-        after="enumerate((), 1)",
+        before="for count, versions in enumerate(records.undo_after(int(revision)), 1):",
+        after="for count, versions in ():",
         breaks="The node has a part of a delete, and its reply and history differ from the others.",
         caught_by=(
             "engines/tests/contract/test_contract_slices.py::"

@@ -96,6 +96,13 @@ def test_leases_lose_no_time_during_a_delete(deleting: Runtime) -> None:
     assert node.leases.expired(9) == [7]
 
 
+def test_a_node_does_not_end_its_watches_because_a_delete_takes_long(deleting: Runtime) -> None:
+    deleting.staleness._has_watches = lambda: True
+    for _ in range(10 * ELECTION_TICKS):
+        deleting.staleness.on_tick()
+    assert not deleting.staleness.reason
+
+
 @pytest.mark.parametrize("kind", ["saved", "received"])
 def test_a_report_about_a_snapshot_does_not_finish_a_delete_in_one_step(
     deleting: Runtime, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, kind: str

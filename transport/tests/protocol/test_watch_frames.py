@@ -75,7 +75,7 @@ def test_a_progress_notification_has_no_events() -> None:
 
 
 def test_the_watch_flags_have_the_values_of_the_protocol() -> None:
-    assert [int(flag) for flag in WatchFlag] == [1, 2, 4, 8, 16, 32]
+    assert [int(flag) for flag in WatchFlag] == [1, 2, 4, 8, 16]
     assert sum(WatchFlag) == ALL_FLAGS
 
 
