@@ -250,8 +250,8 @@ ENGINES_STATE: tuple[Fault, ...] = (
     Fault(
         name="the expiry of a lease is applied although its leader was deposed",
         file="engines/state.py",
-        before="if internal[0] == entry.term:",
-        after="if True:",
+        before="if internal is not None and internal[0] == entry.term:",
+        after="if internal is not None:",
         breaks="A lease that was renewed at the new leader can end (F3).",
         caught_by="engines/tests/state/test_leases.py::"
         "test_a_deposed_leader_cannot_let_a_lease_expire",
@@ -364,7 +364,7 @@ ENGINES_STATE: tuple[Fault, ...] = (
     Fault(
         name="synced watches do not catch up after a gap in the published events",
         file="engines/watches/watch_table.py",
-        before="self._fall_behind(revision)",
+        before="self._fall_behind(self._watched_ranges, revision)",
         breaks="After the installation of a snapshot, watches miss the changes in between (F6).",
         caught_by=(
             "engines/tests/reading/test_watch_table.py::"

@@ -110,7 +110,7 @@ CONNECTIONS: tuple[Fault, ...] = (
     Fault(
         name="a watch does not drop events that it has already delivered",
         file="client/watches/watch_state.py",
-        before="if events[0][0][MOD] < self.next_revision:",
+        before="if events and events[0][0][MOD] < self.next_revision:",
         after="if False:",
         breaks="After a move to another node, a program gets the same change twice (F6).",
         caught_by=WATCH_REVISIONS + "test_a_watch_does_not_deliver_an_event_twice",

@@ -206,8 +206,8 @@ NODE: tuple[Fault, ...] = (
     Fault(
         name="a new leader expires leases before it has applied all earlier entries",
         file="node/services/leader_proposals.py",
-        before="if core.role is not Role.LEADER or applied.term != core.term:",
-        after="if core.role is not Role.LEADER:",
+        before="if core.role is not Role.LEADER or applied.term != core.term or self._store.is_busy:",
+        after="if core.role is not Role.LEADER or self._store.is_busy:",
         breaks="A lease expires although the old leader had confirmed its renewal (F3).",
         caught_by=(
             "node/tests/services/test_leader_tasks.py::"
