@@ -5,7 +5,7 @@
     results, ops   the results of calls, and the operations of transactions; also member_results.py
     keys, members  key ranges and member definitions; comparisons.py builds conditions
     target         selects the cluster from arguments or variables; arguments.py checks arguments
-    process_bound  objects that must not be used after a fork
+    process_bound  objects that belong to one process, and what a fork does to them
     futures        pipelines: many requests in flight
     recipes/       leases, locks and elections; watches/ contains the watches
     replicas/      replicated state machines

@@ -34,7 +34,7 @@ from metastore.client.results import (
     TxnResult,
     decode_only,
 )
-from metastore.client.watches.watch import Event, Watch, make_stream, open_watch
+from metastore.client.watches.watch import Event, Feed, Watch, make_stream, open_watch
 from metastore.transport.protocol.schema import Operation
 
 T = TypeVar("T")
@@ -275,6 +275,9 @@ class BlockingSteps:
     async def sleep(self, seconds: float) -> None:
         driver = self._client._driver
         driver.wait(lambda: False, driver.now() + seconds)
+
+    async def feed(self, key: bytes, range_end: bytes, start_revision: int) -> Feed:
+        return Feed(self._client.watch(key, range_end, start_revision=start_revision))
 
     async def receive(self) -> None:
         self._client._driver.pump()

@@ -17,7 +17,7 @@
     ├── ProgrammingError       the program is wrong: correct the program, a retry cannot help
     │   ├── InvalidRequest     an argument is wrong, and the message names it
     │   │   └── AnswerTooLarge the result does not fit into one message: set a limit, or use scan
-    │   └── ClientMisused      a client used after a fork or in a signal handler, or an unheld lock
+    │   └── ClientMisused      a client used in a signal handler, or an unheld lock
     │       └── ClientClosed   a client used after close(): create a new one
     ├── Rejected               a state machine refused a command: this is the result of the command
     ├── MachineStopped         a replica of a state machine cannot go on: the message has the remedy
@@ -250,9 +250,9 @@ class AnswerTooLarge(InvalidRequest):
 
 
 class ClientMisused(ProgrammingError):
-    """The program used the client in a forked process, or in a signal handler that interrupted the
-    client. Or the program released a lock that it does not hold, used the same lease for two locks
-    with the same name, or used a pipeline after its `with` block."""
+    """The program used the client in a signal handler that interrupted the client, or a pipeline or
+    a lease of the parent in a forked process. Or the program released a lock that it does not hold,
+    used the same lease for two locks with the same name, or used a closed pipeline or mirror."""
 
 
 class ClientClosed(ClientMisused):

@@ -3,6 +3,8 @@
 `Client.pipeline()` creates a Pipeline. This module uses the sockets only through the driver.
 """
 
+import os
+import threading
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -22,7 +24,7 @@ from metastore.client.errors import (
     RequestsFailed,
     Unavailable,
 )
-from metastore.client.process_bound import ProcessBound
+from metastore.client.process_bound import ProcessBound, check_process
 from metastore.client.results import (
     BatchResult,
     DeleteResult,
@@ -47,17 +49,21 @@ MakeCall = Callable[[Sequence[schema.Operation], ReadLevel], PendingRequest]
 
 
 class Future(ProcessBound, Generic[Value]):
-    """The result of a request in flight."""
+    """The result of a request in flight. Any thread can use it. In a forked process, a future
+    raises ClientMisused unless it had ended before the fork."""
 
-    __slots__ = ("_call", "_decode", "_driver")
+    __slots__ = ("_call", "_decode", "_driver", "_process_id")
 
     def __init__(self, driver: Driver, call: PendingRequest, decode: "Decoder[Value]") -> None:
         self._driver = driver
         self._call = call
         self._decode = decode
+        self._process_id = os.getpid()
 
     def is_done(self) -> bool:
         """Returns whether the request has ended. This method does not receive replies."""
+        if not self._call.is_done:
+            check_process(self._process_id)
         return self._call.is_done
 
     def result(self, timeout_s: float | None = None) -> Value:
@@ -67,7 +73,7 @@ class Future(ProcessBound, Generic[Value]):
         stays in flight. If `timeout_s` is None, only the time limit of the request applies.
         """
         call = self._call
-        if not call.is_done:
+        if not self.is_done():
             if timeout_s is None:
                 self._driver.wait_for_end(call)
             elif not self._driver.wait(lambda: call.is_done, self._driver.now() + timeout_s):
@@ -76,6 +82,7 @@ class Future(ProcessBound, Generic[Value]):
 
     def exception(self) -> MetastoreError | None:
         """Waits for the end of the request. Returns its error, or None if the request succeeded."""
+        self.is_done()  # raises in a forked process; this is no error of the request
         try:
             self.result()
         except MetastoreError as error:
@@ -98,7 +105,9 @@ class Pipeline(ProcessBound):
     The cluster applies the writes of one pipeline in order as long as the leader stays the same
     and is not overloaded. After a redirect or a temporary refusal, the client sends a request
     again, behind later ones. A read can miss a write before it until the result of this write has
-    arrived. Only one thread at a time can use a pipeline.
+    arrived.
+
+    Any number of threads can share a pipeline. In a forked process, it raises ClientMisused.
     """
 
     def __init__(self, driver: Driver, make_call: MakeCall, window: int) -> None:
@@ -107,6 +116,8 @@ class Pipeline(ProcessBound):
         self._driver = driver
         self._make_call = make_call
         self._window = window
+        self._process_id = os.getpid()
+        self._lock = threading.RLock()
         self._under_way: deque[PipelinedFuture[Any]] = deque()
         self._size_bytes = 0  # of the requests in `_under_way`
         self._held_count = 0  # requests that were added since the last `send`
@@ -167,8 +178,9 @@ class Pipeline(ProcessBound):
         program has not received yet."""
         with suppress(ClientClosed):  # `close` has ended the requests
             self.send()
-        self._wait_below(1)
-        failed, self._failed = self._failed, []
+        with self._lock:
+            self._wait_below(1)
+            failed, self._failed = self._failed, []
         failures = [future.failure() for future in failed if not future.is_failure_received]
         if found := [failure for failure in failures if failure is not None]:
             raise RequestsFailed(f"{len(found)} of {self._added_count} requests failed", found)
@@ -176,6 +188,7 @@ class Pipeline(ProcessBound):
     def send(self) -> None:
         """Sends all added requests now instead of a few milliseconds later. Does not wait for
         replies."""
+        check_process(self._process_id)
         self._held_count = 0
         self._driver.push()
 
@@ -189,7 +202,9 @@ class Pipeline(ProcessBound):
             return
         error = Unavailable("not sent, because the block of the pipeline has failed")
         with suppress(ClientMisused):  # for example, the client was closed in the block
-            self._driver.withdraw([future.call for future in self._under_way], error)
+            check_process(self._process_id)
+            with self._lock:
+                self._driver.withdraw([future.call for future in self._under_way], error)
 
     def _add(
         self,
@@ -197,9 +212,13 @@ class Pipeline(ProcessBound):
         decode: "Decoder[Value]",
         level: ReadLevel = ReadLevel.LINEARIZABLE,
     ) -> "Future[Value]":
+        check_process(self._process_id)
+        with self._lock:  # the time limit starts afterwards, because another thread may wait here
+            return self._add_call(self._make_call(operations, level), decode)
+
+    def _add_call(self, call: PendingRequest, decode: "Decoder[Value]") -> "Future[Value]":
         if self._has_block_ended:
             raise ClientMisused("the `with` block of this pipeline has ended; make a new pipeline")
-        call = self._make_call(operations, level)
         size = len(call.plain_request)
         if len(self._under_way) >= self._window or self._size_bytes + size > PIPELINE_BYTES_MAX:
             self._wait_for_room(call)
@@ -247,12 +266,12 @@ class Pipeline(ProcessBound):
             )
 
         def is_below() -> bool:
-            while self._under_way and self._under_way[0].is_done():
+            while self._under_way and self._under_way[0].call.is_done:
                 self._note_end(self._under_way.popleft())
             if not has_room():
                 futures, self._under_way = self._under_way, deque()
                 for future in futures:
-                    if future.is_done():
+                    if future.call.is_done:
                         self._note_end(future)
                     else:
                         self._under_way.append(future)
@@ -289,7 +308,7 @@ class PipelinedFuture(Future[Value]):
         self.is_failure_received = False  # whether `result` has raised the error
 
     def result(self, timeout_s: float | None = None) -> Value:
-        if not (self._call.is_done or self._call.is_sent):
+        if not (self.is_done() or self._call.is_sent):
             with suppress(ClientClosed):  # the error of the call says whether it may have happened
                 self._driver.push()  # now, because another thread may be driving
         try:

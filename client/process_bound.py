@@ -1,18 +1,56 @@
-"""Objects that work only in the process that made them.
+"""Objects that belong to one process: they cannot be pickled, and a fork does not share them.
 
-The base of clients, leases, locks, elections, watches and futures.
+ProcessBound is the base of clients, leases, locks, elections, watches and futures.
 """
 
 import os
+import threading
+from abc import ABC, abstractmethod
 from typing import NoReturn, SupportsIndex
 
 from metastore.client.errors import ClientMisused
+
+# By process id, because a thread of the parent may have held its lock during the fork.
+_restart_locks: dict[int, "threading.RLock"] = {}
+_inherited: list[object] = []
 
 
 def check_process(process_id: int) -> None:
     """Raises ClientMisused in a process that was forked from the one with this id."""
     if os.getpid() != process_id:
-        raise ClientMisused("this client was made before a fork; make a new one in the child")
+        raise ClientMisused(
+            "this object was made before a fork and belongs to the parent process; "
+            "get a new one from the client"
+        )
+
+
+def abandon(*objects: object) -> None:
+    """Keeps objects of the parent process in memory, so that their finalizers do not run here."""
+    _inherited.extend(objects)
+
+
+class ForkAware(ABC):
+    """An object that starts again at its first use in a forked process.
+
+    The object compares process ids, because some servers fork without calling the hooks of
+    `os.register_at_fork`. A child that never uses the object then has no costs either.
+    """
+
+    def __init__(self) -> None:
+        self._process_id = os.getpid()
+
+    @abstractmethod
+    def _restart(self) -> None:
+        """Replaces the locks, threads and connections of the parent process without using them. The
+        fork may have stopped other threads in the middle of any method."""
+
+    def _follow_fork(self) -> None:
+        """Calls `_restart` once in each new process. Must precede every use of the object."""
+        if (process_id := os.getpid()) != self._process_id:
+            with _restart_locks.setdefault(process_id, threading.RLock()):
+                if process_id != self._process_id:
+                    self._restart()
+                    self._process_id = process_id
 
 
 class ProcessBound:

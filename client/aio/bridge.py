@@ -5,6 +5,7 @@ results of a turn. If a coroutine is cancelled, the loop and the thread drop its
 """
 
 import asyncio
+import os
 import sys
 import warnings
 import weakref
@@ -20,6 +21,7 @@ from metastore.client.connections import error_mapping
 from metastore.client.connections.driver import Driver, Predicate
 from metastore.client.connections.pending_request import PendingRequest
 from metastore.client.errors import ClientClosed, ClientMisused, MetastoreError, Unavailable
+from metastore.client.process_bound import ForkAware, abandon
 from metastore.client.watches.watch_state import Batch, WatchState
 
 Value = TypeVar("Value")
@@ -27,12 +29,17 @@ Waiting: TypeAlias = "asyncio.Future[None]"
 Follower: TypeAlias = Callable[[Sequence[Batch], MetastoreError | None], None]
 
 
-class Bridge:
+class Bridge(ForkAware):
     """Serves one event loop at a time. After this loop is closed, another loop can use the
-    bridge."""
+    bridge. So can the loop of a forked process."""
 
     def __init__(self, driver: Driver) -> None:
+        super().__init__()
         self._driver = driver
+        self._is_closed = False
+        self._start()
+
+    def _start(self) -> None:
         self._driving: DriverThread | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         # The futures that the loop waits for, each with its call if it has one.
@@ -43,11 +50,15 @@ class Bridge:
         self._followers: dict[WatchState, Follower] = {}
         self._watches_count = 0  # watches that later calls must not overtake
         self._ended: Waiting | None = None
-        self._is_closed = False
         self._failure = ""  # why the thread failed, or ""
         # Filled by the thread.
         self._answers: deque[Order] = deque()
         self._is_wake_up_due = False
+
+    def _restart(self) -> None:
+        # The futures refer to tasks of the parent, whose `finally` blocks must not run here.
+        abandon(self._driving, self._loop, self._pending, self._turns)
+        self._start()
 
     async def perform(self, call: PendingRequest) -> PendingRequest:
         """Sends the call and returns it when it has ended. If the caller is cancelled before the
@@ -156,6 +167,7 @@ class Bridge:
             self._driving.give_back(counts)
 
     def close_stream(self, *streams: WatchState) -> None:
+        self._follow_fork()
         for stream in streams:
             self._followers.pop(stream, None)
         if self._driving is not None and not self._is_over:
@@ -170,14 +182,10 @@ class Bridge:
         self._thread().ask_progress(*streams)
 
     async def close(self) -> None:
-        """Ends all running calls with an error. Returns when the sockets are closed. Does nothing
-        after a fork, because only the parent process can close the client."""
+        """Ends all running calls with an error. Returns when the sockets are closed."""
+        self._follow_fork()
         if self._is_over:
             return
-        try:
-            self._driver.check_process()
-        except ClientMisused:
-            return  # this process has no thread that could end
         if self._driving is None:
             self._is_closed = True
             self._driver.close()
@@ -190,6 +198,8 @@ class Bridge:
 
     def __del__(self) -> None:
         """Ends the thread of a client that the program dropped without close()."""
+        if os.getpid() != self._process_id:
+            return
         if self._driving is None or self._is_over or sys.is_finalizing():
             return  # the driver closes its connections in its own __del__
         self._is_closed = True  # a lock that was dropped with the client can still make a call
@@ -203,9 +213,8 @@ class Bridge:
 
     def _thread(self) -> DriverThread:
         """Returns the thread, and starts it if necessary. Raises ClientMisused if the client is
-        closed, was forked or belongs to another loop. Raises Unavailable if the thread has
-        failed."""
-        self._driver.check_process()
+        closed or belongs to another loop. Raises Unavailable if the thread has failed."""
+        self._follow_fork()
         if self._is_closed:
             raise ClientClosed("the client is closed; make a new one")
         if self._failure:

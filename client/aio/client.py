@@ -53,7 +53,7 @@ from metastore.client.results import (
     decode_only,
 )
 from metastore.client.target import find_target
-from metastore.client.watches.watch import make_stream
+from metastore.client.watches.watch import Feed, make_stream
 from metastore.transport import clock
 from metastore.transport.protocol.envelope import MemberAddresses, ReadLevel
 from metastore.transport.protocol.schema import Operation
@@ -392,6 +392,9 @@ class AsyncSteps:
 
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
+
+    async def feed(self, key: bytes, range_end: bytes, start_revision: int) -> Feed:
+        return Feed(await self.watch(key, range_end, start_revision).__aenter__())
 
     async def receive(self) -> None:
         await asyncio.sleep(0)  # the thread of the client receives them

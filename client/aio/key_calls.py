@@ -6,9 +6,10 @@ mean is written in metastore/client/calls/key_calls.py.
 
 from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, Sequence
+from functools import partial
 
 from metastore.client import ops
-from metastore.client.arguments import check_number, check_operations
+from metastore.client.arguments import check_number, check_operations, check_timeout
 from metastore.client.calls.paging import scan_pages
 from metastore.client.comparisons import Comparison
 from metastore.client.connections.pending_request import to_level
@@ -137,15 +138,16 @@ class KeyCalls(ABC):
         revision: int = 0,
         keys_only: bool = False,
         level: str = "linearizable",
+        timeout_s: float | None = None,
     ) -> AsyncGenerator[KeyValue, None]:
         """Yields the keys of [key, range_end), or with `prefix` all keys that start with `key`, in
         order. See metastore.Client.scan."""
         start, end = key_range(key, range_end, prefix=prefix)
         check_number("revision", revision)
         to_level(level)
-        pages = scan_pages(
-            self.range, start, end, revision=revision, keys_only=keys_only, level=level
-        )
+        check_timeout(timeout_s)
+        read = partial(self.range, timeout_s=timeout_s)
+        pages = scan_pages(read, start, end, revision=revision, keys_only=keys_only, level=level)
         return _each(pages)
 
     async def delete(

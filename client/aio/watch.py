@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import AsyncGenerator
 
 from metastore.client.aio.bridge import Bridge, Waiting
-from metastore.client.connections.driver import FOREVER_S
+from metastore.client.connections.driver import FOREVER_S, Predicate
 from metastore.client.errors import ClientMisused, Unavailable
 from metastore.client.watches.watch import Event, Reader, Revision
 from metastore.client.watches.watch_state import Batch, WatchState
@@ -22,8 +22,9 @@ class Watch(Reader):
     """An asynchronous iterator over events, which ends when the watch is closed. The end of an
     `async with` block also closes the watch.
 
-    The errors, `revision` and `trouble` are those of the threaded watch. Only one coroutine can
-    read a watch. If this coroutine is cancelled, no event is lost.
+    The errors, the attributes and the behaviour after a fork are those of the threaded watch. If
+    several coroutines read a watch, each event goes to one of them. If a reader is cancelled, no
+    event is lost.
     """
 
     def __init__(self, bridge: Bridge, stream: WatchState, timeout_s: float) -> None:
@@ -53,6 +54,7 @@ class Watch(Reader):
         await self._open()
         async for revision in self._next_revisions():
             yield revision
+            await self._open()  # the program may have forked
 
     async def ask_progress(self) -> None:
         """Requests a progress notification, which arrives after all events that the node has
@@ -63,8 +65,7 @@ class Watch(Reader):
 
     async def close(self) -> None:
         """Ends the watch. Unread events are lost. Closing again has no effect."""
-        self._is_closed = True
-        self._bridge.close_stream(self._stream)
+        self._close()
 
     def __aiter__(self) -> "Watch":
         return self
@@ -94,6 +95,7 @@ class Watch(Reader):
     async def _open(self) -> None:
         """Waits until a node has accepted the watch. If this wait is cancelled, the watch
         continues."""
+        self._follow_fork()
         if self._is_open or self._is_closed:
             return
         if not self._is_begun:
@@ -101,18 +103,34 @@ class Watch(Reader):
         stream = self._stream
         is_ready = await self._bridge.wait(stream.is_ready, self._timeout_s)
         if not is_ready or (stream.error is not None and not stream.is_created):
-            self._bridge.close_stream(stream)
-            self._stream, self._is_begun = stream.anew(), False  # the next use tries again
+            if stream is self._stream:  # otherwise another coroutine has done this
+                self._bridge.close_stream(stream)
+                self._stream, self._is_begun = stream.anew(), False  # the next use tries again
             text = f"no node serves the watch; {stream.trouble}"
             raise (stream.error or Unavailable(text)).with_traceback(None)
-        self.revision = max(0, stream.first_revision - 1)
+        self.revision = max(self.revision, stream.first_revision - 1)
         self._is_open = True
         self._listen()
 
-    async def _next_batch_or_none(self, deadline: float) -> Batch | None:
+    def _close(self) -> None:
+        self._is_closed = True
+        self._bridge.close_stream(self._stream)
+
+    def _restart(self) -> None:
+        super()._restart()
+        self._batches, self._news = deque(), None
+        if self._is_begun and not self._is_closed:
+            # No thread uses the stream now, and the loop must not see its old state.
+            self._stream.rewind(self._untaken_revision)
+            self._is_begun = self._is_open = False  # the next read begins the watch again
+
+    def _take_batch(self) -> Batch | None:
+        return self._batches.popleft() if self._batches and not self._is_closed else None
+
+    async def _wait(self, deadline: float, is_woken: Predicate = lambda: False) -> bool:
         while not self._is_closed:
-            if self._batches:
-                return self._batches.popleft()
+            if self._batches or self._unread or is_woken():
+                return True
             news = self._listen()
             if news.get_loop() is not asyncio.get_running_loop():
                 # The future belongs to the other loop, so it would never wake this one.
@@ -126,11 +144,14 @@ class Watch(Reader):
             if not news.done():
                 if clock.now() < deadline:
                     continue
-                return None
+                return False
             news.result()
-            if not self._batches and self._stream.error is not None:
-                raise self._stream.error.with_traceback(None)
-        return None
+            # Another coroutine may have taken this batch while more of them wait in the stream.
+            error = self._stream.error
+            is_on_its_way = self._stream.has_batch() or self._news is not news
+            if error is not None and not (self._batches or self._unread or is_on_its_way):
+                raise error.with_traceback(None)
+        return False
 
     def _listen(self) -> Waiting:
         """Returns the future for the next batch. The first call requests the first batch in

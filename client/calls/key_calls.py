@@ -3,12 +3,11 @@
 Client inherits from KeyCalls. The module ops.py encodes the operations.
 """
 
-import itertools
 from collections.abc import Iterator, Sequence
 from typing import Any
 
 from metastore.client import ops
-from metastore.client.arguments import check_number, check_operations
+from metastore.client.arguments import check_number, check_operations, check_timeout
 from metastore.client.calls.caller import Caller
 from metastore.client.calls.paging import scan_pages
 from metastore.client.comparisons import Comparison
@@ -22,7 +21,7 @@ from metastore.client.futures import (
     decode_txn,
 )
 from metastore.client.keys import key_range
-from metastore.client.recipes.coroutine_runner import run_each
+from metastore.client.recipes.coroutine_runner import SharedIterator, run_each
 from metastore.client.results import (
     AlarmList,
     BatchResult,
@@ -161,23 +160,26 @@ class KeyCalls(Caller):
         revision: int = 0,
         keys_only: bool = False,
         level: str = "linearizable",
+        timeout_s: float | None = None,
     ) -> Iterator[KeyValue]:
         """Yields the keys of [key, range_end), or with `prefix` all keys that start with `key`, in
         order.
 
         The client reads the keys in pages. All pages show the same revision: the given one or, if
         `revision` is 0, the newest one at the first page. Raises Compacted if this revision is
-        compacted before the last page was read.
+        compacted before the last page was read. `timeout_s` is the time limit of each page, in
+        seconds. If several threads read the iterator, each key goes to one of them.
         """
         start, end = key_range(key, range_end, prefix=prefix)
         check_number("revision", revision)
         to_level(level)
+        check_timeout(timeout_s)
 
         async def read(*arguments: bytes, **options: Any) -> RangeResult:
-            return self.range(*arguments, **options)
+            return self.range(*arguments, **options, timeout_s=timeout_s)
 
         pages = scan_pages(read, start, end, revision=revision, keys_only=keys_only, level=level)
-        return itertools.chain.from_iterable(run_each(pages))
+        return SharedIterator(item for page in run_each(pages) for item in page)
 
     def delete(
         self,

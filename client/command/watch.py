@@ -1,5 +1,6 @@
 """`metastore watch` prints changes as they happen, one line for each change."""
 
+import logging
 from itertools import islice
 
 import click
@@ -15,6 +16,7 @@ from metastore.client.command.terminal.printing import (
     range_of,
     write_line_now,
 )
+from metastore.client.watches.watch_manager import LOG
 
 
 @click.command()
@@ -56,6 +58,10 @@ def watch(
     The watch continues until Ctrl-C, or for N changes. If its node fails, it continues at another
     node, without missing or repeated changes. It exits with 1 if the next changes were compacted.
     """
+    outages = logging.StreamHandler()  # otherwise an outage would look like a time without changes
+    outages.setFormatter(logging.Formatter("metastore: %(message)s"))
+    LOG.addHandler(outages)
+    ctx.call_on_close(lambda: LOG.removeHandler(outages))
     start, end = range_of(ctx, key, is_prefix, range_end)
     with until_interrupted(), while_read(), open_client(ctx) as client:
         events = client.watch(start, end, start_revision=revision, prev_kv=prev)

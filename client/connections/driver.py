@@ -28,7 +28,7 @@ from metastore.client.connections.interruption import is_within
 from metastore.client.connections.pending_request import PendingRequest
 from metastore.client.connections.routing import Router
 from metastore.client.errors import ClientClosed, ClientMisused, MetastoreError, Unavailable
-from metastore.client.process_bound import check_process
+from metastore.client.process_bound import ForkAware, abandon
 from metastore.client.watches.watch_state import Batch, WatchState
 
 SWEEP_S = 0.05  # seconds between two searches for overdue calls and connections
@@ -40,8 +40,8 @@ ATTEND_S = 0.003  # seconds without a turn until `attend` does one for the calls
 Predicate = Callable[[], bool]
 
 
-class Driver:
-    """The driver of one client. Any thread can call any method."""
+class Driver(ForkAware):
+    """The driver of one client. Any thread can call any method, also in a forked process."""
 
     _is_ended = True  # until __init__ has finished, and again after `_end`
 
@@ -51,24 +51,37 @@ class Driver:
         discovery: Discovery,
         security: ClientSecurity | None = None,
     ) -> None:
+        super().__init__()
         self.now = environment.now  # the clock of all deadlines, in seconds
+        self.is_closed = False  # the driver accepts no new calls
         self._environment = environment
-        self._router = Router(environment, discovery, security)
+        self._security = security
+        self._dropped: deque[WatchState] = deque()
+        self._start(Router(environment, discovery, security))
+
+    def _start(self, router: Router) -> None:
+        self._router = router
         self._lock = threading.Lock()
         self._waiting: dict[Condition, Predicate] = {}
         self._is_driven = False
-        self.is_closed = False  # the driver accepts no new calls
-        self._process_id = os.getpid()
         # Threads that have released the lock during a call.
         self._waiting_threads: set[object] = set()
-        self._dropped: deque[WatchState] = deque()
         self._pipelined_count = 0  # calls of pipelines that have not ended
         self._is_attended = False  # whether `attend` is called in the background
-        self._poll = environment.make_poll()
+        self._poll = self._environment.make_poll()
         self._polled_changes_count = -1
         self._by_channel: dict[Channel, Connection] = {}
         self._swept_at = self._turned_at = self.now()
         self._is_ended = False
+
+    def _restart(self) -> None:
+        """Starts without the connections, the session and the calls of the parent process."""
+        inherited = self._router
+        abandon(inherited, self._poll)
+        self._start(Router(self._environment, inherited.discovery, self._security))
+        self._router.watching.inherit(inherited.watching)
+        if self.is_closed:
+            self._end()
 
     def submit(self, calls: Iterable[PendingRequest]) -> None:
         """Adds calls, which are sent at the next turn. Raises ClientClosed or ClientMisused."""
@@ -225,10 +238,18 @@ class Driver:
             self._router.watching.add(stream)
             self._wake_driver()
 
+    def reopen_stream(self, stream: WatchState, revision: int) -> None:
+        """Drops the batches that have arrived, and lets the watch continue at `revision`."""
+        self._check_caller()
+        with self._lock:
+            if not (stream.is_closed or self.is_closed):
+                self._router.watching.reopen(stream, revision)
+                self._wake_driver()
+
     def close_stream(self, *streams: WatchState) -> None:
         """Closes watches. No more events arrive, and threads that wait for these watches are woken.
         Closing a watch again has no effect."""
-        self.check_process()
+        self._follow_fork()
         if self._is_interrupted():
             for stream in streams:
                 self.drop_stream(stream)
@@ -307,13 +328,10 @@ class Driver:
         """Ends all running calls with an error. Warns if calls of a pipeline are among them,
         because no thread may be waiting for their errors. Closing again has no effect.
 
-        After a fork, only the parent process can close the client, and this method does nothing in
-        the child. A signal handler can interrupt a method of this driver and call `close`. In this
-        case `close` does not wait, and the interrupted method or the next one closes the
-        connections.
+        A signal handler can interrupt a method of this driver and call `close`. In this case
+        `close` does not wait, and the interrupted method or the next one closes the connections.
         """
-        if os.getpid() != self._process_id:
-            return
+        self._follow_fork()
         self.is_closed = True
         if is_within(self):
             return  # the interrupted method holds the lock or drives
@@ -344,23 +362,19 @@ class Driver:
     def wake(self) -> None:
         """Ends the wait of the driving thread, even if this wait has not started yet. Never
         blocks."""
+        self._follow_fork()
         self._poll.wake()
-
-    def check_process(self) -> None:
-        """Raises ClientMisused in a process forked from the one that made the client."""
-        # A copied lock could stay locked without end. A copied socket would mix the messages of
-        # both processes.
-        check_process(self._process_id)
 
     def check_open(self) -> None:
         """Raises ClientClosed after close()."""
+        self._follow_fork()
         with self._lock:
             self._check_open()
 
     def _check_caller(self) -> None:
-        """Raises ClientMisused if a wait would never end. This is the case in a forked process, and
-        in a call that interrupted another call of this client in the same thread."""
-        self.check_process()
+        """Raises ClientMisused in a call that interrupted another call of this client in the same
+        thread, because a wait would never end."""
+        self._follow_fork()
         if self._is_interrupted():
             raise ClientMisused(
                 "a signal handler or __del__ interrupted a call of this client, and cannot make "

@@ -3,6 +3,7 @@
 This module implements the interfaces of environment.py.
 """
 
+import os
 import secrets
 import threading
 import time
@@ -28,15 +29,21 @@ if TYPE_CHECKING:
 
 class SystemEnvironment:
     """Creates connections and threads for one client. `context` is a ZeroMQ context to share. None
-    means the default context of the process. Raises Unavailable if the process has too few file
-    descriptors left."""
+    means the default context of the process, which a forked process always uses. Raises Unavailable
+    if the process has too few file descriptors left."""
 
     def __init__(self, context: "zmq.Context[zmq.Socket[bytes]] | None" = None) -> None:
         if not has_room():
             raise Unavailable(NO_ROOM)
-        self._context = context if context is not None else zmq.Context.instance()
+        self._first_context = context if context is not None else zmq.Context.instance()
+        self._process_id = os.getpid()
         self.now: Callable[[], float] = clock.now
         self.randbelow: Callable[[int], int] = secrets.randbelow
+
+    @property
+    def _context(self) -> "zmq.Context[zmq.Socket[bytes]]":
+        # The threads of a context do not exist in a forked process. pyzmq makes a new default one.
+        return self._first_context if os.getpid() == self._process_id else zmq.Context.instance()
 
     def connect(self, endpoint: str, curve: CurveClient | None) -> SocketChannel:
         if not has_room():

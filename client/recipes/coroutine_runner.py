@@ -6,8 +6,12 @@ while they wait. The steps of the threaded client block the thread and never sus
 plain call of the coroutine, and `run_each` is a plain iteration.
 """
 
-from collections.abc import AsyncGenerator, Coroutine, Iterator
+import threading
+from collections.abc import AsyncGenerator, Coroutine, Generator, Iterator
 from typing import Any, TypeVar
+
+from metastore.client.errors import ClientMisused
+from metastore.client.process_bound import ForkAware
 
 T = TypeVar("T")
 
@@ -24,8 +28,34 @@ def run(coroutine: Coroutine[Any, Any, T]) -> T:
     raise RuntimeError("a step of the threaded client tried to suspend")
 
 
+class SharedIterator(ForkAware, Iterator[T]):
+    """A generator that several threads can read. They take turns, and each item goes to one of
+    them."""
+
+    def __init__(self, generator: Generator[T, None, None]) -> None:
+        super().__init__()
+        self._generator = generator
+        self._lock = threading.RLock()
+
+    def _restart(self) -> None:
+        self._lock = threading.RLock()
+
+    def __next__(self) -> T:
+        self._follow_fork()
+        with self._lock:
+            if getattr(self._generator, "gi_running", False):
+                raise ClientMisused(
+                    "a fork or a signal handler interrupted this iteration; begin a new one"
+                )
+            return next(self._generator)
+
+
 def run_each(generator: AsyncGenerator[T, None]) -> Iterator[T]:
     """Yields the items of the generator, and closes the generator at the end of the iteration."""
+    return SharedIterator(_each(generator))
+
+
+def _each(generator: AsyncGenerator[T, None]) -> Generator[T, None, None]:
     try:
         while True:
             try:

@@ -2,157 +2,156 @@
 
 A mirror reads the keys once. A watch then delivers every change, also after a failure of the node.
 If the changes were compacted before the mirror received them, it reads the keys again and compares.
+The threaded mirror applies the changes at each access, and the asyncio mirror in a task.
 """
 
+import asyncio
 import math
-import weakref
-from collections import deque
-from collections.abc import AsyncGenerator, Callable, ItemsView, Iterator, Mapping, ValuesView
-from contextlib import AsyncExitStack, suppress
-from typing import Any
+import threading
+from abc import abstractmethod
+from collections.abc import (
+    AsyncGenerator,
+    Callable,
+    ItemsView,
+    Iterable,
+    Iterator,
+    Mapping,
+    ValuesView,
+)
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, TypeVar
 
 from metastore.client.arguments import check_timeout, to_bytes
 from metastore.client.calls.paging import scan_pages
-from metastore.client.errors import ClientMisused, Compacted
+from metastore.client.errors import ClientMisused, Compacted, MetastoreError, Unavailable
 from metastore.client.keys import prefix_range
-from metastore.client.process_bound import ProcessBound
+from metastore.client.process_bound import ForkAware, ProcessBound, abandon
 from metastore.client.recipes.coroutine_runner import run, run_each
-from metastore.client.recipes.steps import LockingClient, WatchSteps
+from metastore.client.recipes.steps import LockingClient
 from metastore.client.results import KeyValue, RangeResult
-from metastore.client.watches.watch import Event
+from metastore.client.watches.watch import Event, Feed
 from metastore.client.watches.watch_state import CREDIT_FRAMES
 
 SETTLE_S = 0.01  # until the next message of the node, if there is one
 # The node can send at least this many changes in advance. If fewer have arrived, no more are
 # waiting at the node.
 IN_ADVANCE_MIN = CREDIT_FRAMES // 2
-UPDATE_S_MAX = 1.0  # ends an update if the keys change faster than this process can follow
+UPDATE_S_MAX = 1.0  # ends an update if the keys change too fast, or the watch finds no node
+UNSEEN_MAX = 1000  # applied changes that a mirror keeps for an iteration that has not begun
+
+T = TypeVar("T")
+Items = dict[bytes, KeyValue]
 
 
-class AsyncMirror(ProcessBound, Mapping[bytes, KeyValue]):
-    """The mirror of the asyncio client.
+@dataclass(slots=True, eq=False)
+class _Position:
+    """The position after `count` changes. The positions are a linked list, so each iteration has
+    its own, and Python frees the changes that all iterations have passed."""
 
-        async with client.mirror("config/") as config:
-            print(config["config/port"].text)
-            async for event in config.changes(): ...
+    count: int
+    next: "tuple[Event, _Position] | None" = None
 
-    The dict changes only in `update` and during an iteration over `changes`.
-    """
+
+class _Copy(ProcessBound, ForkAware, Mapping[bytes, KeyValue]):
+    """The part that the threaded and the asyncio mirror share."""
 
     def __init__(self, client: LockingClient, prefix: str | bytes) -> None:
+        super().__init__()
         self._steps = client.lock_steps()
         self._range = prefix_range(prefix)
-        self._items: dict[bytes, KeyValue] = {}
-        self._is_read = False
-        self._is_closed = False
-        # A weak reference to the last iteration over `changes`. After a `break`, the reference ends
-        # at once, but asyncio closes the generator only some turns later.
-        self._iteration: Callable[[], Any] = lambda: None
-        self._missed: deque[Event] = deque()  # not applied yet; usually found by comparing
-        self._watch: WatchSteps | None = None
-        self._stack = AsyncExitStack()
+        self._items: Items = {}
+        self._feed: Feed | None = None  # without one, the next update reads all keys
+        self._is_read = self._is_closed = self._was_current = False
+        self._seen = self._newest = _Position(0)  # the next iteration begins at `_seen`
 
     def __getitem__(self, key: str | bytes) -> KeyValue:
-        return self._copy[to_bytes(key, "key")]
+        return self._access(lambda items: items[to_bytes(key, "key")])
 
     def get(self, key: str | bytes, default: Any = None) -> Any:
         """Returns the KeyValue of the key, or `default`."""
-        return self._copy.get(to_bytes(key, "key"), default)
+        return self._access(lambda items: items.get(to_bytes(key, "key"), default))
 
     def __iter__(self) -> Iterator[bytes]:
-        return iter(sorted(self._copy))
+        return iter(self._access(sorted))
 
     def __len__(self) -> int:
-        return len(self._copy)
+        return self._access(len)
 
-    @property
-    def _copy(self) -> Mapping[bytes, KeyValue]:
-        if not self._is_read:  # an empty dict would look like a store without these keys
-            raise ClientMisused("this mirror is not open; use `async with`, or `await update()`")
-        return self._items
+    def items(self) -> ItemsView[bytes, KeyValue]:
+        """Returns all keys as of one moment."""
+        return dict(sorted(self._access(dict.copy).items())).items()
 
-    async def update(self) -> None:
-        """Applies the changes that have arrived. Does nothing while the program iterates over
-        `changes`, because this iteration must return every change."""
-        await self._opened()
-        await self._steps.receive()
-        if (iteration := self._iteration()) is not None and iteration.ag_frame is not None:
-            return
-        now = self._steps.now
-        end_s = now() + UPDATE_S_MAX
-        wait_s, count, revision = 0.0, 0, 0
-        while True:
-            is_late = now() >= end_s and not self._missed
-            event = await self._next_event(now() + wait_s)
-            if event is None:
-                if count < IN_ADVANCE_MIN:
-                    return
-                wait_s, count = SETTLE_S, 0  # the node sends more, now that these were read
-            elif is_late and event.item.mod_revision != revision:  # never inside a transaction
-                self._missed.appendleft(event)
+    def values(self) -> ValuesView[KeyValue]:
+        """Returns all values as of one moment."""
+        return dict(self.items()).values()
+
+    @abstractmethod
+    def _access(self, read: Callable[[Items], T]) -> T: ...
+
+    @abstractmethod
+    async def _update(self) -> None:
+        """Calls `_catch_up`, in one thread or coroutine at a time."""
+
+    def _read(self, read: Callable[[Items], T]) -> T:
+        if self._is_closed:
+            raise ClientMisused("this mirror is closed; for a copy, keep dict(mirror.items())")
+        self._seen = self._newest
+        return read(self._items)
+
+    def _iterate(self, timeout_s: float | None) -> AsyncGenerator[Event, None]:
+        check_timeout(timeout_s)
+        return self._changes(self._seen, math.inf if timeout_s is None else timeout_s)
+
+    async def _changes(self, position: _Position, limit_s: float) -> AsyncGenerator[Event, None]:
+        deadline = self._steps.now() + limit_s
+        while not self._is_closed:
+            if position.next is None:
+                await self._update()
+            if position.next is not None:
+                event, position = position.next
+                if position.count > self._seen.count:
+                    self._seen = position
+                yield event
+                deadline = self._steps.now() + limit_s
+            elif self._steps.now() >= deadline:
                 return
             else:
-                self._apply(event)
-                wait_s, count, revision = 0.0, count + 1, event.item.mod_revision
+                await self._wait(deadline, position)
 
-    def changes(self, timeout_s: float | None = None) -> AsyncGenerator[Event, None]:
-        """Yields each change after it was applied. Ends after `timeout_s` seconds without a change.
-        None means no limit. Only one iteration can run at a time."""
-        check_timeout(timeout_s)
-        iteration = self._changes(math.inf if timeout_s is None else timeout_s)
-        self._iteration = weakref.ref(iteration)
-        return iteration
+    async def _wait(self, deadline: float, position: _Position) -> None:
+        """Waits until the watch has news, or another caller has applied a change."""
+        if (feed := self._feed) is not None:
+            with suppress(Compacted):  # the next update handles it
+                await feed.wait(deadline, lambda: position.next is not None)
 
-    async def _changes(self, limit_s: float) -> AsyncGenerator[Event, None]:
-        await self._opened()
-        while (event := await self._next_event(self._steps.now() + limit_s)) is not None:
-            self._apply(event)
-            yield event
-
-    async def close(self) -> None:
-        """Ends the watch. The copy stays as it is."""
-        self._is_closed = True
-        await self._stack.aclose()
-
-    async def __aenter__(self) -> "AsyncMirror":
-        await self._opened()
-        return self
-
-    async def __aexit__(self, *_: object) -> None:
-        await self.close()
-
-    async def _opened(self) -> WatchSteps:
-        while self._watch is None:
-            with suppress(Compacted):  # during the scan, or before the watch began
-                revision, items = await self._read()
-                watch = self._steps.watch(*self._range, revision + 1)
-                self._watch = await self._stack.enter_async_context(watch)
-                if self._is_read:
-                    self._missed.extend(_differences(self._items, items, revision))
-                else:
-                    self._items, self._is_read = items, True
-        if self._is_closed:  # `close` may have run while there was no watch
-            await self._stack.aclose()
-        return self._watch
-
-    def _apply(self, event: Event) -> None:
-        if event.kind == "put":
-            self._items[event.item.key] = event.item
-        else:
-            self._items.pop(event.item.key, None)
-
-    async def _next_event(self, deadline: float) -> Event | None:
-        while True:
-            watch = await self._opened()
-            if self._missed:
-                return self._missed.popleft()
+    async def _catch_up(self) -> None:
+        while self._seen.next and self._newest.count - self._seen.count > UNSEEN_MAX:
+            self._seen = self._seen.next[1]
+        now = self._steps.now
+        end_s = now() + UPDATE_S_MAX
+        wait_s, count = 0.0, 0
+        while not self._is_closed and (self._feed is None or now() < end_s):
             try:
-                return await watch.get(max(0.0, deadline - self._steps.now()))
+                feed = self._feed or await self._open()
+                if (found := feed.take()) is not None:
+                    self._apply(found.events)
+                    wait_s, count = 0.0, count + 1
+                elif await feed.wait(now() + wait_s):
+                    continue
+                # The node sends more, now that these were read. Or the watch has just lost its
+                # node; only this update waits for the next one, so an outage blocks no others.
+                elif count >= IN_ADVANCE_MIN or (self._was_current and not feed.is_current):
+                    wait_s, count = SETTLE_S, 0
+                else:
+                    break
             except Compacted:  # this mirror was too slow
-                self._watch = None
-                await self._stack.aclose()
+                self._drop_feed()
+        self._was_current = self._feed is not None and self._feed.is_current
+        if self._is_closed:  # `close` may have run while there was no watch
+            self._drop_feed()
 
-    async def _read(self) -> tuple[int, dict[bytes, KeyValue]]:
+    async def _open(self) -> Feed:
         revision = 0
 
         async def read_page(*arguments: bytes, **options: Any) -> RangeResult:
@@ -165,67 +164,71 @@ class AsyncMirror(ProcessBound, Mapping[bytes, KeyValue]):
             read_page, *self._range, revision=0, keys_only=False, level="linearizable"
         )
         items = {item.key: item async for page in pages for item in page}
-        return revision, items
+        feed = self._feed = await self._steps.feed(*self._range, revision + 1)
+        if self._is_read:
+            self._apply(list(_differences(self._items, items, revision)))
+        self._items, self._is_read = items, True
+        return feed
+
+    def _apply(self, events: Iterable[Event]) -> None:
+        for event in events:
+            after = _Position(self._newest.count + 1)
+            self._newest.next, self._newest = (event, after), after
+            if event.kind == "put":
+                self._items[event.item.key] = event.item
+            else:
+                self._items.pop(event.item.key, None)
+
+    def _drop_feed(self) -> None:
+        feed, self._feed = self._feed, None
+        if feed is not None:
+            feed.close()
 
 
-class Mirror(ProcessBound, Mapping[bytes, KeyValue]):
+class Mirror(_Copy):
     """A dict of all keys with a prefix, which follows the cluster. Every access first applies the
-    changes that have arrived. During an iteration over `changes`, the dict contains the changes up
-    to the last returned one.
+    changes that have arrived, and never shows a part of a transaction.
 
         with client.mirror("config/") as config:
             print(config["config/port"].text)
             for event in config.changes(timeout_s=60): ...
 
-    A key can be text or bytes. Only one thread can use a mirror at a time, but any thread can close
-    it, which ends an iteration over `changes`. The mirror can be some milliseconds behind the
-    cluster, or longer while the cluster cannot be reached. For a copy, use `dict(mirror.items())`:
-    between two accesses, a key can disappear.
+    A key can be text or bytes. Any number of threads can use a mirror, and so can a forked process.
+    The mirror can be some milliseconds behind the cluster, or longer while `is_current` is False.
+    For a copy, use `dict(mirror.items())`: between two accesses, a key can disappear.
     """
 
     def __init__(self, client: LockingClient, prefix: str | bytes) -> None:
-        self._mirror = AsyncMirror(client, prefix)
+        super().__init__(client, prefix)
+        self._lock = threading.RLock()
+        self._is_updating = False
         self.update()
 
-    def __getitem__(self, key: str | bytes) -> KeyValue:
-        self.update()
-        return self._mirror[key]
-
-    def get(self, key: str | bytes, default: Any = None) -> Any:
-        """Returns the KeyValue of the key, or `default`."""
-        self.update()
-        return self._mirror.get(key, default)
-
-    def __iter__(self) -> Iterator[bytes]:
-        self.update()
-        return iter(self._mirror)
-
-    def __len__(self) -> int:
-        self.update()
-        return len(self._mirror)
-
-    def items(self) -> ItemsView[bytes, KeyValue]:
-        """Returns all keys as of one moment."""
-        self.update()
-        return dict(self._mirror).items()
-
-    def values(self) -> ValuesView[KeyValue]:
-        """Returns all values as of one moment."""
-        self.update()
-        return dict(self._mirror).values()
+    @property
+    def is_current(self) -> bool:
+        """False while the mirror may be outdated, because no node with a leader can be reached. An
+        access then returns the last known value. Also False after `close`."""
+        try:
+            run(self._update())
+        except MetastoreError:
+            return False
+        return self._was_current and not self._is_closed
 
     def update(self) -> None:
-        """Applies the changes that have arrived."""
-        run(self._mirror.update())
+        """Applies the changes that have arrived. Raises ClientMisused if the mirror is closed."""
+        self._access(len)
 
     def changes(self, timeout_s: float | None = None) -> Iterator[Event]:
-        """Yields each change after it was applied. Ends after `timeout_s` seconds without a change.
-        None means no limit."""
-        return run_each(self._mirror.changes(timeout_s))
+        """Yields every change after it was applied. Begins with the changes since the last access
+        or iteration, of which the mirror keeps 1,000. The dict can already contain later changes,
+        which stay in memory until the iteration has read them. Ends at `close`, or after
+        `timeout_s` seconds without a change. None means no limit."""
+        return run_each(self._iterate(timeout_s))
 
     def close(self) -> None:
-        """Ends the watch. The dict stays as it is."""
-        run(self._mirror.close())
+        """Ends the watch and all iterations. Later accesses raise ClientMisused."""
+        self._is_closed = True
+        self._drop_feed()
 
     def __enter__(self) -> "Mirror":
         return self
@@ -233,10 +236,115 @@ class Mirror(ProcessBound, Mapping[bytes, KeyValue]):
     def __exit__(self, *_: object) -> None:
         self.close()
 
+    def _restart(self) -> None:
+        if self._is_updating:  # another thread may have applied only a part of its changes
+            self._drop_feed()
+        self._lock, self._is_updating, self._was_current = threading.RLock(), False, True
 
-def _differences(
-    old: Mapping[bytes, KeyValue], new: Mapping[bytes, KeyValue], revision: int
-) -> Iterator[Event]:
+    def _access(self, read: Callable[[Items], T]) -> T:
+        self._follow_fork()
+        with self._lock:
+            run(self._update())
+            return self._read(read)
+
+    async def _update(self) -> None:
+        self._follow_fork()
+        with self._lock:
+            if self._is_updating:
+                raise ClientMisused("a signal handler interrupted this mirror; use it later")
+            try:
+                self._is_updating = True
+                await self._catch_up()
+            except BaseException as error:
+                if not isinstance(error, MetastoreError):  # Ctrl-C may have lost a change
+                    self._drop_feed()
+                raise
+            finally:
+                self._is_updating = False
+
+
+class AsyncMirror(_Copy):
+    """The mirror of the asyncio client; see Mirror. A task applies the changes until `close`.
+
+        async with client.mirror("config/") as config:
+            print(config["config/port"].text)
+            async for event in config.changes(): ...
+
+    In another event loop or a forked process, `async with` or `update` opens the mirror again.
+    """
+
+    def __init__(self, client: LockingClient, prefix: str | bytes) -> None:
+        super().__init__(client, prefix)
+        self._lock = asyncio.Lock()
+        self._task: asyncio.Task[None] | None = None  # None while the mirror is not open
+        self._error: MetastoreError | None = None  # why the task has ended
+
+    @property
+    def is_current(self) -> bool:
+        """See Mirror."""
+        self._follow_fork()
+        return self._task is not None and self._feed is not None and self._feed.is_current
+
+    async def update(self) -> None:
+        """Opens the mirror if necessary, and applies the changes that have arrived."""
+        await self._update()
+        self._access(len)
+
+    def changes(self, timeout_s: float | None = None) -> AsyncGenerator[Event, None]:
+        """See Mirror."""
+        return self._iterate(timeout_s)
+
+    async def close(self) -> None:
+        """See Mirror."""
+        self._follow_fork()
+        self._is_closed = True
+        self._drop_feed()
+        if (task := self._task) is not None:
+            task.cancel()
+            await asyncio.wait([task])
+
+    async def __aenter__(self) -> "AsyncMirror":
+        await self.update()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    def _restart(self) -> None:
+        abandon(self._task)
+        self._on_task_ended()
+
+    def _access(self, read: Callable[[Items], T]) -> T:
+        self._follow_fork()
+        if self._task is None and not self._is_closed:  # the dict would be empty or outdated
+            text = "this mirror is not open; use `async with`, or `await update()`"
+            raise (self._error or ClientMisused(text)).with_traceback(None)
+        return self._read(read)
+
+    async def _update(self) -> None:
+        self._follow_fork()
+        async with self._lock:
+            await self._catch_up()
+        if self._task is None and not self._is_closed:
+            self._task, self._error = asyncio.create_task(self._follow()), None
+            self._task.add_done_callback(self._on_task_ended)
+
+    async def _follow(self) -> None:
+        while not (self._is_closed or self._error):
+            try:
+                await self._wait(math.inf, self._newest)
+                await self._update()
+            except Unavailable:
+                await self._steps.sleep(UPDATE_S_MAX)
+            except MetastoreError as error:
+                self._error = error
+
+    def _on_task_ended(self, *_: object) -> None:
+        self._task, self._lock = None, asyncio.Lock()  # a lock and a watch belong to one loop
+        self._drop_feed()
+
+
+def _differences(old: Items, new: Items, revision: int) -> Iterator[Event]:
     """Yields one event for each key that has changed. The events between are lost."""
     for key, item in new.items():
         if old.get(key) != item:

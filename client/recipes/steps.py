@@ -13,7 +13,7 @@ from typing import Any, Protocol
 from metastore.client.comparisons import Comparison
 from metastore.client.recipes.lease import LeaseState
 from metastore.client.results import RangeResult, TxnResult
-from metastore.client.watches.watch import Event
+from metastore.client.watches.watch import Event, Feed
 from metastore.transport.protocol.schema import Operation
 
 GRANT_S_MIN = 1.0  # for the request of a lease, even if the lock has a shorter limit
@@ -56,6 +56,10 @@ class Steps(QueueSteps, Protocol):
     """All steps that the recipes need."""
 
     async def sleep(self, seconds: float) -> None: ...
+
+    async def feed(self, key: bytes, range_end: bytes, start_revision: int) -> Feed:
+        """Opens a watch for a mirror."""
+        ...
 
     async def receive(self) -> None:
         """Receives the events that have arrived, without waiting for more."""

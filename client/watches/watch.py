@@ -7,7 +7,8 @@ The node pauses while too many events are unread.
 """
 
 import math
-from abc import ABC, abstractmethod
+import threading
+from abc import abstractmethod
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from contextlib import suppress
@@ -15,10 +16,10 @@ from dataclasses import dataclass
 from typing import Literal
 
 from metastore.client.arguments import check_number, check_timeout
-from metastore.client.connections.driver import Driver
-from metastore.client.errors import ClientClosed, InvalidRequest, Unavailable
+from metastore.client.connections.driver import Driver, Predicate
+from metastore.client.errors import ClientClosed, InvalidRequest, MetastoreError, Unavailable
 from metastore.client.keys import key_range
-from metastore.client.process_bound import ProcessBound
+from metastore.client.process_bound import ForkAware, ProcessBound
 from metastore.client.recipes.coroutine_runner import run, run_each
 from metastore.client.results import KeyValue
 from metastore.client.watches.watch_state import Batch, WatchState
@@ -47,18 +48,20 @@ class Revision:
     events: tuple[Event, ...]
 
 
-class Reader(ProcessBound, ABC):
+class Reader(ProcessBound, ForkAware):
     """The part that the watches of the threaded and the asyncio client share: converts batches into
     events and revisions."""
 
     def __init__(self, stream: WatchState, now: Callable[[], float]) -> None:
         """`now` is the clock of all deadlines, in seconds."""
+        super().__init__()
         self._now = now
         # The program has read all changes up to this revision.
         self.revision = max(0, stream.first_revision - 1)
         self._stream = stream
         self._unread: deque[Event] = deque()
         self._batch_revision = 0  # the revision of the batch that contains `_unread`
+        self._lock = threading.RLock()  # of the readers, who never wait for a node with it
 
     @property
     def trouble(self) -> str:
@@ -70,52 +73,94 @@ class Reader(ProcessBound, ABC):
         """True while a node that follows the cluster serves the watch. Becomes False a few election
         timeouts after the node has lost its leader, until another node has sent the missed changes.
         Also False after the end of the watch."""
+        self._follow_fork()
         return self._stream.is_current
 
     @abstractmethod
-    async def _next_batch_or_none(self, deadline: float) -> Batch | None:
-        """Returns None at the deadline (of `now()`), or when the watch is closed."""
+    def _take_batch(self) -> Batch | None:
+        """Returns the next batch. Returns None if none has arrived or the watch is closed."""
+
+    @abstractmethod
+    async def _wait(self, deadline: float, is_woken: Predicate = lambda: False) -> bool:
+        """Waits until there may be something to read, or `is_woken`. Returns False at the deadline
+        (of `now()`), or when the watch is closed. Raises the error that has ended the watch."""
+
+    @abstractmethod
+    def _close(self) -> None: ...
+
+    def _restart(self) -> None:
+        self._lock = threading.RLock()
+
+    @property
+    def _untaken_revision(self) -> int:
+        """The first revision that has not been in `_unread`, or 0 before the start of the watch."""
+        first = self._stream.first_revision
+        return first and max(first, self._batch_revision + 1)
 
     async def _next_event_or_none(self, timeout_s: float | None) -> Event | None:
         check_timeout(timeout_s)
         deadline = math.inf if timeout_s is None else self._now() + timeout_s
-        while not self._unread:
-            batch = await self._next_batch_or_none(deadline)
-            if batch is None:
-                return None
-            self._take_in(batch)
-        event = self._unread.popleft()
-        self.revision = event.item.mod_revision - 1 if self._unread else self._batch_revision
+        while (event := self._take_event()) is None:
+            if not await self._wait(deadline):
+                break
         return event
 
     async def _next_revisions(self) -> AsyncGenerator[Revision, None]:
-        while True:
-            while self._unread:
-                yield self._take_revision()
-            if self._batch_revision > self.revision:
-                self.revision = self._batch_revision
-            batch = await self._next_batch_or_none(math.inf)
-            if batch is None:
-                return
-            self._take_in(batch)
-            if not batch.events:
-                yield Revision(batch.revision, ())
+        while (found := self._take_revision()) is not None or await self._wait(math.inf):
+            if found is not None:
+                yield found
 
-    def _take_revision(self) -> Revision:
-        """Returns the first revision of `_unread` with all its events. Later revisions stay in
-        `_unread`, because the program may stop reading after this one."""
-        unread = self._unread
-        revision = self.revision = unread[0].item.mod_revision
-        events = []
-        while unread and unread[0].item.mod_revision == revision:
-            events.append(unread.popleft())
-        return Revision(revision, tuple(events))
+    def _take_event(self) -> Event | None:
+        self._follow_fork()
+        with self._lock:
+            while not self._unread:
+                if not self._take_in():
+                    return None
+            event = self._unread.popleft()
+            self.revision = event.item.mod_revision - 1 if self._unread else self._batch_revision
+            return event
 
-    def _take_in(self, batch: Batch) -> None:
-        self._unread.extend(map(_to_event, batch.events))
+    def _take_revision(self) -> Revision | None:
+        """Returns the next revision with all its events. Later revisions stay in `_unread`, because
+        the program may stop reading after this one."""
+        self._follow_fork()
+        with self._lock:
+            unread = self._unread
+            if not unread:
+                self.revision = max(self.revision, self._batch_revision)
+                if not self._take_in():
+                    return None
+            revision = self.revision = unread[0].item.mod_revision if unread else self.revision
+            events = []
+            while unread and unread[0].item.mod_revision == revision:
+                events.append(unread.popleft())
+            return Revision(revision, tuple(events))
+
+    def _take_in(self) -> bool:
+        """Moves the next batch to `_unread`. Returns False if there is none."""
+        batch = self._take_batch()
+        if batch is None:
+            return False
+        events = list(map(_to_event, batch.events))
+        # No call separates these two changes, so neither a fork nor a signal can.
         self._batch_revision = batch.revision
-        if not batch.events:
+        self._unread += events
+        if not events:
             self.revision = batch.revision
+        return True
+
+
+class Feed:
+    """A watch of either client for a mirror, which must take a revision and apply it in one step.
+    So the wait is a separate method. Reader describes the methods."""
+
+    def __init__(self, reader: Reader) -> None:
+        self._reader = reader
+        self.take, self.wait, self.close = reader._take_revision, reader._wait, reader._close
+
+    @property
+    def is_current(self) -> bool:
+        return self._reader._stream.is_current
 
 
 class Watch(Reader):
@@ -124,8 +169,10 @@ class Watch(Reader):
 
     Reading raises Compacted if changes were compacted before the watch delivered them. Reading
     raises InvalidRequest or PermissionDenied if the node refuses the watch. If the client is
-    closed, a waiting reader gets Unavailable, and later calls raise ClientClosed. Only one thread
-    can read a watch, but any thread can close it.
+    closed, a waiting reader gets Unavailable, and later calls raise ClientClosed.
+
+    Any thread can close a watch. If several threads read it, each event goes to one of them. In a
+    forked process, the watch continues with the first unread event, independently of the parent.
     """
 
     def __init__(self, driver: Driver, stream: WatchState) -> None:
@@ -155,7 +202,7 @@ class Watch(Reader):
 
     def close(self) -> None:
         """Ends the watch. Unread events are lost. Closing a watch again has no effect."""
-        self._driver.close_stream(self._stream)
+        self._close()
 
     def __del__(self) -> None:
         if not self._stream.is_closed:  # after `for event in client.watch(...): break`
@@ -176,25 +223,48 @@ class Watch(Reader):
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    async def _next_batch_or_none(self, deadline: float) -> Batch | None:
-        stream = self._stream
+    def _close(self) -> None:
+        self._driver.close_stream(self._stream)
+
+    def _restart(self) -> None:
+        super()._restart()
+        self._driver.reopen_stream(self._stream, self._untaken_revision)
+
+    def _take_in(self) -> bool:
+        try:
+            return super()._take_in()
+        except MetastoreError:
+            raise
+        except BaseException:  # of a signal handler; the batch may be lost
+            self._driver.reopen_stream(self._stream, self._untaken_revision)
+            raise
+
+    def _take_batch(self) -> Batch | None:
+        if self._stream.is_closed or not self._stream.has_batch():
+            return None
+        return self._driver.take_batch(self._stream)
+
+    async def _wait(self, deadline: float, is_woken: Predicate = lambda: False) -> bool:
+        stream, driver = self._stream, self._driver
+
+        def has_unread() -> bool:
+            return stream.has_batch() or bool(self._unread) or is_woken()
+
+        if stream.is_closed:
+            return False
         # Closed before this call: raise ClientClosed, because Unavailable would suggest to try
         # again.
-        was_closed = self._driver.is_closed
-        while not stream.is_closed:
-            # Read this before the batch. Another thread may receive events and the error now, and
-            # the events come first.
-            error = stream.error
-            batch = self._driver.take_batch(stream)
-            if batch is not None:
-                return batch
-            if was_closed:
-                self._driver.check_open()
-            if error is not None:
-                raise error.with_traceback(None)
-            if not self._driver.wait(stream.has_news, deadline):
-                return None
-        return None
+        if driver.is_closed and not has_unread():
+            driver.check_open()
+        if self._now() >= deadline and not has_unread():
+            driver.pump()  # otherwise a program that only polls would never receive anything
+        has_news = driver.wait(lambda: stream.has_news() or has_unread(), deadline)
+        # Read this before the batches. Another thread may receive events and the error now, and the
+        # events come first.
+        error = stream.error
+        if error is not None and not (has_unread() or stream.is_closed):
+            raise error.with_traceback(None)
+        return has_news
 
 
 def open_watch(driver: Driver, stream: WatchState, timeout_s: float) -> Watch:

@@ -5,18 +5,20 @@ delivers this revision when it has received it. The driver's lock is held during
 method blocks.
 """
 
+import logging
 from collections.abc import Iterator, Sequence
 
 from metastore.client.connections import error_mapping
 from metastore.client.connections.connection import Connection
 from metastore.client.connections.connection_pool import ConnectionPool
-from metastore.client.connections.discovery import LOG
 from metastore.client.connections.pending_request import PendingRequest
 from metastore.client.errors import Compacted, MetastoreError, Unavailable
 from metastore.client.watches.watch_state import Batch, WatchState
 from metastore.transport.protocol import envelope, watch_frames
 from metastore.transport.protocol.envelope import ErrorCode
 from metastore.transport.protocol.watch_frames import Canceled, Events, Watched, WatchEvent
+
+LOG = logging.getLogger("metastore.client.watches")
 
 # Seconds without a frame for a watch; a node sends a progress notification every 5 s.
 SILENCE_S_MAX = 12.0
@@ -69,6 +71,19 @@ class WatchManager:
         self._streams[stream] = self._unsettled[stream] = None
         if stream.number:
             self._beginning[stream] = None
+
+    def inherit(self, parent: "WatchManager") -> None:
+        """Takes over the watches of the parent process after a fork. No node serves them until
+        `reopen`, because the child may never read them."""
+        self.known_revision = parent.known_revision
+        self._streams = dict(parent._streams)
+        for stream in self._streams:
+            stream.on_news, stream.is_answered = None, False
+
+    def reopen(self, stream: WatchState, revision: int) -> None:
+        self._cancel(stream)
+        stream.rewind(revision)
+        self.add(stream)
 
     def must_wait(self, call: PendingRequest, now: float) -> bool:
         """Returns whether the call must wait for a watch that the program made before it.

@@ -76,6 +76,13 @@ class WatchState:
         unread = next((batch.events[0][0][MOD] for batch in self._batches if batch.events), 0)
         return WatchState(self.key, self.range_end, unread or self.next_revision, self._flags)
 
+    def rewind(self, revision: int) -> None:
+        """Drops all that has arrived. The next node begins at `revision`."""
+        self._batches.clear()
+        self.next_revision, self.number, self.error = revision, 0, None
+        self.endpoint, self.is_answered, self.retry_at = "", False, 0.0
+        self.trouble = "the watch is being opened again"
+
     def opening_frame(self, request_id: int, endpoint: str, now: float) -> bytes:
         """Assigns the watch to the endpoint. Returns the frame that opens the watch there at
         `next_revision`."""

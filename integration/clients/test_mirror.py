@@ -2,18 +2,21 @@
 
 import asyncio
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor, wait
+from itertools import islice
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from shared_cluster import SharedCluster
 
 from metastore.client import (
+    Client,
     ClientMisused,
     aio,
     ops,
 )
-from metastore.client.recipes.coroutine_runner import run, run_each
-from metastore.client.recipes.mirror import UPDATE_S_MAX, AsyncMirror
+from metastore.client.recipes.mirror import UPDATE_S_MAX, AsyncMirror, Mirror
 from metastore.testing import SimulatedCluster
 
 
@@ -33,7 +36,8 @@ def test_a_mirror_follows_the_cluster(simulated: SimulatedCluster) -> None:
         other.put("config/host", "a")
         changes = mirror.changes(timeout_s=5)
         assert next(changes).item.text == "81"
-        assert "config/host" not in mirror, "an access must not skip a change of the iteration"
+        simulated.run_for(1)
+        assert "config/host" in mirror, "an iteration must not delay other readers"
         assert [event.item.text for event in changes] == ["a"]
         assert mirror["config/port"].text == "81"
         for number in range(100):  # more than the node sends in advance
@@ -44,6 +48,9 @@ def test_a_mirror_follows_the_cluster(simulated: SimulatedCluster) -> None:
         simulated.run_for(1)
         assert "config/port" not in mirror
         assert [item.text for item in mirror.values()] == ["a"]
+    assert not mirror.is_current
+    with pytest.raises(ClientMisused, match="closed"):
+        mirror.get("config/host")
 
 
 def test_a_mirror_that_missed_compacted_changes_returns_the_differences(
@@ -54,7 +61,6 @@ def test_a_mirror_that_missed_compacted_changes_returns_the_differences(
     other.put("config/b", "1")
     mirror = client.mirror("config/")
     simulated.isolate(1, from_clients=True)  # the node that serves the watch
-    mirror.update()
     other.put("config/a", "2")
     other.delete("config/b")
     revision = other.put("config/c", "1").revision
@@ -62,7 +68,7 @@ def test_a_mirror_that_missed_compacted_changes_returns_the_differences(
     found = set()
     for event in mirror.changes(timeout_s=30):
         found.add((event.kind, event.item.key))
-        assert (b"config/c" in mirror) == (("put", b"config/c") in found)
+        assert b"config/c" in mirror
     assert found == {("put", b"config/a"), ("put", b"config/c"), ("delete", b"config/b")}
     assert sorted(mirror) == [b"config/a", b"config/c"]
 
@@ -72,18 +78,18 @@ def test_an_access_to_a_mirror_returns_while_the_keys_change_all_the_time(
 ) -> None:
     client, other = simulated.client(), simulated.client()
     mirror = client.mirror("config/")
-    watch: Any = mirror._mirror._watch
-    get, written = watch.get, []
+    feed: Any = mirror._feed
+    wait_for_news, written = feed.wait, []
 
-    async def get_while_another_client_writes(timeout_s: float) -> Any:
-        if timeout_s:
+    async def wait_while_another_client_writes(deadline: float) -> Any:
+        if deadline > client._driver.now():
             written.append(other.put("config/port", "81"))
             assert len(written) < 10, "the access waits until the writes pause"
-        return await get(timeout_s)
+        return await wait_for_news(deadline)
 
     other.put("config/port", "80")
     simulated.run_for(1)
-    monkeypatch.setattr(watch, "get", get_while_another_client_writes)
+    monkeypatch.setattr(feed, "wait", wait_while_another_client_writes)
     assert "config/port" in mirror
 
 
@@ -91,57 +97,132 @@ def test_an_update_of_a_mirror_that_takes_too_long_ends_between_two_transactions
     simulated: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client = simulated.client()
-    mirror = AsyncMirror(client, "config/")
-    run(mirror.update())
+    mirror = client.mirror("config/")
     for value in "12":
         client.txn([], [ops.put("config/a", value), ops.put("config/b", value)])
     simulated.run_for(1)
     apply = mirror._apply
 
-    def apply_slowly(event: Any) -> None:
-        apply(event)
+    def apply_slowly(events: Any) -> None:
+        apply(events)
         simulated.run_for(2 * UPDATE_S_MAX)
 
     monkeypatch.setattr(mirror, "_apply", apply_slowly)
     for value in "12":
-        run(mirror.update())
         assert [item.text for item in mirror.values()] == [value, value]
 
 
-def test_a_mirror_that_is_closed_while_it_reads_the_keys_opens_no_watch(
+def test_a_mirror_loses_no_change_when_ctrl_c_interrupts_an_access(
     simulated: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client = simulated.client()
-    mirror = AsyncMirror(client, "config/")
-    with pytest.raises(ClientMisused, match="not open"):
-        mirror.get("config/port")
-    read = mirror._read
-
-    async def close_and_read() -> Any:
-        await mirror.close()
-        return await read()
-
-    monkeypatch.setattr(mirror, "_read", close_and_read)
-    run(mirror.update())
+    mirror = client.mirror("config/")
     client.put("config/port", "80")
-    assert list(run_each(mirror.changes(timeout_s=5))) == []
+    simulated.run_for(1)
+    monkeypatch.setattr(mirror, "_apply", Mock(side_effect=KeyboardInterrupt))
+    with pytest.raises(KeyboardInterrupt):
+        mirror.update()
+    monkeypatch.undo()
+    assert "config/port" in mirror
 
 
-def test_an_asyncio_mirror_can_be_updated_directly_after_a_break(
+def test_a_mirror_that_is_closed_while_it_reads_the_keys_keeps_no_watch(
+    simulated: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    mirror = simulated.client().mirror("config/")
+    mirror._drop_feed()  # as after a compaction
+    open_feed = mirror._open
+
+    async def close_and_open() -> Any:
+        mirror.close()
+        return await open_feed()
+
+    monkeypatch.setattr(mirror, "_open", close_and_open)
+    assert list(mirror.changes(timeout_s=5)) == []
+    assert mirror._feed is None
+
+
+def test_a_mirror_leaves_a_node_that_is_cut_off_and_answers_at_once_without_a_leader(
+    simulated: SimulatedCluster,
+) -> None:
+    mirror, other = simulated.client().mirror("config/"), simulated.client(timeout_s=30)
+    simulated.isolate(1)
+    other.put("config/port", "80")
+    simulated.run_for(10)
+    assert mirror["config/port"].text == "80", "the first access after the cut is current"
+    simulated.partition([1], [2], [3])
+    simulated.run_for(10)
+    assert not mirror.is_current
+    began = simulated.now
+    assert mirror["config/port"].text == "80"
+    assert simulated.now - began < 0.01
+    simulated.heal()
+    other.put("config/port", "81")
+    simulated.run_for(10)
+    assert mirror.is_current
+    assert mirror["config/port"].text == "81"
+
+
+def test_a_thread_that_reads_a_mirror_waits_for_the_transaction_that_another_one_applies(
+    shared_cluster: SharedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with (
+        Client(shared_cluster.endpoints) as client,
+        client.mirror("recipes/threads/") as mirror,
+        ThreadPoolExecutor(3) as pool,
+    ):
+        apply, reads = mirror._apply, []
+
+        def apply_with_a_reader_between(events: Any) -> None:
+            apply(events[:1])
+            reads.append(pool.submit(len, mirror))
+            wait(reads, timeout=0.1)  # a reader without the lock would end now
+            apply(events[1:])
+
+        monkeypatch.setattr(mirror, "_apply", apply_with_a_reader_between)
+        iterations = [pool.submit(list, islice(mirror.changes(30), 2)) for _ in range(2)]
+        client.txn([], [ops.put(f"recipes/threads/{key}", "") for key in "ab"])
+        for iteration in iterations:
+            assert [event.item.key[-1:] for event in iteration.result()] == [b"a", b"b"]
+        assert [read.result() for read in reads] == [2]
+        waiting = pool.submit(list, mirror.changes())
+        mirror.close()
+        assert waiting.result(30) == []
+
+
+def test_an_asyncio_mirror_follows_the_cluster_for_any_number_of_coroutines(
     shared_cluster: SharedCluster,
 ) -> None:
-    async def main() -> None:
-        async with (
-            aio.Client(shared_cluster.endpoints) as client,
-            client.mirror("recipes/break/") as config,
-        ):
-            await client.batch([ops.put(f"recipes/break/{key}", "") for key in "ab"])
-            await client.txn([], [ops.delete(f"recipes/break/{key}") for key in "ab"])
-            async for event in config.changes(timeout_s=30):
-                if event.kind == "delete":
-                    break
-            assert len(config) == 1
-            await config.update()
-            assert len(config) == 0
+    client = aio.Client(shared_cluster.endpoints)
+    mirror = client.mirror("recipes/tasks/")
 
-    asyncio.run(main())
+    async def texts() -> list[str]:
+        return [event.item.text async for event in mirror.changes()]
+
+    async def until(text: str) -> None:
+        await client.put("recipes/tasks/a", text)
+        async with asyncio.timeout(30):
+            while [item.text for item in mirror.values()] != [text]:
+                await asyncio.sleep(0.001)
+
+    async def first_loop() -> None:
+        await asyncio.gather(*(mirror.update() for _ in range(10)))
+        await until("0")
+
+    async def second_loop() -> None:
+        async with client, mirror:
+            iterations = asyncio.gather(texts(), texts())
+            await until("1")
+            await until("2")
+            await mirror.update()
+        assert await iterations == [["1", "2"]] * 2
+
+    for loop in (first_loop, second_loop):
+        assert not mirror.is_current
+        with pytest.raises(ClientMisused, match="not open"):
+            len(mirror)
+        asyncio.run(loop())
+
+
+def test_both_mirrors_have_the_same_public_names() -> None:
+    assert not [name for name in set(dir(Mirror)) ^ set(dir(AsyncMirror)) if name[0] != "_"]

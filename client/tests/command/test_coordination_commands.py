@@ -114,6 +114,18 @@ def test_watch_exits_with_141_as_soon_as_its_output_pipe_is_closed(cluster: Any)
     assert process.returncode == 141
 
 
+def test_watch_reports_that_no_node_serves_it(cluster: Any) -> None:
+    node = cluster.leader
+    with running(cluster, "watch", "a") as process:
+        node.wait_for(lambda: len(watches(node)) == 1)
+        send_events(node, 3, ((b"a", b"1", 2, 3, 1, 0), None))
+        assert line_of(process) == b"put\ta\t1"
+        node.stop()
+        assert process.stderr is not None
+        assert b"metastore: watches and mirrors are not current" in process.stderr.readline()
+        process.send_signal(signal.SIGINT)
+
+
 def test_a_watch_with_a_count_ends_by_itself(cluster: Any) -> None:
     node = cluster.leader
     with running(cluster, "watch", "a", "--count", "1") as process:

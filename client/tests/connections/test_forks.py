@@ -1,87 +1,123 @@
-"""A client that was copied into a forked process: its calls raise an error and never wait without
-end. The client of the parent process still works."""
+"""A client in a forked process has its own connections and session, and leaves those of the parent
+alone. integration/clients/test_forked_programs.py has whole programs."""
 
 import asyncio
 import os
 import signal
-from collections.abc import Callable, Coroutine
+import traceback
+from collections.abc import Callable
 from typing import Any
 
 import pytest
-from line_store import LineStore, election, lock
-from scripted_watches import put, send_events
-from watching_clients import WAIT_S, client_of, wait_until
+import zmq
+from scripted_watches import put, send_events, watches
+from watching_clients import WAIT_S, client_of, keys, wait_until
 
-from metastore.client import ClientMisused, aio
+from metastore.client import ClientClosed, ClientMisused, aio
+from metastore.transport.protocol.schema import Op
 
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")  # fork() beside threads
 
 
-def refusals_in_child(*uses: Callable[[], object]) -> int:
-    """Returns how many of the calls raise ClientMisused in a forked process, or -1 if the process
-    does not finish."""
+def in_child(body: Callable[[], object], meanwhile: Callable[[], object] = lambda: None) -> None:
+    """Runs `body` in a forked process, and `meanwhile` in this one."""
     child = os.fork()
     if child == 0:
         signal.signal(signal.SIGALRM, signal.SIG_DFL)  # removes the inherited handler of pytest
         signal.alarm(int(WAIT_S))
-        count = 0
         try:
-            for use in uses:
-                try:
-                    use()
-                except ClientMisused:
-                    count += 1
-        finally:
-            os._exit(count)
-    return max(-1, os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+            body()
+        except BaseException:
+            os.write(2, traceback.format_exc().encode())
+            os._exit(1)
+        os._exit(0)
+    try:
+        meanwhile()
+    finally:
+        assert os.waitpid(child, 0)[1] == 0
 
 
-def test_a_client_refuses_calls_in_a_forked_process(cluster: Any) -> None:
-    with client_of(cluster.leader) as client:
-        client.put("a", "1")
-        assert refusals_in_child(lambda: client.get("a")) == 1
-        assert refusals_in_child(client.close) == 0  # does not touch the parent's sockets
-        assert client.get("a") is not None
+def test_a_child_writes_in_its_own_session_although_the_client_was_locked(cluster: Any) -> None:
+    def use() -> None:
+        client.put("a", "child")
+        client.close()
+
+    with zmq.Context() as context, client_of(cluster.leader, context=context) as client:
+        client.put("a", "before")
+        with client._driver._lock:  # as if another thread were in a call
+            in_child(use)
+        in_child(client.close)
+        client.put("a", "after")
+        assert [operation[2] for operation in cluster.applied] == [b"before", b"child", b"after"]
+        parent, child, parent_again = (header[1] for header in cluster.leader.headers)
+        assert parent == parent_again != child
+        assert (Op.SESSION_CLOSE, parent) not in cluster.session_changes
+
+    def use_closed() -> None:
+        with pytest.raises(ClientClosed):
+            client.get("a")
+
+    in_child(use_closed)
 
 
-def test_a_watch_refuses_reads_in_a_forked_process_even_if_an_event_has_arrived(
-    cluster: Any,
-) -> None:
-    with client_of(cluster.leader) as client, client.watch("a") as watch:
-        send_events(cluster.leader, 3, put(b"a", 3))
+def test_a_watch_continues_in_both_processes_with_the_first_unread_event(cluster: Any) -> None:
+    node = cluster.leader
+
+    def read() -> None:
+        assert keys(watch, 2) == [b"b", b"c"]
+        watch.close()
+
+    def serve() -> None:
+        node.wait_for(lambda: len(watches(node)) == 2)
+        assert watches(node)[1].start_revision == 4
+        send_events(node, 4, put(b"c", 4))
+
+    with client_of(node) as client, client.watch("a", "z") as watch:
+        send_events(node, 3, put(b"a", 3), put(b"b", 3))
+        assert keys(watch, 1) == [b"a"]
+        send_events(node, 4, put(b"c", 4))
         wait_until(client, watch._stream.has_news)
-        assert refusals_in_child(watch.get) == 1
-        assert watch.get(0.0) is not None
+        in_child(read, serve)
+        assert keys(watch, 2) == [b"b", b"c"]
 
 
-def test_an_asyncio_client_refuses_calls_in_a_forked_process_but_can_be_closed(
-    cluster: Any,
-) -> None:
-    client = aio.Client(cluster.leader.client_address)
-    watch = client.watch("a")
+def test_a_child_neither_sends_nor_waits_for_the_requests_of_a_pipeline(cluster: Any) -> None:
+    def use() -> None:
+        for refused in (held.result, held.exception, pipeline.finish, lambda: pipeline.get("a")):
+            with pytest.raises(ClientMisused, match="before a fork"):
+                refused()
+        assert ended.result() is None
+        assert client.get("a") is None
 
-    async def use() -> None:
-        assert await watch.get(0.0) is None
-        await client.put("a", "1")
-
-    async def look() -> None:
-        await watch.get()
-
-    def running(body: Callable[[], Coroutine[Any, Any, None]]) -> Callable[[], None]:
-        return lambda: asyncio.run(body())
-
-    running(use)()
-    assert refusals_in_child(running(use), running(look), running(client.close)) == 2
-    running(client.close)()
+    with client_of(cluster.leader) as client, client.pipeline() as pipeline:
+        ended = pipeline.get("a")
+        ended.result()
+        cluster.leader.script.append("hold")
+        held = pipeline.put("a", "1")
+        cluster.leader.wait_for(lambda: bool(cluster.leader.held))
+        in_child(use)
+        cluster.leader.release()
 
 
-def test_locks_elections_and_leases_refuse_queries_in_a_forked_process(store: LineStore) -> None:
-    """The child does not renew the lease, and the parent can release the lock at any time."""
-    held, chief = lock(store), election(store)
-    held.acquire()
-    chief.campaign("a")
-    lease = store.leases[0]
-    uses = [held.check, chief.check, lease.check]
-    uses += [lambda: held.is_held, lambda: chief.is_leader, lambda: lease.is_alive]
-    assert refusals_in_child(*uses) == len(uses)
-    assert held.is_held
+def test_an_asyncio_client_and_its_watch_work_in_the_loop_of_a_child(cluster: Any) -> None:
+    node = cluster.leader
+
+    def serve() -> None:
+        node.wait_for(lambda: len(watches(node)) == 2)
+        send_events(node, 3, put(b"a", 3))
+
+    async def main() -> None:
+        async with aio.Client(node.client_address) as client, client.watch("a") as watch:
+
+            async def use() -> None:
+                assert await watch.get() is not None
+                await client.put("a", "child")
+                await client.close()
+
+            await client.put("b", "before")
+            in_child(lambda: asyncio.run(use()), serve)
+            in_child(lambda: asyncio.run(client.close()))
+            await client.put("b", "after")
+
+    asyncio.run(main())
+    assert [operation[2] for operation in cluster.applied] == [b"before", b"child", b"after"]

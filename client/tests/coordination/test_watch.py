@@ -134,17 +134,16 @@ def test_an_event_that_arrives_together_with_a_compaction_is_read_first(
 ) -> None:
     node = cluster.leader
     with client_of(node) as client, client.watch("a", start_revision=3) as watch:
-        take_batch = client._driver.take_batch
+        stream = watch._stream
 
-        def take_before_more_arrives(stream: watch_state.WatchState) -> watch_state.Batch | None:
-            batch = take_batch(stream)
-            if stream.error is None:  # another thread drives now
+        def receive_both(*_: object) -> bool:
+            if stream.error is None:
                 event = ((b"a", b"", 5, 5, 1, 0), None)
                 stream.on_events(watch_frames.Events(1, 5, b"x", is_fragment=False), [event])
                 stream.error = Compacted("compacted", 9)
-            return batch
+            return True
 
-        monkeypatch.setattr(client._driver, "take_batch", take_before_more_arrives)
+        monkeypatch.setattr(client._driver, "wait", receive_both)
         assert keys(watch, 1) == [b"a"]
         with pytest.raises(Compacted):
             watch.get(WAIT_S)

@@ -1,21 +1,15 @@
-"""A node stops quickly, even with failed peers and unsent messages (H5). After a fork, the child
-process cannot use the parent's client.
-"""
+"""A node stops quickly, even with failed peers and unsent messages (H5)."""
 
 import contextlib
-import multiprocessing
 import signal
 import subprocess
 import sys
 import threading
-from collections.abc import Callable
-from typing import Any
 
-import pytest
 from node_processes import NodeProcesses, eventually
 from replicas import details
 
-from metastore.client import Client, ClientMisused, MetastoreError
+from metastore.client import Client, MetastoreError
 
 STOP_DEADLINE_S = 2.0  # guaranteed after SIGTERM
 
@@ -69,32 +63,3 @@ def test_importing_metastore_creates_neither_a_zmq_context_nor_a_thread() -> Non
         [sys.executable, "-c", IMPORTED], capture_output=True, text=True, check=True
     ).stdout
     assert shown.split() == ["None", "1"]
-
-
-def use(client: Client, endpoints: list[str], reported: Any) -> None:
-    try:
-        client.get("before")
-    except ClientMisused as error:
-        reported.put(str(error))
-    with Client(endpoints) as own:
-        reported.put(own.put("after", "the fork").revision)
-
-
-@pytest.mark.filterwarnings("ignore::DeprecationWarning")  # forks beside threads on purpose
-def test_a_forked_process_cannot_use_the_client_of_its_parent_but_can_create_its_own(
-    make_cluster: Callable[..., NodeProcesses],
-) -> None:
-    cluster = make_cluster(1)
-    cluster.start()
-    forking = multiprocessing.get_context("fork")
-    reported = forking.SimpleQueue()
-    with cluster.client() as client:
-        revision = client.put("before", "the fork").revision
-        worker = forking.Process(target=use, args=(client, cluster.endpoints, reported))
-        worker.start()
-        assert "made before a fork; make a new one in the child" in reported.get()
-        assert reported.get() == revision + 1
-        worker.join()
-        assert worker.exitcode == 0
-        found = client.get("after")
-        assert found is not None

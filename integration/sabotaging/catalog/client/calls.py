@@ -32,12 +32,11 @@ CLIENT: tuple[Fault, ...] = (
     Fault(
         name="closing an asyncio client after a fork waits for a thread of the parent",
         file="client/aio/bridge.py",
-        before="self._driver.check_process()",
+        before="self._follow_fork()",
         after="pass",
         inside="Bridge.close",
         breaks="A forked process that closes the client hangs.",
-        caught_by=FORKS
-        + "test_an_asyncio_client_refuses_calls_in_a_forked_process_but_can_be_closed",
+        caught_by=FORKS + "test_an_asyncio_client_and_its_watch_work_in_the_loop_of_a_child",
     ),
     Fault(
         name="closing a client does not wake the threads of its leases",

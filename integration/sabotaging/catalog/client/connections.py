@@ -204,14 +204,12 @@ CONNECTIONS: tuple[Fault, ...] = (
         hangs=True,
     ),
     Fault(
-        name="a forked process can read a watch of its parent",
+        name="a forked process uses the session of its parent",
         file="client/connections/driver.py",
-        inside="Driver.take_batch",
-        before="self._check_caller()",
-        after="pass",
-        breaks="Two processes use the same connection.",
-        caught_by=FORKS
-        + "test_a_watch_refuses_reads_in_a_forked_process_even_if_an_event_has_arrived",
+        before="self._router.watching.inherit(inherited.watching)",
+        after="self._router._sessions = inherited._sessions",
+        breaks="Two writes get the same number, and the cluster drops one of them.",
+        caught_by=FORKS + "test_a_child_writes_in_its_own_session_although_the_client_was_locked",
     ),
     Fault(
         name="a revision that was read from a watch includes the events of later ones",
@@ -329,7 +327,7 @@ CONNECTIONS: tuple[Fault, ...] = (
     Fault(
         name="reading a watch of a closed client raises an operational error",
         file="client/watches/watch.py",
-        before="if was_closed:",
+        before="if driver.is_closed and not has_unread():",
         after="if False:",
         breaks="A program that retries after every operational error never stops.",
         caught_by=WATCH + "test_a_waiting_reader_gets_unavailable_once_when_the_client_is_closed",

@@ -6,8 +6,8 @@ RECIPES: tuple[Fault, ...] = (
     Fault(
         name="a mirror waits for more after each change",
         file="client/recipes/mirror.py",
-        before="if count < IN_ADVANCE_MIN:",
-        after="if not count:",
+        before="elif count >= IN_ADVANCE_MIN or (self._was_current and not feed.is_current):",
+        after="elif count:",
         breaks="Each access takes a second while the keys change all the time.",
         caught_by=(
             "integration/clients/test_mirror.py::"
@@ -17,12 +17,24 @@ RECIPES: tuple[Fault, ...] = (
     Fault(
         name="a closed mirror keeps a watch that it opened later",
         file="client/recipes/mirror.py",
+        inside="_Copy._catch_up",
         before="if self._is_closed:",
         after="if False:",
-        breaks="An iteration over the changes does not end.",
+        breaks="The node sends changes that no thread reads.",
         caught_by=(
             "integration/clients/test_mirror.py::"
-            "test_a_mirror_that_is_closed_while_it_reads_the_keys_opens_no_watch"
+            "test_a_mirror_that_is_closed_while_it_reads_the_keys_keeps_no_watch"
+        ),
+    ),
+    Fault(
+        name="a mirror continues after an interrupted update",
+        file="client/recipes/mirror.py",
+        before="if not isinstance(error, MetastoreError):",
+        after="if False:",
+        breaks="After Ctrl-C, a key keeps its old value.",
+        caught_by=(
+            "integration/clients/test_mirror.py::"
+            "test_a_mirror_loses_no_change_when_ctrl_c_interrupts_an_access"
         ),
     ),
     Fault(
