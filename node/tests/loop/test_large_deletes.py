@@ -41,7 +41,6 @@ def deleting(leader: Runtime) -> Runtime:
     last, term = node.core.last_index, node.core.term
     node.core.step(AppendEntriesReply(sender=2, to=1, term=term, index=last))
     node.effects.carry_out_some()
-    assert node.store.is_busy
     return node
 
 
@@ -49,6 +48,7 @@ def test_a_leader_sends_heartbeats_during_a_delete_and_replies_at_its_end(
     deleting: Runtime,
 ) -> None:
     node = deleting
+    assert node.store.is_busy
     while node.store.is_busy:
         assert node.answers() == []
         node.core.tick()

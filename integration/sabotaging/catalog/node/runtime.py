@@ -206,7 +206,9 @@ NODE: tuple[Fault, ...] = (
     Fault(
         name="a new leader expires leases before it has applied all earlier entries",
         file="node/services/leader_proposals.py",
-        before="if core.role is not Role.LEADER or applied.term != core.term or self._store.is_busy:",
+        before=(
+            "if core.role is not Role.LEADER or applied.term != core.term or self._store.is_busy:"
+        ),
         after="if core.role is not Role.LEADER or self._store.is_busy:",
         breaks="A lease expires although the old leader had confirmed its renewal (F3).",
         caught_by=(
