@@ -9,7 +9,7 @@ import copy
 import inspect
 import math
 import threading
-from abc import ABC, abstractmethod
+from abc import abstractmethod
 from collections.abc import Awaitable, Callable
 from typing import Any, Generic, Literal, TypeVar, get_args
 
@@ -22,7 +22,7 @@ from metastore.client.errors import (
     OutcomeUnknown,
     Unavailable,
 )
-from metastore.client.process_bound import ProcessBound
+from metastore.client.process_bound import ForkAware, ProcessBound
 from metastore.client.recipes.coroutine_runner import run
 from metastore.client.recipes.steps import LockingClient
 from metastore.client.replicas.follower import Follower, new_id
@@ -38,14 +38,15 @@ Machine = TypeVar("Machine", bound=StateMachine[Any, Any, Any], covariant=True)
 GivenMachine = TypeVar("GivenMachine", bound=StateMachine[Any, Any, Any])  # for arguments
 
 
-class BaseReplica(ProcessBound, ABC):
+class BaseReplica(ProcessBound, ForkAware):
     """The part that the replicas of the threaded and the asyncio client share."""
 
     def __init__(self, client: LockingClient, name: str | bytes, machine: object) -> None:
+        super().__init__()
         self._steps = client.lock_steps()
         self._follower = Follower(self._steps, to_name(name), machine)
         self._current_s = -math.inf  # the state has all commands that were acknowledged before
-        # False while the follower works, so that an exception at any point leaves it False.
+        # False while the follower works, so that an exception or a fork leaves it False.
         self._is_whole = True
         self._failure: MetastoreError | None = None  # the last one of the follower
         self._is_closed = False
@@ -151,6 +152,7 @@ class BaseReplica(ProcessBound, ABC):
             self._current_s = began_s
 
     def _check_caller(self) -> None:
+        self._follow_fork()
         self._check_open()
 
     def _check_open(self) -> None:
@@ -159,7 +161,8 @@ class BaseReplica(ProcessBound, ABC):
 
 
 class Replica(BaseReplica, Generic[Machine]):
-    """The copy of a state machine in this process. Any number of threads can use it.
+    """The copy of a state machine in this process. Any number of threads can use it, and so can a
+    forked process.
 
     class Stock:
         def __init__(self): self.items = {}
@@ -229,8 +232,12 @@ class Replica(BaseReplica, Generic[Machine]):
     def __exit__(self, *_: object) -> None:
         self.close()
 
+    def _restart(self) -> None:
+        self._lock = threading.Lock()
+        self._user = 0
+
     def _check_caller(self) -> None:
-        self._check_open()
+        super()._check_caller()
         if self._lock.locked() and self._user == threading.get_ident():
             text = "the state machine, and functions for `read`, must not use the replica"
             raise ClientMisused(text)
@@ -249,7 +256,7 @@ class AsyncReplica(BaseReplica, Generic[Machine]):
 
     def __init__(self, client: LockingClient, name: str | bytes, machine: Machine) -> None:
         super().__init__(client, name, machine)
-        self._lock = asyncio.Lock()
+        self._loop: asyncio.AbstractEventLoop | None = None
 
     async def apply(
         self: "AsyncReplica[StateMachine[Command, Result, Any]]", command: Command
@@ -282,6 +289,18 @@ class AsyncReplica(BaseReplica, Generic[Machine]):
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
+
+    def _restart(self) -> None:
+        self._loop = None
+
+    def _check_caller(self) -> None:
+        super()._check_caller()
+        loop = asyncio.get_running_loop()
+        if self._loop is None or self._loop.is_closed():  # the old lock and watch belong to it
+            self._loop, self._lock = loop, asyncio.Lock()
+            self._is_whole, self._current_s = False, -math.inf
+        elif self._loop is not loop:
+            raise ClientMisused("the replica belongs to another event loop; make one for each loop")
 
     async def _locked(self, work: Callable[[], Awaitable[Value]]) -> Value:
         async with self._lock:

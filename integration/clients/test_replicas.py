@@ -2,6 +2,7 @@
 
 import asyncio
 import math
+import multiprocessing
 import random
 import threading
 from typing import Any
@@ -358,3 +359,46 @@ def test_calls_that_wait_together_fail_together(shared_cluster: SharedCluster) -
             assert machine.apply.call_count == 1
 
     asyncio.run(main())
+
+
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")  # fork() beside threads
+def test_a_replica_works_in_a_process_that_was_forked_in_the_middle_of_a_command(
+    shared_cluster: SharedCluster,
+) -> None:
+    is_inside, may_end = threading.Event(), threading.Event()
+
+    class Pausing(Journal):
+        def apply(self, command: Any) -> int:
+            count = super().apply(command)
+            if not is_inside.is_set():
+                is_inside.set()
+                may_end.wait()
+            return count
+
+    with shared_cluster.client() as client:
+        journal = client.replica("replicas/forked", Pausing())
+        thread = threading.Thread(target=journal.apply, args=["parent"])
+        thread.start()
+        is_inside.wait()
+        child = multiprocessing.get_context("fork").Process(
+            target=lambda: journal.apply(journal.apply("child")), daemon=True
+        )
+        child.start()
+        may_end.set()
+        thread.join()
+        child.join(20)
+        child.kill()
+        assert journal.read(lines_of) == ["parent", "child", 2]
+
+
+def test_an_asyncio_replica_works_in_one_event_loop_after_another(
+    shared_cluster: SharedCluster,
+) -> None:
+    client = aio.Client(shared_cluster.endpoints)
+    journal = client.replica("replicas/loops", Journal())
+
+    async def burst() -> int:
+        return max(await asyncio.gather(*(journal.apply(number) for number in range(3))))
+
+    assert [asyncio.run(burst()), asyncio.run(burst())] == [3, 6]
+    asyncio.run(client.close())
