@@ -11,7 +11,7 @@
     replicas/      replicated state machines
     connections/   sends the requests and decides about retries
     aio/           the client for asyncio
-    embedding      a node inside the program
+    embedding/     a node inside the program
     cluster/       status, health and backups of a whole cluster
     command/       the `metastore` command; with `embedding` the only part that can import the node
 
@@ -34,18 +34,21 @@ if TYPE_CHECKING:
         value,
         version,
     )
-    from metastore.client.embedding import Node, NodeStopped
+    from metastore.client.embedding.node import Node
     from metastore.client.errors import (
         AnswerTooLarge,
+        BindFailed,
         ClientClosed,
         ClientMisused,
         ClusterCorrupt,
         Compacted,
+        DataDirectoryLocked,
         FailedRequest,
         InvalidRequest,
         LeaseLost,
         MachineStopped,
         MetastoreError,
+        NodeStopped,
         NotLeader,
         OperationalError,
         OutcomeUnknown,
@@ -55,6 +58,7 @@ if TYPE_CHECKING:
         ReplicaCorrupt,
         RequestRefused,
         RequestsFailed,
+        SettingsInvalid,
         TimedOut,
         Unavailable,
         WrongCluster,
@@ -93,6 +97,7 @@ __all__ = [
     "AddResult",
     "AnswerTooLarge",
     "Barrier",
+    "BindFailed",
     "ClaimResult",
     "Client",
     "ClientClosed",
@@ -101,6 +106,7 @@ __all__ = [
     "Compacted",
     "Comparison",
     "Counter",
+    "DataDirectoryLocked",
     "DeleteResult",
     "Election",
     "Event",
@@ -139,6 +145,7 @@ __all__ = [
     "RequestsFailed",
     "Revision",
     "Semaphore",
+    "SettingsInvalid",
     "StateMachine",
     "TimeToLive",
     "TimedOut",
@@ -178,7 +185,7 @@ _MODULES = (
     "replicas.machine",
     "replicas.replica",
     "watches.watch",
-    "embedding",  # the last one, because it is the largest
+    "embedding.node",  # the last one, because it is the largest
 )
 
 # Without this handler, Python prints warnings to stderr. The program decides where log messages go.

@@ -17,10 +17,14 @@
     ├── ProgrammingError       the program is wrong: correct the program, a retry cannot help
     │   ├── InvalidRequest     an argument is wrong, and the message names it
     │   │   └── AnswerTooLarge the result does not fit into one message: set a limit, or use scan
+    │   ├── SettingsInvalid    a setting of an embedded Node is wrong, and the message names it
     │   └── ClientMisused      a client used in a signal handler, or an unheld lock
     │       └── ClientClosed   a client used after close(): create a new one
     ├── Rejected               a state machine refused a command: this is the result of the command
     ├── MachineStopped         a replica of a state machine cannot go on: the message has the remedy
+    ├── NodeStopped            an embedded Node has failed or cannot start: remove the cause
+    │   ├── DataDirectoryLocked another node uses the directory: stop it, or use another directory
+    │   └── BindFailed         an address is in use, or not of this machine: choose another one
     └── RequestsFailed         a group: some of several requests failed, each with an error above
 
 In a retry loop, catch OperationalError or one of its subclasses, but never MetastoreError.
@@ -249,6 +253,10 @@ class AnswerTooLarge(InvalidRequest):
     """The result of a read is too large for one message."""
 
 
+class SettingsInvalid(ProgrammingError):
+    """A setting of an embedded Node, or a file that the setting names, cannot be used."""
+
+
 class ClientMisused(ProgrammingError):
     """The program used the client in a signal handler that interrupted the client, or a pipeline or
     a lease of the parent in a forked process. Or the program released a lock that it does not hold,
@@ -257,3 +265,16 @@ class ClientMisused(ProgrammingError):
 
 class ClientClosed(ClientMisused):
     """The client was used after close()."""
+
+
+class NodeStopped(MetastoreError):
+    """An embedded Node has failed, cannot start, or was never started. The message has the
+    reason."""
+
+
+class DataDirectoryLocked(NodeStopped):
+    """An embedded Node cannot start, because another node uses its directory."""
+
+
+class BindFailed(NodeStopped):
+    """An embedded Node cannot start, because it cannot listen on one of its addresses."""

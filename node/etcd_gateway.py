@@ -93,14 +93,14 @@ def command_of(
             arguments.append(option)
     if settings.etcd_advertise:
         arguments += ["--advertised", ",".join(settings.etcd_advertise)]
-    return [sys.executable, "-m", "metastore.api", *arguments, "--until-stdin-ends"]
+    return [sys.executable, "-P", "-m", "metastore.api", *arguments, "--until-stdin-ends"]
 
 
 def environment_of(settings: Settings) -> Mapping[str, str]:
     """Returns the environment variables of the gateway. If the process can write to no other
     folder, the temporary files go into the data directory. Removes the files that a killed gateway
     left there."""
-    own_folder = settings.data_dir.absolute() / TEMPORARY_FOLDER
+    own_folder = settings.data_dir / TEMPORARY_FOLDER
     shutil.rmtree(own_folder, ignore_errors=True)
     folder = temporary_folder(own_folder)
     if folder == own_folder:
@@ -120,8 +120,11 @@ class Gateway:
         environment: Mapping[str, str] | None = None,
         clock: Callable[[], float] = time.monotonic,
         on_ready: Callable[[], None] = lambda: None,
+        on_line: Callable[[bytes], None] | None = None,
     ) -> None:
-        """The thread calls `on_ready` each time the gateway has become ready."""
+        """The thread calls `on_ready` each time the gateway has become ready, and `on_line` with
+        each line of its output. Without `on_line`, the gateway inherits the output streams."""
+        self._on_line = on_line
         self.problem = ""  # why the gateway does not run now; read by other threads
         self._on_ready = on_ready
         self._command = command
@@ -138,6 +141,13 @@ class Gateway:
         """Returns the process id, or 0 if the gateway is not running."""
         process = self._process
         return process.pid if process is not None and process.poll() is None else 0
+
+    @property
+    def pipes(self) -> Sequence[int]:
+        """The open descriptors of this process that lead to the gateway."""
+        process = self._process
+        pipes = () if process is None else (process.stdin, process.stdout)
+        return [pipe.fileno() for pipe in pipes if pipe is not None and not pipe.closed]
 
     def __enter__(self) -> "Gateway":
         self._thread.start()
@@ -194,6 +204,10 @@ class Gateway:
             if ready.read(1):  # empty if the gateway exited before it was ready
                 self.problem = ""
                 self._on_ready()
+        if process.stdout is not None and self._on_line is not None:
+            with process.stdout:
+                for line in process.stdout:
+                    self._on_line(line)
         code = process.wait()
         return f"signal {-code}" if code < 0 else f"exit code {code}"
 
@@ -205,7 +219,12 @@ class Gateway:
                 return None
             command = [*self._command, "--ready-fd", str(writer)]
             self._process = subprocess.Popen(
-                command, stdin=subprocess.PIPE, env=self._environment, pass_fds=(writer,)
+                command,
+                stdin=subprocess.PIPE,
+                stdout=None if self._on_line is None else subprocess.PIPE,
+                stderr=None if self._on_line is None else subprocess.STDOUT,
+                env=self._environment,
+                pass_fds=(writer,),
             )
             return self._process
 

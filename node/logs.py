@@ -5,6 +5,7 @@ writes each line completely or drops it. So a full pipe whose reader is paused c
 node.
 """
 
+import json
 import logging
 import os
 import select
@@ -114,6 +115,19 @@ def get_logger(**fields: Any) -> FilteringBoundLogger:
         )
         logger = own.bind(**fields)
     return logger
+
+
+def log_gateway_line(line: bytes) -> None:
+    """Passes a line of the gateway's JSON log to `logging`. Any other line, for example of a
+    traceback, is logged as an error."""
+    try:
+        fields = json.loads(line)
+        level = _LEVELS.get(fields.pop("level"), logging.ERROR)
+        fields.pop("timestamp", None)
+        text = _as_text(None, "", fields)
+    except (ValueError, KeyError, TypeError, AttributeError):
+        level, text = logging.ERROR, line.decode(errors="replace").rstrip()
+    logging.getLogger("metastore.node.gateway").log(level, "%s", text)
 
 
 def _as_text(_logger: Any, _method: str, fields: MutableMapping[str, Any]) -> str:

@@ -1,10 +1,11 @@
 """Opens everything that a node needs: the data directory, the engine, the sockets and the servers.
 
-process.py runs a node as a process, and embedding.py runs one inside another program.
+process.py runs a node as a process, and client/embedding runs one inside another program.
 """
 
 from collections.abc import Callable
-from contextlib import AbstractContextManager, closing
+from contextlib import closing
+from dataclasses import replace
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
@@ -23,6 +24,7 @@ from metastore.node.storage.identity import IDENTITY_FILE, DataDirectory, open_d
 from metastore.transport.addresses import check_listening
 
 if TYPE_CHECKING:
+    from metastore.node.monitoring.metrics_server import MetricsServer
     from metastore.node.runtime.loop import NodeLoop
     from metastore.node.runtime.node import Node
     from metastore.transport.encryption.tls import Tls
@@ -148,9 +150,7 @@ def _metrics_tls_or_none(settings: Settings) -> "Tls | None":
     return Tls(TlsFiles(cert_file=cert_file, key_file=key_file))
 
 
-def make_metrics_server(
-    settings: Settings, loop: "NodeLoop", logger: Any
-) -> AbstractContextManager[object]:
+def make_metrics_server(settings: Settings, loop: "NodeLoop", logger: Any) -> "MetricsServer":
     """Returns the server for the metrics of the node, a context manager. Raises BindFailed."""
     # Most nodes serve no metrics, and asyncio takes some megabytes.
     from metastore.node.monitoring.metrics_server import STALE_S, MetricsServer
@@ -166,16 +166,23 @@ def make_gateway(
     loop: "NodeLoop",
     logger: Any,
     on_ready: Callable[[], None] = lambda: None,
+    *,
+    on_line: Callable[[bytes], None] | None = None,
 ) -> Gateway:
-    """Returns the etcd gateway of the node, a context manager that keeps it running."""
+    """Returns the etcd gateway of the node, a context manager that keeps it running. With
+    `on_line`, the gateway logs JSON to this function instead of standard error."""
     if is_open_without_certificates(settings):
         logger.warning(
             "the etcd API accepts clients without a certificate",
             remedy="set etcd_client_cert_auth, or enable users with `etcdctl auth enable`",
         )
     _, client, status, _ = loop.node.sockets.with_ports([ANY_PORT] * 4)
+    if on_line is not None:
+        settings = replace(settings, log_format="json")
     command = command_of(settings, security, client, status)
-    gateway = Gateway(command, logger, environment=environment_of(settings), on_ready=on_ready)
+    gateway = Gateway(
+        command, logger, environment=environment_of(settings), on_ready=on_ready, on_line=on_line
+    )
     loop.node.health.gateway_problem = lambda: gateway.problem
     return gateway
 

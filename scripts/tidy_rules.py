@@ -81,7 +81,9 @@ MAY_IMPORT = {
 # Modules of the client that may import the node and the gateway, but only inside functions.
 # `embedding`, `serve`, `etcd` and `gateway` run a node or a gateway. `import_etcd` uses etcd's
 # protocol. The other commands read or write the files of a stopped node (node/offline).
-MAY_IMPORT_SERVER = {"client/embedding.py"} | {
+MAY_IMPORT_SERVER = {
+    f"client/embedding/{name}.py" for name in ("node", "runner", "in_thread", "in_process")
+} | {
     f"client/command/{name}.py"
     for name in (
         "ready",

@@ -6,16 +6,17 @@ import logging
 import shutil
 import signal
 import socket
+import subprocess
+import sys
 import threading
 from pathlib import Path
 
 import pytest
+from node_processes import eventually
 
 import metastore
-from metastore.client import aio
-from metastore.node.settings.schema import SettingsInvalid
-from metastore.node.storage.identity import DataDirectoryLocked
-from metastore.transport.errors import BindFailed
+from metastore import BindFailed, DataDirectoryLocked, SettingsInvalid, aio
+from metastore.testing.ports import free_ports
 
 FAST = {"heartbeat_ms": 30, "election_timeout_ms": 300}
 
@@ -106,6 +107,8 @@ def test_a_start_that_is_not_possible_raises_its_reason(tmp_path: Path) -> None:
         metastore.Node(tmp_path, **FAST),
     ):
         pytest.fail("two nodes use the same directory")
+    with pytest.raises(metastore.NodeStopped, match="belongs to node_id 1, not 2"):
+        metastore.Node(tmp_path, node_id=2).start()
     with pytest.raises(metastore.NodeStopped, match="does not run"):
         metastore.Node(tmp_path).status()
 
@@ -135,4 +138,156 @@ def test_a_node_stops_if_its_start_is_cancelled(tmp_path: Path) -> None:
     asyncio.run(main())
     assert not node.is_running
     with metastore.Node(tmp_path, **FAST):
+        pass
+
+
+@pytest.mark.parametrize("engine", ["memory", "rocksdb"])
+def test_a_node_keeps_its_directory_if_the_program_changes_its_own(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, engine: str
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    node = metastore.Node("data", engine=engine, **FAST)
+    (tmp_path / "other").mkdir()
+    monkeypatch.chdir("other")
+    with node, node.client() as client:
+        client.put("key", "value")
+    assert (tmp_path / "data").is_dir()
+    assert not list(Path.cwd().iterdir())
+
+
+def test_the_gateway_of_a_node_writes_to_logging(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, capfd: pytest.CaptureFixture[str]
+) -> None:
+    etcd = [f"http://127.0.0.1:{free_ports(1)[0]}"]
+    with caplog.at_level(logging.INFO, "metastore"), metastore.Node(tmp_path, etcd=etcd, **FAST):
+        eventually(
+            "the gateway has logged its start",
+            lambda: any(
+                (record.name, record.levelno) == ("metastore.node.gateway", logging.INFO)
+                for record in caplog.records
+            ),
+        )
+    assert capfd.readouterr() == ("", "")
+
+
+def run_program(program: str, *arguments: object) -> None:
+    command = [sys.executable, "-W", "ignore", "-c", program, *map(str, arguments)]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=100)
+    assert (done.returncode, done.stdout) == (0, "done\n"), done.stderr
+
+
+FORKING = """
+import os, socket, sys, metastore
+
+folder, engine = sys.argv[1:]
+failures = []
+options = {"engine": engine, "on_failure": failures.append}
+
+with metastore.Node(folder, **options) as node:
+    with node.client() as client:
+        client.put("key", "parent")
+    if not (child := os.fork()):
+        with node.client() as client:
+            client.put("key", "child")
+        assert not node.is_running and not failures
+        sys.exit()  # through `with`, and the finalizers
+    assert os.waitpid(child, 0)[1] == 0
+    assert node.status().state == "leader"
+    try:
+        metastore.Node(folder, **options).start()
+    except metastore.DataDirectoryLocked:
+        pass
+    else:
+        sys.exit("the child has released the lock")
+
+    endpoint = node.endpoint
+    accepted = socket.create_connection(("127.0.0.1", int(endpoint.rpartition(":")[2])), 20)
+    accepted.recv(1)
+    to_child, to_parent = socket.socketpair()
+    if not (child := os.fork()):
+        to_child.close()
+        to_parent.send(b"!")
+        to_parent.recv(1)
+        with metastore.Node(folder, **options) as own, own.client() as client:
+            assert client.get("key").text == "child"
+        os._exit(0)
+    to_child.recv(1)
+
+while accepted.recv(100):  # the connection ends with the node
+    pass
+with metastore.Node(folder, **options) as node:
+    assert node.endpoint == endpoint
+to_child.close()
+assert os.waitpid(child, 0)[1] == 0 and not failures
+print("done")
+"""
+PATCHES = {
+    "gevent": "from gevent import monkey; monkey.patch_all()",
+    "eventlet": "import eventlet; eventlet.monkey_patch()",
+}
+
+
+@pytest.mark.parametrize(
+    ("engine", "library"),
+    [("memory", ""), ("rocksdb", ""), ("memory", "gevent"), ("rocksdb", "eventlet")],
+)
+def test_a_forked_child_keeps_nothing_of_the_node_and_does_not_harm_it(
+    tmp_path: Path, engine: str, library: str
+) -> None:
+    run_program(PATCHES.get(library, "") + FORKING, tmp_path, engine)
+
+
+def test_a_forked_child_has_no_connection_between_nodes_and_no_file_of_theirs(
+    tmp_path: Path,
+) -> None:
+    program = """
+import os, socket, sys, time, metastore, psutil
+
+folder, port = sys.argv[1:]
+own = socket.create_server(("127.0.0.1", 0))
+with metastore.Node(folder + "/1", metrics=[f"http://127.0.0.1:{port}"]) as first:
+    with metastore.Node(folder + "/2", node_id=2, join=[first.endpoint]) as second:
+        while not second.status().applied:
+            time.sleep(0.01)
+        if not (child := os.fork()):
+            sockets = [found.fd for found in psutil.Process().net_connections("tcp")]
+            files = [found for found in psutil.Process().open_files() if folder in found.path]
+            print("done" if (sockets, files) == ([own.fileno()], []) else (sockets, files))
+            sys.exit()
+        os.waitpid(child, 0)
+"""
+    run_program(program, tmp_path, free_ports(1)[0])
+
+
+@pytest.mark.parametrize("library", PATCHES)
+def test_a_node_among_greenlets_logs_and_fails_like_any_other(tmp_path: Path, library: str) -> None:
+    program = """
+import io, logging, shutil, sys, metastore
+
+log, failures = io.StringIO(), []
+logging.basicConfig(stream=log, level="INFO")
+node = metastore.Node(sys.argv[1], on_failure=failures.append)
+node.start()
+shutil.rmtree(sys.argv[1])
+assert node.wait(30) and failures == [node.failure]
+assert isinstance(node.failure, metastore.NodeStopped) and "were deleted" in str(node.failure)
+assert "INFO:metastore.node:node started" in log.getvalue()
+print("done")
+"""
+    run_program(PATCHES[library] + program, tmp_path / "data")
+
+
+def test_the_process_of_a_node_ends_with_a_program_that_is_killed(tmp_path: Path) -> None:
+    program = """
+import os, sys, metastore
+
+metastore.Node(sys.argv[1], engine="rocksdb").start()
+print("done", flush=True)
+os.kill(os.getpid(), 9)
+"""
+    command = [sys.executable, "-c", program, str(tmp_path)]
+    # The process of the node shares the standard error, so this call waits for its end, too.
+    done = subprocess.run(command, capture_output=True, timeout=60)
+    assert (done.stdout, done.stderr) == (b"done\n", b"")
+    with metastore.Node(tmp_path, engine="rocksdb"):
         pass

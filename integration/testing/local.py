@@ -14,7 +14,7 @@ from typing import Self
 
 from metastore.client import ALL_KEYS, Client, ops
 from metastore.testing.asking import Asking
-from metastore.testing.node_command import ROLES, check_settings, new_place
+from metastore.testing.node_command import ROLES, checked_settings, new_place
 from metastore.testing.node_process import NodeFailed
 from metastore.testing.wiring import Wiring
 
@@ -157,7 +157,7 @@ class LocalCluster(Asking):
             raise ValueError("with partitions=True no node can be added: there are no links to it")
         if role not in ROLES:
             raise ValueError(f"role = {role!r}: expected one of {', '.join(ROLES)}")
-        check_settings(settings or {})
+        settings = checked_settings(settings or {})
         self._id_max += 1
         node_id = self._id_max  # ids of removed nodes are never used again
         self._take(new_place(node_id, role, founds=False, settings=settings))

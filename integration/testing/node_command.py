@@ -6,6 +6,7 @@ This module is between the ports and the cluster. The module starts no processes
 import sys
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 
 from metastore.testing.ports import LOOPBACK, HeldPorts
 
@@ -117,14 +118,19 @@ def arguments_of(settings: Mapping[str, object]) -> list[str]:
     return arguments
 
 
-def check_settings(settings: Mapping[str, object]) -> None:
-    """Raises ValueError for a setting that the cluster chooses itself. Unknown settings and wrong
-    values are not checked here, because the node reports them."""
+def checked_settings(settings: Mapping[str, object]) -> dict[str, object]:
+    """Returns the settings with absolute paths, because a test can change its directory before it
+    starts a node again. Raises ValueError for a setting that the cluster chooses itself. The node
+    reports unknown settings and wrong values."""
     for name in settings:
         if name != name.replace("-", "_"):
             raise ValueError(f"setting {name!r}: write {name.replace('-', '_')!r}")
         if name in _OURS:
             raise ValueError(f"setting {name!r}: the cluster itself sees to it ({_OURS[name]})")
+    return {
+        name: Path(str(value)).absolute() if value and name.endswith("_file") else value
+        for name, value in settings.items()
+    }
 
 
 def check_node_ids(node_ids: Sequence[int], known: Iterable[int]) -> None:

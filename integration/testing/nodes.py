@@ -21,7 +21,7 @@ from metastore.testing.node_command import (
     Place,
     arguments_of,
     check_node_ids,
-    check_settings,
+    checked_settings,
     command_of,
     new_place,
 )
@@ -54,9 +54,8 @@ class Nodes:
             raise ValueError(f"nodes = {nodes!r}: expected a number from 1 to {NODES_MAX}")
         if engine not in ENGINES:
             raise ValueError(f"engine = {engine!r}: expected one of {', '.join(ENGINES)}")
-        check_settings(settings or {})
         self.engine = engine
-        self.settings: Mapping[str, object] = {**SETTINGS, **(settings or {})}
+        self.settings: Mapping[str, object] = {**SETTINGS, **checked_settings(settings or {})}
         self._has_etcd = etcd
         self._owner_pid = os.getpid()
         self._is_closed = False

@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 from urllib.parse import parse_qs, urlsplit
 
 from metastore.node.monitoring.status_board import StatusBoard
-from metastore.transport.addresses import listen
+from metastore.transport.addresses import Address, listen
 from metastore.transport.encryption.tls import Tls
 from metastore.transport.metrics.health import why_unhealthy
 from metastore.transport.metrics.node_metrics import CONTENT_TYPE, of_status, to_text
@@ -69,9 +69,9 @@ class MetricsServer:
             undo.pop_all()
 
     @property
-    def ports(self) -> Sequence[int]:
-        """The port of each URL."""
-        return [listener.getsockname()[1] for listener, _ in self._listeners]
+    def addresses(self) -> Sequence[Address]:
+        """The IP address and the port of each URL."""
+        return [Address(*listener.getsockname()[:2]) for listener, _ in self._listeners]
 
     def __enter__(self) -> "MetricsServer":
         self._thread.start()

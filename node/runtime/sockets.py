@@ -53,6 +53,7 @@ class Sockets:
     sender: SnapshotSender
     receiver: SnapshotReceiver
     handshakes: HandshakeAuthenticator
+    context: zmq.Context[Any]
 
     def with_ports(self, addresses: Sequence[str]) -> tuple[str, str, str, str]:
         """Returns the peer, client, status and snapshot address that other nodes must use.
@@ -147,4 +148,4 @@ def bind_sockets(
         sender = SnapshotSender(*ids, context, security=handshakes.for_peers())
         handshakes.start()
         undo.pop_all()
-    return Sockets(peers, clients, status_server, sender, receiver, handshakes)
+    return Sockets(peers, clients, status_server, sender, receiver, handshakes, context)

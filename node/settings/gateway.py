@@ -4,12 +4,13 @@ These settings are part of the schema in schema.py. This module checks the URLs 
 possible without the code of the gateway. The gateway checks the rest.
 """
 
+import re
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
 from metastore.node.settings.declaration import setting
-from metastore.node.settings.values import parse_flag, parse_path_or_nothing
+from metastore.node.settings.values import parse_flag, parse_path, parse_path_or_nothing
 from metastore.transport.errors import BadAddress
 from metastore.transport.urls import Url, parse_listen_url, parse_url
 
@@ -48,6 +49,15 @@ def parse_text(value: object) -> str:
     if not isinstance(value, str) or not value:
         raise ValueError("a text")
     return value
+
+
+def parse_auth_token(value: object) -> str:
+    """Returns the text with absolute paths of the key files. The gateway checks the rest."""
+    return re.sub(
+        r"(,(?:pub|priv)-key=)([^,]+)",
+        lambda option: f"{option[1]}{parse_path(option[2])}",
+        parse_text(value),
+    )
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -102,7 +112,7 @@ class EtcdSettings:
         False,
     )
     etcd_auth_token: str = setting(
-        parse_text,
+        parse_auth_token,
         "The kind of tokens for users of the etcd API: `simple`, or `jwt,pub-key=FILE,priv-"
         "key=FILE,sign-method=NAME`.",
         "If the nodes have different values, they refuse each other's tokens.",

@@ -74,7 +74,10 @@ def parse_flag(value: object) -> bool:
 def parse_path(value: object) -> Path:
     if not isinstance(value, str | Path) or not str(value) or "\0" in str(value):
         raise ValueError("a path")
-    return Path(value)
+    try:
+        return Path(value).absolute()  # the program of an embedded node can change its directory
+    except FileNotFoundError:
+        raise ValueError("an absolute path, because the working directory was deleted") from None
 
 
 def parse_path_or_nothing(value: object) -> Path | None:

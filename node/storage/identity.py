@@ -120,6 +120,7 @@ class DataDirectory:
     def close(self) -> None:
         """Releases the lock. Further calls have no effect."""
         if self._lock_file >= 0:
+            fcntl.flock(self._lock_file, fcntl.LOCK_UN)  # a new child may still have a copy
             os.close(self._lock_file)
             self._lock_file = -1
 

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from contextlib import ExitStack
+from pathlib import Path
 
 import pytest
 
@@ -9,7 +10,7 @@ from metastore.testing.node_command import (
     Place,
     arguments_of,
     check_node_ids,
-    check_settings,
+    checked_settings,
     command_of,
     new_place,
 )
@@ -82,10 +83,15 @@ def test_settings_that_the_cluster_controls_are_refused_with_advice(
     name: str, reported: str
 ) -> None:
     with pytest.raises(ValueError, match=f"setting '{name}': .*{reported}"):
-        check_settings({name: "x"})
+        checked_settings({name: "x"})
 
 
 def test_an_unknown_node_id_is_refused_with_the_existing_node_ids() -> None:
     check_node_ids([1, 3], [1, 3])
     with pytest.raises(ValueError, match="there is no node 2; this cluster has 1, 3"):
         check_node_ids([1, 2], [3, 1])
+
+
+def test_the_files_in_settings_do_not_depend_on_a_later_working_directory() -> None:
+    settings = checked_settings({"etcd_cert_file": "cert.pem", "sync": "never"})
+    assert settings == {"etcd_cert_file": Path.cwd() / "cert.pem", "sync": "never"}

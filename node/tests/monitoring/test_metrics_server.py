@@ -59,7 +59,7 @@ def server(board: Board) -> Iterator[MetricsServer]:
 def ask(
     server: MetricsServer, path: str, method: str = "GET"
 ) -> tuple[int, http.client.HTTPMessage, bytes]:
-    connection = http.client.HTTPConnection("127.0.0.1", server.ports[0], timeout=10)
+    connection = http.client.HTTPConnection("127.0.0.1", server.addresses[0].port, timeout=10)
     connection.request(method, path)
     response = connection.getresponse()
     body = response.read()
@@ -68,7 +68,7 @@ def ask(
 
 
 def connect(server: MetricsServer) -> socket.socket:
-    return socket.create_connection(("127.0.0.1", server.ports[0]), timeout=10)
+    return socket.create_connection(("127.0.0.1", server.addresses[0].port), timeout=10)
 
 
 def test_the_metrics_page_has_the_format_of_prometheus(server: MetricsServer) -> None:
@@ -187,11 +187,11 @@ def test_https_uses_a_renewed_certificate_without_a_restart(board: Board, tmp_pa
 
     url = "https://127.0.0.1:0"
     with MetricsServer([url, URL], Tls(files), board, structlog.get_logger()) as server:
-        assert served_name(server.ports[0]) == "one"
+        assert served_name(server.addresses[0].port) == "one"
         for new, old in zip(authority.issue(tmp_path, "two"), files.paths, strict=True):
             shutil.copy(new, old)
-        assert served_name(server.ports[0]) == "two"
-        port = server.ports[1]
+        assert served_name(server.addresses[0].port) == "two"
+        port = server.addresses[1].port
         with urllib.request.urlopen(f"http://127.0.0.1:{port}/health", timeout=10) as response:
             assert response.status == 200
 
@@ -202,8 +202,8 @@ def test_a_port_in_use_is_an_error_and_frees_the_other_ports(
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))
         port = free.getsockname()[1]
-    taken = f"http://127.0.0.1:{server.ports[0]}"
-    with pytest.raises(BindFailed, match=str(server.ports[0])):
+    taken = f"http://127.0.0.1:{server.addresses[0].port}"
+    with pytest.raises(BindFailed, match=str(server.addresses[0].port)):
         MetricsServer([f"http://127.0.0.1:{port}", taken], None, board, structlog.get_logger())
     socket.create_server(("127.0.0.1", port)).close()
 

@@ -42,7 +42,7 @@ def refusal(*more: str) -> SettingsInvalid:
 
 def test_only_the_node_id_and_the_data_directory_are_required() -> None:
     settings = flags()
-    assert (settings.node_id, settings.data_dir) == (1, Path("data"))
+    assert (settings.node_id, settings.data_dir) == (1, Path.cwd() / "data")
     assert settings.sync == "always"
     assert (settings.tick_ms, settings.heartbeat_ticks, settings.election_timeout_ticks) == (
         100,

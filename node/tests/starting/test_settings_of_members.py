@@ -168,7 +168,10 @@ def test_a_single_node_must_also_advertise_an_address_that_other_nodes_can_reach
 
 def test_with_keys_any_address_may_be_bound() -> None:
     settings = flags(*KEYS, "--peer-bind", "tcp://*:7001", "--peer-advertise", "tcp://db:7001")
-    assert (settings.key_file, settings.access_file) == (Path("node.key"), Path("access.toml"))
+    assert (settings.key_file, settings.access_file) == (
+        Path.cwd() / "node.key",
+        Path.cwd() / "access.toml",
+    )
     assert settings.insecure is False
 
 
