@@ -268,7 +268,7 @@ class Node:
         self.readiness = Readiness(
             core, self.store, self.members, asker + b"start/", settings.election_timeout_ticks
         )
-        self.staleness = Staleness(core, self.store, lambda: self.watches.count > 0, asker + b"w/")
+        self.staleness = Staleness(core, self.store, self.watches, asker + b"w/")
         self.requests = RequestHandler(
             core,
             self.reads,
@@ -428,7 +428,6 @@ class Node:
             self.snapshots.hurry()  # the store deletes no old versions during a snapshot
         self.checker.on_tick(is_stopping=is_stopping)
         self.staleness.on_tick()
-        self.watches.set_stale(self.staleness.reason)
         self.watches.tick()
         self.follower_reports.on_tick()
         self.members.on_tick()

@@ -5,10 +5,9 @@ replies, or the disk of this node may hang. So a node with watches requests a re
 election timeout, as a linearizable read does, and must apply it in time.
 """
 
-from collections.abc import Callable
-
 from metastore.engines.contract import Store
 from metastore.node.raft.node import RaftCore
+from metastore.node.services.watch_service import WatchService
 
 NO_LEADER = "this node has no leader; is a majority of the nodes running and connected?"
 BEHIND = "this node does not keep up with its leader; check its network and its disk"
@@ -20,13 +19,12 @@ VALID_TIMEOUTS = 3
 class Staleness:
     """The loop calls `on_tick` once per tick, and `confirm` for each read index."""
 
-    def __init__(
-        self, core: RaftCore, store: Store, has_watches: Callable[[], bool], asker: bytes
-    ) -> None:
+    def __init__(self, core: RaftCore, store: Store, watches: WatchService, asker: bytes) -> None:
         """`asker` is unique to this start of this node, and to this user of read indexes."""
         self._core = core
         self._store = store
-        self._has_watches = has_watches
+        self._watches = watches
+        self._is_stale = False
         self._asker = asker
         self._timeout_ticks = core.raft.config.election_timeout_ticks
         self._valid_ticks = VALID_TIMEOUTS * self._timeout_ticks
@@ -35,25 +33,22 @@ class Staleness:
         # The read indexes that are not applied yet, by the tick of their request.
         self._unapplied: dict[int, int] = {}
 
-    @property
-    def reason(self) -> str:
-        """The reason why the data of this node may be outdated, or ""."""
-        if self._tick < self._stale_at:
-            return ""
-        return BEHIND if self._core.hears_leader else NO_LEADER
-
     def on_tick(self) -> None:
-        if self._store.is_busy and self._core.hears_leader:
-            return  # all other nodes carry out the same delete
         self._tick += 1
         if self._unapplied:
             self._take_applied()
-        if not self._core.hears_leader:
+        hears_leader = self._core.hears_leader
+        if not hears_leader:
             self._stale_at = min(self._stale_at, self._tick + self._timeout_ticks)
-        elif not (self._has_watches() or self.reason):
+        elif not (self._watches.table.count or self._is_stale):
             self._stale_at = self._tick + self._valid_ticks  # an idle node needs no proof
         elif self._stale_at - self._tick <= self._valid_ticks - self._timeout_ticks:
             self._ask()
+        was_stale, self._is_stale = self._is_stale, self._tick >= self._stale_at
+        if self._is_stale:
+            self._watches.set_stale(BEHIND if hears_leader else NO_LEADER)
+        elif was_stale:
+            self._watches.set_stale("")
 
     def _ask(self) -> None:
         """Requests a read index, at most once per heartbeat."""

@@ -191,7 +191,7 @@ MEMBERS: tuple[Fault, ...] = (
     Fault(
         name="a node that is cut off keeps its watches",
         file="node/runtime/node.py",
-        before="self.watches.set_stale(self.staleness.reason)",
+        before="self.staleness.on_tick()",
         after="pass",
         breaks="Mirrors keep old values, and a standby never becomes the leader.",
         caught_by=(
@@ -202,7 +202,7 @@ MEMBERS: tuple[Fault, ...] = (
     Fault(
         name="heartbeats alone prove that a node is current",
         file="node/services/staleness.py",
-        before="elif not (self._has_watches() or self.reason):",
+        before="elif not (self._watches.table.count or self._is_stale):",
         after="elif True:",
         breaks="A watch stays on a node whose replies do not reach the leader.",
         caught_by=(
