@@ -11,9 +11,11 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 
 import click
+import psutil
 
 from metastore.client.command.addresses import open_client
 from metastore.client.command.exit_codes import ExitCode
+from metastore.client.command.process_tree import guard, stop_tree, tree_of
 from metastore.client.command.terminal.formats import stream_option
 from metastore.client.command.terminal.interrupts import LOOK_S_MAX, hold, interrupted_by_sigterm
 from metastore.client.command.terminal.printing import held_line
@@ -66,8 +68,8 @@ def lock(
 
     COMMAND finds METASTORE_LOCK_KEY and METASTORE_FENCING_TOKEN in its environment. If the lock
     cannot be renewed, COMMAND receives SIGTERM a quarter of the TTL before the lock is lost, and
-    SIGKILL when it is lost. The exit code is then 75. Without a COMMAND, the lock is held until
-    Ctrl-C; its key and token are printed.
+    SIGKILL when it is lost. The exit code is then 75. COMMAND is also stopped if this process is
+    killed. Without a COMMAND, the lock is held until Ctrl-C; its key and token are printed.
     """
     with ExitStack() as stack:
         stack.enter_context(interrupted_by_sigterm())
@@ -95,20 +97,24 @@ def _run(command: Sequence[str], held: Lock, lease: Lease) -> int:
         "METASTORE_LOCK_KEY": os.fsdecode(held.key),
         "METASTORE_FENCING_TOKEN": str(held.fencing_token),
     }
-    with _passing_on_signals() as relay:
+    stop_s = min(STOP_S_MAX, lease.ttl_s / STOPS_PER_TTL)
+    with _passing_on_signals() as relay, guard(stop_s) as report:
         try:
-            process = subprocess.Popen(command, env=environment, umask=inherited_umask())
+            process = subprocess.Popen(
+                command, env=environment, umask=inherited_umask(), preexec_fn=report
+            )
         except OSError as error:
             click.echo(f"metastore: cannot run {command[0]}: {error.strerror}", err=True)
             return COMMAND_NOT_FOUND
         relay.begin(process)
-        stop_s = min(STOP_S_MAX, lease.ttl_s / STOPS_PER_TTL)
         while (remaining_s := lease.remaining()) > stop_s:
             try:
                 code = process.wait(min(remaining_s - stop_s, LOOK_S_MAX))
-                return code if code >= 0 else SIGNAL_EXIT - code
             except subprocess.TimeoutExpired:
                 continue
+            # A shell ends at a signal without passing it on, and its children would lose the lock.
+            stop_tree(relay.signalled_tree, min(stop_s, lease.remaining()))
+            return code if code >= 0 else SIGNAL_EXIT - code
         _stop(process, remaining_s)
         try:
             held.check()
@@ -124,6 +130,7 @@ class _Relay:
     def __init__(self) -> None:
         self._process: subprocess.Popen[bytes] | None = None
         self._early_signals: list[int] = []
+        self.signalled_tree: list[psutil.Process] = []  # of the command at the last signal
 
     def take(self, number: int, _: object) -> None:
         if number == signal.SIGINT:
@@ -131,12 +138,13 @@ class _Relay:
         if self._process is None:
             self._early_signals.append(number)
         else:
+            self.signalled_tree = tree_of(self._process.pid) or self.signalled_tree
             self._process.send_signal(number)
 
     def begin(self, process: "subprocess.Popen[bytes]") -> None:
         self._process = process
         for number in self._early_signals:
-            process.send_signal(number)
+            self.take(number, None)
 
 
 @contextmanager
@@ -157,9 +165,5 @@ def _stop(process: "subprocess.Popen[bytes]", remaining_s: float) -> None:
     lock. If it is 0.0, another client may already have the lock."""
     state = "cannot be renewed" if remaining_s else "is lost"
     click.echo(f"metastore: the lock {state}; stopping the command", err=True)
-    process.terminate()
-    try:
-        process.wait(remaining_s or STOP_S_MAX)
-    except subprocess.TimeoutExpired:
-        process.kill()
-        process.wait()
+    stop_tree(tree_of(process.pid), remaining_s or STOP_S_MAX)
+    process.wait()

@@ -221,6 +221,16 @@ def test_the_command_is_stopped_before_another_client_can_get_the_lock(
         os.kill(int(file.read()), 0)
 
 
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
+def test_the_command_and_its_children_end_if_metastore_is_killed(cluster: Any, number: int) -> None:
+    play(cluster)
+    script = "(trap '' TERM; echo runs; sleep 15; echo survived) & wait"
+    with running(cluster, "lock", "jobs", "--ttl", "2", "--", "sh", "-c", script) as process:
+        assert line_of(process) == b"runs"
+        process.send_signal(number)
+        assert line_of(process) == b"", "the output ends when the last of its writers has ended"
+
+
 def test_a_lock_without_a_command_is_held_until_ctrl_c(cluster: Any) -> None:
     play(cluster)
     with running(cluster, "lock", "jobs") as process:

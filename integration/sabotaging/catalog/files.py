@@ -83,10 +83,21 @@ FILES: tuple[Fault, ...] = (
         ),
     ),
     Fault(
+        name="the command of a lock continues after metastore was killed",
+        file="client/command/process_tree.py",
+        before="stop_tree([command], float(sys.argv[1]))",
+        after="pass",
+        breaks="The command works while another client holds the lock (F5).",
+        caught_by=(
+            "client/tests/command/test_coordination_commands.py::"
+            "test_the_command_and_its_children_end_if_metastore_is_killed"
+        ),
+    ),
+    Fault(
         name="a command that runs under a lock gets the restrictive umask of metastore",
         file="client/command/lock.py",
-        before="process = subprocess.Popen(command, env=environment, umask=inherited_umask())",
-        after="process = subprocess.Popen(command, env=environment)",
+        before="command, env=environment, umask=inherited_umask(), preexec_fn=report",
+        after="command, env=environment, preexec_fn=report",
         breaks="Other users cannot read the files that the command creates for them.",
         caught_by=(
             "client/tests/command/test_coordination_commands.py::"

@@ -1,0 +1,90 @@
+"""Stops the command of `metastore lock` with its descendants, even if `metastore` was killed.
+
+The command stays in the process group of its caller, so that it can use the terminal. Its
+descendants are therefore found by their parents.
+
+As a program, this module is the *guard*. It reads a process id from its standard input, and stops
+that process when the input ends. The kernel ends the input when `metastore` ends in any way.
+"""
+
+import os
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+
+import psutil
+
+POLL_S = 0.02
+
+
+@contextmanager
+def guard(stop_s: float) -> Iterator[Callable[[], None]]:
+    """Starts the guard, and yields the `preexec_fn` for the command. The command reports its id
+    itself, so that it never runs unguarded. `stop_s` is the argument of `stop_tree`."""
+    reader, writer = os.pipe()
+    try:
+        process = subprocess.Popen(
+            [sys.executable, "-P", "-m", __name__, str(stop_s)],
+            stdin=reader,
+            stdout=subprocess.DEVNULL,
+            start_new_session=True,  # a signal to the process group must not end the guard
+        )
+
+        def report() -> None:
+            os.write(writer, b"%d\n" % os.getpid())
+
+        yield report
+        process.kill()  # after an exception, the guard stops the command instead
+        process.wait()
+    finally:
+        os.close(reader)
+        os.close(writer)
+
+
+def tree_of(process_id: int) -> list[psutil.Process]:
+    """Returns the process and its descendants, or [] if the process has ended."""
+    try:
+        return _running_with_descendants([psutil.Process(process_id)])
+    except psutil.NoSuchProcess:
+        return []
+
+
+def stop_tree(tree: list[psutil.Process], stop_s: float) -> None:
+    """Sends SIGTERM to the processes and their descendants, and SIGKILL to those that still run
+    after `stop_s` seconds. Returns when all have ended or received SIGKILL."""
+    deadline = time.monotonic() + stop_s
+    tree = _running_with_descendants(tree)
+    _send(tree, psutil.Process.terminate)
+    while (tree := _running_with_descendants(tree)) and time.monotonic() < deadline:
+        time.sleep(POLL_S)
+    _send(tree, psutil.Process.kill)
+
+
+def _running_with_descendants(processes: list[psutil.Process]) -> list[psutil.Process]:
+    """Returns parents before their children, so that no parent replaces a child that has ended."""
+    found: dict[psutil.Process, None] = {}
+    for process in processes:
+        with suppress(psutil.Error):
+            is_new = process not in found and process.is_running()
+            if is_new and process.status() != psutil.STATUS_ZOMBIE:
+                found |= dict.fromkeys([process, *process.children(recursive=True)])
+    return list(found)
+
+
+def _send(processes: list[psutil.Process], send: Callable[[psutil.Process], None]) -> None:
+    for process in processes:
+        with suppress(psutil.Error):  # the process has ended, or belongs to another user
+            send(process)
+
+
+def _main() -> None:
+    with suppress(ValueError, psutil.NoSuchProcess):  # the command has not begun, or has ended
+        command = psutil.Process(int(sys.stdin.readline()))
+        sys.stdin.read()
+        stop_tree([command], float(sys.argv[1]))
+
+
+if __name__ == "__main__":
+    _main()
