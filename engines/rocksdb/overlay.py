@@ -23,12 +23,13 @@ class OverlaidFamily:
     once. The database contains these changes only after the caller has written the result of
     `take`."""
 
-    __slots__ = ("_driver", "_gaps", "_order", "_written", "name")
+    __slots__ = ("_driver", "_gaps", "_looked_to", "_order", "_written", "name")
 
     def __init__(self, driver: Binding, name: str) -> None:
         self.name = name
         self._driver = driver
         self._gaps = Gaps()
+        self._looked_to = b""  # see `look_for_gap`
         self._written: dict[bytes, bytes | None] = {}
         self._order: SortedList | None = None  # the written keys in order; built when first needed
 
@@ -112,6 +113,14 @@ class OverlaidFamily:
             if place is not None:
                 return total, place
         return total, None
+
+    def look_for_gap(self, end: bytes) -> None:
+        """Scans the deleted rows from the `end` of the previous call to this one, unless a batch is
+        running. Work that deletes many rows in key order must call this method before each slice.
+        Otherwise, the next scan would visit all these rows in one step."""
+        if not self._written:
+            start, self._looked_to = self._looked_to, end
+            self.read(start, end, 1)
 
     def _on_gap(self, start: bytes, end: bytes) -> None:
         """The database has no row in [start, end), but the running batch may write rows there."""

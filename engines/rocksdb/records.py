@@ -40,7 +40,7 @@ from metastore.engines.rocksdb.encoding import (
     past_start,
     split_past_key,
 )
-from metastore.engines.rocksdb.overlay import OverlaidFamily
+from metastore.engines.rocksdb.overlay import MANY, OverlaidFamily
 
 _Version: TypeAlias = tuple[bytes, int, bytes]
 """(key, mod_revision, encoded record). A live version has _NEWEST instead of its revision, which is
@@ -109,6 +109,8 @@ class RocksRecords:
 
     def delete(self, deleted: Sequence[KeyValue], revision: int) -> Sequence[KeyValue]:
         keys = [record[KEY] for record in deleted]
+        if revision == self._revision:
+            self._current.look_for_gap(keys[0])
         tombstones = list(map(tombstone, keys, repeat(revision)))
         past: dict[bytes, bytes | None] = {}
         for key, record, newest in zip(keys, deleted, tombstones, strict=True):
@@ -212,6 +214,8 @@ class RocksRecords:
         self._aim_compaction(revision)
         rows = self._changes.rows(self._compact_from, change_key(revision + 1))
         oldest = list(islice(rows, changes_max + 1))
+        if len(oldest) > MANY and change_revision(oldest[0][0]) == change_revision(oldest[-1][0]):
+            self._past.look_for_gap(past_start(oldest[0][1]))  # the changes of a large delete
         freed = 0
         for stored, key in oldest[:changes_max]:
             freed += self._compact_change(stored, key, revision)

@@ -15,6 +15,7 @@ from weakref import WeakSet
 
 from rocksdict import (
     AccessType,
+    BlockBasedIndexType,
     BlockBasedOptions,
     Cache,
     Checkpoint,
@@ -419,6 +420,10 @@ def _table_options(cache: Any) -> Any:
     table.set_cache_index_and_filter_blocks(True)  # otherwise their memory has no limit
     table.set_pin_l0_filter_and_index_blocks_in_cache(True)
     table.set_bloom_filter(BLOOM_BITS_PER_KEY, False)
+    # The whole filter of a file with a million keys does not fit one shard of the cache, and every
+    # look-up would read it again.
+    table.set_index_type(BlockBasedIndexType.two_level_index_search())
+    table.set_partition_filters(True)
     table.set_block_size(BLOCK_BYTES)
     table.set_format_version(5)
     return table

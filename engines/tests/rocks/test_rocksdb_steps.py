@@ -6,9 +6,12 @@ again in every scan across it, until it has merged its files.
 
 import re
 from collections.abc import Callable, Iterator
+from contextlib import closing
+from pathlib import Path
 from typing import Any
 
 import pytest
+from engines_under_test import ALL, read, run
 from record_changes import delete, put, versions
 from rocks_records import PlainRecords, WrittenRecords, rocks_records
 
@@ -18,6 +21,8 @@ from metastore.engines.rocksdb import rocksdict_binding
 from metastore.engines.rocksdb.binding import Row
 from metastore.engines.rocksdb.encoding import decode_record
 from metastore.engines.rocksdb.gaps import GAPS_MAX, Gaps
+from metastore.engines.rocksdb.store import RocksStore
+from metastore.transport.protocol import schema
 
 DELETED = 5_000
 # The deleted rows that one search can visit: up to the limit, and as many again to continue.
@@ -258,3 +263,22 @@ def test_a_range_that_is_read_in_pages_is_counted_once(monkeypatch: pytest.Monke
         delete(records, b"k000", 2_002)
         assert records.count(b"k990", b"l") == 10
         assert sum(counted) <= 1_000 + 100 * 10
+
+
+def test_no_scan_visits_all_rows_of_a_large_delete_or_of_its_compaction(
+    skipped: Callable[[], int], tmp_path: Path
+) -> None:
+    with closing(RocksStore(tmp_path, node_id=1)) as store:
+        for first in range(0, DELETED, 1_000):
+            run(store, *(schema.put(b"k%05d" % n, b"") for n in range(first, first + 1_000)))
+        run(store, schema.delete_range(*ALL))
+        skipped()
+        assert not read(store, schema.range_(*ALL))[2]
+        assert skipped() < DELETED / 2
+        run(store, schema.put(b"a", b""), schema.put(b"a", b""))
+        run(store, (schema.Op.COMPACT, store.revision - 1, False))
+        while store.compact_step(500):
+            pass
+        skipped()
+        assert len(read(store, schema.range_(*ALL, revision=store.revision - 1))[2]) == 1
+        assert skipped() < DELETED
