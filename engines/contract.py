@@ -311,6 +311,11 @@ class Store(Protocol):
         applied, the index no longer matches and the lease stays."""
         ...
 
+    def granted_ttl_s(self, lease: int) -> int:
+        """Returns the TTL of a lease that only LEASE_REVOKE or LEASE_EXPIRE can end. Returns 0 for
+        an unknown lease, and for the lease of a key with a TTL."""
+        ...
+
     def lease_keys(self, lease: int) -> Sequence[bytes]:
         """Returns the keys that are deleted when the lease ends, in ascending order.
 

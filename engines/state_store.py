@@ -159,6 +159,10 @@ class StateStore(ABC):
         found = self._state.leases.get(lease)
         return 0 if found is None else found.renewed_at
 
+    def granted_ttl_s(self, lease: int) -> int:
+        found = self._state.leases.get(lease)
+        return 0 if found is None or found.is_own else found.ttl_s
+
     def lease_keys(self, lease: int) -> Sequence[bytes]:
         return self._state.leases.keys_of(lease)
 

@@ -17,6 +17,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -217,6 +218,31 @@ def test_an_empty_node_joins_under_write_load_and_catches_up(
     assert all(writers.written)
     assert (cluster.leader(), cluster.status(leader)["term"]) == (leader, term)
     assert "snapshot received" in cluster.log(3)
+    all_hold_the_same(cluster)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("engine", ENGINES)
+def test_a_large_delete_is_one_revision_even_if_a_node_is_killed_during_it(
+    make_cluster: Callable[..., NodeProcesses], engine: str
+) -> None:
+    count = LARGE_KEYS or 60_000
+    cluster = make_cluster(3, ("--engine", engine))
+    cluster.start(1, 2, 3)
+    leader = cluster.leader()
+    follower = cluster.others(leader)[0]
+    with cluster.client(timeout_s=LONG_S) as client, ThreadPoolExecutor() as pool:
+        fill(client, count, 8)
+        with client.watch("large/", prefix=True) as watch:
+            before = client.put("before", "").revision
+            commit = cluster.status(leader)["commit"]
+            deleting = pool.submit(client.delete, "large/", prefix=True)
+            eventually("the delete has begun", lambda: cluster.status(follower)["commit"] > commit)
+            cluster.kill(follower)
+            cluster.start(follower)
+            assert (deleting.result().deleted, deleting.result().revision) == (count, before + 1)
+            deletion = next(watch.revisions())
+    assert (deletion.revision, len(deletion.events)) == (before + 1, count)
     all_hold_the_same(cluster)
 
 

@@ -1,7 +1,7 @@
 """Handles the requests of clients.
 
 request_handler    decides whether a request is a read, a write or about members
-write_requests     proposes the writes
+write_requests     proposes the writes; early_renewals.py replies to keep-alives during a delete
 pending_proposals  which clients wait for which log entry
 read_requests      serves the reads; pending_reads.py stores those that wait for a read index
 store_reader       reads from the store, with limits for the size and the time

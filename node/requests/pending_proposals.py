@@ -46,6 +46,7 @@ _CHECK = encode_request([check_replicas()])
 
 Waiter: TypeAlias = tuple[bytes, int]
 """A request that waits for its reply: (id of the client's connection, request id)."""
+ANSWERED: Waiter = (b"", 0)  # takes the place of a request that got its reply early
 
 
 class Request(NamedTuple):
@@ -173,6 +174,14 @@ class PendingProposals:
             return (), False
         return found[1], found[0] == term
 
+    def take_one_or_none(self, index: int, term: int, place: int) -> Waiter | None:
+        """Returns the request at this place of a committed entry, and replaces it by ANSWERED."""
+        proposed_in, waiters = self._by_index.get(index, (0, ()))
+        if proposed_in != term:
+            return None
+        self._by_index[index] = (term, [*waiters[:place], ANSWERED, *waiters[place + 1 :]])
+        return waiters[place]
+
     def take_all(self) -> list[Waiter]:
         """Removes and returns all waiting requests.
 
@@ -180,4 +189,4 @@ class PendingProposals:
         stops."""
         waiters = [waiter for _, group in self._by_index.values() for waiter in group]
         self._by_index.clear()
-        return waiters
+        return [waiter for waiter in waiters if waiter is not ANSWERED]

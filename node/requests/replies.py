@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from metastore.node.monitoring.request_times import RequestTimes
 from metastore.node.raft.model import NO_NODE
 from metastore.node.raft.node import RaftCore
-from metastore.node.requests.pending_proposals import Waiter
+from metastore.node.requests.pending_proposals import ANSWERED, Waiter
 from metastore.transport.protocol import envelope
 from metastore.transport.protocol.envelope import ErrorCode
 
@@ -34,6 +34,7 @@ class Replies:
         for (identity, request_id), result in zip(waiters, results, strict=True):
             frame = envelope.encode_results_frame(request_id, result, term)
             by_client.setdefault(identity, []).append(frame)
+        by_client.pop(ANSWERED[0], None)  # cheaper than a check of each waiter
 
     def refuse(self, waiters: Sequence[Waiter], code: ErrorCode, message: str) -> None:
         leader = self._core.leader_id

@@ -10,7 +10,7 @@ from metastore.engines.contract import Store
 from metastore.node.membership.manager import MembershipManager
 from metastore.node.monitoring.request_times import HEADERS, SEVERAL, Groups
 from metastore.node.raft.errors import ProposalDropped
-from metastore.node.raft.model import Role
+from metastore.node.raft.model import Entry, Role
 from metastore.node.raft.node import RaftCore
 from metastore.node.requests.pending_proposals import PendingProposals, Request, split_by_size
 from metastore.node.requests.replies import Replies
@@ -165,6 +165,11 @@ class WriteRequests:
         else:
             self.failed_count += len(waiters)
             self._replies.refuse_not_leader(waiters)
+
+    def reply_early(self, entry: Entry, place: int, result: bytes) -> None:
+        """Replies to the request at this place of a committed entry that is not applied yet."""
+        if (waiter := self.pending.take_one_or_none(entry.index, entry.term, place)) is not None:
+            self._replies.answer([waiter], [result])
 
     def give_up(self, reason: str, *, is_stopping: bool) -> None:
         """Refuses all writes. Must be called when leadership is lost or the node stops.

@@ -30,6 +30,7 @@ from metastore.node.raft.messages import InstallSnapshot
 from metastore.node.raft.model import Entry
 from metastore.node.raft.node import RaftCore
 from metastore.node.requests.backups import Backups
+from metastore.node.requests.early_renewals import EarlyRenewals
 from metastore.node.requests.hash_requests import HashRequests
 from metastore.node.requests.read_requests import ReadRequests
 from metastore.node.requests.replies import Replies
@@ -218,6 +219,7 @@ class Node:
             self.replies,
             lambda: self.leader_tasks.is_overflowing(),
         )
+        self._renewals = EarlyRenewals(core, store, self.writes.reply_early)
         self.leases = LeaseClock(store, self.environment.clock)
         self.leases.restart()
         store.set_lease_clock(self.leases.remaining_s)
@@ -378,6 +380,7 @@ class Node:
 
     def on_paused(self) -> None:
         self.leases.stop()
+        self._renewals.read_ahead()
         self.environment.tidy_memory()
 
     def on_installed(self, configuration: bytes) -> None:

@@ -7,7 +7,7 @@ Every node runs this clock, so a new leader has the remaining time of each lease
 measured from the moment when this node applied the grant or the renewal. This moment is never
 before the client's request.
 
-The clock stands still during a large delete, because no client can renew a lease meanwhile.
+The clock stands still during a large delete, because no renewal is applied meanwhile.
 """
 
 import math

@@ -123,6 +123,17 @@ ENGINES_STATE: tuple[Fault, ...] = (
         ),
     ),
     Fault(
+        name="a keep-alive is confirmed early although an earlier entry ends its lease",
+        file="node/requests/early_renewals.py",
+        before="if operation[0] != Op.LEASE_KEEP_ALIVE or operation[1] in self._ending:",
+        after="if operation[0] != Op.LEASE_KEEP_ALIVE:",
+        breaks="A program relies on a lock that another one gets.",
+        caught_by=(
+            "node/tests/loop/test_large_deletes.py::"
+            "test_a_keep_alive_waits_if_an_earlier_entry_can_end_its_lease"
+        ),
+    ),
+    Fault(
         name="leases lose time while a delete delays their renewals",
         file="node/runtime/node.py",
         before="self.leases.stop()",

@@ -22,6 +22,10 @@ DELETE = schema.encode_request([schema.delete_range(b"k", b"l")])
 GRANT = schema.encode_request([(int(Op.LEASE_GRANT), 7, 10)])
 
 
+def keep_alive(lease: int) -> bytes:
+    return schema.encode_request([(int(Op.LEASE_KEEP_ALIVE), lease)])
+
+
 def one_key_per_turn(node: Runtime) -> Runtime:
     node.effects.slice_keys, node.effects.applying_s_per_turn = 1, 0.0
     return node
@@ -84,6 +88,48 @@ def test_reads_and_backups_wait_for_the_end_of_a_delete(deleting: Runtime) -> No
     assert results(node) == [1, 2]
     assert node.inbox.get(timeout=30) == Saved(None)
     assert node.store.latest_snapshot() == node.store.applied
+
+
+def commit(node: Runtime) -> None:
+    """Commits the waiting writes, and applies one more slice."""
+    node.requests.flush()
+    node.effects.carry_out_some()
+    node.effects.on_durable(node.disk.work(len(node.disk.jobs)))
+    last, term = node.core.last_index, node.core.term
+    assert node.answers() == []
+    node.core.step(AppendEntriesReply(sender=2, to=1, term=term, index=last))
+    node.effects.carry_out_some()
+
+
+def test_a_keep_alive_gets_one_reply_as_soon_as_it_is_committed(deleting: Runtime) -> None:
+    node = deleting
+    for request_id, request in enumerate([put(1), keep_alive(7), keep_alive(8)], 2):
+        ask(node, request_id, request)
+    commit(node)
+    reply: Any
+    [reply] = node.answers()
+    assert (reply.request_id, schema.decode_results(reply.results)[0][2]) == (3, 10)
+    node.turn()
+    assert results(node) == [1, 2, 4]
+
+
+@pytest.mark.parametrize("end", [Op.LEASE_REVOKE, Op.LEASE_EXPIRE])
+def test_a_keep_alive_waits_if_an_earlier_entry_can_end_its_lease(
+    deleting: Runtime, end: Op
+) -> None:
+    node = deleting
+    if end is Op.LEASE_REVOKE:
+        node.core.propose(schema.encode_batch([schema.encode_request([(end, 7)])]))
+    else:
+        expiry = (end, 7, node.store.lease_renewed_at(7))
+        node.core.propose(schema.encode_internal(node.core.term, [expiry]))
+    commit(node)
+    ask(node, 2, keep_alive(7))
+    commit(node)
+    assert node.answers() == []
+    node.turn()
+    reply: Any = node.answers()[-1]
+    assert (reply.request_id, schema.decode_results(reply.results)[0][2]) == (2, 0)
 
 
 def test_leases_lose_no_time_during_a_delete(deleting: Runtime) -> None:

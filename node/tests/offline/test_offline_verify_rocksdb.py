@@ -5,18 +5,24 @@ from pathlib import Path
 
 from data_directories import (
     CLUSTER_ID,
+    CONTENTS,
     NODE_ID,
     REQUESTS,
+    TERM,
     damage,
     damages,
     findings,
     fingerprint,
     make_directory,
+    quiet,
 )
 
+from metastore.engines.contract import LogRecord
+from metastore.node.offline.contents.rocksdb_contents import open_rocksdb
 from metastore.node.offline.restore import opened_engine
 from metastore.node.offline.verify import Verdict
 from metastore.node.storage.identity import open_data_directory
+from metastore.transport.protocol import schema
 
 
 def flushed(path: Path) -> Path:
@@ -30,6 +36,22 @@ def flushed(path: Path) -> Path:
         driver.flush(driver.families())
     directory.close()
     return path / "rocksdb" / "database"
+
+
+def test_the_slices_of_an_interrupted_delete_are_no_damage_and_are_not_shown(
+    tmp_path: Path,
+) -> None:
+    path = make_directory(tmp_path / "data", "rocksdb")
+    directory = open_data_directory(path, CLUSTER_ID, NODE_ID, "rocksdb")
+    with opened_engine(path, directory.identity) as (store, _):
+        request = schema.encode_request([schema.delete_range(b"\0", b"\0")])
+        entry = LogRecord(TERM, store.last_applied + 1, 0, schema.encode_batch([request]))
+        next(store.apply_in_slices([entry], len(CONTENTS)))
+    directory.close()
+    assert not damages(path)
+    with open_rocksdb(path / "rocksdb", quiet) as contents:
+        records = contents.stored().state.keys.records.select(b"", None, 0)
+    assert dict(record[:2] for record in records) == CONTENTS
 
 
 def test_a_damaged_file_of_rocksdb_is_found_by_its_name(tmp_path: Path) -> None:

@@ -1,0 +1,66 @@
+"""Replies to keep-alives that are committed, but wait behind a large delete.
+
+The holder of a lock gives it up if it gets no reply within the TTL, and a delete can take longer.
+The result of a committed keep-alive is known before it is applied: the lease is renewed, unless an
+earlier entry ends it. So the leader reads the committed entries ahead of the store.
+"""
+
+from collections.abc import Callable, Sequence
+
+from metastore.engines.contract import Store
+from metastore.node.raft.model import Entry, EntryType, Role
+from metastore.node.raft.node import RaftCore
+from metastore.transport.protocol import schema
+from metastore.transport.protocol.schema import Code, Op, Operation
+
+READ_BYTES_MAX = 64 << 10  # of entries between two slices, or one larger entry
+
+
+class EarlyRenewals:
+    """`reply(entry, place, reply)` sends the reply to the request at this place of the entry."""
+
+    def __init__(
+        self, core: RaftCore, store: Store, reply: Callable[[Entry, int, bytes], None]
+    ) -> None:
+        self._core = core
+        self._store = store
+        self._reply = reply
+        self._read_to = 0  # an index
+        self._ending: set[int] = set()  # the leases that the entries up to this index can end
+
+    def read_ahead(self) -> None:
+        """Must be called between the slices of a delete."""
+        if self._read_to <= self._store.last_applied:
+            self._read_to, self._ending = self._store.last_applied, set()
+        core = self._core
+        if core.role is not Role.LEADER or self._read_to >= core.commit_index:
+            return
+        for entry in core.raft.log.slice(self._read_to + 1, core.commit_index + 1, READ_BYTES_MAX):
+            try:
+                if entry.type is EntryType.NORMAL:
+                    self._read(entry)
+            except schema.MalformedRequest:
+                return  # the store will stop the node at this entry
+            self._read_to = entry.index
+
+    def _read(self, entry: Entry) -> None:
+        batch = schema.decode_batch(entry.data)
+        if (internal := schema.decode_internal_or_none(batch)) is not None:
+            self._note_ends(internal[1])
+            return
+        for place, operations in enumerate(map(schema.decode_request, batch)):
+            self._note_ends(operations)
+            ttls_s = [self._certain_ttl_s(operation) for operation in operations]
+            if all(ttls_s):
+                results = [(int(Code.OK), self._store.revision, ttl_s) for ttl_s in ttls_s]
+                self._reply(entry, place, schema.encode_results(results))
+
+    def _note_ends(self, operations: Sequence[Operation]) -> None:
+        ends = (Op.LEASE_REVOKE, Op.LEASE_EXPIRE)
+        self._ending.update(operation[1] for operation in operations if operation[0] in ends)
+
+    def _certain_ttl_s(self, operation: Operation) -> int:
+        """Returns the TTL if the operation is a keep-alive that will succeed, and otherwise 0."""
+        if operation[0] != Op.LEASE_KEEP_ALIVE or operation[1] in self._ending:
+            return 0
+        return self._store.granted_ttl_s(operation[1])
