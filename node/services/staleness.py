@@ -34,10 +34,12 @@ class Staleness:
         self._unapplied: dict[int, int] = {}
 
     def on_tick(self) -> None:
+        hears_leader = self._core.hears_leader
+        if hears_leader and self._store.is_busy:
+            return  # all other nodes carry out the same delete
         self._tick += 1
         if self._unapplied:
             self._take_applied()
-        hears_leader = self._core.hears_leader
         if not hears_leader:
             self._stale_at = min(self._stale_at, self._tick + self._timeout_ticks)
         elif not (self._watches.table.count or self._is_stale):

@@ -7,7 +7,7 @@ watch_stream.py decides when events are taken and sent.
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any
@@ -22,6 +22,8 @@ from metastore.client.watches.watch_state import Batch
 from metastore.transport.protocol.watch_frames import WatchEvent, WatchFlag
 
 OPENING_S_MAX = 7.0  # for a node to accept a watch
+ENCODED_AT_ONCE = 5_000  # events; the gateway serves no other call while it encodes them
+SLICE_BYTES = 64 << 10  # of a response with more events
 NOTICE_S = 600.0  # without events, until a watch that requested it reports its progress
 # The limit for the readers of all streams. Above it, the watches of slow readers are closed on the
 # node.
@@ -170,7 +172,8 @@ class Subscription:
         return watch
 
     def take(self, encoder: EventEncoder, fragment_bytes_max: int) -> Sequence[Any]:
-        """Takes the next batch, and returns its responses. There may be none."""
+        """Takes the next batch, and returns its responses. There may be none. For a large batch,
+        the only item is an asynchronous generator of the responses."""
         batch = self._next_batch_or_none()
         if batch is None:
             return ()
@@ -180,6 +183,8 @@ class Subscription:
         events = self._news_of(batch.events)
         if events:
             self.is_quiet = False
+            if len(events) > ENCODED_AT_ONCE:
+                return [self._in_slices(revision, events, fragment_bytes_max)]
             pieces = self._pieces(events, encoder, fragment_bytes_max)
             return [self._response(revision, *piece) for piece in pieces]
         if self.is_notice_due and not batch.events:
@@ -209,6 +214,21 @@ class Subscription:
         if self.wanted.in_fragments and watch_messages.is_too_large(encoded, fragment_bytes_max):
             return list(watch_messages.split(events, fragment_bytes_max))
         return [(encoded, False)]
+
+    async def _in_slices(
+        self, revision: int, events: Sequence[WatchEvent], fragment_bytes_max: int
+    ) -> AsyncIterator[Any]:
+        in_fragments = self.wanted.in_fragments
+        whole = self._response(revision)
+        bytes_max = fragment_bytes_max if in_fragments else SLICE_BYTES
+        for encoded, is_fragment in watch_messages.split(events, bytes_max):
+            if in_fragments:
+                yield self._response(revision, encoded, is_fragment)
+            else:
+                whole.MergeFromString(encoded)
+            await asyncio.sleep(0)
+        if not in_fragments:
+            yield whole
 
     def _response(self, revision: int, encoded: bytes = b"", is_fragment: bool = False) -> Any:
         response = rpc.WatchResponse(watch_id=self.watch_id, fragment=is_fragment)

@@ -10,6 +10,7 @@ and no timer of its own.
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Iterable
+from types import AsyncGeneratorType
 from typing import Any
 
 from metastore.api.calls import ApiError
@@ -133,7 +134,10 @@ class WatchStream:
             response = self._next_or_none()
             if self._failure is not None:
                 break
-            if response is not None:
+            if isinstance(response, AsyncGeneratorType):
+                async for part in response:
+                    yield part
+            elif response is not None:
                 yield response
             else:
                 self._is_reader_waiting = True

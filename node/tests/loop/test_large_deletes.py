@@ -15,6 +15,7 @@ from metastore.node.storage.snapshots import Received, Saved
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import Op
+from metastore.transport.protocol.watch_frames import Watch, WatchFlag
 
 KEYS = 3 * ELECTION_TICKS
 FILL = schema.encode_request([schema.put(b"k%d" % number, b"") for number in range(KEYS)])
@@ -143,10 +144,10 @@ def test_leases_lose_no_time_during_a_delete(deleting: Runtime) -> None:
 
 
 def test_a_node_does_not_end_its_watches_because_a_delete_takes_long(deleting: Runtime) -> None:
-    deleting.staleness._has_watches = lambda: True
+    deleting.watches.on_frame(b"client", Watch(1, b"a", b"", 0, WatchFlag.CURRENT, 1))
     for _ in range(10 * ELECTION_TICKS):
         deleting.staleness.on_tick()
-    assert not deleting.staleness.reason
+    assert deleting.watches.count == 1
 
 
 @pytest.mark.parametrize("kind", ["saved", "received"])

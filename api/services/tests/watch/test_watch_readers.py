@@ -282,8 +282,14 @@ def test_a_delete_event_contains_only_the_key_the_revision_and_the_previous_valu
     play(body)
 
 
+@pytest.mark.parametrize("at_once", [1, 10])
 @pytest.mark.parametrize("fragment", [False, True])
-def test_a_large_response_is_fragmented_only_if_the_client_requested_it(fragment: bool) -> None:
+def test_a_large_response_is_fragmented_only_if_the_client_requested_it(
+    fragment: bool, at_once: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(subscription, "ENCODED_AT_ONCE", at_once)
+    monkeypatch.setattr(subscription, "SLICE_BYTES", 1_000)
+
     async def body(reader: Reader) -> None:
         watch = await reader.created(fragment=fragment)
         events = [put(b"%d" % number, 11, VALUE) for number in range(10)]
