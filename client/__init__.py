@@ -7,7 +7,7 @@
     target         selects the cluster from arguments or variables; arguments.py checks arguments
     process_bound  objects that belong to one process, and what a fork does to them
     futures        pipelines: many requests in flight
-    recipes/       leases, locks and elections; watches/ contains the watches
+    recipes/       locks, queues and more; leases/ renews their leases; watches/ has the watches
     replicas/      replicated state machines
     connections/   sends the requests and decides about retries
     aio/           the client for asyncio
@@ -69,12 +69,13 @@ if TYPE_CHECKING:
     from metastore.client.recipes.barrier import Barrier
     from metastore.client.recipes.counter import Counter
     from metastore.client.recipes.election import Election
-    from metastore.client.recipes.leader import Leadership
+    from metastore.client.recipes.job import DeadJob, Job
+    from metastore.client.recipes.leader import Leader, Leadership
     from metastore.client.recipes.lease import Lease
     from metastore.client.recipes.lock import Lock, Semaphore
     from metastore.client.recipes.mirror import Mirror
     from metastore.client.recipes.registry import Registration, Registry
-    from metastore.client.recipes.work_queue import Job, Queue
+    from metastore.client.recipes.work_queue import Queue
     from metastore.client.replicas.machine import StateMachine
     from metastore.client.replicas.replica import Replica
     from metastore.client.results import (
@@ -106,7 +107,11 @@ __all__ = [
     "Compacted",
     "Comparison",
     "Counter",
+<<<<<<< HEAD
     "DataDirectoryLocked",
+=======
+    "DeadJob",
+>>>>>>> a7dff1de (recipes: share one lease per client, and keep it with one thread)
     "DeleteResult",
     "Election",
     "Event",
@@ -116,6 +121,7 @@ __all__ = [
     "InvalidRequest",
     "Job",
     "KeyValue",
+    "Leader",
     "Leadership",
     "Lease",
     "LeaseLost",

@@ -6,6 +6,7 @@ defined in key_calls.py, coordination.py and member_calls.py.
 """
 
 import os
+import threading
 from collections.abc import Sequence
 from typing import Any
 
@@ -18,9 +19,11 @@ from metastore.client.connections.driver import Driver
 from metastore.client.connections.pending_request import PendingRequest
 from metastore.client.connections.sessions import HEADER_BYTES_MAX
 from metastore.client.connections.system_environment import SystemEnvironment
-from metastore.client.coordination import Coordination, LeaseEnvironment
+from metastore.client.coordination import Coordination
 from metastore.client.errors import InvalidRequest, Unavailable
 from metastore.client.futures import WINDOW_COUNT, Pipeline
+from metastore.client.leases.background import BackgroundEnvironment
+from metastore.client.leases.keeper import RELEASE_S, Keeper, in_use_except_by
 from metastore.client.target import find_target
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import MemberAddresses, ReadLevel
@@ -75,17 +78,17 @@ class Client(Coordination, MemberCalls):
         key_file: str | os.PathLike[str] | None = None,
         server_keys: str | Sequence[str] = (),
         context: "zmq.Context[zmq.Socket[bytes]] | None" = None,
-        environment: LeaseEnvironment | None = None,
+        environment: BackgroundEnvironment | None = None,
     ) -> None:
         check_default_timeout(timeout_s)
         self._timeout_s = timeout_s
         self._use_sessions = use_sessions
-        self._environment = SystemEnvironment(context) if environment is None else environment
+        self._environment = environment = environment or SystemEnvironment(context)
         target = find_target(endpoints, key_file, server_keys)
         self._security = target.security
         self._discovery = Discovery(target.endpoints, is_pinned)
         self._driver = Driver(self._environment, self._discovery, self._security)
-        self._kept_leases = {}
+        self._keeper = Keeper(self._driver, environment, timeout_s)
 
     def pipeline(self, *, window: int = WINDOW_COUNT, timeout_s: float | None = None) -> Pipeline:
         """Returns a pipeline, which sends requests without waiting for each reply. The end of its
@@ -133,17 +136,27 @@ class Client(Coordination, MemberCalls):
         answers = self._environment.ask_statuses(addresses, limit_s, self._security)
         return {node.node_id: answers[node.status] for node in nodes}
 
-    def close(self) -> None:
-        """Ends all running calls with Unavailable or, if a write was already sent, with
-        OutcomeUnknown. Emits a ResourceWarning if requests of a pipeline are among them.
+    def close(self, timeout_s: float | None = None) -> None:
+        """Releases the locks, leaderships, jobs, registrations and renewed leases of this client,
+        and closes its connections. A normal end of the program does the same.
 
-        The client cannot be used afterwards. The threads that renew its leases end, so these leases
-        are lost. Any thread and any signal handler can call this method.
+        First sets `lost` for the work of `lead`, and waits at most `timeout_s` seconds until it has
+        returned. What is still in use is not released, and ends by its time to live. In use is
+        whatever a `with` block or another thread holds.
+
+        Running calls end with Unavailable or, if a write was already sent, with OutcomeUnknown.
+        Emits a ResourceWarning if requests of a pipeline are among them. Any thread and any signal
+        handler can call this method. If it has interrupted this client or the work of `lead`, it
+        returns at once, and the client is closed in the background.
         """
-        self._driver.close()
-        # Copy the leases first, because other threads can add some during the loop.
-        for lease in list(self._kept_leases.values()):
-            lease.wake()
+        limit_s, thread = self._limit(timeout_s), threading.current_thread()
+        keeper, driver = self._keeper, self._driver
+        if driver.is_interrupted() or keeper.has_work_of(thread):
+            if keeper.close(in_use_except_by(None), limit_s, driver.close) is not None:
+                return
+        elif (closed := keeper.close(in_use_except_by(thread), limit_s)) is not None:
+            closed.wait(limit_s + 2 * RELEASE_S)
+        driver.close()
 
     def __enter__(self) -> "Client":
         return self

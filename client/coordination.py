@@ -3,31 +3,34 @@
 Client inherits from Coordination, which extends key_calls.py.
 """
 
+import threading
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, TypeVar
 
 from metastore.client import ops
 from metastore.client.arguments import check_callback
 from metastore.client.calls.key_calls import KeyCalls
 from metastore.client.comparisons import Comparison
-from metastore.client.connections.driver import Driver
-from metastore.client.connections.environment import Environment
 from metastore.client.connections.pending_request import to_level
-from metastore.client.recipes.barrier import BARRIER_TTL_S, Barrier
+from metastore.client.leases.keeper import Keeper
+from metastore.client.recipes.barrier import Barrier
+from metastore.client.recipes.contender import TTL_S
+from metastore.client.recipes.coroutine_runner import run
 from metastore.client.recipes.counter import Counter
-from metastore.client.recipes.election import ELECTION_TTL_S, Election
-from metastore.client.recipes.leader import Leadership, lead
-from metastore.client.recipes.lease import Lease, LeaseState
-from metastore.client.recipes.lock import LOCK_TTL_S, Lock, Semaphore
+from metastore.client.recipes.election import Election
+from metastore.client.recipes.leader import Leader, Leadership, ThreadedCampaign
+from metastore.client.recipes.lease import Lease
+from metastore.client.recipes.lock import Lock, Semaphore
 from metastore.client.recipes.mirror import Mirror
 from metastore.client.recipes.registry import Registry
-from metastore.client.recipes.steps import Steps, grant_limit
-from metastore.client.recipes.work_queue import JOB_TTL_S, Queue
+from metastore.client.recipes.steps import Steps
+from metastore.client.recipes.work_queue import ATTEMPTS_MAX, RETRY_DELAY_S, Queue
 from metastore.client.replicas.replica import GivenMachine, Replica
 from metastore.client.results import (
+    BatchResult,
     Done,
-    LeaseGrant,
     LeaseList,
     RangeResult,
     TimeToLive,
@@ -40,19 +43,12 @@ from metastore.transport.protocol.schema import Operation
 T = TypeVar("T")
 
 
-class LeaseEnvironment(Environment, Protocol):
-    def keep(self, driver: Driver, lease: Lease) -> object:
-        """Starts to renew the lease in the background."""
-        ...
-
-
 class Coordination(KeyCalls):
     """Leases, watches, locks and elections. Names and keys are bytes, or text that the client
     encodes as UTF-8. All times are in seconds. Client lists the errors that every call can
     raise."""
 
-    _environment: LeaseEnvironment
-    _kept_leases: dict[int, Lease]  # leases with a running thread, by `id(lease)`
+    _keeper: Keeper
 
     def lease(
         self,
@@ -63,8 +59,8 @@ class Coordination(KeyCalls):
         on_lost: Callable[[], object] | None = None,
         timeout_s: float | None = None,
     ) -> Lease:
-        """Creates a lease in the cluster. A thread renews the lease until it is revoked or the
-        client is closed.
+        """Creates a lease in the cluster. The client renews the lease until it is revoked, which
+        `close` also does.
 
         ttl_s: the time to live in whole seconds, at least 1. The cluster can grant more.
         lease_id: the id of the new lease. 0 means that the cluster chooses the id.
@@ -75,29 +71,7 @@ class Coordination(KeyCalls):
         Raises RequestRefused if a lease with this id already exists.
         """
         check_callback("on_lost", on_lost)
-        # Measured before sending, because the first of several attempts may have succeeded.
-        requested_at = self._driver.now()
-        granted = decode_only(self._do([ops.lease_grant(ttl_s, lease_id)], timeout_s), LeaseGrant)
-        lease = Lease(
-            self._perform,
-            granted.lease,
-            granted.ttl_s,
-            requested_at,
-            now=self._driver.now,
-            keep=self._keep,
-        )
-        if keep_alive:
-            lease.keep_alive()
-        if on_lost is not None:
-            lease.call_when_lost(lease, on_lost)
-        return lease
-
-    def _keep(self, lease: Lease) -> object:
-        self._kept_leases[id(lease)] = lease
-        lease.on_unkept = partial(self._kept_leases.pop, id(lease), None)
-        if self._driver.is_closed:
-            lease.wake()  # `close` may have run before the lease was in `_kept_leases`
-        return self._environment.keep(self._driver, lease)
+        return run(Lease._grant(self.lock_steps(), ttl_s, lease_id, keep_alive, on_lost, timeout_s))
 
     def leases(
         self, *, level: str = "linearizable", timeout_s: float | None = None
@@ -162,34 +136,36 @@ class Coordination(KeyCalls):
         self,
         name: str | bytes,
         *,
-        ttl_s: int = LOCK_TTL_S,
+        ttl_s: int = TTL_S,
         lease: Lease | None = None,
         timeout_s: float | None = None,
         on_lost: Callable[[], object] | None = None,
     ) -> Lock:
-        """Returns a lock, which is not acquired yet. Lock describes the arguments, and lock.py
-        describes what a lock cannot guarantee."""
-        return Lock(
-            self,
-            name,
-            ttl_s=ttl_s,
-            lease=lease,
-            timeout_s=timeout_s,
-            on_lost=on_lost,
-        )
+        """Returns a lock, which is not acquired yet. Lock describes what it cannot guarantee.
+
+        ttl_s: if this process fails, another client gets the lock after this number of seconds.
+        lease: a lease of the program to use in place of `ttl_s`. By default, all locks, jobs and
+            registrations of this client with the same `ttl_s` share one lease.
+        timeout_s: the seconds that `acquire` and a `with` block wait for the lock. None means no
+            limit. After this time, a `with` block raises TimedOut.
+        on_lost: called once, by another thread, if the lock is lost while it is held.
+        """
+        check_callback("on_lost", on_lost)
+        return Lock(self, name, ttl_s=ttl_s, lease=lease, timeout_s=timeout_s, on_lost=on_lost)
 
     def election(
         self,
         name: str | bytes,
         *,
         value: str | bytes = b"",
-        ttl_s: int = ELECTION_TTL_S,
+        ttl_s: int = TTL_S,
         lease: Lease | None = None,
         timeout_s: float | None = None,
         on_lost: Callable[[], object] | None = None,
     ) -> Election:
         """Returns an election, in which the program can be a candidate or only read who leads.
-        Election describes the arguments."""
+        Every client can read the `value` of the leader. The other arguments are those of `lock`."""
+        check_callback("on_lost", on_lost)
         return Election(
             self,
             name,
@@ -203,6 +179,7 @@ class Coordination(KeyCalls):
     def semaphore(self, name: str | bytes, limit: int, **options: Any) -> Semaphore:
         """Returns a lock that up to `limit` clients hold at the same time. The options are those of
         `lock`."""
+        check_callback("on_lost", options.get("on_lost"))
         return Semaphore(self, name, limit, **options)
 
     def lead(
@@ -211,7 +188,7 @@ class Coordination(KeyCalls):
         work: Callable[[Leadership], T],
         *,
         value: str | bytes = b"",
-        ttl_s: int = ELECTION_TTL_S,
+        ttl_s: int = TTL_S,
         timeout_s: float | None = None,
     ) -> T:
         """Waits until this process leads, calls `work`, and returns its result. Of all processes
@@ -221,23 +198,53 @@ class Coordination(KeyCalls):
         waits until this process leads again, and calls `work` again. The leadership ends when
         `work` returns or raises an exception. If another process leads for `timeout_s` seconds,
         `lead` raises TimedOut; None means no limit. The other arguments are those of `election`.
+
+        `close` sets `lost`, too. `lead` then raises ClientClosed when `work` has returned.
         """
-        return lead(self, name, work, value=value, ttl_s=ttl_s, timeout_s=timeout_s)
+        options: dict[str, Any] = {"value": value, "ttl_s": ttl_s, "timeout_s": timeout_s}
+        result: T = run(ThreadedCampaign(self, name, work, **options).lead())
+        return result
+
+    def lead_in_background(
+        self,
+        name: str | bytes,
+        work: Callable[[Leadership], object],
+        *,
+        value: str | bytes = b"",
+        ttl_s: int = TTL_S,
+    ) -> Leader:
+        """Runs `lead` in a new thread, and returns at once. The result has the method `stop`. If
+        `work` raises an exception, the client logs it, and takes part in the election again."""
+        return Leader(ThreadedCampaign(self, name, work, value=value, ttl_s=ttl_s))
 
     def counter(self, key: str | bytes) -> Counter:
         """Returns a counter, which several clients can change at the same time."""
         return Counter(self, key)
 
-    def queue(self, name: str | bytes, *, ttl_s: int = JOB_TTL_S) -> Queue:
-        """Returns a queue of jobs. `ttl_s` is the time in seconds after which the job of a failed
-        worker returns to the queue."""
-        return Queue(self, name, ttl_s)
+    def queue(
+        self,
+        name: str | bytes,
+        *,
+        ttl_s: int = TTL_S,
+        max_attempts: int | None = ATTEMPTS_MAX,
+        retry_delay_s: int = RETRY_DELAY_S,
+    ) -> Queue:
+        """Returns a queue of jobs. The options apply to the jobs that this object takes.
+
+        ttl_s: the seconds after which the job of a failed process returns to the queue.
+        max_attempts: a job that has failed so often becomes a dead job. None means no limit.
+        retry_delay_s: the seconds between the first failure and the next attempt, 0 or at least 2.
+            The delay doubles with each failure, up to an hour.
+        """
+        return Queue(
+            self, name, ttl_s=ttl_s, max_attempts=max_attempts, retry_delay_s=retry_delay_s
+        )
 
     def registry(self, name: str | bytes) -> Registry:
         """Returns a registry, in which workers announce themselves."""
         return Registry(self, name)
 
-    def barrier(self, name: str | bytes, parties: int, *, ttl_s: int = BARRIER_TTL_S) -> Barrier:
+    def barrier(self, name: str | bytes, parties: int, *, ttl_s: int = TTL_S) -> Barrier:
         """Returns a barrier, at which clients wait until `parties` of them have arrived."""
         return Barrier(self, name, parties, ttl_s)
 
@@ -257,6 +264,7 @@ class BlockingSteps:
 
     def __init__(self, client: Coordination) -> None:
         self._client = client
+        self.keeper = client._keeper
 
     async def txn(
         self,
@@ -282,11 +290,16 @@ class BlockingSteps:
     async def receive(self) -> None:
         self._client._driver.pump()
 
-    async def lease(self, ttl_s: int, timeout_s: float | None) -> LeaseState:
-        return self._client.lease(ttl_s, timeout_s=grant_limit(self._client._timeout_s, timeout_s))
+    async def perform(
+        self, operations: Sequence[Operation], timeout_s: float | None = None
+    ) -> list[BatchResult]:
+        return self._client._do(operations, timeout_s)
 
-    async def revoke(self, lease: LeaseState, deletion: Operation) -> bool:
-        return isinstance(lease, Lease) and lease.revoke_with(deletion)
+    def caller(self) -> object:
+        return threading.current_thread()
+
+    def callback(self, function: Callable[[], object]) -> Callable[[], None]:
+        return partial(_call_in_thread, function, self.keeper.environment.has_threads)
 
     def watch(self, key: bytes, range_end: bytes, start_revision: int) -> "BlockingWatch":
         return BlockingWatch(self._client.watch(key, range_end, start_revision=start_revision))
@@ -304,3 +317,12 @@ class BlockingWatch:
 
     async def __aexit__(self, *_: object) -> None:
         self._watch.close()
+
+
+def _call_in_thread(function: Callable[[], object], has_threads: bool) -> None:
+    """A function of the program can take long, and must not delay the renewal of leases."""
+    if has_threads:
+        with suppress(RuntimeError):  # at the end of the program, no thread can start
+            threading.Thread(target=function, name="metastore-lost", daemon=True).start()
+            return
+    function()

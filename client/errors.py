@@ -260,7 +260,7 @@ class SettingsInvalid(ProgrammingError):
 class ClientMisused(ProgrammingError):
     """The program used the client in a signal handler that interrupted the client, or a pipeline or
     a lease of the parent in a forked process. Or the program released a lock that it does not hold,
-    used the same lease for two locks with the same name, or used a closed pipeline or mirror."""
+    used one lock object in two threads at a time, or used a closed pipeline or mirror."""
 
 
 class ClientClosed(ClientMisused):

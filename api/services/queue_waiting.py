@@ -16,8 +16,9 @@ from metastore.api.calls import ApiError, Caller, Status
 from metastore.api.failures import AnswerTooLarge, WatchCompacted, translated
 from metastore.api.node_client import NodeClient
 from metastore.client import errors, ops
-from metastore.client.comparisons import Comparison, mod_revision
-from metastore.client.recipes.lock_queue import LockQueue, Place
+from metastore.client.comparisons import Comparison, create_revision, mod_revision
+from metastore.client.errors import LeaseLost, RequestRefused, WrongVersion
+from metastore.client.recipes.lock_queue import LockQueue
 from metastore.client.results import (
     BatchResult,
     KeyValue,
@@ -106,6 +107,67 @@ class LinkWatch:
 
     async def __aexit__(self, *_: object) -> None:
         self._link.close_watches(self._watches)
+
+
+class Place:
+    """One entry in a queue, attached to one lease."""
+
+    def __init__(self, queue: LockQueue, lease_id: int) -> None:
+        self.queue = queue
+        self.lease_id = lease_id
+        self.key = queue.key_of(lease_id)
+        self.revision = 0  # create revision of the entry, or 0 if no entry is confirmed
+        self.entered_revision = 0  # revision of the store after `enter`
+        self.mod_revision = 0  # of the entry, as this place found or wrote it
+        self.seen_revision = 0  # revision of the store at the last read of the queue
+        self.is_new = False  # whether `enter` created the entry
+
+    async def enter(self, value: bytes) -> None:
+        """Adds the entry at the end of the queue, or takes over the entry that this lease already
+        has. Raises RequestRefused if the key exists but is not attached to this lease."""
+        while not await self._add_or_take_over(value):
+            continue  # the entry was deleted in between
+
+    async def _add_or_take_over(self, value: bytes) -> bool:
+        put, get = ops.put(self.key, value, lease=self.lease_id), ops.get(self.key)
+        done = await self.queue.steps.txn(create_revision(self.key) == 0, [put], [get])
+        self.entered_revision = self.mod_revision = done.revision
+        if done.succeeded:
+            self.revision, self.is_new = done.revision, True
+            return True
+        result = done.results[0]
+        if not isinstance(result, RangeResult) or not result.items:
+            raise WrongVersion("the node answered a transaction with the other branch")
+        found = result.items[0]
+        if not self.queue.is_entry(found):
+            raise RequestRefused(
+                f"the key {self.key!r} exists, but is not attached to lease {self.lease_id:x}; "
+                "delete the key, or use another lease for this lock or election"
+            )
+        self.revision = found.create_revision
+        # Write the entry even if its value stays the same. Another gateway may still be about to
+        # delete the entry for an earlier call of the client, but only at its old mod_revision.
+        with suppress(LeaseLost):
+            await self.set_value(value)
+            return True
+        self.revision = 0
+        return False
+
+    async def set_value(self, value: bytes) -> None:
+        """Changes the value of the entry. Raises LeaseLost if the entry is gone."""
+        put = ops.put(self.key, value, lease=self.lease_id)
+        done = await self.queue.steps.txn(create_revision(self.key) == self.revision, [put])
+        if not done.succeeded:
+            raise LeaseLost(self.lease_id, "its key is gone")
+        self.mod_revision = done.revision
+
+    async def entry_before(self) -> KeyValue | None:
+        """Returns the entry directly before this one, or None if this entry is the first. Raises
+        LeaseLost if this entry is gone."""
+        view = await self.queue.read()
+        self.seen_revision = view.revision
+        before = view.before(self.key, self.revision, self.lease_id)
+        return before[-1] if before else None
 
 
 @dataclass(slots=True)

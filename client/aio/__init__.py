@@ -3,7 +3,7 @@
 The names, the results and the errors are those of the threaded client.
 
     client                     the class Client; its methods are in key_calls.py and member_calls.py
-    lease, lock, election      leases, locks and elections; leader.py runs a coroutine
+    leader                     runs a coroutine while this process leads; the others are in recipes/
     watch                      watches
     bridge                     passes calls from the event loop to the thread, and results back
     driver_thread              the thread that drives the sockets
@@ -11,16 +11,18 @@ The names, the results and the errors are those of the threaded client.
 """
 
 from metastore.client.aio.client import Client
-from metastore.client.aio.election import Election
-from metastore.client.aio.lease import Lease
-from metastore.client.aio.lock import Lock, Semaphore
+from metastore.client.aio.leader import Leader, Leadership
 from metastore.client.aio.watch import Watch
 from metastore.client.recipes.barrier import AsyncBarrier as Barrier
 from metastore.client.recipes.counter import AsyncCounter as Counter
+from metastore.client.recipes.election import AsyncElection as Election
+from metastore.client.recipes.job import AsyncJob as Job
+from metastore.client.recipes.lease import AsyncLease as Lease
+from metastore.client.recipes.lock import AsyncLock as Lock
+from metastore.client.recipes.lock import AsyncSemaphore as Semaphore
 from metastore.client.recipes.mirror import AsyncMirror as Mirror
 from metastore.client.recipes.registry import AsyncRegistration as Registration
 from metastore.client.recipes.registry import AsyncRegistry as Registry
-from metastore.client.recipes.work_queue import AsyncJob as Job
 from metastore.client.recipes.work_queue import AsyncQueue as Queue
 from metastore.client.replicas.replica import AsyncReplica as Replica
 
@@ -30,6 +32,8 @@ __all__ = [
     "Counter",
     "Election",
     "Job",
+    "Leader",
+    "Leadership",
     "Lease",
     "Lock",
     "Mirror",

@@ -7,19 +7,18 @@ ignores the reply, and the cluster may have applied the request.
 
 import asyncio
 import os
-import secrets
+import weakref
 from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
 from typing import Any, TypeVar
 
 import zmq
 
 from metastore.client import ops
 from metastore.client.aio.bridge import Bridge
-from metastore.client.aio.election import Election
 from metastore.client.aio.key_calls import KeyCalls
-from metastore.client.aio.leader import Work, lead
-from metastore.client.aio.lease import Granting, Lease
-from metastore.client.aio.lock import Lock, Semaphore
+from metastore.client.aio.leader import AsyncCampaign, Leader, Work, start_task
 from metastore.client.aio.member_calls import MemberCalls
 from metastore.client.aio.watch import Watch
 from metastore.client.arguments import check_default_timeout, check_timeout
@@ -30,21 +29,23 @@ from metastore.client.connections.driver import Driver
 from metastore.client.connections.pending_request import PendingRequest, to_level
 from metastore.client.connections.system_environment import SystemEnvironment
 from metastore.client.errors import Unavailable
+from metastore.client.leases.keeper import RELEASE_S, Keeper, in_use_except_by
 from metastore.client.process_bound import ProcessBound
-from metastore.client.recipes.barrier import BARRIER_TTL_S, AsyncBarrier
+from metastore.client.recipes.barrier import AsyncBarrier
+from metastore.client.recipes.contender import TTL_S
 from metastore.client.recipes.counter import AsyncCounter
-from metastore.client.recipes.election import ELECTION_TTL_S
-from metastore.client.recipes.lease import LeaseState
-from metastore.client.recipes.lock import LOCK_TTL_S
+from metastore.client.recipes.election import AsyncElection
+from metastore.client.recipes.holder import Opening
+from metastore.client.recipes.lease import AsyncLease
+from metastore.client.recipes.lock import AsyncLock, AsyncSemaphore
 from metastore.client.recipes.mirror import AsyncMirror
 from metastore.client.recipes.registry import AsyncRegistry
-from metastore.client.recipes.steps import Steps, grant_limit
-from metastore.client.recipes.work_queue import JOB_TTL_S, AsyncQueue
+from metastore.client.recipes.steps import Steps
+from metastore.client.recipes.work_queue import ATTEMPTS_MAX, RETRY_DELAY_S, AsyncQueue
 from metastore.client.replicas.replica import AsyncReplica, GivenMachine
 from metastore.client.results import (
     BatchResult,
     Done,
-    LeaseGrant,
     LeaseList,
     RangeResult,
     TimeToLive,
@@ -58,9 +59,7 @@ from metastore.transport import clock
 from metastore.transport.protocol.envelope import MemberAddresses, ReadLevel
 from metastore.transport.protocol.schema import Operation
 
-LEASE_ID_MAX = (1 << 63) - 1
 T = TypeVar("T")
-RELEASE_S = 1.0  # seconds that `close` waits for cancelled releases
 
 
 class Client(ProcessBound, KeyCalls, MemberCalls):
@@ -91,9 +90,9 @@ class Client(ProcessBound, KeyCalls, MemberCalls):
         target = find_target(endpoints, key_file, server_keys)
         self._security = target.security
         self._discovery = Discovery(target.endpoints, is_pinned)
-        self._bridge = Bridge(Driver(self._environment, self._discovery, self._security))
-        self._kept_leases: set[Lease] = set()  # leases that are kept alive
-        self._unfinished: set[asyncio.Task[PendingRequest]] = set()  # see _perform_fully
+        driver = Driver(self._environment, self._discovery, self._security)
+        self._bridge = Bridge(driver)
+        self._keeper = Keeper(driver, self._environment, timeout_s)
 
     async def known_nodes(self, *, timeout_s: float | None = None) -> tuple[MemberAddresses, ...]:
         """Returns the addresses of the members; see the threaded client. Needs no leader, and the
@@ -127,26 +126,20 @@ class Client(ProcessBound, KeyCalls, MemberCalls):
         keep_alive: bool = True,
         on_lost: Callable[[], object] | None = None,
         timeout_s: float | None = None,
-    ) -> Granting:
+    ) -> Opening[AsyncLease]:
         """Creates a lease: `await` the result, or use it with `async with`.
 
         ttl_s: the time to live in seconds.
         lease_id: the id of the lease. 0 means any id.
-        keep_alive: renews the lease in a task, until it is revoked or the client is closed.
+        keep_alive: renews the lease in the background until it is revoked, which `close` also does.
         on_lost: called once, by the event loop, if the lease ends without `revoke`. Can be a
             coroutine function.
 
         Raises InvalidRequest if an argument is wrong.
         """
         ops.lease_grant(ttl_s, lease_id)  # raises here instead of at the `await`
-
-        async def grant() -> Lease:
-            lease = await self._grant(ttl_s, lease_id, keep_alive, timeout_s)
-            if on_lost is not None:
-                lease.call_when_lost(lease, on_lost)
-            return lease
-
-        return Granting(grant)
+        arguments = (ttl_s, lease_id, keep_alive, on_lost, timeout_s)
+        return Opening(partial(AsyncLease._grant, self.lock_steps(), *arguments))
 
     async def leases(
         self, *, level: str = "linearizable", timeout_s: float | None = None
@@ -205,28 +198,28 @@ class Client(ProcessBound, KeyCalls, MemberCalls):
         self,
         name: str | bytes,
         *,
-        ttl_s: int = LOCK_TTL_S,
-        lease: Lease | None = None,
+        ttl_s: int = TTL_S,
+        lease: AsyncLease | None = None,
         timeout_s: float | None = None,
         on_lost: Callable[[], object] | None = None,
-    ) -> Lock:
-        """Returns a lock with this name, which is not acquired yet. Read
-        metastore/client/recipes/lock.py for the limits of locks."""
-        return Lock(self, name, ttl_s=ttl_s, lease=lease, timeout_s=timeout_s, on_lost=on_lost)
+    ) -> AsyncLock:
+        """Returns a lock with this name, which is not acquired yet. The arguments are those of the
+        threaded client, but the event loop calls `on_lost`, which can be a coroutine function."""
+        return AsyncLock(self, name, ttl_s=ttl_s, lease=lease, timeout_s=timeout_s, on_lost=on_lost)
 
     def election(
         self,
         name: str | bytes,
         *,
         value: str | bytes = b"",
-        ttl_s: int = ELECTION_TTL_S,
-        lease: Lease | None = None,
+        ttl_s: int = TTL_S,
+        lease: AsyncLease | None = None,
         timeout_s: float | None = None,
         on_lost: Callable[[], object] | None = None,
-    ) -> Election:
+    ) -> AsyncElection:
         """Returns an election with this name. The object can be a candidate, or only read who
         leads."""
-        return Election(
+        return AsyncElection(
             self,
             name,
             value=value,
@@ -236,9 +229,9 @@ class Client(ProcessBound, KeyCalls, MemberCalls):
             on_lost=on_lost,
         )
 
-    def semaphore(self, name: str | bytes, limit: int, **options: Any) -> Semaphore:
+    def semaphore(self, name: str | bytes, limit: int, **options: Any) -> AsyncSemaphore:
         """Returns a lock that up to `limit` clients hold at the same time."""
-        return Semaphore(self, name, limit, **options)
+        return AsyncSemaphore(self, name, limit, **options)
 
     async def lead(
         self,
@@ -246,31 +239,45 @@ class Client(ProcessBound, KeyCalls, MemberCalls):
         work: Work[T],
         *,
         value: str | bytes = b"",
-        ttl_s: int = ELECTION_TTL_S,
+        ttl_s: int = TTL_S,
         timeout_s: float | None = None,
     ) -> T:
-        """Waits until this process leads, awaits `work(election)`, and returns its result. Of all
+        """Waits until this process leads, awaits `work(leadership)`, and returns its result. Of all
         processes that call `lead` with this name, only one runs its coroutine at a time. If the
         leadership is lost, the coroutine is cancelled, and started again when this process leads
         again."""
-        return await lead(self, name, work, value=value, ttl_s=ttl_s, timeout_s=timeout_s)
+        options: dict[str, Any] = {"value": value, "ttl_s": ttl_s, "timeout_s": timeout_s}
+        result: T = await AsyncCampaign(self, name, work, **options).lead()
+        return result
+
+    def lead_in_background(
+        self, name: str | bytes, work: Work[object], *, value: str | bytes = b"", ttl_s: int = TTL_S
+    ) -> Leader:
+        """Runs `lead` in a new task, and returns at once; see the threaded client."""
+        return Leader(AsyncCampaign(self, name, work, value=value, ttl_s=ttl_s))
 
     def counter(self, key: str | bytes) -> AsyncCounter:
         """Returns a counter, which several clients can change at the same time."""
         return AsyncCounter(self, key)
 
-    def queue(self, name: str | bytes, *, ttl_s: int = JOB_TTL_S) -> AsyncQueue:
-        """Returns a queue of jobs. `ttl_s` is the time in seconds after which the job of a failed
-        worker returns to the queue."""
-        return AsyncQueue(self, name, ttl_s)
+    def queue(
+        self,
+        name: str | bytes,
+        *,
+        ttl_s: int = TTL_S,
+        max_attempts: int | None = ATTEMPTS_MAX,
+        retry_delay_s: int = RETRY_DELAY_S,
+    ) -> AsyncQueue:
+        """Returns a queue of jobs. The options are those of the threaded client."""
+        return AsyncQueue(
+            self, name, ttl_s=ttl_s, max_attempts=max_attempts, retry_delay_s=retry_delay_s
+        )
 
     def registry(self, name: str | bytes) -> AsyncRegistry:
         """Returns a registry, in which workers announce themselves."""
         return AsyncRegistry(self, name)
 
-    def barrier(
-        self, name: str | bytes, parties: int, *, ttl_s: int = BARRIER_TTL_S
-    ) -> AsyncBarrier:
+    def barrier(self, name: str | bytes, parties: int, *, ttl_s: int = TTL_S) -> AsyncBarrier:
         """Returns a barrier, at which clients wait until `parties` of them have arrived."""
         return AsyncBarrier(self, name, parties, ttl_s)
 
@@ -284,15 +291,17 @@ class Client(ProcessBound, KeyCalls, MemberCalls):
         an `async with` block."""
         return AsyncMirror(self, prefix)
 
-    async def close(self) -> None:
-        """Ends running calls with an error. The client cannot be used afterwards.
-
-        Waits up to a second for locks and leases whose release was cancelled."""
-        if self._unfinished:
-            await asyncio.wait(self._unfinished, timeout=RELEASE_S)
-        for lease in list(self._kept_leases):
-            lease.stop_keep_alive()
-        await self._bridge.close()
+    async def close(self, timeout_s: float | None = None) -> None:
+        """Releases what the client holds, and ends running calls with an error; see the threaded
+        client. In use is whatever an `async with` block or another task holds."""
+        limit_s = self._limit(timeout_s)
+        closed = self._keeper.close(in_use_except_by(self.lock_steps().caller()), limit_s)
+        try:
+            if closed is not None and not closed.is_set():
+                with suppress(Unavailable):  # the thread of the client has failed
+                    await self._bridge.wait(closed.is_set, limit_s + 2 * RELEASE_S)
+        finally:
+            await self._bridge.close()
 
     async def __aenter__(self) -> "Client":
         return self
@@ -316,47 +325,6 @@ class Client(ProcessBound, KeyCalls, MemberCalls):
     ) -> PendingRequest:
         return await self._bridge.perform(self._make_call(operations, timeout_s, level))
 
-    async def _perform_fully(
-        self, operations: Sequence[Operation], timeout_s: float | None
-    ) -> PendingRequest:
-        """Performs the operations even if the caller is cancelled."""
-        task = asyncio.ensure_future(self._perform(operations, timeout_s))
-        self._unfinished.add(task)
-        task.add_done_callback(self._on_finished)
-        return await asyncio.shield(task)
-
-    def _on_finished(self, task: "asyncio.Task[PendingRequest]") -> None:
-        self._unfinished.discard(task)
-        if not task.cancelled():
-            task.exception()  # marks the error as retrieved, otherwise asyncio would log it
-
-    async def _grant(
-        self, ttl_s: int, lease_id: int, keep_alive: bool, timeout_s: float | None
-    ) -> Lease:
-        # Measure the time before sending, because the first of several attempts may have succeeded.
-        requested_at = clock.now()
-        # Choose the id here. The client can then revoke the lease even if the reply was lost.
-        chosen_id = lease_id or 1 + secrets.randbelow(LEASE_ID_MAX)
-        try:
-            results = await self._do([ops.lease_grant(ttl_s, chosen_id)], timeout_s)
-        except asyncio.CancelledError:
-            if not lease_id:
-                revoke = [ops.lease_revoke(chosen_id)]
-                self._bridge.send(self._make_call(revoke, None, ReadLevel.LINEARIZABLE))
-            raise
-        granted = decode_only(results, LeaseGrant)
-        lease = Lease(
-            self._perform,
-            self._perform_fully,
-            granted.lease,
-            granted.ttl_s,
-            requested_at,
-            self._kept_leases,
-        )
-        if keep_alive:
-            lease.keep_alive()
-        return lease
-
     def _make_call(
         self, operations: Sequence[Operation], timeout_s: float | None, level: ReadLevel
     ) -> PendingRequest:
@@ -375,6 +343,7 @@ class AsyncSteps:
 
     def __init__(self, client: Client) -> None:
         self._client = client
+        self.keeper = client._keeper
 
     async def txn(
         self,
@@ -399,12 +368,27 @@ class AsyncSteps:
     async def receive(self) -> None:
         await asyncio.sleep(0)  # the thread of the client receives them
 
-    async def lease(self, ttl_s: int, timeout_s: float | None) -> LeaseState:
-        limit_s = grant_limit(self._client._timeout_s, timeout_s)
-        return await self._client.lease(ttl_s, timeout_s=limit_s)
+    async def perform(
+        self, operations: Sequence[Operation], timeout_s: float | None = None
+    ) -> list[BatchResult]:
+        return await self._client._do(operations, timeout_s)
 
-    async def revoke(self, lease: LeaseState, deletion: Operation) -> bool:
-        return isinstance(lease, Lease) and await lease.revoke_with(deletion)
+    def caller(self) -> object:
+        # A weak reference, because a task keeps its result in memory, which can be a job.
+        return weakref.ref(asyncio.current_task() or self)
+
+    def callback(self, function: Callable[[], object]) -> Callable[[], None]:
+        loop = asyncio.get_running_loop()
+
+        def call() -> None:
+            if asyncio.iscoroutine(result := function()):
+                start_task(result)
+
+        def call_soon() -> None:
+            with suppress(RuntimeError):  # the loop is closed
+                loop.call_soon_threadsafe(call)
+
+        return call_soon
 
     def watch(self, key: bytes, range_end: bytes, start_revision: int) -> Watch:
         return self._client.watch(key, range_end, start_revision=start_revision)

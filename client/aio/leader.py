@@ -1,87 +1,99 @@
-"""Runs a coroutine in exactly one of many processes, as long as this process leads."""
+"""Runs a coroutine in exactly one of many processes; see recipes/leader.py."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
+from contextlib import suppress
+from typing import Any, Self, TypeVar
 
-from metastore.client.aio.election import Election
-from metastore.client.errors import (
-    InvalidRequest,
-    LeaseLost,
-    MetastoreError,
-    OutcomeUnknown,
-    Unavailable,
-)
-from metastore.client.recipes.leader import CampaignLimit
+from metastore.client.errors import InvalidRequest
+from metastore.client.leases.lease_state import Entry
+from metastore.client.recipes.leader import BaseLeader, BaseLeadership, Campaign
 from metastore.client.recipes.steps import LockingClient
 
 T = TypeVar("T")
-Work = Callable[[Election], Coroutine[Any, Any, T]]
+
+_RUNNING: "set[asyncio.Task[None]]" = set()  # the event loop has only weak references to its tasks
 
 
-async def lead(
-    client: LockingClient,
-    name: str | bytes,
-    work: Work[T],
-    *,
-    value: str | bytes,
-    ttl_s: int,
-    timeout_s: float | None,
-) -> T:
-    """See Client.lead."""
-    if not callable(work):
-        raise InvalidRequest(f"work must be a coroutine function, not {work!r:.60}")
-    limit = CampaignLimit(client.lock_steps(), name, timeout_s)
-    while True:
-        lost = asyncio.Event()
-        election = Election(client, name, value=value, ttl_s=ttl_s, on_lost=lost.set)
+def start_task(coroutine: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
+    """Starts a task that runs to its end even if the program keeps no reference to it."""
+    task = asyncio.get_running_loop().create_task(coroutine)
+    _RUNNING.add(task)
+    task.add_done_callback(_RUNNING.discard)
+    return task
+
+
+class Signal(asyncio.Event):
+    """An event whose `wait` has a time limit, like that of threading.Event."""
+
+    async def wait(self, timeout: float | None = None) -> bool:  # type: ignore[override]
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout):
+                await super().wait()
+        return self.is_set()
+
+
+class Leadership(BaseLeadership[Signal]):
+    """The argument of the coroutine that Client.lead runs. It is cancelled when `lost` is set."""
+
+
+Work = Callable[[Leadership], Coroutine[Any, Any, T]]
+
+
+class AsyncCampaign(Campaign):
+    def __init__(
+        self, client: LockingClient, name: str | bytes, work: Work[Any], **options: Any
+    ) -> None:
+        if not callable(work):
+            raise InvalidRequest(f"work must be a coroutine function, not {work!r:.60}")
+        super().__init__(client, name, **options)
+        self._function = work
+
+    def _make_leadership(self, entry: Entry) -> Leadership:
+        return Leadership(entry, Signal())
+
+    async def _work(self, leadership: Leadership) -> Any:
+        working = asyncio.ensure_future(self._function(leadership))
+        losing = asyncio.ensure_future(leadership.lost.wait())
+        cancellation = None
         try:
-            if not await election.campaign(timeout_s=limit.remaining_s()):
-                raise limit.not_elected()
-        except (LeaseLost, Unavailable, OutcomeUnknown) as error:
-            await limit.pause_after(error)
-            continue
-        working = asyncio.ensure_future(_call(work, election))
-        try:
-            await _end_or_loss(working, lost)
-        finally:
-            # The next leader must not start before this work has ended.
-            if not working.done():
-                working.cancel()
-                await asyncio.wait((working,))
-            is_leader = await _resign(election)
-        if is_leader or not _has_stopped(working):
-            return await working
-        limit.restart()
-
-
-async def _call(work: Work[T], election: Election) -> T:
-    """Calls the function inside the task, so that a wrong function also ends the leadership."""
-    return await work(election)
-
-
-async def _resign(election: Election) -> bool:
-    """Ends the leadership. Returns whether this client has led until now."""
-    is_leader = election.is_leader
-    try:
-        await election.resign()
-    except LeaseLost:
-        return False
-    except MetastoreError:
-        pass  # the next leader waits until the lease has expired
-    return is_leader
-
-
-async def _end_or_loss(working: "asyncio.Future[T]", lost: asyncio.Event) -> None:
-    """Returns when the work has ended or the leadership is lost."""
-    losing = asyncio.ensure_future(lost.wait())
-    try:
-        await asyncio.wait((working, losing), return_when=asyncio.FIRST_COMPLETED)
-    finally:
+            await asyncio.wait((working, losing), return_when=asyncio.FIRST_COMPLETED)
+        except asyncio.CancelledError as error:
+            cancellation = error
         losing.cancel()
+        if working.cancel():
+            leadership.lost.set()
+        while not working.done():  # the next leader must not start before this work has ended
+            try:
+                await asyncio.wait((working,))
+            except asyncio.CancelledError as error:
+                cancellation = error
+        if cancellation is not None:
+            raise cancellation
+        if working.cancelled():
+            leadership.check()
+        return working.result()
 
 
-def _has_stopped(working: "asyncio.Future[T]") -> bool:
-    """Returns whether the work of a former leader must be started again: it was cancelled, noticed
-    the loss, or ended without noticing it."""
-    return working.cancelled() or isinstance(working.exception(), LeaseLost | None)
+class Leader(BaseLeader):
+    """A call of `lead` that runs in a task of its own; see the threaded Leader."""
+
+    def __init__(self, campaign: Campaign) -> None:
+        super().__init__(campaign)
+        campaign._keeper.check_open()
+        self._task = start_task(campaign.lead_until_stopped())
+
+    async def stop(self, timeout_s: float | None = None) -> bool:
+        limit_s = self._limit(timeout_s)
+        if self._task.get_loop() is not asyncio.get_running_loop():
+            return True  # the task belongs to a closed loop, or to the parent process
+        if not self._campaign.stop():
+            self._task.cancel()
+        await asyncio.wait((self._task,), timeout=limit_s)
+        return self._task.done()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.stop()

@@ -25,7 +25,7 @@ from metastore.client.command.terminal.json_lines import encode_field
 from metastore.client.command.terminal.printing import lease_id as to_lease_id
 from metastore.client.command.terminal.printing import write_line, write_line_now
 from metastore.client.errors import Unavailable
-from metastore.client.recipes.lease import KEEP_ALIVES_PER_TTL
+from metastore.client.leases.lease_state import KEEP_ALIVES_PER_TTL
 from metastore.client.results import Done, KeepAlive, decode_only
 from metastore.transport.protocol.schema import Operation
 

@@ -20,8 +20,9 @@ from metastore.client.command.terminal.formats import stream_option
 from metastore.client.command.terminal.interrupts import LOOK_S_MAX, hold, interrupted_by_sigterm
 from metastore.client.command.terminal.printing import held_line
 from metastore.client.errors import LeaseLost
+from metastore.client.recipes.contender import TTL_S
 from metastore.client.recipes.lease import Lease
-from metastore.client.recipes.lock import LOCK_TTL_S, Lock
+from metastore.client.recipes.lock import Lock
 from metastore.transport.files.private_files import inherited_umask
 
 STOP_S_MAX = 5.0  # seconds between SIGTERM and SIGKILL for a command that has lost its lock
@@ -33,7 +34,7 @@ ttl_option = click.option(
     "--ttl",
     "ttl_s",
     type=click.IntRange(min=1),
-    default=LOCK_TTL_S,
+    default=TTL_S,
     show_default=True,
     metavar="SECONDS",
     help="Time until another client can get the lock after a crash of this process.",

@@ -249,8 +249,7 @@ class Driver(ForkAware):
     def close_stream(self, *streams: WatchState) -> None:
         """Closes watches. No more events arrive, and threads that wait for these watches are woken.
         Closing a watch again has no effect."""
-        self._follow_fork()
-        if self._is_interrupted():
+        if self.is_interrupted():
             for stream in streams:
                 self.drop_stream(stream)
             return
@@ -374,17 +373,17 @@ class Driver(ForkAware):
     def _check_caller(self) -> None:
         """Raises ClientMisused in a call that interrupted another call of this client in the same
         thread, because a wait would never end."""
-        self._follow_fork()
-        if self._is_interrupted():
+        if self.is_interrupted():
             raise ClientMisused(
                 "a signal handler or __del__ interrupted a call of this client, and cannot make "
                 "another one; use a client of its own there, or make the call later. Only close() "
                 "works there"
             )
 
-    def _is_interrupted(self) -> bool:
+    def is_interrupted(self) -> bool:
         """Returns whether this thread is already inside another call of this client. The check is
         usually cheap, because most calls find the lock free."""
+        self._follow_fork()
         is_waiting = self._environment.thread_id() in self._waiting_threads
         return is_waiting or (self._lock.locked() and is_within(self))
 

@@ -4,11 +4,13 @@ This module implements the interfaces of environment.py.
 """
 
 import os
+import queue
 import secrets
 import threading
 import time
 import weakref
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import zmq
@@ -16,21 +18,23 @@ import zmq
 from metastore.client.cluster.status_client import ask_statuses
 from metastore.client.connections.client_keys import ClientSecurity
 from metastore.client.connections.descriptors import NO_ROOM, has_room
+from metastore.client.connections.driver import FOREVER_S
 from metastore.client.connections.environment import CannotConnect
 from metastore.client.connections.sockets import SocketChannel, SocketPoll
-from metastore.client.errors import Unavailable
+from metastore.client.errors import ClientClosed, Unavailable
 from metastore.transport import clock
 from metastore.transport.encryption.curve_keys import CurveClient
 
 if TYPE_CHECKING:
-    from metastore.client.connections.driver import Driver
-    from metastore.client.recipes.lease import Lease
+    from metastore.client.leases.background import Background
 
 
 class SystemEnvironment:
     """Creates connections and threads for one client. `context` is a ZeroMQ context to share. None
     means the default context of the process, which a forked process always uses. Raises Unavailable
     if the process has too few file descriptors left."""
+
+    has_threads = True
 
     def __init__(self, context: "zmq.Context[zmq.Socket[bytes]] | None" = None) -> None:
         if not has_room():
@@ -59,13 +63,23 @@ class SystemEnvironment:
     def make_condition(self, lock: threading.Lock) -> threading.Condition:
         return threading.Condition(lock)
 
-    def keep(self, driver: "Driver", lease: "Lease") -> threading.Thread:
-        """Renews the lease in a new thread. The thread ends when the lease ends, the client is
-        closed or the process exits."""
-        name = f"metastore-lease-{lease.id:x}"
-        thread = threading.Thread(target=lease.keeping(), name=name, daemon=True)
-        thread.start()
-        return thread
+    def make_signal(self) -> threading.Event:
+        return threading.Event()
+
+    def run_background(self, background: "Background") -> Callable[[], None]:
+        """Starts a thread, which ends when the background is stopped or its client is dropped."""
+        # A queue instead of an Event, because finalizers and signal handlers can use it safely.
+        wake_ups: queue.SimpleQueue[None] = queue.SimpleQueue()
+        reference = weakref.ref(background, lambda _: wake_ups.put(None))
+
+        def wake() -> None:
+            wake_ups.put(None)
+            if (found := reference()) is not None and found.calls_count:
+                found.driver.wake()
+
+        arguments = (reference, wake_ups)
+        threading.Thread(target=_run, args=arguments, name="metastore-leases", daemon=True).start()
+        return wake
 
     def repeat(self, act: Callable[[], bool], pause_s: float) -> None:
         """Calls `act` in a new thread. The thread has only a weak reference to the object, so a
@@ -86,3 +100,22 @@ class SystemEnvironment:
         self, addresses: Sequence[str], limit_s: float, security: ClientSecurity | None
     ) -> dict[str, dict[str, Any]]:
         return ask_statuses(self._context, addresses, limit_s, security)
+
+
+def _run(reference: "weakref.ref[Background]", wake_ups: "queue.SimpleQueue[None]") -> None:
+    """Runs the background of a client. Does nothing before the first wake-up, so a thread whose
+    start was interrupted cannot run beside a second one."""
+    wake_ups.get()
+    while (background := reference()) is not None:
+        while not wake_ups.empty():
+            wake_ups.get()
+        pause_s = min(background.run_ready(), FOREVER_S)
+        if background.is_stopped:
+            return
+        if background.calls_count:
+            with suppress(ClientClosed):  # the calls have then ended with an error
+                background.driver.wait(background.has_ready, background.driver.now() + pause_s)
+            continue
+        del background  # a reference would keep a dropped client in memory during the pause
+        with suppress(queue.Empty):
+            wake_ups.get(timeout=pause_s)

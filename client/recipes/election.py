@@ -5,97 +5,62 @@ another client was elected. Send the `fencing_token` to the protected resource; 
 """
 
 import math
-from collections.abc import AsyncGenerator, Callable, Iterator
+from collections.abc import AsyncGenerator, Iterator
+from typing import Any, Self
 
-from metastore.client.arguments import check_callback, check_timeout
+from metastore.client import ops
+from metastore.client.arguments import check_timeout
 from metastore.client.keys import to_bytes
-from metastore.client.process_bound import ProcessBound
+from metastore.client.recipes.contender import Contender
 from metastore.client.recipes.coroutine_runner import run, run_each
-from metastore.client.recipes.lease import Lease
 from metastore.client.recipes.lock_queue import observe
-from metastore.client.recipes.queue_holder import Holder
 from metastore.client.recipes.steps import LockingClient
 from metastore.client.results import KeyValue
 
-ELECTION_TTL_S = 10
 
+class BaseElection(Contender):
+    """The part that the elections of the threaded and the asyncio client share."""
 
-class Standing(ProcessBound):
-    """The properties that the elections of the threaded and the asyncio client share."""
+    _kind = "election"
 
-    _holder: Holder
+    def __init__(
+        self, client: LockingClient, name: str | bytes, *, value: str | bytes = b"", **options: Any
+    ) -> None:
+        super().__init__(client, name, **options)
+        self._value = to_bytes(value, "value")
 
     @property
     def is_leader(self) -> bool:
         """True from the election to `resign`, while the lease is valid by the clock of this
         machine. If the process was paused for too long, the value is False as soon as the process
         continues."""
-        return self._holder.is_held
+        return self._is_valid
 
-    @property
-    def fencing_token(self) -> int:
-        """A number greater than the token of every earlier leader. Raises ClientMisused if this
-        client is not elected."""
-        return self._holder.place.revision
-
-    @property
-    def key(self) -> bytes:
-        """The key of this client in the queue of the election. Raises ClientMisused if this client
-        is not elected."""
-        return self._holder.place.key
-
-    def check(self) -> None:
-        """Raises LeaseLost if another client may lead. Raises ClientMisused if this client was not
-        elected."""
-        self._holder.check()
+    async def _campaign(self, value: str | bytes | None, timeout_s: float | None) -> bool:
+        own_value = self._value if value is None else to_bytes(value, "value")
+        return await self._obtain(own_value, timeout_s)
 
     async def _proclaim(self, value: str | bytes) -> None:
-        self._holder.check()
-        await self._holder.place.set_value(to_bytes(value, "value"))
+        entry = self._held
+        entry.check()
+        put = ops.put(entry.key, value, lease=entry.lease)
+        if not await self._steps.txn(entry.ownership, [put]):
+            entry.lose()
+            entry.check()
 
     async def _leader(self) -> KeyValue | None:
-        return (await self._holder.queue.first())[1]
+        return (await self._queue.first())[1]
 
     async def _observe(self, timeout_s: float | None) -> AsyncGenerator[KeyValue, None]:
-        limit_s = math.inf if timeout_s is None else timeout_s
-        async for _, leader in observe(self._holder.queue, limit_s):
+        check_timeout(timeout_s)
+        async for _, leader in observe(self._queue, math.inf if timeout_s is None else timeout_s):
             yield leader
 
 
-class Election(Standing):
+class Election(BaseElection):
     """An election with a name. An object is either one candidate or only reads who leads. Clients
-    of etcd can be candidates of the same election."""
-
-    def __init__(
-        self,
-        client: LockingClient,
-        name: str | bytes,
-        *,
-        value: str | bytes = b"",
-        ttl_s: int = ELECTION_TTL_S,
-        lease: Lease | None = None,
-        timeout_s: float | None = None,
-        on_lost: Callable[[], object] | None = None,
-    ) -> None:
-        """Does not take part in the election yet.
-
-        value: the value of this candidate. Every client can read the value of the leader.
-        ttl_s: if this process fails, another candidate is elected after this number of seconds.
-            Default: 10.
-        lease: the lease to use. By default, the election creates its own lease with `ttl_s`. Two
-            elections of one name cannot use the same lease at the same time.
-        timeout_s: the seconds that `campaign` and a `with` block wait for the election. None means
-            no limit. After this time, a `with` block raises TimedOut.
-        on_lost: called once, by another thread, if the leadership is lost before `resign`.
-
-        A `with` block starts when this client is elected, and resigns at its end. Raises
-        InvalidRequest if an argument is wrong.
-        """
-        check_callback("on_lost", on_lost)
-        self._holder = Holder(client.lock_steps(), name, ttl_s, lease, on_lost)
-        check_timeout(timeout_s)
-        self._value = to_bytes(value, "value")
-        self._timeout_s = timeout_s
+    of etcd can be candidates of the same election. A `with` block starts when this client is
+    elected, and resigns at its end."""
 
     def campaign(self, value: str | bytes | None = None, timeout_s: float | None = None) -> bool:
         """Waits until this client is elected, for at most `timeout_s` seconds. Returns False if it
@@ -103,12 +68,9 @@ class Election(Standing):
 
         Every client can read `value` while this client leads. If `value` or `timeout_s` is None,
         the one of the Election applies. Raises LeaseLost if the lease ended during the wait. Raises
-        ClientMisused if this object is already in use or another election of this name uses the
-        lease.
+        ClientMisused if this object is already in use.
         """
-        own_value = self._value if value is None else to_bytes(value, "value")
-        limit_s = self._timeout_s if timeout_s is None else timeout_s
-        return run(self._holder.obtain(own_value, limit_s))
+        return run(self._campaign(value, timeout_s))
 
     def proclaim(self, value: str | bytes) -> None:
         """Changes the value of this client while it leads. Raises LeaseLost if this client no
@@ -119,9 +81,9 @@ class Election(Standing):
         """Ends the leadership of this client, so that the next candidate is elected.
 
         Raises LeaseLost if the leadership was lost before. If this call raises Unavailable or
-        OutcomeUnknown, the next candidate is elected when the lease has ended.
+        OutcomeUnknown, the client repeats the request in the background.
         """
-        run(self._holder.let_go())
+        run(self._release(self._detach()))
 
     def leader(self) -> KeyValue | None:
         """Returns the key and the value of the leader, or None if there is no leader."""
@@ -135,9 +97,39 @@ class Election(Standing):
         """
         return run_each(self._observe(timeout_s))
 
-    def __enter__(self) -> "Election":
-        run(self._holder.begin_block(self._value, self._timeout_s))
+    def __enter__(self) -> Self:
+        run(self._begin_block(self._value))
         return self
 
-    def __exit__(self, error_type: type[BaseException] | None, *_: object) -> None:
-        run(self._holder.end_block(has_failed=error_type is not None))
+    def __exit__(self, error: type[BaseException] | None, *_: object) -> None:
+        entry, self._entry = self._entry, None
+        run(self._end_block(entry, error))
+
+
+class AsyncElection(BaseElection):
+    """The election of the asyncio client, which has the methods of Election as coroutines."""
+
+    async def campaign(
+        self, value: str | bytes | None = None, timeout_s: float | None = None
+    ) -> bool:
+        return await self._campaign(value, timeout_s)
+
+    async def proclaim(self, value: str | bytes) -> None:
+        await self._proclaim(value)
+
+    async def resign(self) -> None:
+        await self._release(self._detach())
+
+    async def leader(self) -> KeyValue | None:
+        return await self._leader()
+
+    def observe(self, timeout_s: float | None = None) -> AsyncGenerator[KeyValue, None]:
+        return self._observe(timeout_s)
+
+    async def __aenter__(self) -> Self:
+        await self._begin_block(self._value)
+        return self
+
+    async def __aexit__(self, error: type[BaseException] | None, *_: object) -> None:
+        entry, self._entry = self._entry, None
+        await self._end_block(entry, error)

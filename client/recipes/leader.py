@@ -4,117 +4,226 @@ An election has the same limit as a lock: a process that was paused can continue
 another one was elected. Send the `fencing_token` to the protected resource; see lock.py.
 """
 
-import logging
+import math
 import threading
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TypeVar
+from typing import Any, Generic, Self, TypeVar
 
 from metastore.client.arguments import check_function, check_timeout
 from metastore.client.errors import (
     ClientClosed,
+    ClientMisused,
     LeaseLost,
     MetastoreError,
     OutcomeUnknown,
     TimedOut,
     Unavailable,
 )
+from metastore.client.leases.background import LOG, Signal
+from metastore.client.leases.lease_state import Entry
+from metastore.client.process_bound import ProcessBound
 from metastore.client.recipes.coroutine_runner import run
-from metastore.client.recipes.election import ELECTION_TTL_S, Election, Standing
-from metastore.client.recipes.steps import LockingClient, Steps
+from metastore.client.recipes.election import BaseElection
+from metastore.client.recipes.steps import LockingClient
 
 T = TypeVar("T")
+Lost = TypeVar("Lost")
 RETRY_S = 1.0  # until the next attempt to take part in the election
-LOG = logging.getLogger("metastore.client")
 
 
-class Leadership:
+class BaseLeadership(Generic[Lost]):
+    """The part that the leaderships of the threaded and the asyncio client share."""
+
+    def __init__(self, entry: Entry, lost: Lost) -> None:
+        self._entry = entry
+        self._must_stop = False
+        # Set when another process may lead, or when this one must stop leading. The function must
+        # then stop its work and return. `lost.wait(seconds)` returns whether it is set.
+        self.lost = lost
+        self.fencing_token = entry.revision  # greater than the token of any earlier leader
+
+    def check(self) -> None:
+        """Raises LeaseLost if another process may lead, or if this one must stop leading."""
+        self._entry.check()
+        if self._must_stop:
+            raise LeaseLost(self._entry.lease.id, "the leader was asked to stop")
+
+
+class Leadership(BaseLeadership[Signal]):
     """The argument of the function that Client.lead calls. It shows whether this process still
     leads."""
 
-    def __init__(self, election: Standing, lost: threading.Event) -> None:
-        self._election = election
-        # Set when another process may lead. The function must then stop its work and return.
-        self.lost = lost
-        self.fencing_token = election.fencing_token  # greater than the token of any earlier leader
 
-    def check(self) -> None:
-        """Raises LeaseLost if another process may lead."""
-        self._election.check()
+class Campaign(BaseElection, ABC):
+    """One call of `lead`, which can lead several times."""
 
+    _is_stopped = False
+    _leadership: BaseLeadership[Any] | None = None
 
-class CampaignLimit:
-    """The time limit for one wait for the leadership, which can take several attempts."""
+    @abstractmethod
+    def _make_leadership(self, entry: Entry) -> BaseLeadership[Any]: ...
 
-    def __init__(self, steps: Steps, name: str | bytes, timeout_s: float | None) -> None:
-        check_timeout(timeout_s)
-        self._steps = steps
-        self._name = name
-        self._timeout_s = timeout_s
-        self.restart()
+    @abstractmethod
+    async def _work(self, leadership: Any) -> Any:
+        """Runs the work of the program to its end."""
 
-    def restart(self) -> None:
-        self._began_s = self._steps.now()
-
-    def remaining_s(self) -> float | None:
-        """Returns None if there is no limit."""
-        if self._timeout_s is None:
-            return None
-        return max(0.0, self._began_s + self._timeout_s - self._steps.now())
-
-    def not_elected(self) -> TimedOut:
-        return TimedOut(f"{self._name!r} had another leader for {self._timeout_s:g} s")
-
-    async def pause_after(self, error: MetastoreError) -> None:
-        """Waits until the next attempt. Raises TimedOut if there is no time for one."""
-        remaining_s = self.remaining_s()
-        if remaining_s is not None and remaining_s <= RETRY_S:
-            text = f"no election for {self._name!r} within {self._timeout_s:g} s: {error}"
-            raise TimedOut(text) from error
-        LOG.warning("waiting for the election failed, trying again name=%r: %s", self._name, error)
-        await self._steps.sleep(RETRY_S)
-
-
-def lead(
-    client: LockingClient,
-    name: str | bytes,
-    work: Callable[[Leadership], T],
-    *,
-    value: str | bytes = b"",
-    ttl_s: int = ELECTION_TTL_S,
-    timeout_s: float | None = None,
-) -> T:
-    """See Client.lead."""
-    check_function("work", work)
-    limit = CampaignLimit(client.lock_steps(), name, timeout_s)
-    while True:
-        lost = threading.Event()
-        election = Election(client, name, value=value, ttl_s=ttl_s, on_lost=lost.set)
-        try:
-            if not election.campaign(timeout_s=limit.remaining_s()):
-                raise limit.not_elected()
-        except (LeaseLost, Unavailable, OutcomeUnknown) as error:
+    async def lead(self) -> Any:
+        """Returns the result of the first work that ends while this process leads."""
+        while True:
             try:
-                run(limit.pause_after(error))
-            except ClientClosed:
-                raise error from None
-            continue
+                await self._win()
+                leadership = self._begin_leading()
+                try:
+                    leadership.check()
+                    result = await self._work(leadership)
+                except LeaseLost:
+                    if self._is_valid and not leadership._must_stop:
+                        raise  # from another lock that the work uses
+                    continue
+            finally:
+                entry, self._entry = self._entry, None
+                has_led = await self._resign(entry)
+            if has_led and not leadership._must_stop:
+                return result
+
+    async def lead_until_stopped(self) -> None:
+        """Leads again after an exception of the work, which no caller could receive."""
+        with suppress(ClientClosed):
+            while not self._is_stopped:
+                try:
+                    await self.lead()
+                    return
+                except Exception:
+                    self._check_running()
+                    LOG.exception("the work of a leader has failed name=%r", self._name)
+                    await self._steps.sleep(RETRY_S)
+
+    async def _win(self) -> None:
+        limit_s = self._timeout_s
+        deadline = math.inf if limit_s is None else self._steps.now() + limit_s
+        while True:
+            self._check_running()
+            try:
+                if await self._obtain(self._value, deadline - self._steps.now(), is_in_block=True):
+                    return
+                raise TimedOut(f"{self._name!r} had another leader for {limit_s:g} s")
+            except (LeaseLost, Unavailable, OutcomeUnknown) as error:
+                self._check_running()
+                if deadline - self._steps.now() <= RETRY_S:
+                    text = f"no election for {self._name!r} within {limit_s:g} s: {error}"
+                    raise TimedOut(text) from error
+                text = "waiting for the election failed, trying again name=%r: %s"
+                LOG.warning(text, self._name, error)
+                await self._steps.sleep(RETRY_S)
+
+    def _check_running(self) -> None:
+        self._keeper.check_open()
+        if self._is_stopped:
+            raise ClientClosed("the leader was stopped")
+
+    def _begin_leading(self) -> BaseLeadership[Any]:
+        entry = self._held
+        leadership = self._make_leadership(entry)
+        self._report = self._steps.callback(leadership.lost.set)
+        self._leadership = leadership
+        with self._keeper.lock:
+            self._keeper.stoppable.add(entry)
+        self._check_running()  # a stop before this point has found no work to tell
+        return leadership
+
+    async def _resign(self, entry: Entry | None) -> bool:
+        """Returns whether this process has led until now."""
+        self._leadership = None
+        if (entry := self._own(entry)) is None:
+            return False
         try:
-            result = work(Leadership(election, lost))
-        except BaseException as error:
-            # A LeaseLost can also come from another lock that the work uses.
-            is_own_loss = isinstance(error, LeaseLost) and not election.is_leader
-            with suppress(MetastoreError):
-                election.resign()
-            if not is_own_loss:
-                raise
-            limit.restart()
-            continue
-        try:
-            election.resign()
+            await self._release(entry)
         except LeaseLost:
-            limit.restart()
-            continue
-        except (Unavailable, OutcomeUnknown):
-            pass  # the next leader waits until the lease has expired
-        return result
+            return False
+        except MetastoreError:
+            pass  # the keeper repeats the request
+        return True
+
+    def _on_loss(self, entry: Entry) -> None:
+        if (leadership := self._leadership) is not None and leadership._entry is entry:
+            leadership._must_stop = True
+            super()._on_loss(entry)
+
+    def stop(self) -> bool:
+        """Asks the work to stop, or leaves the election. Returns whether the work may run."""
+        self._is_stopped = True
+        if (entry := self._own(self._entry)) is None:
+            return False
+        if entry.is_held:
+            self._on_loss(entry)
+            return True
+        entry.lose("the leader was stopped")
+        entry.abandon()
+        return False
+
+
+class ThreadedCampaign(Campaign):
+    def __init__(
+        self, client: LockingClient, name: str | bytes, work: Callable[..., Any], **options: Any
+    ) -> None:
+        check_function("work", work)
+        super().__init__(client, name, **options)
+        self._function = work
+
+    def _make_leadership(self, entry: Entry) -> Leadership:
+        return Leadership(entry, self._keeper.environment.make_signal())
+
+    async def _work(self, leadership: Leadership) -> Any:
+        return self._function(leadership)
+
+
+class BaseLeader(ProcessBound):
+    """The part that the background leaders of the threaded and the asyncio client share."""
+
+    def __init__(self, campaign: Campaign) -> None:
+        self._campaign = campaign
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether this process leads now."""
+        return self._campaign.is_leader
+
+    def _limit(self, timeout_s: float | None) -> float:
+        check_timeout(timeout_s)
+        return self._campaign._keeper.timeout_s if timeout_s is None else timeout_s
+
+
+class Leader(BaseLeader):
+    """A call of `lead` that runs in a thread of its own. The end of a `with` block stops it, and so
+    does the end of the client or of the program. It does not run in a forked process."""
+
+    def __init__(self, campaign: Campaign) -> None:
+        super().__init__(campaign)
+        campaign._keeper.check_open()
+        if not campaign._keeper.environment.has_threads:
+            raise ClientMisused("a simulated cluster has no threads; use lead()")
+        self._thread = threading.Thread(
+            target=lambda: run(campaign.lead_until_stopped()), name="metastore-lead", daemon=True
+        )
+        self._thread.start()
+
+    def stop(self, timeout_s: float | None = None) -> bool:
+        """Sets `lost`, and waits until the work has returned and the leadership is released.
+
+        Returns False if the work still runs after `timeout_s` seconds; None means the limit of the
+        client. This process then leads until the work returns.
+        """
+        limit_s = self._limit(timeout_s)
+        if not self._campaign.stop():
+            return True
+        if self._thread is not threading.current_thread():
+            self._thread.join(limit_s)
+        return not self._thread.is_alive()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()

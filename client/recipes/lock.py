@@ -9,116 +9,92 @@ the `fencing_token` of the lock with every change. The resource must refuse each
 than one it has received before. Tokens only grow.
 """
 
-from collections.abc import Callable
-from typing import Any
+from typing import Any, Self
 
-from metastore.client.arguments import check_callback, check_timeout
-from metastore.client.process_bound import ProcessBound
+from metastore.client.arguments import check_number
+from metastore.client.recipes.contender import Contender
 from metastore.client.recipes.coroutine_runner import run
-from metastore.client.recipes.lease import Lease
-from metastore.client.recipes.queue_holder import Holder
 from metastore.client.recipes.steps import LockingClient
 
-LOCK_TTL_S = 10
 
+class BaseLock(Contender):
+    """The part that the locks of the threaded and the asyncio client share."""
 
-class Held(ProcessBound):
-    """The properties that the locks of the threaded and the asyncio client share."""
-
-    _holder: Holder
+    _kind = "lock"
 
     @property
     def is_held(self) -> bool:
         """True from `acquire` to `release`, while the lease is valid by the clock of this machine.
         If the process was paused for too long, the value is False as soon as the process
         continues."""
-        return self._holder.is_held
-
-    @property
-    def fencing_token(self) -> int:
-        """A number greater than the token of every earlier holder. The token is the revision at
-        which the key of this client was created. Raises ClientMisused if the lock is not held."""
-        return self._holder.place.revision
-
-    @property
-    def key(self) -> bytes:
-        """The key of this client in the queue of the lock. A transaction that compares the create
-        revision of this key with the fencing token succeeds only while the lock is held. Raises
-        ClientMisused if the lock is not held."""
-        return self._holder.place.key
-
-    def check(self) -> None:
-        """Raises LeaseLost if another client may hold the lock. Raises ClientMisused if the lock
-        was not acquired."""
-        self._holder.check()
+        return self._is_valid
 
 
-class Lock(Held):
+class Lock(BaseLock):
     """A lock with a name, for example `with client.lock("name") as lock: ...`.
 
     The module docstring describes what a lock cannot guarantee. Each object is one holder, and the
-    lock is not reentrant. Clients of etcd that lock the same name are excluded, too.
+    lock is not reentrant. Other objects of the same client and clients of etcd are excluded, too.
     """
-
-    _holders_max = 1
-
-    def __init__(
-        self,
-        client: LockingClient,
-        name: str | bytes,
-        *,
-        ttl_s: int = LOCK_TTL_S,
-        lease: Lease | None = None,
-        timeout_s: float | None = None,
-        on_lost: Callable[[], object] | None = None,
-    ) -> None:
-        """Does not acquire the lock yet.
-
-        ttl_s: if this process fails, another client gets the lock after this number of seconds.
-            Default: 10.
-        lease: the lease to use. By default, the lock creates its own lease with `ttl_s`. Two locks
-            of one name cannot use the same lease at the same time.
-        timeout_s: the seconds that `acquire` and a `with` block wait for the lock. None means no
-            limit. After this time, a `with` block raises TimedOut.
-        on_lost: called once, by another thread, if the lock is lost while it is held.
-
-        Raises InvalidRequest if an argument is wrong.
-        """
-        check_callback("on_lost", on_lost)
-        steps = client.lock_steps()
-        self._holder = Holder(steps, name, ttl_s, lease, on_lost, self._holders_max)
-        check_timeout(timeout_s)
-        self._timeout_s = timeout_s
 
     def acquire(self, timeout_s: float | None = None) -> bool:
         """Waits for the lock for at most `timeout_s` seconds. Returns False if the lock was not
         free in time.
 
         If `timeout_s` is None, the limit of the Lock applies. Raises LeaseLost if the lease ended
-        during the wait. Raises ClientMisused if this object is already in use or another lock of
-        this name uses the lease.
+        during the wait. Raises ClientMisused if this object is already in use.
         """
-        return run(self._holder.obtain(b"", self._timeout_s if timeout_s is None else timeout_s))
+        return run(self._obtain(b"", timeout_s))
 
     def release(self) -> None:
         """Releases the lock.
 
         Raises LeaseLost if the lock was lost before. Another client may then have worked on the
-        protected data at the same time. If this call raises Unavailable or OutcomeUnknown, the next
-        client gets the lock when the lease has ended. If the lock uses a `lease` of the program,
-        the keep-alives of this lease repeat the release until the cluster confirms it.
+        protected data at the same time. If this call raises Unavailable or OutcomeUnknown, the
+        client repeats the release in the background.
         """
-        run(self._holder.let_go())
+        run(self._release(self._detach()))
 
-    def __enter__(self) -> "Lock":
-        run(self._holder.begin_block(b"", self._timeout_s))
+    def __enter__(self) -> Self:
+        run(self._begin_block(b""))
         return self
 
-    def __exit__(self, error_type: type[BaseException] | None, *_: object) -> None:
-        run(self._holder.end_block(has_failed=error_type is not None))
+    def __exit__(self, error: type[BaseException] | None, *_: object) -> None:
+        entry, self._entry = self._entry, None
+        run(self._end_block(entry, error))
 
 
-class Semaphore(Lock):
+class AsyncLock(BaseLock):
+    """The lock of the asyncio client, which has the methods of Lock as coroutines. If a waiting
+    coroutine is cancelled, it leaves the queue of the lock."""
+
+    async def acquire(self, timeout_s: float | None = None) -> bool:
+        return await self._obtain(b"", timeout_s)
+
+    async def release(self) -> None:
+        await self._release(self._detach())
+
+    async def __aenter__(self) -> Self:
+        await self._begin_block(b"")
+        return self
+
+    async def __aexit__(self, error: type[BaseException] | None, *_: object) -> None:
+        entry, self._entry = self._entry, None
+        await self._end_block(entry, error)
+
+
+class BaseSemaphore(BaseLock):
+    """The part that the semaphores of the threaded and the asyncio client share."""
+
+    def __init__(
+        self, client: LockingClient, name: str | bytes, limit: int, **options: Any
+    ) -> None:
+        super().__init__(client, name, **options)
+        check_number("limit", limit, minimum=1)
+        self._holders_max = limit
+
+
+class Semaphore(BaseSemaphore, Lock):
     """A lock that up to `limit` clients hold at the same time. The methods are those of Lock.
 
     All clients must use the same limit. A semaphore and a lock of the same name share one queue.
@@ -126,9 +102,6 @@ class Semaphore(Lock):
     valid.
     """
 
-    def __init__(
-        self, client: LockingClient, name: str | bytes, limit: int, **options: Any
-    ) -> None:
-        """Does not acquire the semaphore yet. The options are those of Lock."""
-        self._holders_max = limit
-        super().__init__(client, name, **options)
+
+class AsyncSemaphore(BaseSemaphore, AsyncLock):
+    """The semaphore of the asyncio client; see Semaphore."""

@@ -1,28 +1,26 @@
 """The queue of a lock or an election: its entries in the store, and their order.
 
-Each holder and each waiting client has one entry: the key `<name>/<lease id in hex>`, attached to
-the same lease. The entry that was created first is the first of the queue. Other keys that start
-with the name are not entries, for example those of a lock with a longer name. etcd uses the same
-keys for its locks and elections, so clients of etcd and of MetaStore exclude each other. The
-modules queue_holder.py and election.py use this queue. The etcd gateway uses it for the services
-Lock and Election.
+Each holder and each waiting client has one entry, which is attached to a lease. The entry that was
+created first is the first of the queue. Its key is `<name>/<lease id in hex>` for a client of etcd.
+Our clients append `-<number in hex>`, because their locks share a lease. Other keys that start with
+the name are not entries, for example those of a lock with a longer name. etcd's clients wait for
+all these keys, so they and our clients exclude each other. The etcd gateway uses this queue, too.
 """
 
 import re
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from metastore.client import ops
 from metastore.client.calls.paging import scan_pages
-from metastore.client.comparisons import Comparison, create_revision, lease_of
-from metastore.client.errors import Compacted, LeaseLost, RequestRefused, WrongVersion
+from metastore.client.errors import Compacted, LeaseLost
 from metastore.client.keys import prefix_range
 from metastore.client.recipes.steps import QueueSteps
 from metastore.client.results import KeyValue, RangeResult
 
-_HEX_DIGITS = re.compile(rb"[0-9a-f]{0,16}")  # a lease id has at most 16 digits
+# The part of an entry's key after the name. A lease id has at most 16 digits.
+_SUFFIX = re.compile(rb"([0-9a-f]{0,16})(?:-[0-9a-f]{0,16})?")
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,6 +29,14 @@ class QueueView:
 
     revision: int
     entries: tuple[KeyValue, ...]
+
+    def before(self, key: bytes, revision: int, lease_id: int) -> Sequence[KeyValue]:
+        """Returns the entries before the one that was created at `revision`. Raises LeaseLost if
+        this entry is gone."""
+        for position, entry in enumerate(self.entries):
+            if (entry.key, entry.create_revision) == (key, revision):
+                return self.entries[:position]
+        raise LeaseLost(lease_id, "it ended while waiting in the queue; its key is gone")
 
 
 class LockQueue:
@@ -48,7 +54,13 @@ class LockQueue:
 
     def is_entry(self, item: KeyValue) -> bool:
         """Returns whether the item is the entry of a holder or a waiting client."""
-        return item.lease != 0 and item.key == self.key_of(item.lease)
+        suffix = _SUFFIX.fullmatch(item.key, len(self.prefix))
+        return item.lease != 0 and suffix is not None and suffix[1] == b"%x" % item.lease
+
+    def view_of(self, revision: int, items: Iterable[KeyValue]) -> QueueView:
+        """Returns the queue, given all keys of its range."""
+        entries = sorted(filter(self.is_entry, items), key=lambda item: item.create_revision)
+        return QueueView(revision, tuple(entries))
 
     async def read(self) -> QueueView:
         """Returns all entries of the queue."""
@@ -91,109 +103,14 @@ class LockQueue:
             key_after=self._next_candidate,
         )
         entries = [item async for page in pages for item in page if self.is_entry(item)]
-        entries.sort(key=lambda item: item.create_revision)
-        return QueueView(revision, tuple(entries))
+        return self.view_of(revision, entries)
 
     def _next_candidate(self, key: bytes) -> bytes:
         """Returns the smallest key after `key` that can be an entry. Skips all keys that have the
         same beginning as `key` up to the first character that no entry can contain there."""
-        digits = _HEX_DIGITS.match(key, len(self.prefix))
+        digits = _SUFFIX.match(key, len(self.prefix))
         end = digits.end() if digits else len(self.prefix)
         return key + b"\0" if end == len(key) else prefix_range(key[: end + 1])[1]
-
-
-class Place:
-    """One entry in a queue, attached to one lease."""
-
-    def __init__(self, queue: LockQueue, lease_id: int) -> None:
-        self.queue = queue
-        self.lease_id = lease_id
-        self.key = queue.key_of(lease_id)
-        self.revision = 0  # create revision of the entry, or 0 if no entry is confirmed
-        self.entered_revision = 0  # revision of the store after `enter`
-        self.mod_revision = 0  # of the entry, as this place found or wrote it
-        self.seen_revision = 0  # revision of the store at the last read of the queue
-        self.is_new = False  # whether `enter` created the entry
-        self._was_requested = False  # whether `enter` has sent its request
-
-    async def enter(self, value: bytes) -> None:
-        """Adds the entry at the end of the queue, or takes over the entry that this lease already
-        has. Raises RequestRefused if the key exists but is not attached to this lease."""
-        self._was_requested = True
-        while not await self._add_or_take_over(value):
-            continue  # the entry was deleted in between
-
-    async def _add_or_take_over(self, value: bytes) -> bool:
-        put, get = ops.put(self.key, value, lease=self.lease_id), ops.get(self.key)
-        done = await self.queue.steps.txn(create_revision(self.key) == 0, [put], [get])
-        self.entered_revision = self.mod_revision = done.revision
-        if done.succeeded:
-            self.revision, self.is_new = done.revision, True
-            return True
-        result = done.results[0]
-        if not isinstance(result, RangeResult) or not result.items:
-            raise WrongVersion("the node answered a transaction with the other branch")
-        found = result.items[0]
-        if not self.queue.is_entry(found):
-            raise RequestRefused(
-                f"the key {self.key!r} exists, but is not attached to lease {self.lease_id:x}; "
-                "delete the key, or use another lease for this lock or election"
-            )
-        self.revision = found.create_revision
-        # Write the entry even if its value stays the same. Another gateway may still be about to
-        # delete the entry for an earlier call of the client, but only at its old mod_revision.
-        with suppress(LeaseLost):
-            await self.set_value(value)
-            return True
-        self.revision = 0
-        return False
-
-    async def set_value(self, value: bytes) -> None:
-        """Changes the value of the entry. Raises LeaseLost if the entry is gone."""
-        put = ops.put(self.key, value, lease=self.lease_id)
-        done = await self.queue.steps.txn(create_revision(self.key) == self.revision, [put])
-        if not done.succeeded:
-            raise LeaseLost(self.lease_id, "its key is gone")
-        self.mod_revision = done.revision
-
-    async def entry_before(self) -> KeyValue | None:
-        """Returns the entry directly before this one, or None if this entry is the first. Raises
-        LeaseLost if this entry is gone."""
-        before = await self._entries_before()
-        return before[-1] if before else None
-
-    async def awaited_keys(self, holders_max: int) -> tuple[bytes, bytes] | None:
-        """Returns a range of keys. If one of them is deleted, this entry may be one of the first
-        `holders_max` entries. Returns None if it already is. Raises LeaseLost if it is gone."""
-        before = await self._entries_before()
-        if len(before) < holders_max:
-            return None
-        return (before[-1].key, b"") if holders_max == 1 else (self.queue.start, self.queue.end)
-
-    async def _entries_before(self) -> Sequence[KeyValue]:
-        view = await self.queue.read()
-        self.seen_revision = view.revision
-        for position, entry in enumerate(view.entries):
-            if (entry.key, entry.create_revision) == (self.key, self.revision):
-                return view.entries[:position]
-        raise LeaseLost(self.lease_id, "it ended while waiting in the queue; its key is gone")
-
-    def ownership(self) -> Comparison | None:
-        """Returns the condition that the entry still belongs to this place. Returns None if there
-        cannot be an entry."""
-        if self.revision:
-            return create_revision(self.key) == self.revision
-        if self._was_requested:  # no result arrived, so the entry may exist
-            return lease_of(self.key) == self.lease_id
-        return None
-
-    async def leave(self) -> bool:
-        """Deletes the entry, so that the next client moves up. Returns False if the entry did not
-        exist any more."""
-        ownership, self.revision = self.ownership(), 0
-        if ownership is None:
-            return False
-        return (await self.queue.steps.txn(ownership, [ops.delete(self.key)])).succeeded
 
 
 async def observe(queue: LockQueue, timeout_s: float) -> AsyncGenerator[tuple[int, KeyValue], None]:

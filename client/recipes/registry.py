@@ -1,206 +1,184 @@
 """Registries: workers announce themselves, and every client can see which workers there are.
 
 A worker has the key `<registry>/workers/<worker>`, attached to a lease. If the worker fails, its
-key disappears with the lease. If a worker only loses its lease, for example because it was paused,
-it announces itself again.
+key disappears with the lease. If a running worker loses its key, it announces itself again as soon
+as the name is free.
 """
 
-import logging
-from collections.abc import Generator, Mapping
+import weakref
+from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
+from typing import Self
 
 from metastore.client import ops
 from metastore.client.arguments import check_ttl, to_bytes, to_name
-from metastore.client.comparisons import lease_of
+from metastore.client.comparisons import create_revision, lease_of
 from metastore.client.errors import (
     ClientClosed,
-    ClientMisused,
     InvalidRequest,
     LeaseLost,
     MetastoreError,
-    OutcomeUnknown,
-    RequestRefused,
-    Unavailable,
+    OperationalError,
 )
 from metastore.client.keys import prefix_range
+from metastore.client.leases.background import LOG, pause
+from metastore.client.leases.keeper import Perform
+from metastore.client.leases.lease_state import Entry
 from metastore.client.process_bound import ProcessBound
+from metastore.client.recipes.contender import TTL_S
 from metastore.client.recipes.coroutine_runner import run
-from metastore.client.recipes.lease import LeaseState
+from metastore.client.recipes.holder import Holder, Opening, deletion_of, from_reserve
 from metastore.client.recipes.mirror import AsyncMirror, Mirror
 from metastore.client.recipes.steps import LockingClient, Steps
-from metastore.client.results import KeyValue, RangeResult
+from metastore.client.results import KeyValue, RangeResult, TxnResult, decode_only
+from metastore.transport.protocol.schema import Operation
 
-REGISTRATION_TTL_S = 10
 RETRY_S = 1.0  # until the next attempt to announce a worker again
-LOG = logging.getLogger("metastore.client")
 
 
-class AsyncRegistration(ProcessBound):
-    """One worker in a registry, until `close` or the end of an `async with` block."""
+class BaseRegistration(Holder):
+    """The part that the registrations of the threaded and the asyncio client share."""
+
+    _kind = "registration"
+    _not_held = "this registration was closed, or made before a fork; register the worker again"
+    _protects_work = False
 
     def __init__(self, steps: Steps, key: bytes, value: bytes, ttl_s: int) -> None:
-        self._steps = steps
+        super().__init__(steps)
         self.key = key
         self._value = value
         self._ttl_s = ttl_s
-        self._lease: LeaseState | None = None
-        # Includes the leases of failed attempts, whose writes may have been applied.
-        self._own_leases: set[int] = set()
-        self._is_closed = False
         self._is_replaced = False  # by another worker of the same name
+        self._is_returning = False
 
-    async def open(self, *, may_replace: bool = True) -> bool:
-        """Announces the worker. Without `may_replace`, returns False if another worker has the
-        name."""
-        lease = await self._steps.lease(self._ttl_s, None)
-        self._own_leases.add(lease.id)
-        is_announced = False
+    async def _open(self) -> Self:
+        lease = self._keeper.shared_lease(self._ttl_s)
+        await self._take(lease, partial(self._announce, self._steps.perform, None))
+        return self
+
+    async def _announce(self, perform: Perform, former_lease: int | None, entry: Entry) -> bool:
+        """Writes the key if it is missing or has `former_lease`, or in any case for None."""
+
+        def make() -> list[Operation]:
+            put = [from_reserve(ops.put(self.key, self._value, lease=entry.lease))]
+            if former_lease is None:
+                return [ops.txn([], put)]
+            takeover = [ops.txn(lease_of(self.key) == former_lease, put)] if former_lease else []
+            return [ops.txn(create_revision(self.key) == 0, put, takeover)]
+
+        done = decode_only(await self._keeper.write(entry, make, perform), TxnResult)
+        if is_written := done.succeeded or any(done.results):
+            entry.confirm(self.key, done.revision)
+            entry.ending = deletion_of(entry)
+        return is_written
+
+    def _on_loss(self, entry: Entry) -> None:
+        if not (self._is_returning or self._keeper.is_closing):
+            self._is_returning = True
+            LOG.warning("a worker has lost its registration and will return key=%r", self.key)
+            # A weak reference, so that a worker whose object is gone does not return.
+            self._keeper.start(partial(_return, weakref.ref(self), entry))
+
+    async def _try_to_return(self, entry: Entry, former_lease: int) -> bool:
+        value, entry.revision, entry.lost_reason = self._value, 0, ""
         try:
-            if may_replace:
-                await self._steps.txn([], [ops.put(self.key, self._value, lease=lease.id)])
-                is_announced = True
-            else:
-                is_announced = await self._take_back(lease.id)
-        finally:
-            if not is_announced:
-                await self._end(lease)
-        if is_announced:
-            self._lease = lease
-            lease.call_when_lost(self, self._on_lost)
-            if self._is_closed:  # by another thread
-                await self.close()
-        return is_announced
+            self._is_replaced = not await self._announce(self._keeper.perform, former_lease, entry)
+            if not self._is_replaced and value != self._value:  # `set_value` has run meanwhile
+                await self._announce(self._keeper.perform, entry.lease.id, entry)
+        except MetastoreError:
+            entry.revision = 0
+        if not (entry.revision and entry.is_wanted):
+            entry.abandon()
+        self._is_returning = not entry.revision or entry.is_lost
+        return not self._is_returning
 
-    async def _take_back(self, lease_id: int) -> bool:
-        """Writes the key with this lease. Returns False if another worker has the name."""
-        holder = 0
-        while not holder or holder in self._own_leases:
-            value = self._value
-            found = await self._put_if(holder, lease_id)
-            if found is None and value == self._value:  # otherwise `set_value` has run meanwhile
-                return True
-            holder = lease_id if found is None else found
-        return False
+    async def _set_value(self, value: str | bytes) -> None:
+        entry, self._value = self._held, to_bytes(value, "value")
+        if not (self._is_returning or entry.is_lost):
+            put = ops.put(self.key, self._value, lease=entry.lease)
+            done = await self._steps.txn(entry.ownership, [put], [ops.get(self.key)])
+            if isinstance(found := done.results[0], RangeResult):
+                self._is_replaced = bool(found.items)
+                entry.lose()
+        if self._is_replaced:
+            raise LeaseLost(entry.lease.id, f"another worker has registered {self.key!r}")
 
-    async def _put_if(self, holder: int, lease_id: int) -> int | None:
-        """Writes the key with `lease_id` and returns None if the key has the lease `holder`.
-        Otherwise, returns the lease that the key has. A missing key has the lease 0."""
-        put = ops.put(self.key, self._value, lease=lease_id)
-        done = await self._steps.txn(lease_of(self.key) == holder, [put], [ops.get(self.key)])
-        (found,) = done.results
-        if not isinstance(found, RangeResult):
-            return None
-        return found.items[0].lease if found.items else 0
+    async def _close(self, entry: Entry | None) -> None:
+        if (entry := self._own(entry)) is not None and not entry.lost_reason:
+            with suppress(OperationalError, ClientClosed):  # the key then ends later
+                await self._end(entry, deletion_of(entry))
+
+
+async def _return(reference: "weakref.ref[BaseRegistration]", entry: Entry) -> None:
+    """Announces a worker again, in the thread of the keeper."""
+    # The cluster can still have the key under a lease that the client has given up.
+    former_lease = entry.lease.id if entry.lease.lost_reason else 0
+    while (worker := reference()) and entry.is_wanted and not worker._keeper.is_closing:
+        if await worker._try_to_return(entry, former_lease):
+            LOG.warning("a worker has announced itself again key=%r", worker.key)
+            return
+        del worker
+        await pause(entry.lease.now() + RETRY_S)
+
+
+class Registration(BaseRegistration):
+    """One worker in a registry, until `close` or the end of a `with` block. Keep the object."""
+
+    def set_value(self, value: str | bytes) -> None:
+        """Changes the value that others see. If the key is missing at this moment, the worker
+        returns with the new value. Raises LeaseLost while another worker has the name."""
+        run(self._set_value(value))
+
+    def close(self) -> None:
+        """Removes the worker from the registry."""
+        entry, self._entry = self._entry, None
+        run(self._close(entry))
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        entry, self._entry = self._entry, None
+        run(self._close(entry))
+
+
+class AsyncRegistration(BaseRegistration):
+    """The registration of the asyncio client, which has its methods as coroutines."""
 
     async def set_value(self, value: str | bytes) -> None:
-        """Changes the value that others see. If the lease is lost at this moment, the worker is
-        announced again with the new value. Raises LeaseLost if another worker has taken the name
-        meanwhile."""
-        if self._is_closed:
-            raise ClientMisused("this registration was closed; register the worker again")
-        self._value = to_bytes(value, "value")
-        if self._is_replaced or not await self._write_value():
-            raise LeaseLost(0, f"another worker has registered {self.key!r}")
-
-    async def _write_value(self) -> bool:
-        """Returns False if another worker has the name."""
-        if (lease := self._lease) is None:
-            return True
-        holder: int | None = lease.id
-        while holder is not None and holder in self._own_leases:
-            holder = await self._put_if(holder, holder)
-        if holder == 0:  # the key is missing; perhaps another worker has used the name for a while
-            with suppress(RequestRefused):  # the lease has ended, so `announce_again` follows
-                return await self._take_back(lease.id)
-        return not holder
+        await self._set_value(value)
 
     async def close(self) -> None:
-        """Removes the worker from the registry."""
-        self._is_closed = True
-        lease, self._lease = self._lease, None
-        if lease is not None:
-            lease.forget_callback(self)
-            await self._end(lease)
+        entry, self._entry = self._entry, None
+        await self._close(entry)
 
-    async def _end(self, lease: LeaseState) -> None:
-        deletion = ops.txn(lease_of(self.key) == lease.id, [ops.delete(self.key)])
-        with suppress(LeaseLost, Unavailable, OutcomeUnknown, ClientClosed):
-            await self._steps.revoke(lease, deletion)
-
-    def _on_lost(self) -> object:
-        """Called by the event loop, which also runs the returned coroutine."""
-        return self.announce_again()
-
-    async def announce_again(self) -> None:
-        """Announces the worker with a new lease, as soon as the cluster can be reached."""
-        with suppress(ClientClosed):
-            while not self._is_closed:
-                try:
-                    is_announced = await self.open(may_replace=False)
-                except ClientClosed:
-                    raise
-                except MetastoreError:
-                    await self._steps.sleep(RETRY_S)
-                    continue
-                self._is_replaced = not is_announced
-                text = "announced again" if is_announced else "replaced by another of its name"
-                LOG.warning("a worker lost its lease and was %s key=%r", text, self.key)
-                return
-
-    async def __aenter__(self) -> "AsyncRegistration":
+    async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
 
-class _Registration(AsyncRegistration):
-    """Calls `announce_again` in the thread of the lease, which has no event loop."""
-
-    def _on_lost(self) -> object:
-        return run(self.announce_again())
-
-
-class Registering:
-    """The result of `register` in asyncio, for `await` or `async with`."""
-
-    def __init__(self, registration: AsyncRegistration) -> None:
-        self._registration = registration
-
-    async def _open(self) -> AsyncRegistration:
-        await self._registration.open()
-        return self._registration
-
-    def __await__(self) -> Generator[object, None, AsyncRegistration]:
-        return self._open().__await__()
-
-    async def __aenter__(self) -> AsyncRegistration:
-        return await self._open()
-
-    async def __aexit__(self, *_: object) -> None:
-        await self._registration.close()
-
-
-class AsyncRegistry(ProcessBound):
-    """The registry of the asyncio client, which has the methods of Registry as coroutines."""
-
-    _kind: type[AsyncRegistration] = AsyncRegistration
+class BaseRegistry(ProcessBound):
+    """The part that the registries of the threaded and the asyncio client share."""
 
     def __init__(self, client: LockingClient, name: str | bytes) -> None:
         self._client = client
         self._steps = client.lock_steps()
         self._prefix = to_name(name) + b"/workers/"
 
-    def register(
-        self, worker: str, value: str | bytes = b"", *, ttl_s: int = REGISTRATION_TTL_S
-    ) -> Registering:
+    def _checked(
+        self, worker: str, value: str | bytes, ttl_s: int
+    ) -> tuple[Steps, bytes, bytes, int]:
+        """Returns the arguments of a registration."""
         check_ttl(ttl_s)
         if not isinstance(worker, str) or "/" in worker:
             raise InvalidRequest(f"worker must be text without a slash, not {worker!r:.60}")
         key = self._prefix + to_name(worker, "worker")
-        return Registering(self._kind(self._steps, key, to_bytes(value, "value"), ttl_s))
+        return self._steps, key, to_bytes(value, "value"), ttl_s
 
-    async def workers(self) -> Mapping[str, KeyValue]:
+    async def _workers(self) -> Mapping[str, KeyValue]:
         found = await self._steps.range(*prefix_range(self._prefix))
         names = [item.key.removeprefix(self._prefix) for item in found.items]
         # A key with another slash belongs to a registry whose name begins like this one.
@@ -210,40 +188,8 @@ class AsyncRegistry(ProcessBound):
             if b"/" not in name
         }
 
-    def mirror(self) -> AsyncMirror:
-        return AsyncMirror(self._client, self._prefix)
 
-
-class _Registry(AsyncRegistry):
-    _kind = _Registration
-
-
-class Registration(ProcessBound):
-    """One worker in a registry, until `close` or the end of a `with` block. If the lease is lost, a
-    thread announces the worker again as soon as the cluster can be reached."""
-
-    def __init__(self, registration: AsyncRegistration) -> None:
-        self._registration = registration
-        self.key = registration.key
-
-    def set_value(self, value: str | bytes) -> None:
-        """Changes the value that others see. Raises LeaseLost if another worker has taken the
-        name.
-        """
-        run(self._registration.set_value(value))
-
-    def close(self) -> None:
-        """Removes the worker from the registry."""
-        run(self._registration.close())
-
-    def __enter__(self) -> "Registration":
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
-
-
-class Registry(ProcessBound):
+class Registry(BaseRegistry):
     """The workers that have announced themselves under one name.
 
     with client.registry("workers").register("host-a", "10.0.0.1:80"):
@@ -251,24 +197,36 @@ class Registry(ProcessBound):
     client.registry("workers").workers()["host-a"].text
     """
 
-    def __init__(self, client: LockingClient, name: str | bytes) -> None:
-        self._client = client
-        self._registry = _Registry(client, name)
-
     def register(
-        self, worker: str, value: str | bytes = b"", *, ttl_s: int = REGISTRATION_TTL_S
+        self, worker: str, value: str | bytes = b"", *, ttl_s: int = TTL_S
     ) -> Registration:
         """Announces a worker, whose name must not contain a slash. A worker of the same name is
         replaced.
 
         ttl_s: the time in seconds after which a failed worker disappears. Default: 10.
         """
-        return Registration(run(self._registry.register(worker, value, ttl_s=ttl_s).__aenter__()))
+        return run(Registration(*self._checked(worker, value, ttl_s))._open())
 
     def workers(self) -> Mapping[str, KeyValue]:
         """Returns the current workers by name."""
-        return run(self._registry.workers())
+        return run(self._workers())
 
     def mirror(self) -> Mirror:
         """Returns a dict of the workers that follows the registry, with their keys. See Mirror."""
-        return Mirror(self._client, self._registry._prefix)
+        return Mirror(self._client, self._prefix)
+
+
+class AsyncRegistry(BaseRegistry):
+    """The registry of the asyncio client, which has the methods of Registry as coroutines."""
+
+    def register(
+        self, worker: str, value: str | bytes = b"", *, ttl_s: int = TTL_S
+    ) -> Opening[AsyncRegistration]:
+        arguments = self._checked(worker, value, ttl_s)
+        return Opening(lambda: AsyncRegistration(*arguments)._open())
+
+    async def workers(self) -> Mapping[str, KeyValue]:
+        return await self._workers()
+
+    def mirror(self) -> AsyncMirror:
+        return AsyncMirror(self._client, self._prefix)

@@ -1,31 +1,19 @@
-"""The requests that locks and elections consist of, as steps for the threaded and the asyncio
-client.
+"""The steps that all recipes consist of, which the threaded and the asyncio client implement.
 
-The algorithms (lock_queue.py, queue_holder.py, election.py) are coroutines that call these steps.
-The steps of the threaded client are in coordination.py, those of the asyncio client in
-aio/client.py, and those of the etcd gateway in api/services/queue_waiting.py.
+The recipes are coroutines that call these steps. The steps of the threaded client are in
+coordination.py, those of the asyncio client in aio/client.py, and those of the etcd gateway in
+api/services/queue_waiting.py.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Protocol
 
 from metastore.client.comparisons import Comparison
-from metastore.client.recipes.lease import LeaseState
-from metastore.client.results import RangeResult, TxnResult
+from metastore.client.leases.keeper import Keeper
+from metastore.client.results import BatchResult, RangeResult, TxnResult
 from metastore.client.watches.watch import Event, Feed
 from metastore.transport.protocol.schema import Operation
-
-GRANT_S_MIN = 1.0  # for the request of a lease, even if the lock has a shorter limit
-
-
-def grant_limit(default_s: float, timeout_s: float | None) -> float:
-    """Returns the time limit in seconds for the request that creates the lease of a lock or an
-    election. `timeout_s` is the limit of the lock or the election, `default_s` the default limit of
-    the client."""
-    if timeout_s is None:
-        return default_s
-    return min(default_s, max(timeout_s, GRANT_S_MIN))
 
 
 class WatchSteps(Protocol):
@@ -55,6 +43,23 @@ class QueueSteps(Protocol):
 class Steps(QueueSteps, Protocol):
     """All steps that the recipes need."""
 
+    keeper: Keeper
+
+    async def perform(
+        self, operations: Sequence[Operation], timeout_s: float | None = None
+    ) -> list[BatchResult]:
+        """Sends one request. A refused operation has the result Refused."""
+        ...
+
+    def caller(self) -> object:
+        """Identifies the current thread or asyncio task."""
+        ...
+
+    def callback(self, function: Callable[[], object]) -> Callable[[], None]:
+        """Returns a function that any thread can call, and that does not wait. It makes a new
+        thread call `function`, or the event loop that is running now."""
+        ...
+
     async def sleep(self, seconds: float) -> None: ...
 
     async def feed(self, key: bytes, range_end: bytes, start_revision: int) -> Feed:
@@ -63,15 +68,6 @@ class Steps(QueueSteps, Protocol):
 
     async def receive(self) -> None:
         """Receives the events that have arrived, without waiting for more."""
-
-    async def lease(self, ttl_s: int, timeout_s: float | None) -> LeaseState:
-        """Creates a lease and renews it. `timeout_s` is the limit of the lock or the election, and
-        may be too short for the request."""
-
-    async def revoke(self, lease: LeaseState, deletion: Operation) -> bool:
-        """Deletes the entry of a lock and revokes its lease. Returns False if the entry did not
-        exist any more."""
-        ...
 
 
 class LockingClient(Protocol):

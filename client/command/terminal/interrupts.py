@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
 from metastore.client.command.terminal.printing import write_line_now
-from metastore.client.recipes.lease import LeaseState
+from metastore.client.recipes.lease import Lease
 
 LOOK_S_MAX = 1.0  # seconds between two checks of a lease
 STANDARD_OUTPUT = 1
@@ -62,7 +62,7 @@ def while_read() -> Iterator[None]:
         os.close(end_reader)
 
 
-def hold(lease: LeaseState, line: bytes) -> None:
+def hold(lease: Lease, line: bytes) -> None:
     """Prints the line, which shows other programs that the lock or leadership is held. Then waits
     until the process is interrupted. Raises LeaseLost if the lease is lost."""
     never = threading.Event()

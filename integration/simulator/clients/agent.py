@@ -7,11 +7,12 @@ real library. Raises Violation if a call ends too late (scenario G2).
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from metastore.client.client import make_call
+from metastore.client.client import TIMEOUT_S, make_call
 from metastore.client.connections.discovery import Discovery
 from metastore.client.connections.driver import Driver
 from metastore.client.connections.pending_request import PendingRequest
 from metastore.client.errors import MetastoreError, OutcomeUnknown
+from metastore.client.leases.keeper import Keeper
 from metastore.client.results import BatchResult, Refused, decode_result
 from metastore.simulator.clients.channels import Network
 from metastore.simulator.clients.environment import ClientEnvironment
@@ -59,6 +60,7 @@ class Agent:
         )
         self.driver = Driver(environment, Discovery(endpoints, False))
         self.turning = Turning(self.simulation, self.driver)
+        self.keeper = Keeper(self.driver, environment, TIMEOUT_S)
         environment.on_news = self.turning.turn
 
     def restart(self) -> None:

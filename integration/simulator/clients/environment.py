@@ -5,20 +5,19 @@ Uses channels.py and implements Environment of metastore.client.connections.envi
 replace the threads of the library.
 """
 
+import math
 import threading
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any
 
 from metastore.client.connections.client_keys import ClientSecurity
-from metastore.client.connections.driver import Driver
-from metastore.client.connections.pending_request import PendingRequest
-from metastore.client.errors import ClientMisused, MetastoreError
-from metastore.client.recipes.lease import Lease
+from metastore.client.errors import ClientClosed, ClientMisused
+from metastore.client.leases.background import Background
 from metastore.simulator.clients.channels import Network, SimulatedChannel, SimulatedPoll
-from metastore.simulator.clients.stepping import Turning
-from metastore.simulator.simulation import Simulation
+from metastore.simulator.clients.stepping import PAUSE_S_MIN
+from metastore.simulator.simulation import Event, Simulation
 from metastore.transport.encryption.curve_keys import CurveClient
-from metastore.transport.protocol.envelope import ReadLevel
 
 # The maximum offset in seconds of a client's clock at the start of the simulation.
 CLOCK_S_MAX = 1000.0
@@ -39,9 +38,28 @@ class NoWaiter:
         """Does nothing, because no thread waits."""
 
 
+class SimulatedSignal:
+    """Replaces threading.Event. Simulated time passes during a wait."""
+
+    def __init__(self, simulation: Simulation) -> None:
+        self._simulation = simulation
+        self._is_set = False
+
+    def set(self) -> None:
+        self._is_set = True
+
+    def is_set(self) -> bool:
+        return self._is_set
+
+    def wait(self, timeout: float | None = None) -> bool:
+        return self._simulation.run_until(self.is_set, math.inf if timeout is None else timeout)
+
+
 class ClientEnvironment:
     """`name` must be unique in the simulation, because the random numbers of the client depend on
     it."""
+
+    has_threads = False
 
     def __init__(self, simulation: Simulation, network: Network, name: str) -> None:
         chance = simulation.chance(f"client {name}")
@@ -53,7 +71,6 @@ class ClientEnvironment:
         # Called when messages have arrived. Set by the code that drives the client with events.
         self.on_news: Callable[[], None] = lambda: None
         self._network = network
-        self._turning: Turning | None = None
 
     def connect(self, endpoint: str, curve: CurveClient | None) -> SimulatedChannel:
         wire = self._network.connect(self.name, endpoint)
@@ -70,11 +87,19 @@ class ClientEnvironment:
     def make_condition(self, lock: threading.Lock) -> NoWaiter:
         return NoWaiter()
 
-    def keep(self, driver: Driver, lease: Lease) -> "Keeping":
-        if self._turning is None:
-            self._turning = Turning(self.simulation, driver)
-            self.on_news = self._turning.turn
-        return Keeping(self._turning, lease)
+    def make_signal(self) -> SimulatedSignal:
+        return SimulatedSignal(self.simulation)
+
+    def run_background(self, background: Background) -> Callable[[], None]:
+        runner, earlier = BackgroundRunner(self.simulation, background), self.on_news
+
+        def on_news() -> None:
+            earlier()
+            if background.calls_count:
+                runner.wake()
+
+        self.on_news = on_news
+        return runner.wake
 
     def repeat(self, act: Callable[[], bool], pause_s: float) -> None:
         def run() -> None:
@@ -90,34 +115,33 @@ class ClientEnvironment:
         raise ClientMisused("status sockets are not simulated; ask the simulated nodes themselves")
 
 
-class Keeping:
-    """Keeps a lease alive with events. On a real machine, a thread does this (Lease.renew)."""
+class BackgroundRunner:
+    """Runs the background of a client with events. On a real machine, a thread does this."""
 
-    def __init__(self, turning: Turning, lease: Lease) -> None:
-        self._turning = turning
-        self._lease = lease
-        self._wait(lease.pause_s)
+    def __init__(self, simulation: Simulation, background: Background) -> None:
+        self._simulation = simulation
+        self._background = background
+        self._next: Event | None = None
 
-    def _wait(self, pause_s: float) -> None:
-        self._turning.simulation.after(pause_s, self._begin, "keep-alive is due")
+    def wake(self, delay_s: float = 0.0) -> None:
+        if self._next is not None:
+            if self._next.moment_s <= self._simulation.now + delay_s:
+                return
+            self._next.cancel()
+        self._next = self._simulation.after(delay_s, self._run, "client's background")
 
-    def _begin(self) -> None:
-        attempt = self._lease.attempt_or_none()
-        if attempt is None:
-            self._lease.report_loss()
-            return
-        operation, limit_s = attempt
-        deadline = self._turning.driver.now() + limit_s
-        call = PendingRequest([operation], ReadLevel.LINEARIZABLE, deadline)
-        try:
-            self._turning.perform(call, self._end)
-        except MetastoreError as error:  # the client was closed
-            call.fail(error)
-            self._end(call)
+    def _run(self) -> None:
+        background, self._next = self._background, None
+        self._pump()
+        pause_s = background.run_ready()
+        self._pump()
+        if background.calls_count:
+            pause_s = 0.0 if background.has_ready() else min(pause_s, PAUSE_S_MIN)
+        if pause_s != math.inf and not background.is_stopped:
+            # The clock of the client has an offset, so a very short pause could be rounded away.
+            self.wake(max(pause_s, 1e-6))
 
-    def _end(self, call: PendingRequest) -> None:
-        pause_s = self._lease.pause_after(lambda: call)
-        if pause_s is not None:
-            self._wait(pause_s)
-        else:
-            self._lease.report_loss()
+    def _pump(self) -> None:
+        if self._background.calls_count:
+            with suppress(ClientClosed):  # this has ended the calls
+                self._background.driver.pump()

@@ -1,6 +1,6 @@
 """A simulated client with leases: grants leases, attaches keys, renews the leases and ends them.
 
-Uses agent.py. The state of a lease is the library's own Lease, which events keep alive. After
+Uses agent.py. The state of a lease is the library's own, and its keeper renews it. After
 `stop`, the client renews no leases. The client has finished when the keys of its leases are gone.
 """
 
@@ -9,14 +9,11 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from metastore.client import ops
-from metastore.client.connections.pending_request import PendingRequest
-from metastore.client.errors import ClientMisused
 from metastore.client.keys import prefix_range
-from metastore.client.recipes.lease import Lease
+from metastore.client.leases.lease_state import LeaseState
 from metastore.client.results import LeaseGrant, RangeResult, plain_words
 from metastore.simulator.clients.agent import FAILED, OK, Agent, Answer
 from metastore.simulator.clients.channels import Network
-from metastore.simulator.clients.environment import Keeping
 from metastore.simulator.simulation import Simulation
 from metastore.simulator.violation import Violation
 from metastore.transport.protocol.schema import LEASE_NOT_FOUND, Operation
@@ -49,7 +46,7 @@ class LeaseHolder(Agent):
         self._counts = counts
         self._trusts_clocks = trusts_clocks
         self._is_stopping = False
-        self._lease: Lease | None = None
+        self._lease: LeaseState | None = None
         self._leases_count = 0
         self._key = b""
         self._is_key_stored = False  # True after a successful put with the current lease
@@ -65,7 +62,7 @@ class LeaseHolder(Agent):
     def stop(self) -> None:
         self._is_stopping = True
         if self._lease is not None:
-            self._lease.stop_keep_alive()
+            self._lease.is_renewed = False
 
     def _schedule(self, step: Step) -> None:
         self.simulation.after(LOOK_S * self.chance.random() * 2, step, "lease holder's next step")
@@ -97,16 +94,11 @@ class LeaseHolder(Agent):
         self._key = self.prefix + b"%d" % self._leases_count
         self._is_key_stored = False
         self._looks_left = self.chance.randint(1, 12)
-        self._lease = lease = Lease(
-            _never,
-            granted.lease,
-            granted.ttl_s,
-            requested_at,
-            keep=partial(Keeping, self.turning),
-            now=self.driver.now,
-        )
+        self._lease = lease = LeaseState(granted.lease, granted.ttl_s, self.driver.now)
+        lease.confirm(granted.ttl_s, requested_at, granted.revision)
         if self.chance.random() < 0.7:
-            lease.keep_alive()
+            lease.is_renewed = True
+            self.keeper.keep(lease)
         self._ask(ops.put(self._key, b"held", lease=lease), self._on_put)
 
     def _on_put(self, answer: Answer) -> None:
@@ -119,14 +111,14 @@ class LeaseHolder(Agent):
             self._let_go()
             return
         self._looks_left -= 1
-        must_exist = self._is_key_stored and self._trusts_clocks and lease.is_alive
+        must_exist = self._is_key_stored and self._trusts_clocks and not lease.lost_reason
         self._ask(ops.get(self._key), partial(self._on_look, must_exist))
 
     def _on_look(self, must_exist: bool, answer: Answer) -> None:
         lease = self._lease
         if isinstance(answer.result, RangeResult) and lease is not None:
             exists = bool(answer.result.items)
-            if must_exist and lease.is_alive and not exists:
+            if must_exist and not lease.lost_reason and not exists:
                 raise Violation(f"{self.name}: {self._key!r} is gone while its lease is alive")
             if exists and answer.result.items[0].lease != lease.id:
                 raise Violation(f"{self.name}: {answer.result.items[0]} has another lease")
@@ -137,7 +129,7 @@ class LeaseHolder(Agent):
         if lease is None:
             self._schedule(self._grant)
             return
-        lease.stop_keep_alive()
+        lease.is_renewed = False
         if self.chance.random() < 0.5:
             self._schedule(self._grant)  # the lease expires
             return
@@ -167,8 +159,3 @@ class LeaseHolder(Agent):
         self.has_finished = isinstance(answer.result, RangeResult) and not answer.result.items
         if not self.has_finished:
             self._schedule(self._wait_for_the_end)
-
-
-def _never(operations: Sequence[Operation], timeout_s: float | None) -> PendingRequest:
-    """Raises ClientMisused, because simulated clients must not block."""
-    raise ClientMisused("the leases of a load are kept alive by events")

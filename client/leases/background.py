@@ -1,0 +1,134 @@
+"""Runs the coroutines of one client that no caller waits for, such as the renewal of its leases.
+
+All of them share one thread, which the environment provides. A simulation uses events in its place.
+The event loop of asyncio cannot do this job: it does not work with simulated time or with gevent,
+and a program can block or close it.
+"""
+
+import logging
+import math
+import types
+from collections import deque
+from collections.abc import Callable, Coroutine, Generator, Sequence
+from functools import partial
+from typing import Any, Protocol, TypeAlias
+
+from metastore.client.connections.driver import Driver
+from metastore.client.connections.environment import Environment
+from metastore.client.connections.pending_request import PendingRequest
+from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.schema import Operation
+
+LOG = logging.getLogger("metastore.client")
+
+Work: TypeAlias = Callable[[], Coroutine[Any, Any, None]]
+
+
+class Signal(Protocol):
+    """The methods of threading.Event that the recipes use."""
+
+    def set(self) -> None: ...
+    def is_set(self) -> bool: ...
+    def wait(self, timeout: float | None = None) -> bool: ...
+
+
+class BackgroundEnvironment(Environment, Protocol):
+    has_threads: bool  # False in a simulation
+
+    def run_background(self, background: "Background") -> Callable[[], None]:
+        """Calls `background.run_ready` from now on, whenever the time that it has returned is over.
+        Returns a function that causes the next call at once, and never blocks."""
+        ...
+
+    def make_signal(self) -> Signal:
+        """Returns a signal whose `wait` uses the clock of this environment."""
+        ...
+
+
+@types.coroutine
+def pause(deadline: float) -> Generator[float, None, None]:
+    """Suspends a coroutine of the background until the deadline, or until it is woken."""
+    yield deadline
+
+
+class Background:
+    """The coroutines of one client. Any thread can start and wake them."""
+
+    running: Work  # the coroutine that runs now
+
+    def __init__(self, driver: Driver, environment: BackgroundEnvironment) -> None:
+        self.driver = driver
+        self.calls_count = 0  # in flight; the thread must drive the connections meanwhile
+        self.is_stopped = False
+        self._environment = environment
+        self._wake_thread: Callable[[], None] | None = None
+        self._new: deque[Work] = deque()
+        self._ready: deque[Work] = deque()
+        # Each unfinished coroutine with the end of its pause.
+        self._paused: dict[Work, tuple[float, Coroutine[Any, Any, None]]] = {}
+
+    @property
+    def is_started(self) -> bool:
+        return self._wake_thread is not None
+
+    def has_ready(self) -> bool:
+        return bool(self._ready or self._new)
+
+    def start(self, work: Work) -> None:
+        """Runs the coroutine that `work` returns, unless it is running. Two threads must not make
+        the first call at the same time."""
+        if self._wake_thread is None:
+            self._wake_thread = self._environment.run_background(self)
+        self._new.append(work)
+        self._wake_thread()
+
+    def wake(self, work: Work) -> None:
+        """Ends the pause of a coroutine. Never blocks, so finalizers can call this method."""
+        self._ready.append(work)
+        if self._wake_thread is not None:
+            self._wake_thread()
+
+    async def perform(
+        self, requests: Sequence[Sequence[Operation]], deadline: float
+    ) -> list[PendingRequest]:
+        """Sends requests that are safe to repeat, and returns them when all have ended. Raises
+        ClientClosed."""
+        calls = [PendingRequest(one, ReadLevel.LINEARIZABLE, deadline) for one in requests]
+        for call in calls:
+            call.on_done = partial(self._ready.append, self.running)
+        self.driver.submit(calls)
+        self.calls_count += len(calls)
+        for call in calls:
+            while not call.is_done:
+                await pause(math.inf)
+        self.calls_count -= len(calls)
+        return calls
+
+    def run_ready(self) -> float:
+        """Continues each coroutine that can go on. Returns the seconds until the next one can."""
+        while self._new:
+            work = self._new.popleft()
+            if work not in self._paused:
+                self._paused[work] = (-math.inf, work())
+        now = self.driver.now()
+        ready = {work: None for work, (deadline, _) in self._paused.items() if deadline <= now}
+        while self._ready:
+            ready[self._ready.popleft()] = None
+        for work in ready:
+            if work in self._paused:
+                self._continue(work)
+        next_at = min((deadline for deadline, _ in self._paused.values()), default=math.inf)
+        return 0.0 if self.has_ready() else max(0.0, next_at - self.driver.now())
+
+    def _continue(self, work: Work) -> None:
+        self.running, coroutine = work, self._paused.pop(work)[1]
+        try:
+            self._paused[work] = (coroutine.send(None), coroutine)
+        except StopIteration:
+            pass
+        except Exception:
+            if not self._environment.has_threads:
+                raise
+            LOG.exception("a task of the client has failed")  # the other leases must live on
+        finally:
+            del self.running

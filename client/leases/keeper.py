@@ -1,0 +1,369 @@
+"""Looks after all leases of one client: renews them, removes stray keys, and ends them at `close`.
+
+Locks, jobs and registrations with the same time to live share one lease. This lease lives on after
+a release, so a key that the client has failed to delete would stay. After each keep-alive, the
+keeper therefore compares the keys of the lease with its entries. A key without an entry is deleted,
+whatever has left it behind. An entry without its key is reported as lost.
+"""
+
+import atexit
+import logging
+import re
+import threading
+import weakref
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import TypeAlias
+
+from metastore.client import ops
+from metastore.client.arguments import INT64_MAX
+from metastore.client.comparisons import lease_of, mod_revision
+from metastore.client.connections.driver import Driver
+from metastore.client.errors import (
+    ClientClosed,
+    LeaseLost,
+    MetastoreError,
+    OutcomeUnknown,
+    Unavailable,
+)
+from metastore.client.leases.background import (
+    Background,
+    BackgroundEnvironment,
+    Signal,
+    Work,
+    pause,
+)
+from metastore.client.leases.lease_state import CLOSED, ENDED, Entry, LeaseState
+from metastore.client.process_bound import ForkAware, abandon
+from metastore.client.results import (
+    BatchResult,
+    KeepAlive,
+    Refused,
+    TimeToLive,
+    decode_call,
+    decode_only,
+    raise_if_refused,
+)
+from metastore.transport.protocol.schema import Code, Op, Operation
+
+LOG = logging.getLogger("metastore.client")
+RETRY_S = 0.1  # after a failed keep-alive, until the next one
+RELEASE_S = 1.0  # the longest time that `close` waits for the cluster
+CLOSING_LOOK_S = 0.01  # between two looks of `close` at work that must stop
+LEASES_PER_WRITE = 3  # that are tried in turn if each is lost before the reply arrives
+
+Perform: TypeAlias = Callable[[Sequence[Operation]], Awaitable[list[BatchResult]]]
+
+_KEEPERS: "weakref.WeakSet[Keeper]" = weakref.WeakSet()
+
+
+class Keeper(ForkAware):
+    """The keeper of one client. Any thread can use it. A forked process starts without leases.
+    `timeout_s` is the default time limit of the client."""
+
+    def __init__(
+        self, driver: Driver, environment: BackgroundEnvironment, timeout_s: float
+    ) -> None:
+        super().__init__()
+        self.environment = environment
+        self.timeout_s = timeout_s
+        self.now = driver.now
+        self._driver = driver
+        self._start()
+
+    def _start(self) -> None:
+        self._lock = threading.RLock()  # reentrant, for `close` in a signal handler
+        self._background = Background(self._driver, self.environment)
+        self._shared: dict[int, LeaseState] = {}  # by the requested time to live
+        self._leases: dict[LeaseState, Work] = {}
+        self._closed: Signal | None = None
+        self.is_closing = False
+        # Entries of `lead`, whose work stops if it is asked to.
+        self.stoppable: weakref.WeakSet[Entry] = weakref.WeakSet()
+
+    def _restart(self) -> None:
+        abandon(self._background)
+        self._start()
+
+    @property
+    def lock(self) -> "threading.RLock":
+        self._follow_fork()
+        return self._lock
+
+    def check_open(self) -> None:
+        if self.is_closing:
+            raise ClientClosed("the client is closed; make a new one")
+
+    def start(self, work: Work) -> None:
+        """Runs a coroutine in the thread of the keeper. It can await `perform` and `pause`."""
+        with self.lock:
+            self._background.start(work)
+            if self.environment.has_threads:
+                _KEEPERS.add(self)
+
+    async def perform(
+        self, operations: Sequence[Operation], deadline: float | None = None
+    ) -> list[BatchResult]:
+        """Sends one request for a coroutine of `start`."""
+        deadline = self.now() + self.timeout_s if deadline is None else deadline
+        return decode_call((await self._background.perform([operations], deadline))[0])
+
+    def send_later(self, operation: Operation) -> None:
+        """Sends the operation once in the background, and ignores the result."""
+
+        async def send() -> None:
+            with suppress(MetastoreError):
+                await self.perform([operation])
+
+        self.start(send)
+
+    def shared_lease(self, ttl_s: int) -> LeaseState:
+        """Returns the shared lease with this time to live. The cluster grants it with the first
+        `write`. Raises ClientClosed."""
+        with self.lock:
+            lease = self._shared.get(ttl_s)
+            if lease is None or lease.lost_reason:
+                lease_id = 1 + self.environment.randbelow(INT64_MAX)
+                lease = self._shared[ttl_s] = LeaseState(lease_id, ttl_s, self.now, is_shared=True)
+            lease.used_at = self.now()
+            return lease
+
+    def keep(self, lease: LeaseState) -> None:
+        """Looks after the lease until it is lost. Raises ClientClosed."""
+        with self.lock:
+            self.check_open()
+            if not lease.is_kept:
+                work = self._leases.setdefault(lease, partial(self._keep, lease))
+                lease.wake = partial(self._background.wake, work)
+                self.start(work)
+                lease.is_kept = True
+
+    async def write(
+        self, entry: Entry, make: Callable[[], Sequence[Operation]], perform: Perform
+    ) -> list[BatchResult]:
+        """Writes the key of an entry with one request, and returns the results. `make` returns the
+        operations for `entry.lease`, of which the first one writes. The caller must then confirm,
+        forget or abandon the entry. Raises LeaseLost and the errors of the request."""
+        for _ in range(LEASES_PER_WRITE):
+            if entry.lease.is_shared and entry.lease.lost_reason:
+                entry.forget()
+                entry.lease = self.shared_lease(entry.lease.ttl_s)
+            entry.check()
+            lease, sent_at = entry.lease, self.now()
+            entry.writes_after, lease.has_keys = lease.revision, True
+            lease.entries[entry] = None
+            self.keep(lease)
+            # Every request that finds no confirmed lease asks for it, so none waits for another.
+            grant = (int(Op.SHARED_LEASE_GRANT), lease.id, lease.ttl_s)
+            granting = [] if lease.is_granted else [grant, ops.lease_keep_alive(lease.id)]
+            results = await perform([*granting, *make()])
+            if granting:
+                granted, renewed, *results = results
+                if not _confirm(lease, renewed, sent_at):
+                    raise_if_refused(granted)
+            if isinstance(results[0], Refused) and results[0].code == Code.NOT_FOUND:
+                lease.lose(ENDED)
+            if not lease.lost_reason:
+                raise_if_refused(results[0])
+                return results
+        raise LeaseLost(entry.lease.id, entry.lease.lost_reason)
+
+    # One coroutine for each lease
+
+    async def _keep(self, lease: LeaseState) -> None:
+        due_at = min(self.now() + lease.pause_s, lease.ends_at - lease.ttl_s + lease.pause_s)
+        try:
+            while not lease.lost_reason:
+                _report_losses(lease)
+                if lease.is_due or self.now() >= due_at:
+                    lease.is_due = False
+                    due_at = await self._look_after(lease)
+                else:
+                    await pause(min(due_at, lease.ends_at))
+        except Exception as error:
+            lease.lose(f"it could not be kept alive: {error}")
+            if not isinstance(error, MetastoreError):
+                raise
+        self._leases.pop(lease, None)
+        _report_losses(lease)
+
+    async def _look_after(self, lease: LeaseState) -> float:
+        """Renews the lease and mends its keys. Returns the time of the next call."""
+        due_at = self.now() + lease.pause_s
+        _abandon_unwanted(lease)
+        try:
+            if self._drop_if_idle(lease):
+                await self.perform([ops.lease_revoke(lease.id)], due_at)
+                return due_at
+            if lease.is_renewed:
+                # Several short attempts are better than a long one, because the time to live
+                # counts from the sending of the attempt that succeeds.
+                was_granted, sent_at = lease.is_granted, self.now()
+                renewal = [ops.lease_keep_alive(lease.id)]
+                (renewed,) = await self.perform(renewal, min(due_at, lease.ends_at))
+                if not _confirm(lease, renewed, sent_at) and was_granted:
+                    lease.lose(ENDED)
+            if lease.is_granted and not lease.lost_reason:
+                await self._sweep(lease, min(due_at, lease.ends_at))
+        except (Unavailable, OutcomeUnknown):
+            return self.now() + RETRY_S
+        return due_at
+
+    def _drop_if_idle(self, lease: LeaseState) -> bool:
+        with self._lock:
+            is_unused = lease.is_shared and not lease.entries and not lease.endings
+            if is_unused and self.now() - lease.used_at >= lease.ttl_s:
+                lease.lose("it was not used any more")
+                return True
+            return False
+
+    async def _sweep(self, lease: LeaseState, deadline: float) -> None:
+        await self._send_endings(lease, deadline)
+        if not lease.has_keys:
+            return
+        try:
+            listing = [ops.lease_time_to_live(lease.id, keys=True)]
+            listed = decode_only(await self.perform(listing, deadline), TimeToLive)
+        except (Unavailable, OutcomeUnknown, ClientClosed):
+            raise
+        except MetastoreError as error:
+            # New entries get another lease, so that stray keys end with this one.
+            LOG.warning("cannot check the keys of a lease lease=%x: %s", lease.id, error)
+            with self._lock:
+                self._shared = {ttl: one for ttl, one in self._shared.items() if one is not lease}
+            return
+        if listed.ttl_s < 0:
+            lease.lose(ENDED)
+        elif deletions := _compare(lease, listed):
+            await self._background.perform([[deletion] for deletion in deletions], deadline)
+
+    async def _send_endings(self, lease: LeaseState, deadline: float) -> None:
+        """Raises the error of a request that got no reply, which is then repeated later."""
+        requests = [[ending] for ending in list(lease.endings)]
+        for call in await self._background.perform(requests, deadline) if requests else ():
+            if isinstance(call.error, Unavailable | OutcomeUnknown):
+                raise call.error
+            lease.endings.popleft()
+
+    # The end
+
+    def has_work_of(self, caller: object) -> bool:
+        """Returns whether this thread runs the work of `lead`, for which it cannot wait."""
+        with self.lock:
+            return any(entry.caller == caller and entry.is_wanted for entry in self.stoppable)
+
+    def close(
+        self, is_in_use: Callable[[Entry], bool], limit_s: float, then: Callable[[], object] = bool
+    ) -> Signal | None:
+        """Begins to release everything that is not in use, and calls `then` afterwards. First asks
+        the work of `lead` to stop, and waits at most `limit_s` seconds for it. Returns a signal for
+        the end, or None if there is nothing to do."""
+        with self.lock:
+            if not self.is_closing:
+                self.is_closing = True
+                if self._background.is_started:
+                    self._closed = closed = self.environment.make_signal()
+                    self.start(partial(self._close, is_in_use, self.now() + limit_s, then, closed))
+            return self._closed
+
+    async def _close(
+        self,
+        is_in_use: Callable[[Entry], bool],
+        deadline: float,
+        then: Callable[[], object],
+        closed: Signal,
+    ) -> None:
+        try:
+            with self._lock:
+                working = [entry for entry in self.stoppable if entry.is_held and is_in_use(entry)]
+            for entry in working:
+                entry.report_loss()
+            while any(one in one.lease.entries for one in working) and self.now() < deadline:
+                await pause(self.now() + CLOSING_LOOK_S)
+            requests = [[one] for lease in list(self._leases) for one in _end(lease, is_in_use)]
+            with suppress(ClientClosed):
+                await self._background.perform(requests, self.now() + RELEASE_S)
+            then()
+        finally:
+            self._background.is_stopped = True
+            closed.set()
+            self._driver.wake()  # the asyncio client waits for the signal in the driver
+
+
+def in_use_except_by(caller: object) -> Callable[[Entry], bool]:
+    """Returns the test with which `close` of this thread or task finds the entries in use."""
+    return lambda entry: entry.protects_work and (entry.is_in_block or entry.caller != caller)
+
+
+def _confirm(lease: LeaseState, result: BatchResult, sent_at: float) -> bool:
+    """Records the result of a keep-alive. Returns whether the cluster has the lease."""
+    renewed = decode_only([result], KeepAlive)
+    if renewed.ttl_s > 0:
+        lease.confirm(renewed.ttl_s, sent_at, renewed.revision)
+    return renewed.ttl_s > 0
+
+
+def _report_losses(lease: LeaseState) -> None:
+    is_all_lost = bool(lease.lost_reason)
+    for entry in list(lease.entries):
+        if is_all_lost or entry.lost_reason:
+            lease.remove(entry)
+            if entry.is_lost:  # otherwise, `write` has just moved it to a new lease
+                entry.report_loss()
+
+
+def _abandon_unwanted(lease: LeaseState) -> None:
+    """Ends the entries whose owner was interrupted. An owner that is only in the middle of its
+    release gets time until the next keep-alive."""
+    now = lease.now()
+    for entry in list(lease.entries):
+        if not entry.is_wanted:
+            entry.unwanted_since = min(entry.unwanted_since, now)
+            if now - entry.unwanted_since >= lease.pause_s / 2:
+                entry.abandon()
+
+
+def _compare(lease: LeaseState, listed: TimeToLive) -> list[Operation]:
+    """Marks the entries whose keys are gone. Returns the deletions of the keys without an entry."""
+    keys = set(listed.keys)
+    strays, settled = set(keys), float(listed.revision)
+    for entry in list(lease.entries):
+        # The key of a claim is unknown until its reply, so any newer key can belong to this entry.
+        settled = min(settled, entry.writes_after)
+        if 0 < entry.revision <= listed.revision and entry.key not in keys:
+            entry.lose()
+        strays.discard(entry.key)
+    if not lease.is_shared:  # the other keys belong to the program
+        strays = set(filter(re.compile(rb"/%x-[0-9a-f]+\Z" % lease.id).search, strays))
+    return [
+        ops.txn([lease_of(key) == lease.id, mod_revision(key) <= int(settled)], [ops.delete(key)])
+        for key in sorted(strays)
+    ]
+
+
+def _end(lease: LeaseState, is_in_use: Callable[[Entry], bool]) -> list[Operation]:
+    """Stops using the lease. Returns the operations that release what is not in use."""
+    if lease.lost_reason:
+        return []
+    entries = list(lease.entries)
+    unused = [entry for entry in entries if not (entry.is_held and is_in_use(entry))]
+    lease.lose(CLOSED)
+    _report_losses(lease)
+    if lease.is_renewed and len(unused) == len(entries):
+        return [*lease.endings, ops.lease_revoke(lease.id)]
+    return [*lease.endings, *(entry.ending for entry in unused if entry.key and entry.ending)]
+
+
+@atexit.register
+def _release_at_exit() -> None:
+    """Only daemon threads can still use something when the program ends."""
+
+    def is_in_use(entry: Entry) -> bool:
+        return entry.protects_work and entry.thread is not main and entry.thread.is_alive()
+
+    main = threading.current_thread()
+    closing = [(one.close(is_in_use, one.timeout_s), one.timeout_s) for one in list(_KEEPERS)]
+    for closed, limit_s in closing:
+        if closed is not None:
+            closed.wait(limit_s + 2 * RELEASE_S)

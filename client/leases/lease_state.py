@@ -1,0 +1,178 @@
+"""What a client knows about one lease, and about the entries that its objects have under the lease.
+
+The client treats a lease as ended before the cluster does. The client counts the time to live from
+the moment when it *sent* the last confirmed keep-alive, by a clock that cannot be set. The cluster
+starts to count later, so the lease does not expire there while the client still relies on it. A
+process that was stopped detects the loss at its next check, not before.
+
+Any thread can use these objects. keeper.py sends the requests.
+"""
+
+import itertools
+import math
+import os
+import threading
+import weakref
+from collections import deque
+from collections.abc import Callable
+from typing import Protocol
+
+from metastore.client.comparisons import Comparison, create_revision, lease_of
+from metastore.client.errors import LeaseLost
+from metastore.transport.protocol.schema import Operation
+
+KEEP_ALIVES_PER_TTL = 3
+ENDED = "it expired or was revoked"
+CLOSED = "the client was closed"
+
+
+class LeaseState:
+    """One lease. All keys of a lease with `is_shared` are entries, and the program cannot see such
+    a lease. A lost lease stays lost."""
+
+    def __init__(
+        self, lease_id: int, ttl_s: int, now: Callable[[], float], *, is_shared: bool = False
+    ) -> None:
+        self.id = lease_id
+        self.ttl_s = ttl_s
+        self.now = now
+        self.is_shared = self.is_renewed = is_shared
+        self.ends_at = math.inf  # until the cluster has confirmed the lease
+        self.used_at = now()  # when the lease last had an entry
+        self.revision = 0  # of the store, at the last confirmation
+        self.entries: dict[Entry, None] = {}
+        self.entry_of_key: dict[bytes, Entry] = {}
+        self.numbers = itertools.count(1)  # for the keys of locks
+        self.has_keys = False  # whether an entry has ever tried to write a key
+        self.endings: deque[Operation] = deque()  # releases that the cluster has not confirmed
+        self.kept_object: object = None  # a Lease that must live without the program's reference
+        self.is_kept = False  # whether the keeper has begun to look after the lease
+        self.is_due = False  # whether the keeper must look at the lease now
+        self.wake: Callable[[], None] = _do_nothing  # wakes the keeper; never blocks
+        self._process_id = os.getpid()
+        # Reentrant, because a signal handler can interrupt a method that holds the lock.
+        self._lock = threading.RLock()
+        self._lost_reason = ""
+
+    @property
+    def is_granted(self) -> bool:
+        return self.ends_at != math.inf
+
+    @property
+    def pause_s(self) -> float:
+        """The seconds between two keep-alives."""
+        return self.ttl_s / KEEP_ALIVES_PER_TTL
+
+    @property
+    def lost_reason(self) -> str:
+        """Why the program can no longer rely on the lease, or "" while it can."""
+        if os.getpid() != self._process_id:
+            return "it belongs to the parent process"
+        with self._lock:
+            if not self._lost_reason and self.now() >= self.ends_at:
+                self._lost_reason = f"it was not renewed for {self.ttl_s} s"
+            return self._lost_reason
+
+    def confirm(self, ttl_s: int, sent_at: float, revision: int) -> None:
+        """Records a grant or a keep-alive. At `sent_at`, its request had not been sent yet."""
+        with self._lock:
+            if not self.lost_reason:
+                earlier = self.ends_at if self.is_granted else -math.inf
+                self.ttl_s, self.ends_at = ttl_s, max(earlier, sent_at + ttl_s)
+                self.revision = max(self.revision, revision)
+
+    def lose(self, reason: str) -> None:
+        self._lost_reason = self.lost_reason or reason
+        self.wake()
+
+    def remove(self, entry: "Entry") -> None:
+        self.entries.pop(entry, None)
+        if self.entry_of_key.get(entry.key) is entry:
+            self.entry_of_key.pop(entry.key, None)
+        self.used_at = self.now()
+
+
+class Owner(Protocol):
+    """An object of the program that can have an entry; see recipes/holder.py."""
+
+    _entry: "Entry | None"
+
+    def _on_loss(self, entry: "Entry") -> None: ...
+
+
+class Entry:
+    """One acquisition: the key of a lock, of a taken job or of a registration. The entry of a Lease
+    object has no key. `caller` identifies the thread or the asyncio task that has made it."""
+
+    def __init__(self, owner: Owner, lease: LeaseState, caller: object) -> None:
+        self.owner = weakref.ref(owner)
+        self.lease = lease
+        self.caller = caller
+        self.thread = threading.current_thread()
+        self.process_id = os.getpid()
+        self.key = b""
+        self.revision = 0  # at which the key was written, or 0 if this is not confirmed
+        self.writes_after = math.inf  # a revision, while the write of the key is in flight
+        self.ending: Operation | None = None  # releases the entry, and does no harm if repeated
+        self.is_held = False  # the program has got the lock, the job and so on
+        self.is_in_block = False  # of a `with` statement
+        self.protects_work = True  # after an early release, two processes could do the same work
+        self.unwanted_since = math.inf
+        self.lost_reason = ""  # of the key; the lease has its own
+
+    @property
+    def is_wanted(self) -> bool:
+        """Whether the owner still exists and uses this entry. So the owner can end an entry with
+        one assignment, which no KeyboardInterrupt can cut in two."""
+        owner = self.owner()
+        return owner is not None and owner._entry is self
+
+    @property
+    def is_lost(self) -> bool:
+        return bool(self.lost_reason or self.lease.lost_reason)
+
+    @property
+    def ownership(self) -> list[Comparison]:
+        """The condition that the key still belongs to this entry."""
+        return [lease_of(self.key) == self.lease.id, create_revision(self.key) <= self.revision]
+
+    def check(self) -> None:
+        """Raises LeaseLost if the program can no longer rely on the entry."""
+        if reason := self.lease.lost_reason or self.lost_reason:
+            raise LeaseLost(self.lease.id, reason)
+
+    def confirm(self, key: bytes, revision: int) -> None:
+        """Records that the cluster has written the key."""
+        self.key = key
+        self.revision = revision
+        self.writes_after = math.inf
+        other = self.lease.entry_of_key.get(key)
+        self.lease.entry_of_key[key] = self
+        if other is not None and other is not self:
+            other.lose(f"this client has written its key {key!r} again")
+
+    def lose(self, reason: str = "") -> None:
+        self.lost_reason = self.lost_reason or reason or f"its key {self.key!r} was deleted"
+        self.lease.wake()
+
+    def forget(self) -> None:
+        """Ends an entry that has no key in the store."""
+        self.lease.remove(self)
+
+    def abandon(self) -> None:
+        """Ends an entry whose key may exist. The keeper deletes the key. Never blocks."""
+        if self in self.lease.entries and self.process_id == os.getpid():
+            if self.ending is not None:
+                self.lease.endings.append(self.ending)
+            self.forget()
+            self.lease.is_due = True
+            self.lease.wake()
+
+    def report_loss(self) -> None:
+        owner = self.owner()
+        if owner is not None and owner._entry is self and self.is_held:
+            owner._on_loss(self)
+
+
+def _do_nothing() -> None:
+    """Stands for `LeaseState.wake` while no keeper looks after the lease."""

@@ -1,0 +1,186 @@
+"""The part that locks, elections and barriers share: an entry in a queue (lock_queue.py).
+
+An uncontended lock needs one request to enter the queue and read it, and one to leave. A waiting
+client watches only the entry directly before its own.
+"""
+
+import math
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+
+from metastore.client import ops
+from metastore.client.arguments import check_timeout, check_ttl, to_name
+from metastore.client.errors import (
+    ClientClosed,
+    Compacted,
+    InvalidRequest,
+    LeaseLost,
+    OperationalError,
+    OutcomeUnknown,
+    TimedOut,
+    Unavailable,
+)
+from metastore.client.leases.lease_state import CLOSED, Entry
+from metastore.client.recipes.holder import Holder, from_reserve
+from metastore.client.recipes.lease import BaseLease
+from metastore.client.recipes.lock_queue import LockQueue, QueueView
+from metastore.client.recipes.steps import LockingClient
+from metastore.client.results import DeleteResult, PutResult, RangeResult, decode_only
+from metastore.client.watches.watch import Event
+from metastore.transport.protocol import schema
+
+TTL_S = 10  # the default of all recipes
+LOOK_S = 0.5  # between two checks of the client's own entry during a wait
+REQUEST_S_MIN = 1.0  # for the first request, even if the lock has a shorter limit
+FIRST_READ_KEYS = 32  # a longer queue is read with requests of its own
+
+
+class Contender(Holder):
+    """Waits for one of the first places in a queue, and holds it."""
+
+    _not_held = "it is not held; call acquire() of the lock or campaign() of the election first"
+    _holders_max = 1
+
+    def __init__(
+        self,
+        client: LockingClient,
+        name: str | bytes,
+        *,
+        ttl_s: int = TTL_S,
+        lease: BaseLease | None = None,
+        timeout_s: float | None = None,
+        on_lost: Callable[[], object] | None = None,
+    ) -> None:
+        super().__init__(client.lock_steps(), on_lost)
+        check_ttl(ttl_s)
+        check_timeout(timeout_s)
+        if lease is not None and not isinstance(lease, BaseLease):
+            raise InvalidRequest(f"lease must be the result of client.lease(), not {lease!r}")
+        self._queue = LockQueue(self._steps, to_name(name))
+        self._name = name
+        self._ttl_s = ttl_s
+        self._lease = lease
+        self._timeout_s = timeout_s
+
+    @property
+    def fencing_token(self) -> int:
+        """A number greater than the token of every earlier holder: the revision at which `key` was
+        created. Raises ClientMisused unless this object is the holder."""
+        return self._held.revision
+
+    @property
+    def key(self) -> bytes:
+        """The key of this acquisition. A transaction that compares its create revision with the
+        fencing token succeeds only while this object is the holder. Raises ClientMisused unless
+        this object is the holder."""
+        return self._held.key
+
+    def check(self) -> None:
+        """Raises LeaseLost if another client may be the holder by now. Raises ClientMisused if this
+        object has not become the holder."""
+        self._held.check()
+
+    async def _obtain(
+        self, value: bytes, timeout_s: float | None, *, is_in_block: bool = False
+    ) -> bool:
+        """Returns False after `timeout_s` seconds, or after the object's limit if that is None."""
+        check_timeout(timeout_s)
+        limit_s = self._timeout_s if timeout_s is None else timeout_s
+        deadline = math.inf if limit_s is None else self._steps.now() + limit_s
+
+        async def acquire(entry: Entry) -> bool:
+            if await self._wait(entry, await self._enter(entry, value, deadline), deadline):
+                return True
+            with suppress(OperationalError):  # the keeper then deletes the key
+                await self._end(entry, ops.delete(entry.key))
+            return False
+
+        given = self._lease
+        lease = self._keeper.shared_lease(self._ttl_s) if given is None else given._state
+        return await self._take(lease, acquire, is_in_block=is_in_block)
+
+    async def _enter(self, entry: Entry, value: bytes, deadline: float) -> QueueView:
+        queue = self._queue
+        reading = schema.range_(
+            queue.start, queue.end, limit=FIRST_READ_KEYS, keys_only=True, no_count=True
+        )
+
+        def make() -> list[schema.Operation]:
+            lease = entry.lease
+            entry.key = b"%s-%x" % (queue.key_of(lease.id), next(lease.numbers))
+            entry.ending = schema.delete_range(entry.key)
+            return [from_reserve(schema.put(entry.key, value, lease=lease.id)), reading]
+
+        limit_s = min(self._keeper.timeout_s, max(REQUEST_S_MIN, deadline - self._steps.now()))
+        perform = partial(self._steps.perform, timeout_s=limit_s)
+        written, read = await self._keeper.write(entry, make, perform)
+        entry.confirm(entry.key, decode_only([written], PutResult).revision)
+        found = decode_only([read], RangeResult)
+        return await queue.read() if found.more else queue.view_of(found.revision, found.items)
+
+    async def _wait(self, entry: Entry, view: QueueView, deadline: float) -> bool:
+        """Returns True when the entry has one of the first places, and False at the deadline."""
+        queue = self._queue
+
+        def is_departure(event: Event) -> bool:
+            return not queue.is_entry(event.item)
+
+        while True:
+            before = view.before(entry.key, entry.revision, entry.lease.id)
+            if len(before) < self._holders_max:
+                return True
+            keys = (before[-1].key, b"") if self._holders_max == 1 else (queue.start, queue.end)
+            if not await self._watch(entry, keys, view.revision, is_departure, deadline):
+                return False
+            view = await queue.read()
+
+    async def _watch(
+        self,
+        entry: Entry,
+        keys: tuple[bytes, bytes],
+        revision: int,
+        is_awaited: Callable[[Event], bool],
+        deadline: float,
+    ) -> bool:
+        """Returns True if an awaited event may have happened after `revision`, and False at the
+        deadline. Raises LeaseLost."""
+        if self._steps.now() >= deadline:
+            return False
+        with suppress(Compacted):
+            async with self._steps.watch(*keys, revision + 1) as watch:
+                while (remaining_s := deadline - self._steps.now()) > 0:
+                    entry.check()
+                    event = await watch.get(min(LOOK_S, remaining_s))
+                    if event is not None and is_awaited(event):
+                        return True
+                return False
+        return True
+
+    async def _release(self, entry: Entry) -> None:
+        """Raises LeaseLost if the place was lost before. Raises Unavailable or OutcomeUnknown if
+        the cluster did not confirm the release."""
+        was_lost = entry.is_lost
+        try:
+            deletion = await self._end(entry, schema.delete_range(entry.key))
+        finally:
+            if was_lost:
+                entry.check()
+        if not decode_only([deletion], DeleteResult).deleted:
+            raise LeaseLost(entry.lease.id, f"its key {entry.key!r} was deleted")
+
+    async def _begin_block(self, value: bytes) -> None:
+        if not await self._obtain(value, None, is_in_block=True):
+            text = f"{self._name!r} was not free within {self._timeout_s:g} s; try again later"
+            raise TimedOut(text)
+
+    async def _end_block(self, entry: Entry | None, error: object) -> None:
+        """If the block has failed, its error goes before one of the release."""
+        if (entry := self._own(entry)) is None:
+            return
+        lease = entry.lease
+        if lease.lost_reason == CLOSED and lease.now() < lease.ends_at:
+            return  # the lease has lasted until now, and ends by its TTL
+        ignored = (Exception,) if error else (Unavailable, OutcomeUnknown, ClientClosed)
+        with suppress(*ignored):
+            await self._release(entry)

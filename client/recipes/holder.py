@@ -1,0 +1,157 @@
+"""The base of all objects that hold an entry under a lease: locks, jobs, registrations and more.
+
+Python can raise KeyboardInterrupt at the start of any function, and asyncio can cancel any `await`.
+So an object gives up its entry first, with a plain assignment to `_entry`, and only then tries to
+delete the key. If this attempt does not reach its end, leases/keeper.py deletes the key.
+"""
+
+import os
+import sys
+import warnings
+from collections.abc import Awaitable, Callable, Generator
+from typing import Generic, TypeVar
+
+from metastore.client import ops
+from metastore.client.errors import ClientClosed, ClientMisused, LeaseLost, Unavailable
+from metastore.client.leases.background import LOG
+from metastore.client.leases.lease_state import Entry, LeaseState
+from metastore.client.process_bound import ProcessBound
+from metastore.client.recipes.steps import Steps
+from metastore.client.results import BatchResult, raise_if_refused
+from metastore.transport.protocol.schema import Flag, Op, Operation
+
+
+def from_reserve(operation: Operation) -> Operation:
+    """Returns the put or the add so that a full store accepts it, too."""
+    if operation[0] == Op.ADD:
+        return (*operation[:3], int(Flag.RESERVE))
+    _, key, value, lease, flags, *ttl_s = operation
+    return (int(Op.EXTENDED_PUT), key, value, lease, flags | int(Flag.RESERVE), *(ttl_s or (0,)))
+
+
+def deletion_of(entry: Entry) -> Operation:
+    return ops.txn(entry.ownership, [ops.delete(entry.key)])
+
+
+class Holder(ProcessBound):
+    """An object with at most one entry at a time."""
+
+    _entry: Entry | None = None
+    _kind = ""  # for messages
+    _not_held = ""  # the message for a use without an entry
+    _protects_work = True  # whether an early release lets two processes do the same work
+
+    def __init__(self, steps: Steps, on_lost: Callable[[], object] | None = None) -> None:
+        self._steps = steps
+        self._keeper = steps.keeper
+        self._on_lost = on_lost
+        self._report: Callable[[], None] | None = None
+
+    def _own(self, entry: Entry | None) -> Entry | None:
+        """Returns the entry, unless this process has only inherited it through a fork."""
+        return entry if entry is not None and entry.process_id == os.getpid() else None
+
+    @property
+    def _held(self) -> Entry:
+        """The entry, even if it was lost. Raises ClientMisused if the object holds none."""
+        entry = self._own(self._entry)
+        if entry is None or not entry.is_held:
+            raise ClientMisused(self._not_held)
+        return entry
+
+    @property
+    def _is_valid(self) -> bool:
+        entry = self._entry
+        return entry is not None and entry.is_held and not entry.is_lost
+
+    def _detach(self) -> Entry:
+        """Gives up the entry and returns it. Of several threads, only one succeeds."""
+        with self._keeper.lock:
+            entry, self._entry = self._held, None
+        return entry
+
+    async def _take(
+        self,
+        lease: LeaseState,
+        acquire: Callable[[Entry], Awaitable[bool]],
+        *,
+        is_in_block: bool = False,
+    ) -> bool:
+        """Makes an entry, and holds it if `acquire` returns True."""
+        self._keeper.check_open()
+        entry, is_taken = Entry(self, lease, self._steps.caller()), False
+        entry.is_in_block, entry.protects_work = is_in_block, self._protects_work
+        try:
+            with self._keeper.lock:
+                if self._own(self._entry) is not None:
+                    raise ClientMisused(
+                        f"this {self._kind} is already held or requested; give each thread and "
+                        "each task an object of its own"
+                    )
+                self._entry = entry
+            if self._on_lost is not None:
+                self._report = self._steps.callback(self._on_lost)
+            if await acquire(entry):
+                # Set before the checks, because the keeper does the same in the other order.
+                entry.is_held = True
+                self._keeper.check_open()
+                entry.check()
+                is_taken = True
+        except (ClientClosed, LeaseLost):
+            if self._keeper.is_closing:  # after this call had begun
+                raise Unavailable("the client was closed") from None
+            raise
+        finally:
+            if not is_taken:
+                if self._entry is entry:
+                    self._entry = None
+                entry.abandon()
+        return is_taken
+
+    async def _end(
+        self, entry: Entry, ending: Operation, timeout_s: float | None = None
+    ) -> BatchResult:
+        """Releases an entry that the object has given up. If the request fails, the keeper repeats
+        it."""
+        entry.ending = ending
+        try:
+            (result,) = await self._steps.perform([ending], timeout_s)
+            raise_if_refused(result)
+            entry.forget()
+            return result
+        finally:
+            entry.abandon()
+
+    def _on_loss(self, entry: Entry) -> None:
+        """Called by the thread of the keeper, which must not wait."""
+        if self._report is not None:
+            self._report()
+
+    def __del__(self) -> None:
+        entry = self._own(self._entry)
+        if entry is None or entry not in entry.lease.entries or sys.is_finalizing():
+            return
+        entry.abandon()
+        text = f"the {self._kind} {entry.key!r} was dropped while it was held, which releases it"
+        LOG.warning("%s", text)
+        warnings.warn(f"{text}; keep the object, or use `with`", ResourceWarning, stacklevel=2)
+
+
+Opened = TypeVar("Opened")
+
+
+class Opening(ProcessBound, Generic[Opened]):
+    """An object that the asyncio client will make, for `await` or `async with`."""
+
+    def __init__(self, make: Callable[[], Awaitable[Opened]]) -> None:
+        self._make = make
+
+    def __await__(self) -> Generator[object, None, Opened]:
+        return self._make().__await__()
+
+    async def __aenter__(self) -> Opened:
+        self._opened = await self._make()
+        return await self._opened.__aenter__()  # type: ignore[attr-defined, no-any-return]
+
+    async def __aexit__(self, *error: object) -> None:
+        await self._opened.__aexit__(*error)  # type: ignore[attr-defined]
