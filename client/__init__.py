@@ -107,11 +107,8 @@ __all__ = [
     "Compacted",
     "Comparison",
     "Counter",
-<<<<<<< HEAD
     "DataDirectoryLocked",
-=======
     "DeadJob",
->>>>>>> a7dff1de (recipes: share one lease per client, and keep it with one thread)
     "DeleteResult",
     "Election",
     "Event",

@@ -468,8 +468,8 @@ class Driver(ForkAware):
         return [self._by_channel[channel] for channel in ready]
 
     def _wait_unlocked(self, timeout_s: float) -> Sequence[Channel]:
-        self._lock.release()
         try:
+            self._lock.release()  # inside the block, because Ctrl-C can strike right after it
             return self._poll.wait(timeout_s)
         finally:
             self._lock.acquire()

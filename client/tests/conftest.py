@@ -12,13 +12,13 @@ import zmq
 from click.testing import CliRunner, Result
 
 from metastore.client.command.main import cli
+from metastore.testing import SimulatedCluster
 from metastore.transport.encryption.curve_keys import Keys
 
 _HERE = str(Path(__file__).resolve().parent)
 if _HERE not in sys.path:
     sys.path.append(_HERE)
 from fake_cluster import FakeCluster  # noqa: E402  (needs the line above)
-from line_store import LineStore  # noqa: E402
 
 
 @pytest.fixture
@@ -43,8 +43,10 @@ def cluster(make_cluster: Callable[..., FakeCluster]) -> FakeCluster:
 
 
 @pytest.fixture
-def store() -> LineStore:
-    return LineStore()
+def simulated() -> Iterator[SimulatedCluster]:
+    """Returns a real node in simulated time."""
+    with SimulatedCluster(1) as cluster:
+        yield cluster
 
 
 @pytest.fixture

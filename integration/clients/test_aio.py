@@ -40,46 +40,6 @@ def test_puts_are_carried_out_once_and_watched_once_while_the_leader_is_killed(
     assert versions == {1}
 
 
-def test_coroutines_that_increment_a_counter_under_a_lock_lose_no_increment(
-    shared_cluster: SharedCluster,
-) -> None:
-    async def increment(client: aio.Client) -> None:
-        async with client.lock("counter", ttl_s=TTL_S) as lock:
-            found = await client.get("count")
-            await client.put("count", str(int(found.value) + 1 if found else 1))
-            lock.check()
-
-    async def main() -> None:
-        async with aio.Client(shared_cluster.endpoints, timeout_s=30) as client:
-            await asyncio.gather(*(increment(client) for _ in range(10)))
-            found = await client.get("count")
-            assert found is not None
-            assert found.value == b"10"
-            assert await client.leases() == ()
-
-    asyncio.run(main())
-
-
-def test_cancelled_lock_waiters_leave_neither_keys_nor_leases(
-    shared_cluster: SharedCluster,
-) -> None:
-    async def main() -> None:
-        async with aio.Client(shared_cluster.endpoints, timeout_s=30) as client:
-            async with client.lock("jobs", ttl_s=TTL_S) as first:
-                waiters = [asyncio.create_task(client.lock("jobs").acquire()) for _ in range(5)]
-                while (await client.range("jobs/", "jobs0", count_only=True)).count < 6:
-                    await asyncio.sleep(0.01)
-                for waiter in waiters:
-                    waiter.cancel()
-                await asyncio.wait(waiters)
-                assert [kv.key for kv in (await client.range("jobs/", "jobs0")).items] == [
-                    first.key
-                ]
-            assert await client.leases() == ()
-
-    asyncio.run(main())
-
-
 def test_an_election_observer_receives_each_new_leader(shared_cluster: SharedCluster) -> None:
     async def main() -> None:
         async with aio.Client(shared_cluster.endpoints, timeout_s=30) as client:

@@ -15,12 +15,12 @@ from typing import Any
 
 import pytest
 from click.testing import Result
-from line_play import play
+from real_state import use_real_state
 from scripted_watches import send_events, watches
 
 from metastore.client.command import lock
 from metastore.client.command.terminal import interrupts
-from metastore.client.recipes.lease import LeaseState
+from metastore.client.recipes.lease import Lease
 from metastore.transport.protocol import schema, watch_frames
 
 WAIT_S = 20.0
@@ -160,7 +160,7 @@ def test_lease_keep_alive_runs_until_sigterm(cluster: Any) -> None:
 def test_lock_passes_its_token_to_the_command_and_returns_the_exit_code(
     run: Run, cluster: Any, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    play(cluster)
+    use_real_state(cluster)
     script = 'echo "$METASTORE_LOCK_KEY $METASTORE_FENCING_TOKEN"; exit 7'
     done = run("lock", "jobs", "--", "sh", "-c", script)
     assert done.exit_code == 7
@@ -175,7 +175,8 @@ def test_lock_passes_its_token_to_the_command_and_returns_the_exit_code(
 
 
 def test_lock_exits_with_75_if_the_lock_is_not_free_in_time(run: Run, cluster: Any) -> None:
-    play(cluster)
+    use_real_state(cluster)
+    run("lease", "grant", "60", "--id", "99")
     run("put", "jobs/99", "", "--lease", "99")
     found = run("lock", "--wait", "0.05", "jobs", "--", "touch", "ran")
     assert (found.exit_code, "not free in time" in found.stderr) == (75, True)
@@ -186,15 +187,15 @@ def test_lock_exits_with_75_if_the_lock_is_not_free_in_time(run: Run, cluster: A
 def test_the_command_is_stopped_when_the_lock_is_lost(
     run: Run, cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    play(cluster)
-    remaining = LeaseState.remaining
+    use_real_state(cluster)
+    remaining = Lease.remaining
 
-    def lose_once_it_runs(belief: LeaseState) -> float:
+    def lose_once_it_runs(belief: Lease) -> float:
         if os.path.exists("runs"):
-            belief._lose("it expired or was revoked")
+            belief._state.lose("it expired or was revoked")
         return remaining(belief)
 
-    monkeypatch.setattr(LeaseState, "remaining", lose_once_it_runs)
+    monkeypatch.setattr(Lease, "remaining", lose_once_it_runs)
     monkeypatch.setattr(lock, "LOOK_S_MAX", 0.01)
     found = run("lock", "jobs", "--", "sh", "-c", "touch runs; exec sleep 60")
     assert found.exit_code == 75
@@ -205,12 +206,12 @@ def test_the_command_is_stopped_when_the_lock_is_lost(
 def test_the_command_is_stopped_before_another_client_can_get_the_lock(
     run: Run, cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    play(cluster)
+    use_real_state(cluster)
 
-    def be_short_once_it_runs(_: LeaseState) -> float:
+    def be_short_once_it_runs(_: Lease) -> float:
         return 0.5 if os.path.exists("runs") else 60.0
 
-    monkeypatch.setattr(LeaseState, "remaining", be_short_once_it_runs)
+    monkeypatch.setattr(Lease, "remaining", be_short_once_it_runs)
     monkeypatch.setattr(lock, "LOOK_S_MAX", 0.01)
     script = "trap 'touch asked-to-end' TERM; echo $$ > runs; while :; do sleep 0.01; done"
     found = run("lock", "jobs", "--", "sh", "-c", script)
@@ -232,7 +233,7 @@ def test_the_command_and_its_children_end_if_metastore_is_killed(cluster: Any, n
 
 
 def test_a_lock_without_a_command_is_held_until_ctrl_c(cluster: Any) -> None:
-    play(cluster)
+    use_real_state(cluster)
     with running(cluster, "lock", "jobs") as process:
         key, token = line_of(process).split(b"\t")
         assert cluster.data[key][2] == int(token)
@@ -245,7 +246,7 @@ def test_a_lock_without_a_command_is_held_until_ctrl_c(cluster: Any) -> None:
 def test_ctrl_c_right_after_the_first_output_line_ends_lock_and_elect_cleanly(
     run: Run, cluster: Any, monkeypatch: pytest.MonkeyPatch, arguments: tuple[str, ...]
 ) -> None:
-    play(cluster)
+    use_real_state(cluster)
 
     def interrupt(line: bytes) -> None:
         assert line.split(b"\t")[0] in cluster.data
@@ -257,7 +258,7 @@ def test_ctrl_c_right_after_the_first_output_line_ends_lock_and_elect_cleanly(
 
 
 def test_lock_forwards_signals_to_its_command(cluster: Any) -> None:
-    play(cluster)
+    use_real_state(cluster)
     script = "trap 'exit 5' TERM; echo ready; while :; do sleep 0.01; done"
     with running(cluster, "lock", "jobs", "--", "sh", "-c", script) as process:
         assert line_of(process) == b"ready"
@@ -266,7 +267,7 @@ def test_lock_forwards_signals_to_its_command(cluster: Any) -> None:
 
 
 def test_the_command_under_a_lock_inherits_the_umask_of_the_caller(cluster: Any) -> None:
-    play(cluster)
+    use_real_state(cluster)
     ours = subprocess.run(["sh", "-c", "umask"], capture_output=True, check=True).stdout
     with running(cluster, "lock", "jobs", "--", "sh", "-c", "umask") as process:
         assert line_of(process) == ours.rstrip(b"\n") != b"0077"
@@ -275,7 +276,7 @@ def test_the_command_under_a_lock_inherits_the_umask_of_the_caller(cluster: Any)
 def test_lock_forwards_a_signal_that_arrives_during_the_start_of_its_command(
     run: Run, cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    play(cluster)
+    use_real_state(cluster)
 
     class Early(subprocess.Popen[bytes]):
         def __init__(self, *arguments: Any, **options: Any) -> None:
@@ -288,7 +289,7 @@ def test_lock_forwards_a_signal_that_arrives_during_the_start_of_its_command(
 
 
 def test_elect_leads_until_ctrl_c_and_listeners_see_the_leader(cluster: Any) -> None:
-    play(cluster)
+    use_real_state(cluster)
     node = cluster.leader
     with running(cluster, "elect", "chief", "host-a") as process:
         key, _ = line_of(process).split(b"\t")

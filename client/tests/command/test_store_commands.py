@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Any
 
 from click.testing import Result
-from line_play import play
+from real_state import use_real_state
 
 from metastore.transport.protocol import schema
 
@@ -14,7 +14,7 @@ Run = Callable[..., Result]
 def test_the_get_command_supports_ranges_sorting_limits_counts_and_revisions(
     run: Run, cluster: Any
 ) -> None:
-    play(cluster)
+    use_real_state(cluster)
     for key in ("b", "a", "c"):
         run("put", key, "v" + key)
     assert run("get", "a", "--range-end", "z", "--limit", "2").stdout == "a\tva\nb\tvb\n"
@@ -26,6 +26,7 @@ def test_the_get_command_supports_ranges_sorting_limits_counts_and_revisions(
     assert run("get", "", "--prefix", "--count-only").stdout == "3\n"
     assert run("get", "x", "--count-only").stdout == "0\n"
     assert run("get", "a", "--rev", str(cluster.revision)).stdout == "va\n"
+    run("compact", str(cluster.revision))
     old = run("get", "a", "--rev", "1")
     assert (old.exit_code, "has been compacted" in old.stderr) == (1, True)
 
@@ -42,7 +43,7 @@ def test_put_and_del_print_previous_values_and_put_accepts_a_lease(run: Run, clu
 
 
 def test_txn_prints_the_executed_branch_and_its_results(run: Run, cluster: Any) -> None:
-    play(cluster)
+    use_real_state(cluster)
     first = ("txn", "--if", "create a = 0", "--then", "put a 1", "--else", "get a")
     done = run(*first)
     assert (done.exit_code, done.stdout) == (0, "succeeded\nrevision 2\n")

@@ -55,7 +55,7 @@ def test_a_garbage_collected_client_releases_its_file_descriptors_and_threads(
     def use() -> None:
         client = Client(cluster.leader.client_address)
         renewed = keep_alives_count() + 1
-        client.lease(60).wake()
+        client.lease(60).keep_alive()
         wait_for(lambda: keep_alives_count() == renewed)
         client.watch("a")
         client.put("a", "1")
@@ -72,7 +72,7 @@ def test_a_garbage_collected_client_releases_its_file_descriptors_and_threads(
 
     with pytest.warns(ResourceWarning, match="tcp://.* was dropped without close"):
         drop_clients()
-    wait_for(lambda: not threads("metastore-lease-abcdef"))
+    wait_for(lambda: not threads("metastore-leases"))
 
 
 def test_the_garbage_collector_leaves_the_sockets_of_a_dropped_client_to_the_client(

@@ -5,6 +5,8 @@ Letters with a number, such as D5, are scenarios in integration/README.md.
 
 from sabotaging.faults import Fault
 
+ATOMIC = "engines/tests/state/test_atomic_operations.py::"
+
 ENGINES_STATE: tuple[Fault, ...] = (
     Fault(
         name="a received snapshot is installed without a sync",
@@ -393,5 +395,45 @@ ENGINES_STATE: tuple[Fault, ...] = (
             "engines/tests/rocks/test_rocksdb_overlay.py::"
             "test_a_gap_found_by_a_scan_does_not_hide_a_row_of_the_unwritten_batch"
         ),
+    ),
+    Fault(
+        name="the cursor of a claim overlooks a freed key",
+        file="engines/atomic_operations.py",
+        before="key = freed",
+        after="pass",
+        breaks="Replicas claim different keys, and a job is never done.",
+        caught_by=ATOMIC + "test_cursors_never_change_the_result_of_a_claim",
+    ),
+    Fault(
+        name="the cursor of a claim overlooks a new key",
+        file="engines/atomic_operations.py",
+        before="key = min(key, changed)",
+        after="pass",
+        breaks="Replicas claim different keys, and a job is never done.",
+        caught_by=ATOMIC + "test_cursors_never_change_the_result_of_a_claim",
+    ),
+    Fault(
+        name="a sequence replaces a key that has its next number",
+        file="engines/atomic_operations.py",
+        before="if self._records.get(key) is None:",
+        after="if True:",
+        breaks="The data of a plain put are lost.",
+        caught_by=ATOMIC + "test_the_keys_of_a_sequence_grow_and_replace_no_key",
+    ),
+    Fault(
+        name="a transaction can write the key of an atomic operation twice",
+        file="engines/transactions.py",
+        before="if resolver.is_used and len(operations) > 1 and writes_twice(operations):",
+        after="if False:",
+        breaks="A key has two versions with one revision.",
+        caught_by=ATOMIC + "test_a_refused_operation_leaves_its_whole_transaction_without_effect",
+    ),
+    Fault(
+        name="a lease of a client ends with its last key",
+        file="engines/leases.py",
+        before="if found is not None and found.is_own and not found.keys:",
+        after="if found is not None and not found.keys:",
+        breaks="A client loses its lease when it deletes a key.",
+        caught_by=ATOMIC + "test_the_own_lease_of_a_key_ends_when_the_key_no_longer_uses_it",
     ),
 )

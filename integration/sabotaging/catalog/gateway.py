@@ -277,7 +277,7 @@ GATEWAY: tuple[Fault, ...] = (
     ),
     Fault(
         name="a lock entry is taken over without a write",
-        file="client/recipes/lock_queue.py",
+        file="api/services/queue_waiting.py",
         inside="Place._add_or_take_over",
         before="await self.set_value(value)",
         after="pass",

@@ -8,27 +8,10 @@ from sabotaging.faults import Fault
 ARGUMENTS = "client/tests/calls/test_arguments.py::"
 DROPPING = "client/tests/connections/test_dropping.py::"
 FORKS = "client/tests/connections/test_forks.py::"
-LEASE = "client/tests/coordination/test_lease.py::"
 PICKLING = "client/tests/calls/test_pickling.py::"
 TARGET = "client/tests/calls/test_target.py::"
 
 CLIENT: tuple[Fault, ...] = (
-    Fault(
-        name="the TTL of a lease starts when the reply to its keep-alive arrives",
-        file="client/recipes/lease.py",
-        before="self._ends_at = max(self._ends_at, call.sent_at + ttl_s)",
-        after="self._ends_at = max(self._ends_at, self.now() + ttl_s)",
-        breaks="The client treats the lease as valid after the cluster has ended it (F4, F5).",
-        caught_by=LEASE + "test_the_ttl_of_a_lease_starts_when_the_last_keep_alive_was_sent",
-    ),
-    Fault(
-        name="a lease that was lost can become valid again",
-        file="client/recipes/lease.py",
-        before='self._lost_reason = f"it was not renewed for {self.ttl_s} s"',
-        after='return f"it was not renewed for {self.ttl_s} s"',
-        breaks="A program resumes its work although another program may have taken over (F5).",
-        caught_by=LEASE + "test_a_lease_that_was_not_confirmed_in_time_is_lost_for_good",
-    ),
     Fault(
         name="closing an asyncio client after a fork waits for a thread of the parent",
         file="client/aio/bridge.py",
@@ -37,22 +20,6 @@ CLIENT: tuple[Fault, ...] = (
         inside="Bridge.close",
         breaks="A forked process that closes the client hangs.",
         caught_by=FORKS + "test_an_asyncio_client_and_its_watch_work_in_the_loop_of_a_child",
-    ),
-    Fault(
-        name="closing a client does not wake the threads of its leases",
-        file="client/client.py",
-        before="lease.wake()",
-        after="pass",
-        breaks="In a program that creates many clients, more and more sleeping threads accumulate.",
-        caught_by=LEASE + "test_leases_report_that_their_client_was_closed",
-    ),
-    Fault(
-        name="`keep_alive` after the client was closed does not wake the lease's thread",
-        file="client/coordination.py",
-        before="lease.wake()",
-        after="pass",
-        breaks="The lease seems valid for a long time, and its thread remains.",
-        caught_by=LEASE + "test_leases_report_that_their_client_was_closed",
     ),
     Fault(
         name="an asyncio watch can be used in a second event loop",
@@ -137,9 +104,9 @@ CLIENT: tuple[Fault, ...] = (
         caught_by=PICKLING + "test_an_error_with_a_cause_comes_back_from_a_process_pool",
     ),
     Fault(
-        name="the thread of a lease keeps a reference to the lease while it waits",
-        file="client/recipes/lease.py",
-        before="del found",
+        name="the thread of the leases keeps a reference to its client while it waits",
+        file="client/connections/system_environment.py",
+        before="del background",
         breaks="A client that the program no longer uses is never garbage-collected.",
         caught_by=DROPPING
         + "test_a_garbage_collected_client_releases_its_file_descriptors_and_threads",
@@ -165,14 +132,5 @@ CLIENT: tuple[Fault, ...] = (
         before='check_flag("prefix", prefix)',
         breaks='`delete("jobs", prefix="no")` deletes many keys.',
         caught_by=ARGUMENTS + "test_the_error_for_a_wrong_argument_names_it_and_its_valid_values",
-    ),
-    Fault(
-        name="the time limit of a lock does not apply to the request for its lease",
-        file="client/recipes/steps.py",
-        before="return min(default_s, max(timeout_s, GRANT_S_MIN))",
-        after="return default_s",
-        breaks="If no node runs, a lock with a limit of one second fails only after five seconds.",
-        caught_by="client/tests/coordination/test_locks.py::"
-        "test_the_timeout_of_a_lock_also_limits_the_lease_grant_if_no_node_runs",
     ),
 )

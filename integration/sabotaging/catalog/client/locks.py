@@ -1,72 +1,16 @@
-"""Faults in locks and elections: two holders at the same time, or none.
+"""Faults in leases, locks and elections: two holders at the same time, or none.
 
 References such as (F5) name scenarios in integration/README.md.
 """
 
 from sabotaging.faults import Fault
 
+LEASE = "client/tests/coordination/test_lease.py::"
 LOCKS = "client/tests/coordination/test_locks.py::"
-ON_LEASES = "client/tests/coordination/test_locks_on_leases.py::"
+KEEPER = "client/tests/coordination/test_keeper.py::"
+PROGRAMS = "integration/clients/test_recipes.py::"
 
 LINE: tuple[Fault, ...] = (
-    Fault(
-        name="a cancelled release is not sent",
-        file="client/aio/client.py",
-        before="return await asyncio.shield(task)",
-        after="return await task",
-        breaks="Other clients wait for the lock until its lease expires.",
-        caught_by=(
-            "client/tests/aio/test_aio_locks.py::test_a_cancelled_release_still_frees_the_lock"
-        ),
-    ),
-    Fault(
-        name="a waiting client gets the lock although its own queue entry is gone",
-        file="client/recipes/lock_queue.py",
-        before=(
-            'raise LeaseLost(self.lease_id, "it ended while waiting in the queue; its key is gone")'
-        ),
-        after="return None",
-        breaks=(
-            "A client with an expired lease holds the lock together with the true holder "
-            "(etcd#11456; F5)."
-        ),
-        caught_by=LOCKS + "test_a_waiter_whose_lease_ended_meanwhile_does_not_get_the_lock",
-    ),
-    Fault(
-        name="a queue entry is not deleted if the result of its creation is unknown",
-        file="client/recipes/lock_queue.py",
-        before="if self._was_requested:",
-        after="if False:",
-        breaks="An attempt with an unknown outcome blocks the lock until the lease expires (F5).",
-        caught_by=LOCKS
-        + "test_an_acquire_with_an_unknown_outcome_leaves_no_entry_in_the_lock_queue",
-    ),
-    Fault(
-        name="a client gets the lock without waiting for earlier queue entries",
-        file="client/recipes/queue_holder.py",
-        before="while (awaited := await self.awaited_keys(holders_max)) is not None:",
-        after="while (previous := None) is not None:",
-        breaks="Two clients hold the lock at the same time (F5).",
-        caught_by=LOCKS + "test_a_waiter_whose_queue_entry_was_replaced_does_not_get_the_lock",
-    ),
-    Fault(
-        name="every key below the name of a lock counts as a queue entry",
-        file="client/recipes/lock_queue.py",
-        before="return item.lease != 0 and item.key == self.key_of(item.lease)",
-        after="return True",
-        breaks="A lock waits for locks with longer names, and waits without end for ordinary keys.",
-        caught_by=LOCKS
-        + "test_unrelated_keys_under_the_name_hold_neither_the_lock_nor_the_election",
-    ),
-    Fault(
-        name="a key without a lease counts as a queue entry",
-        file="client/recipes/lock_queue.py",
-        before="return item.lease != 0 and item.key == self.key_of(item.lease)",
-        after="return item.key == self.key_of(item.lease)",
-        breaks='An ordinary key called "name/0" blocks the lock permanently.',
-        caught_by=LOCKS
-        + "test_unrelated_keys_under_the_name_hold_neither_the_lock_nor_the_election",
-    ),
     Fault(
         name="a canceled lock request deletes the queue entry of the next request",
         file="api/services/queue_waiting.py",
@@ -79,63 +23,6 @@ LINE: tuple[Fault, ...] = (
         "test_a_cancelled_lock_request_does_not_end_another_one_with_the_same_lease",
     ),
     Fault(
-        name="a lock takes over an ordinary key that has the name of its queue entry",
-        file="client/recipes/lock_queue.py",
-        before="if not self.queue.is_entry(found):",
-        after="if False:",
-        breaks="The data of another program are overwritten, and two clients may hold the lock.",
-        caught_by=LOCKS
-        + "test_acquire_refuses_to_overwrite_a_plain_key_with_the_name_of_the_lock_entry",
-    ),
-    Fault(
-        name="a failed lock attempt deletes an ordinary key with the name of its entry",
-        file="client/recipes/lock_queue.py",
-        before="return lease_of(self.key) == self.lease_id",
-        after="return create_revision(self.key) > 0",
-        breaks="The data of another program are deleted.",
-        caught_by=LOCKS
-        + "test_acquire_refuses_to_overwrite_a_plain_key_with_the_name_of_the_lock_entry",
-    ),
-    Fault(
-        name="a waiting client ignores that the holder's key was detached from its lease",
-        file="client/recipes/queue_holder.py",
-        before="if event is not None and not self.queue.is_entry(event.item):",
-        after='if event is not None and event.kind == "delete":',
-        breaks="The client waits without end for a key that no longer holds the lock.",
-        caught_by=LOCKS
-        + "test_a_waiter_gets_the_lock_when_the_holders_key_is_detached_from_its_lease",
-    ),
-    Fault(
-        name="a lock counts as held although its lease may have expired",
-        file="client/recipes/queue_holder.py",
-        before="return not self.is_gone and self.lease.is_alive",
-        after="return not self.is_gone",
-        breaks="Two clients act as the leader at the same time (F5).",
-        caught_by=LOCKS
-        + "test_a_lock_and_a_leadership_end_when_the_lease_expires_by_the_clients_clock",
-    ),
-    Fault(
-        name="the loss of a lease is not reported",
-        file="client/recipes/lease.py",
-        inside="Lease.renew",
-        before="self.report_loss()",
-        after="pass",
-        breaks=(
-            "A program that relies on `on_lost` continues to work while another client holds the "
-            "lock (F5)."
-        ),
-        caught_by="client/tests/coordination/test_lease.py::"
-        "test_a_callback_reports_that_a_lease_is_lost",
-    ),
-    Fault(
-        name="a lock is not released when its object is garbage-collected",
-        file="client/recipes/queue_holder.py",
-        before="place.lease.abandon()",
-        after="pass",
-        breaks="The process waits for its own old lock when it requests the lock again.",
-        caught_by=LOCKS + "test_garbage_collected_locks_and_elections_are_released",
-    ),
-    Fault(
         name="a command can run longer than the lease of its lock",
         file="client/command/lock.py",
         before="_stop(process, remaining_s)",
@@ -145,47 +32,197 @@ LINE: tuple[Fault, ...] = (
         "test_the_command_is_stopped_before_another_client_can_get_the_lock",
     ),
     Fault(
-        name="two locks of the same name can use the same lease",
-        file="client/recipes/queue_holder.py",
-        before="if user is not place:",
-        after="if user is None:",
-        breaks="Both locks are held at the same time, with the same fencing token (F5).",
-        caught_by=ON_LEASES + "test_two_locks_of_one_name_cannot_share_a_lease",
+        name="a lock takes over an ordinary key that has the name of its queue entry",
+        file="api/services/queue_waiting.py",
+        before="if not self.queue.is_entry(found):",
+        after="if False:",
+        breaks="The data of another program are overwritten, and two clients may hold the lock.",
+        caught_by="api/services/tests/test_lock.py::" + "test_a_lock_request_fails_if_its_queue_entry_exists_as_a_plain_key",
     ),
     Fault(
-        name="a release that failed is not repeated",
-        file="client/recipes/queue_holder.py",
-        before="place.lease.release_later(place.key, ownership)",
-        after="pass",
-        breaks="If the client continues to renew the lease, the lock is never released.",
-        caught_by=ON_LEASES + "test_a_keep_alive_of_a_given_lease_completes_a_failed_release",
+        name="the TTL of a lease starts when the reply to its keep-alive arrives",
+        file="client/leases/lease_state.py",
+        before="self.ttl_s, self.ends_at = ttl_s, max(earlier, sent_at + ttl_s)",
+        after="self.ttl_s, self.ends_at = ttl_s, max(earlier, self.now() + ttl_s)",
+        breaks="The client treats the lease as valid after the cluster has ended it (F4, F5).",
+        caught_by=LEASE + "test_the_ttl_of_a_lease_starts_when_its_request_is_sent",
     ),
     Fault(
-        name="a lock reuses a queue entry that an earlier release may still delete",
-        file="client/recipes/queue_holder.py",
-        before="await lease.finish_release(place.key)",
+        name="a lease that was lost can become valid again",
+        file="client/leases/lease_state.py",
+        before="if not self.lost_reason:",
+        after="if True:",
+        breaks="A program resumes its work although another program may have taken over (F5).",
+        caught_by=LEASE + "test_a_lease_that_was_not_confirmed_in_time_is_lost_for_good",
+    ),
+    Fault(
+        name="a waiting client gets the lock although its own queue entry is gone",
+        file="client/recipes/lock_queue.py",
+        before='raise LeaseLost(lease_id, "it ended while waiting in the queue; its key is gone")',
+        after="return ()",
+        breaks="A client without a lease holds the lock beside the true holder (etcd#11456; F5).",
+        caught_by=LOCKS + "test_a_waiter_whose_lease_ended_meanwhile_does_not_get_the_lock",
+    ),
+    Fault(
+        name="a client gets the lock without waiting for earlier queue entries",
+        file="client/recipes/contender.py",
+        before="if len(before) < self._holders_max:",
+        after="if True:",
+        breaks="Two clients hold the lock at the same time (F5).",
+        caught_by=LOCKS + "test_a_waiter_gets_the_lock_after_all_earlier_entries",
+    ),
+    Fault(
+        name="a lock takes the first page of its queue for the whole queue",
+        file="client/recipes/contender.py",
+        before="return await queue.read() if found.more else queue.view_of(found.revision, found.items)",
+        after="return queue.view_of(found.revision, found.items)",
+        breaks="A lock with many other keys below its name fails, or has two holders (F5).",
+        caught_by=LOCKS + "test_a_lock_finds_its_holder_among_many_other_keys_with_few_reads",
+    ),
+    Fault(
+        name="all acquisitions under one lease have the same key",
+        file="client/recipes/contender.py",
+        before='entry.key = b"%s-%x" % (queue.key_of(lease.id), next(lease.numbers))',
+        after='entry.key = b"%s-1" % queue.key_of(lease.id)',
+        breaks="Two threads of one client do not exclude each other (F5).",
+        caught_by=LOCKS + "test_two_locks_of_one_client_share_a_lease_and_exclude_each_other",
+    ),
+    Fault(
+        name="every key below the name of a lock counts as a queue entry",
+        file="client/recipes/lock_queue.py",
+        before='return item.lease != 0 and suffix is not None and suffix[1] == b"%x" % item.lease',
+        after="return True",
+        breaks="A lock waits for locks with longer names, and waits without end for ordinary keys.",
+        caught_by=LOCKS + "test_only_the_keys_of_entries_hold_a_lock",
+    ),
+    Fault(
+        name="a key without a lease counts as a queue entry",
+        file="client/recipes/lock_queue.py",
+        before='return item.lease != 0 and suffix is not None and suffix[1] == b"%x" % item.lease',
+        after='return suffix is not None and suffix[1] == b"%x" % item.lease',
+        breaks='An ordinary key called "name/0" blocks the lock permanently.',
+        caught_by=LOCKS + "test_only_the_keys_of_entries_hold_a_lock",
+    ),
+    Fault(
+        name="a lock counts as held although its lease may have expired",
+        file="client/leases/lease_state.py",
+        before="return bool(self.lost_reason or self.lease.lost_reason)",
+        after="return bool(self.lost_reason)",
+        breaks="Two clients act as the leader at the same time (F5).",
+        caught_by=LOCKS + "test_a_lock_and_a_leadership_end_when_the_lease_expires_by_the_clients_clock",
+    ),
+    Fault(
+        name="the loss of a lease is not reported",
+        file="client/leases/keeper.py",
+        inside="_report_losses",
+        before="entry.report_loss()",
         after="pass",
-        breaks="The old deletion arrives late, and two clients hold the lock (F5).",
-        caught_by=ON_LEASES
-        + "test_a_lock_acquired_again_after_a_failed_release_gets_a_new_queue_entry",
+        breaks="A program that relies on `on_lost` works while another client holds the lock (F5).",
+        caught_by=LEASE + "test_a_callback_reports_once_that_a_lease_is_lost",
     ),
     Fault(
         name="a lock counts as held after its key was deleted",
-        file="client/recipes/lease_entries.py",
-        before="entry.is_gone = True",
+        file="client/leases/keeper.py",
+        before="entry.lose()",
         after="pass",
         breaks="Another client also gets the lock, and the first holder gets no error (F5).",
-        caught_by=ON_LEASES + "test_a_lock_whose_key_another_program_deletes_is_lost",
+        caught_by=LOCKS + "test_a_lock_whose_key_another_program_deletes_is_lost",
     ),
     Fault(
-        name="two threads can wait with the same lock object",
-        file="client/recipes/queue_holder.py",
-        before="if not self._use_lock.acquire(blocking=False):",
-        after="if self._place is not None:",
-        breaks=(
-            "The queue entry of the first thread is never deleted, so no client gets the lock "
-            "again (F5)."
-        ),
-        caught_by=LOCKS + "test_two_threads_cannot_wait_with_the_same_lock_object",
+        name="two threads can use the same lock object",
+        file="client/recipes/holder.py",
+        before="if self._own(self._entry) is not None:",
+        after="if False:",
+        breaks="The keeper releases the lock of the first thread while it works (F5).",
+        caught_by=LOCKS + "test_a_lock_object_has_one_holder",
+    ),
+    Fault(
+        name="an acquisition that has failed keeps its entry",
+        file="client/recipes/holder.py",
+        inside="Holder._take",
+        before="entry.abandon()",
+        after="pass",
+        breaks="Other clients wait for a lock that no program holds.",
+        caught_by=KEEPER + "test_an_acquisition_with_an_unknown_outcome_leaves_no_key",
+    ),
+    Fault(
+        name="the end of a job is not repeated after a failure",
+        file="client/leases/lease_state.py",
+        before="self.lease.endings.append(self.ending)",
+        after="pass",
+        breaks="A finished job is done again.",
+        caught_by=KEEPER + "test_a_job_whose_end_failed_is_not_done_twice",
+    ),
+    Fault(
+        name="an interrupted release keeps its entry",
+        file="client/leases/keeper.py",
+        before="_abandon_unwanted(lease)",
+        after="pass",
+        breaks="After Ctrl-C, a lock stays held as long as the program runs.",
+        caught_by=KEEPER + "test_ctrl_c_at_any_point_leaves_nothing_held[lock]",
+    ),
+    Fault(
+        name="the keeper takes the keys of held entries for strays",
+        file="client/leases/keeper.py",
+        before="strays.discard(entry.key)",
+        after="pass",
+        breaks="A lock is released while its holder works (F5).",
+        caught_by=KEEPER + "test_a_shared_lease_without_entries_is_dropped_after_one_ttl",
+    ),
+    Fault(
+        name="the keeper deletes a claim whose reply is on its way",
+        file="client/leases/keeper.py",
+        before="settled = min(settled, entry.writes_after)",
+        after="pass",
+        breaks="Two workers get the same job.",
+        caught_by=KEEPER + "test_the_key_of_a_claim_in_flight_is_no_stray",
+    ),
+    Fault(
+        name="the keeper deletes the keys of the program under its lease",
+        file="client/leases/keeper.py",
+        before="if not lease.is_shared:",
+        after="if False:",
+        breaks="Data are lost if a lock uses the same lease.",
+        caught_by=KEEPER + "test_a_write_that_arrives_after_its_caller_has_given_up_is_deleted",
+    ),
+    Fault(
+        name="`close` revokes a lease that is in use",
+        file="client/leases/keeper.py",
+        before="if lease.is_renewed and len(unused) == len(entries):",
+        after="if lease.is_renewed:",
+        breaks="Another client gets the lock while a thread still works (F5).",
+        caught_by=KEEPER + "test_close_leaves_what_a_block_still_uses_to_its_ttl",
+    ),
+    Fault(
+        name="`close` does not wait for the work of a leader",
+        file="client/leases/keeper.py",
+        before="while any(one in one.lease.entries for one in working) and self.now() < deadline:",
+        after="while False:",
+        breaks="After each deploy, the next leader waits for the whole time to live.",
+        caught_by=PROGRAMS + "test_the_end_of_a_program_releases_what_it_no_longer_uses[exit]",
+    ),
+    Fault(
+        name="the end of a program releases the locks of its daemon threads",
+        file="client/leases/keeper.py",
+        before="return entry.protects_work and entry.thread is not main and entry.thread.is_alive()",
+        after="return False",
+        breaks="Another client gets the lock while a thread still works (F5).",
+        caught_by=PROGRAMS + "test_the_end_of_a_program_releases_what_it_no_longer_uses[daemon]",
+    ),
+    Fault(
+        name="a forked process takes the entries of its parent for its own",
+        file="client/recipes/holder.py",
+        before="return entry if entry is not None and entry.process_id == os.getpid() else None",
+        after="return entry",
+        breaks="The child releases the lock while the parent works (F5).",
+        caught_by=PROGRAMS + "test_the_end_of_a_program_releases_what_it_no_longer_uses[fork]",
+    ),
+    Fault(
+        name="an asyncio leader resigns before its cancelled work has ended",
+        file="client/aio/leader.py",
+        before="while not working.done():",
+        after="while False:",
+        breaks="Two leaders work at the same time (F5).",
+        caught_by=PROGRAMS + "test_an_asyncio_leader_is_told_and_cancelled_before_the_next_one_leads",
     ),
 )

@@ -2,6 +2,9 @@
 
 from sabotaging.faults import Fault
 
+OTHERS = "client/tests/coordination/test_recipes.py::"
+QUEUE = "client/tests/coordination/test_queue.py::"
+
 RECIPES: tuple[Fault, ...] = (
     Fault(
         name="a mirror waits for more after each change",
@@ -38,24 +41,27 @@ RECIPES: tuple[Fault, ...] = (
         ),
     ),
     Fault(
-        name="a worker remembers only its newest lease",
-        file="client/recipes/registry.py",
-        before="self._own_leases.add(lease.id)",
-        after="self._own_leases = {lease.id}",
-        breaks="The worker takes its own key for that of a rival, and stays missing.",
-        caught_by=(
-            "integration/clients/test_recipes.py::"
-            "test_a_worker_does_not_take_its_own_unconfirmed_announcement_for_a_rival"
-        ),
-    ),
-    Fault(
         name="a barrier shares the queue of a lock",
         file="client/recipes/barrier.py",
-        before='self._queue = LockQueue(self._steps, to_name(name) + b"/parties")',
-        after="self._queue = LockQueue(self._steps, to_name(name))",
+        before='self._name = to_name(name) + b"/parties"',
+        after="self._name = to_name(name)",
         breaks="The barrier opens before all clients have arrived.",
-        caught_by=(
-            "integration/clients/test_recipes.py::test_recipes_of_one_name_do_not_mix_their_data"
-        ),
+        caught_by=OTHERS + "test_recipes_of_one_name_do_not_mix_their_data",
+    ),
+    Fault(
+        name="a barrier counts the parties of its last round",
+        file="client/recipes/barrier.py",
+        before="if sum(one.create_revision > changed for one in view.entries) >= self._parties:",
+        after="if len(view.entries) >= self._parties:",
+        breaks="The barrier opens before all clients have arrived.",
+        caught_by=OTHERS + "test_a_barrier_stays_open_for_latecomers_but_not_for_a_second_round",
+    ),
+    Fault(
+        name="a job can be ended by a worker that has lost it",
+        file="client/leases/lease_state.py",
+        before="return [lease_of(self.key) == self.lease.id, create_revision(self.key) <= self.revision]",
+        after="return [lease_of(self.key) == self.lease.id]",
+        breaks="A job leaves the queue although its present worker may still fail.",
+        caught_by=QUEUE + "test_a_worker_whose_job_another_one_has_taken_cannot_end_it",
     ),
 )

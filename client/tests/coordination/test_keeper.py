@@ -1,0 +1,229 @@
+"""Nothing stays under a shared lease without an owner, and nothing in use is released early."""
+
+import itertools
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from functools import lru_cache
+from typing import Any
+
+import pytest
+from failing_requests import fail_next, keys_of
+
+from metastore.client import Client, ClientClosed, Lease, OutcomeUnknown, Unavailable, ops
+from metastore.client.leases import keeper
+from metastore.client.leases.lease_state import Entry, LeaseState
+from metastore.client.results import TimeToLive
+from metastore.testing import SimulatedCluster
+from metastore.transport.protocol.schema import Alarm, Op
+
+
+@lru_cache(maxsize=1)
+def lease_of(client: Client) -> Lease:
+    return client.lease(10)
+
+
+# Each returns an object for a `with` block, which may have taken its entry already.
+RECIPES: dict[str, Callable[[Client], Any]] = {
+    "lock": lambda client: client.lock("r"),
+    "election": lambda client: client.election("r"),
+    "lock with a given lease": lambda client: client.lock("r", lease=lease_of(client)),
+    "job": lambda client: client.queue("q", max_attempts=None, retry_delay_s=0).take(),
+    "registration": lambda client: client.registry("r").register("a"),
+}
+EACH_RECIPE = pytest.mark.parametrize("recipe", RECIPES.values(), ids=list(RECIPES))
+
+
+@pytest.fixture
+def client(simulated: SimulatedCluster) -> Client:
+    client = simulated.client()
+    client.queue("q").put("a job")
+    return client
+
+
+def held(client: Client) -> list[bytes]:
+    return [item.key for item in client.range("", prefix=True).items if item.lease]
+
+
+def hold(client: Client, recipe: Callable[[Client], Any]) -> Any:
+    """Takes an entry without a `with` block."""
+    found = recipe(client)
+    getattr(found, "acquire", getattr(found, "campaign", bool))()
+    return found
+
+
+@EACH_RECIPE
+def test_an_acquisition_with_an_unknown_outcome_leaves_no_key(
+    simulated: SimulatedCluster, client: Client, recipe: Any
+) -> None:
+    lease_of(client)  # so that the next request is the acquisition
+    fail_next(client, OutcomeUnknown("no reply"), is_applied=True)
+    with pytest.raises(OutcomeUnknown):
+        hold(client, recipe)
+    simulated.run_for(0.2)
+    assert held(client) == []
+
+
+@EACH_RECIPE
+def test_a_failed_release_is_repeated(
+    simulated: SimulatedCluster, client: Client, recipe: Any
+) -> None:
+    with suppress(Unavailable), recipe(client):
+        fail_next(client, Unavailable("no node"))
+    simulated.run_for(0.2)
+    assert held(client) == []
+
+
+def test_a_job_whose_end_failed_is_not_done_twice(
+    simulated: SimulatedCluster, client: Client
+) -> None:
+    with pytest.raises(Unavailable), RECIPES["job"](client):
+        fail_next(client, Unavailable("no node"))
+    simulated.run_for(0.2)
+    assert keys_of(client) == []
+
+
+@EACH_RECIPE
+def test_an_entry_whose_object_is_gone_is_released(
+    simulated: SimulatedCluster, client: Client, recipe: Any
+) -> None:
+    with pytest.warns(ResourceWarning, match="was dropped while it was held"):
+        hold(client, recipe)
+    simulated.run_for(0.2)
+    assert held(client) == []
+
+
+@pytest.mark.parametrize("has_own_lease", [False, True])
+def test_a_write_that_arrives_after_its_caller_has_given_up_is_deleted(
+    simulated: SimulatedCluster, client: Client, has_own_lease: bool
+) -> None:
+    lease = client.lease(10) if has_own_lease else None
+    with client.lock("other", lease=lease) as other:
+        (lease_id,) = client.leases()
+        client.put(b"r/%x-99" % lease_id, "", lease=lease_id)
+        client.put("of the program", "", lease=lease)
+        simulated.run_for(4)
+        assert keys_of(client) == [b"of the program", other.key, *keys_of(client)[-1:]]
+
+
+def test_the_key_of_a_claim_in_flight_is_no_stray() -> None:
+    lease = LeaseState(7, 10, float, is_shared=True)
+    entry = Entry(LeaseState(8, 10, float), lease, None)  # type: ignore[arg-type]
+    entry.writes_after, lease.entries[entry] = 20, None
+    (deletion,) = keeper._compare(lease, TimeToLive(25, 9, 10, (b"claim",)))
+    assert deletion[1][1][-1] == 21  # only if its mod_revision is less
+
+
+def test_an_entry_that_is_newer_than_the_list_of_keys_is_not_lost() -> None:
+    lease = LeaseState(7, 10, float, is_shared=True)
+    entry = Entry(LeaseState(8, 10, float), lease, None)  # type: ignore[arg-type]
+    lease.entries[entry] = None
+    entry.confirm(b"key", 26)
+    assert (keeper._compare(lease, TimeToLive(25, 9, 10, ())), entry.is_lost) == ([], False)
+
+
+@pytest.mark.filterwarnings("ignore::ResourceWarning")
+@pytest.mark.parametrize("recipe", [*RECIPES.values(), None], ids=[*RECIPES, "lead"])
+def test_ctrl_c_at_any_point_leaves_nothing_held(
+    simulated: SimulatedCluster, client: Client, recipe: Any
+) -> None:
+    """Python runs signal handlers at the start of a function. The tracebacks keep all objects."""
+    errors: list[BaseException] = []
+    lease_of(client)
+    for number in itertools.count():
+        calls = itertools.count()
+
+        def interrupt(frame: Any, *_: object, calls: Any = calls, number: int = number) -> None:
+            is_ours = any(name in frame.f_code.co_filename for name in ("/recipes/", "/leases/"))
+            if is_ours and not is_in_event(frame) and next(calls) == number:
+                raise KeyboardInterrupt(frame.f_code.co_name)
+
+        client.queue("q").put("a job")
+        sys.settrace(interrupt)
+        try:
+            if recipe is None:
+                client.lead("r", lambda _: None)
+            else:
+                with recipe(client):
+                    pass
+            break
+        except KeyboardInterrupt as error:
+            # Here, the object belongs to the program, and only its end releases the entry.
+            if error.args[0] not in ("__enter__", "_begin_block", "_held", "_own", "__exit__"):
+                errors.append(error)
+            place = repr(error)
+        finally:
+            sys.settrace(None)
+        simulated.run_for(10)
+        assert held(client) == [], place
+    assert len(errors) > 20
+
+
+def is_in_event(frame: Any) -> bool:
+    """Returns whether the frame belongs to a finalizer, or to the keeper with its own thread."""
+    while frame is not None and frame.f_code.co_name not in ("step", "__del__"):
+        frame = frame.f_back
+    return frame is not None
+
+
+def test_a_shared_lease_without_entries_is_dropped_after_one_ttl(
+    simulated: SimulatedCluster, client: Client
+) -> None:
+    with client.lock("a"), client.registry("r").register("a"), client.lock("b", ttl_s=30):
+        simulated.run_for(100)
+        assert (len(client.leases()), len(held(client))) == (2, 3)
+    simulated.run_for(9)
+    assert len(client.leases()) == 2
+    simulated.run_for(5)
+    assert len(client.leases()) == 1
+
+
+@EACH_RECIPE
+def test_a_revoked_shared_lease_is_replaced_without_an_error(client: Client, recipe: Any) -> None:
+    with client.lock("other"):
+        pass
+    client.revoke(client.leases()[0])
+    with recipe(client):
+        assert len(held(client)) == 1
+
+
+@EACH_RECIPE
+def test_close_releases_everything_at_once(
+    simulated: SimulatedCluster, client: Client, recipe: Any
+) -> None:
+    kept = hold(client, recipe)
+    client.close()
+    assert (held(simulated.client()), simulated.client().leases()) == ([], ()), kept
+    with pytest.raises(ClientClosed):
+        hold(client, recipe)
+
+
+@pytest.mark.parametrize("name", ["lock", "lock with a given lease", "job"])
+def test_close_leaves_what_a_block_still_uses_to_its_ttl(
+    simulated: SimulatedCluster, client: Client, name: str
+) -> None:
+    other, unused = simulated.client(), hold(client, RECIPES["registration"])
+    with suppress(ClientClosed), RECIPES[name](client) as used:
+        client.close()
+        assert not used.is_held
+        assert len(held(other)) == 1
+        assert unused.key not in held(other)
+    simulated.run_for(11)
+    assert held(other) == []
+
+
+def test_a_full_store_serves_locks_and_can_be_emptied_by_its_workers(
+    simulated: SimulatedCluster, client: Client
+) -> None:
+    queue = client.queue("q", max_attempts=2, retry_delay_s=2)
+    queue.put("another job")
+    alarm = (int(Op.ALARM_CHANGE), int(Alarm.NOSPACE), True)
+    for end in ("give_back", "fail", "done", "fail"):
+        client.batch([alarm])  # the leader clears it again, because the store is nearly empty
+        refused, _ = client.batch([ops.put("k", ""), ops.get("k")], return_refused=True)
+        assert "space exceeded" in refused.message  # type: ignore[union-attr]
+        with client.lock("r"):
+            job = queue.take(timeout_s=5)
+            client.batch([alarm])
+            getattr(job, end)()
+    assert (queue.count(), len(queue.dead_jobs())) == (0, 1)

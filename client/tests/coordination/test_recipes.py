@@ -1,0 +1,214 @@
+"""Counter, registry, barrier and leader in a simulated cluster, and their twins for asyncio."""
+
+import dis
+import inspect
+from typing import Any
+
+import pytest
+from failing_requests import fail_next
+
+import metastore.client
+from metastore.client import ClientMisused, InvalidRequest, LeaseLost, TimedOut, aio, ops
+from metastore.testing import SimulatedCluster
+
+TTL_S = 5
+
+
+def test_two_clients_never_get_the_same_number_from_a_counter(simulated: SimulatedCluster) -> None:
+    first, second = (simulated.client().counter("orders") for _ in range(2))
+    assert [first.add(), second.add(), second.add(10), first.add(-2)] == [1, 2, 12, 10]
+    assert (first.value(), second.value()) == (10, 10)
+    simulated.client().put("orders", "many")
+    with pytest.raises(InvalidRequest, match="no whole number"):
+        second.add()
+
+
+def test_recipes_of_one_name_do_not_mix_their_data(simulated: SimulatedCluster) -> None:
+    client = simulated.client()
+    with client.lock("mails"), client.registry("mails").register("host-a"):
+        other = client.registry("mails/workers").register("host-b")
+        client.queue("mails").put("a job")
+        client.queue("mails/jobs").put("another job")
+        assert list(client.registry("mails").workers()) == ["host-a"]
+        assert client.queue("mails").count() == 1
+        assert not client.barrier("mails", 2).wait(0.1), "the holder of the lock was counted"
+        other.close()
+
+
+def test_names_that_cannot_be_used_are_refused(simulated: SimulatedCluster) -> None:
+    client = simulated.client()
+    for make in (client.registry, client.queue, client.counter, lambda n: client.barrier(n, 2)):
+        with pytest.raises(InvalidRequest, match="must not be empty"):
+            make("")
+    for name in ("", "jobs/1", b"host"):
+        with pytest.raises(InvalidRequest, match="worker must"):
+            client.registry("workers").register(name)  # type: ignore[arg-type]
+    with pytest.raises(InvalidRequest, match="work must be a plain function"):
+        client.lead("scheduler", None)  # type: ignore[arg-type]
+
+
+def test_a_registry_shows_the_workers_that_are_there(simulated: SimulatedCluster) -> None:
+    client, other = simulated.client(), simulated.client()
+    registry = client.registry("workers")
+    with registry.register("host-a", "10.0.0.1:80") as worker:
+        failing = other.registry("workers").register("host-b", ttl_s=TTL_S)
+        assert sorted(registry.workers()) == ["host-a", "host-b"]
+        worker.set_value("10.0.0.1:81")
+        assert registry.workers()["host-a"].text == "10.0.0.1:81"
+        other._driver.close()  # without a release
+        simulated.run_for(3 * TTL_S)
+        assert list(registry.workers()) == ["host-a"], failing
+    assert registry.workers() == {}
+
+
+def test_only_the_leader_works_and_the_next_one_follows(simulated: SimulatedCluster) -> None:
+    client, other = simulated.client(), simulated.client()
+
+    def work(leadership: Any) -> int:
+        leadership.check()
+        assert not leadership.lost.is_set()
+        with pytest.raises(TimedOut), other.election("scheduler", timeout_s=1):
+            pass
+        return int(leadership.fencing_token)
+
+    with other.election("scheduler"), pytest.raises(TimedOut):
+        client.lead("scheduler", work, timeout_s=1)
+    token = client.lead("scheduler", work, value="host-a")
+    assert other.lead("scheduler", lambda leadership: leadership.fencing_token) > token
+    with pytest.raises(ZeroDivisionError):
+        client.lead("scheduler", lambda leadership: 1 // 0)
+    assert client.election("scheduler").leader() is None
+
+
+@pytest.mark.parametrize("loss", ["delete", "revoke", "outage"])
+def test_a_worker_that_lost_its_key_returns_with_its_newest_value(
+    simulated: SimulatedCluster, loss: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    client = simulated.client()
+    registry = client.registry("workers")
+    with registry.register("host-a", "old", ttl_s=TTL_S) as worker:
+        for _ in range(2):
+            if loss == "outage":  # the restarted node still has the key, under the old lease
+                simulated.kill(1)
+                simulated.run_for(2 * TTL_S)
+                simulated.start(1)
+            else:
+                lease = registry.workers()["host-a"].lease
+                client.delete(worker.key) if loss == "delete" else client.revoke(lease)
+            simulated.run_for(3)
+            assert "host-a" in registry.workers()
+        client.delete(worker.key)
+        worker.set_value("new")
+        simulated.run_for(4 * TTL_S)
+        assert registry.workers()["host-a"].text == "new"
+    assert registry.workers() == {}
+    assert "announced itself again" in caplog.text
+
+
+@pytest.mark.parametrize("is_same_client", [False, True])
+def test_a_replaced_worker_returns_only_when_its_name_is_free(
+    simulated: SimulatedCluster, is_same_client: bool
+) -> None:
+    registry = simulated.client().registry("workers")
+    rivals = registry if is_same_client else simulated.client().registry("workers")
+    worker, leaving = registry.register("host-a"), registry.register("host-b")
+    with rivals.register("host-a", "rival"), rivals.register("host-b", "rival"):
+        leaving.close()
+        simulated.run_for(30)
+        with pytest.raises(LeaseLost, match="another worker"):
+            worker.set_value("back")
+        assert [item.text for item in registry.workers().values()] == ["rival", "rival"]
+    simulated.run_for(2)
+    assert {name: item.text for name, item in registry.workers().items()} == {"host-a": "back"}
+    worker.close()
+    with pytest.raises(ClientMisused):
+        worker.set_value("x")
+
+
+def test_a_party_passes_a_barrier_that_was_reset_before_it_could_look(
+    simulated: SimulatedCluster,
+) -> None:
+    others, state = simulated.client().pipeline(), "start/parties/state"
+    opened_and_reset = [ops.put(state, "open"), ops.put(state, "closed")]
+    simulated.at(1, lambda: others.batch(opened_and_reset) and None)
+    assert simulated.client().barrier("start", 2).wait(timeout_s=5)
+
+
+def test_a_barrier_stays_open_for_latecomers_but_not_for_a_second_round(
+    simulated: SimulatedCluster,
+) -> None:
+    client = simulated.client()
+    client.batch([ops.lease_grant(600, 7), ops.put("start/parties/7", "", lease=7)])
+    barrier = client.barrier("start", 2)
+    assert barrier.wait(timeout_s=1)
+    assert client.barrier("start", 2).wait(timeout_s=1)
+    assert not barrier.wait(timeout_s=1), "the other party has not even left the first round"
+    client.batch([ops.lease_grant(600, 8), ops.put("start/parties/8", "", lease=8)])
+    assert client.barrier("start", 2).wait(timeout_s=1)
+    barrier.reset()  # of the first round
+    assert client.barrier("start", 2).wait(timeout_s=1)
+    client.barrier("start", 2).reset()
+    assert not client.barrier("start", 2).wait(timeout_s=1)
+
+
+def test_the_time_limit_of_lead_also_holds_without_a_cluster(simulated: SimulatedCluster) -> None:
+    simulated.kill(1)
+    with pytest.raises(TimedOut, match="no election for 'scheduler' within 3 s"):
+        simulated.client().lead("scheduler", lambda leadership: None, timeout_s=3)
+
+
+@pytest.mark.parametrize("does_notice", [False, True])
+def test_a_leader_that_loses_its_lease_works_again_after_its_next_election(
+    simulated: SimulatedCluster, does_notice: bool
+) -> None:
+    client, tokens = simulated.client(), []
+
+    def work(leadership: Any) -> int:
+        tokens.append(leadership.fencing_token)
+        began_at = simulated.now
+        assert not leadership.lost.wait(60)
+        assert simulated.now - began_at == pytest.approx(60)
+        if len(tokens) == 1:
+            client.revoke(client.leases()[0])
+            if does_notice:
+                assert leadership.lost.wait(10)
+                leadership.check()
+        return len(tokens)
+
+    fail_next(client, metastore.client.Unavailable("no node"))  # `lead` tries again
+    assert client.lead("scheduler", work) == 2
+    assert tokens[1] > tokens[0]
+
+
+def test_the_loss_of_another_lock_ends_lead(simulated: SimulatedCluster) -> None:
+    def work(_: object) -> None:
+        raise LeaseLost(7, "of a lock in the work")
+
+    with pytest.raises(LeaseLost, match="in the work"):
+        simulated.client().lead("scheduler", work)
+
+
+def public(kind: type) -> dict[str, Any]:
+    """Returns the public attributes of a class, with the parameters of each method."""
+    found: dict[str, Any] = {}
+    for base in (base for base in kind.__mro__ if base.__module__.startswith("metastore")):
+        found |= dict.fromkeys(inspect.get_annotations(base))
+        for code in (getattr(member, "__code__", None) for member in vars(base).values()):
+            if code is not None and code.co_name == "__init__":
+                stores = dis.get_instructions(code)
+                found |= {one.argval: None for one in stores if one.opname == "STORE_ATTR"}
+    for name, member in inspect.getmembers(kind):
+        parameters = inspect.signature(member).parameters if inspect.isfunction(member) else {}
+        found[name] = [(one.name, one.kind, one.default) for one in parameters.values()]
+    return {name: value for name, value in found.items() if not name.startswith("_")}
+
+
+@pytest.mark.parametrize("name", sorted(set(aio.__all__) - {"Client"}))
+def test_the_asyncio_recipes_have_the_same_names_and_attributes(name: str) -> None:
+    assert public(getattr(aio, name)) == public(getattr(metastore.client, name))
+
+
+def test_both_clients_make_their_recipes_with_the_same_arguments() -> None:
+    threaded, asynchronous = public(metastore.client.Client), public(aio.Client)
+    assert {name: threaded[name] for name in asynchronous} == asynchronous
+    assert threaded.keys() - asynchronous.keys() == {"pipeline"}
