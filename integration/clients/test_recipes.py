@@ -11,6 +11,7 @@ import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from shared_cluster import SharedCluster
@@ -57,15 +58,14 @@ def test_a_burst_of_coroutines_needs_one_request_for_each_call(
     shared_cluster: SharedCluster,
 ) -> None:
     async def main(client: Any) -> None:
-        perform, requests = client._perform, []
-        client._perform = lambda *arguments: requests.append(None) or perform(*arguments)  # type: ignore[func-returns-value]
+        client._perform = perform = Mock(wraps=client._perform)
         queue, burst = client.queue("jobs"), range(300)
         numbers = await asyncio.gather(*(client.counter("n").add() for _ in burst))
         await asyncio.gather(*(queue.put(str(number)) for number in numbers))
         jobs = await asyncio.gather(*(queue.take() for _ in burst))
         await asyncio.gather(*(job.done() for job in jobs))
         assert sorted(int(job.text) for job in jobs) == [number + 1 for number in burst]
-        assert (len(requests), len(await client.leases())) == (4 * len(burst), 1)
+        assert (perform.call_count, len(await client.leases())) == (4 * len(burst), 1)
 
     in_asyncio(shared_cluster, main)
 
@@ -160,7 +160,7 @@ def test_close_leaves_the_work_that_does_not_stop_and_other_threads_alone(
 
 
 @pytest.mark.parametrize("ending", ["stop", "close", "revoke"])
-def test_an_asyncio_leader_is_told_and_cancelled_before_the_next_one_leads(
+def test_an_asyncio_leader_is_cancelled_before_the_next_one_leads(
     shared_cluster: SharedCluster, ending: str
 ) -> None:
     async def main(client: aio.Client) -> None:

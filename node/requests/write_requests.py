@@ -15,6 +15,7 @@ from metastore.node.raft.node import RaftCore
 from metastore.node.requests.pending_proposals import PendingProposals, Request, split_by_size
 from metastore.node.requests.replies import Replies
 from metastore.node.runtime.environment import Disk
+from metastore.node.services.space import Space
 from metastore.transport.protocol import schema, versions
 from metastore.transport.protocol.envelope import ErrorCode
 
@@ -25,6 +26,7 @@ WAITING_BYTES_MAX = 64 << 20
 # Smaller writes continue while the history is too large, so that locks and leases are not affected.
 LARGE_WRITE_BYTES = 1 << 10
 OVERFLOWING = "the history grows faster than it can be compacted; slow down, or raise quota_bytes"
+NO_RESERVE = "the store is full, and so is its reserve for locks; delete keys, or raise quota_bytes"
 NO_PROPOSALS = "the leader takes no proposals right now"
 STOPPING = "this node is stopping"
 READS_TOO_MUCH = (
@@ -44,9 +46,11 @@ class WriteRequests:
         members: MembershipManager,
         replies: Replies,
         is_overflowing: Callable[[], bool],
+        space: Space,
     ) -> None:
         """`is_overflowing` returns whether large writes must wait for a compaction."""
         self._is_overflowing = is_overflowing
+        self._space = space
         self._core = core
         self._raft = core.raft
         self._store = store
@@ -77,6 +81,8 @@ class WriteRequests:
             self.waiting_bytes += len(request.data)
         elif len(request.data) > LARGE_WRITE_BYTES and self._is_overflowing():
             self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, OVERFLOWING)
+        elif not self._space.has_reserve and _may_use_reserve(operations):
+            self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, NO_RESERVE)
         elif is_upgrading and (text := self._why_too_new(operations)):
             self._replies.refuse([request.waiter], ErrorCode.INVALID, text)
         else:
@@ -189,3 +195,11 @@ class WriteRequests:
             self._replies.refuse(waiters, ErrorCode.UNAVAILABLE, STOPPING)
         else:
             self._replies.refuse_not_leader(waiters)
+
+
+def _may_use_reserve(operations: Sequence[schema.Operation]) -> bool:
+    return any(
+        operation[0] in schema.ATOMIC_OPERATIONS
+        or (operation[0] == schema.Op.TXN and any(map(_may_use_reserve, operation[2:])))
+        for operation in operations
+    )

@@ -211,6 +211,12 @@ class Node:
     def _make_state_services(self, identity: Identity) -> None:
         """Creates the components that depend on the applied state."""
         settings, core, store = self.settings, self.core, self.store
+        self.space = Space(
+            store,
+            quota_bytes=settings.quota_bytes,
+            auto_compact_revisions=settings.auto_compact_revisions,
+            tick_ms=settings.tick_ms,
+        )
         self.writes = WriteRequests(
             core,
             store,
@@ -218,17 +224,12 @@ class Node:
             self.members,
             self.replies,
             lambda: self.leader_tasks.is_overflowing(),
+            self.space,
         )
         self._renewals = EarlyRenewals(core, store, self.writes.reply_early)
         self.leases = LeaseClock(store, self.environment.clock)
         self.leases.restart()
         store.set_lease_clock(self.leases.remaining_s)
-        self.space = Space(
-            store,
-            quota_bytes=settings.quota_bytes,
-            auto_compact_revisions=settings.auto_compact_revisions,
-            tick_ms=settings.tick_ms,
-        )
         self.leader_tasks: LeaderTasks = LeaderTasks(
             core, store, self.leases, self.space, propose_waiting=self.writes.propose_waiting
         )

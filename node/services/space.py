@@ -5,6 +5,7 @@ that the live data leave, and is compacted before it needs more. Without automat
 history counts, too, as in etcd. leader_tasks.py proposes what these rules decide.
 """
 
+import math
 from collections import deque
 
 from metastore.engines.contract import Store
@@ -14,6 +15,8 @@ QUOTA_CLEAR_SHARE = 0.9  # of the quota; the gap prevents the alarm from changin
 # A full store needs some history, too. Otherwise, each write would cause a compaction, and no watch
 # could resume.
 ROOM_SHARE_MIN = 0.1  # of the quota
+# A full store accepts the writes of locks and consumers until they have added so many bytes.
+RESERVE_BYTES = 64 << 20
 OLD_HISTORY_SHARE = 1 / 8  # of the room; a larger history loses all that is older than AGE_MIN_S
 HISTORY_SHARE = 1 / 2  # of the room; a larger history loses newer revisions, too
 AGE_MIN_S = 300
@@ -30,6 +33,8 @@ class Space:
         self.quota_bytes = quota_bytes
         self._kept_revisions = auto_compact_revisions
         self.is_compacted_automatically = auto_compact_revisions > 0
+        self.has_reserve = True
+        self._full_bytes = math.inf  # the lowest size of the live data since the store is full
         self._ticks = 0
         self._ticks_per_step = -(-AGE_MIN_S * 1000 // (AGE_STEPS * tick_ms))
         # The revision at each of the last steps. The first item is at least AGE_MIN_S old.
@@ -47,9 +52,13 @@ class Space:
         return store.live_bytes if self.is_compacted_automatically else store.size_bytes
 
     def alarm(self) -> list[Operation]:
-        """Returns the operation that raises or clears NOSPACE, if one is due."""
+        """Returns the operation that raises or clears NOSPACE, if one is due. Also updates
+        `has_reserve`."""
         is_on = Alarm.NOSPACE in self._store.alarms
         size, quota = self.used_bytes, self.quota_bytes
+        live = self._store.live_bytes if is_on else math.inf
+        self._full_bytes = min(self._full_bytes, live) if is_on else math.inf
+        self.has_reserve = live <= self._full_bytes + RESERVE_BYTES
         if not is_on and quota and size > quota:
             return [(int(Op.ALARM), int(Alarm.NOSPACE), True)]
         if is_on and (not quota or size < quota * QUOTA_CLEAR_SHARE):

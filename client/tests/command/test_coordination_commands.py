@@ -224,7 +224,7 @@ def test_the_command_is_stopped_before_another_client_can_get_the_lock(
 
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
 def test_the_command_and_its_children_end_if_metastore_is_killed(cluster: Any, number: int) -> None:
-    play(cluster)
+    use_real_state(cluster)
     script = "(trap '' TERM; echo runs; sleep 15; echo survived) & wait"
     with running(cluster, "lock", "jobs", "--ttl", "2", "--", "sh", "-c", script) as process:
         assert line_of(process) == b"runs"

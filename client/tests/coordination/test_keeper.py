@@ -1,5 +1,6 @@
 """Nothing stays under a shared lease without an owner, and nothing in use is released early."""
 
+import gc
 import itertools
 import sys
 from collections.abc import Callable
@@ -122,7 +123,7 @@ def test_an_entry_that_is_newer_than_the_list_of_keys_is_not_lost() -> None:
     assert (keeper._compare(lease, TimeToLive(25, 9, 10, ())), entry.is_lost) == ([], False)
 
 
-@pytest.mark.filterwarnings("ignore::ResourceWarning")
+@pytest.mark.filterwarnings("ignore::ResourceWarning", "ignore:coroutine .* was never awaited")
 @pytest.mark.parametrize("recipe", [*RECIPES.values(), None], ids=[*RECIPES, "lead"])
 def test_ctrl_c_at_any_point_leaves_nothing_held(
     simulated: SimulatedCluster, client: Client, recipe: Any
@@ -157,6 +158,8 @@ def test_ctrl_c_at_any_point_leaves_nothing_held(
         simulated.run_for(10)
         assert held(client) == [], place
     assert len(errors) > 20
+    errors.clear()
+    gc.collect()
 
 
 def is_in_event(frame: Any) -> bool:

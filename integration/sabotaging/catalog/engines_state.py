@@ -356,8 +356,8 @@ ENGINES_STATE: tuple[Fault, ...] = (
     Fault(
         name="the nospace alarm allows puts in transactions",
         file="engines/alarms.py",
-        before="refusals[_TXN] = txn",
-        after="pass",
+        before="return any(needs_space(nested) for branch in operation[2:] for nested in branch)",
+        after="return False",
         breaks="Transactions can enlarge the store until the disk is full (I2).",
         caught_by=(
             "engines/tests/state/test_alarms.py::"
@@ -431,8 +431,8 @@ ENGINES_STATE: tuple[Fault, ...] = (
     Fault(
         name="a lease of a client ends with its last key",
         file="engines/leases.py",
-        before="if found is not None and found.is_own and not found.keys:",
-        after="if found is not None and not found.keys:",
+        before="return self.is_own and not self.keys",
+        after="return not self.keys",
         breaks="A client loses its lease when it deletes a key.",
         caught_by=ATOMIC + "test_the_own_lease_of_a_key_ends_when_the_key_no_longer_uses_it",
     ),

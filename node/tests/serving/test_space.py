@@ -3,8 +3,10 @@
 from dataclasses import replace
 from pathlib import Path
 
+import pytest
 from runtime import Runtime, ask, errors, put, results
 
+from metastore.node.services import space
 from metastore.node.settings.schema import Settings
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.framing import ErrorCode
@@ -36,3 +38,25 @@ def test_only_large_writes_are_refused_until_a_history_above_the_quota_is_delete
     node.settle()
     assert results(node) == [5]
     assert not node.store.alarms
+
+
+def test_the_reserve_of_a_full_store_has_an_end(
+    settings: Settings, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise, any client could ignore the quota with the flag RESERVE."""
+    monkeypatch.setattr(space, "RESERVE_BYTES", 6_000)
+    node = Runtime(replace(settings, quota_bytes=1_000), tmp_path)
+    node.lead()
+
+    def is_served(*operations: schema.Operation) -> bool:
+        ask(node, 1, schema.encode_request([schema.txn([], operations)]))
+        for _ in range(2):
+            node.settle()
+            node.leader_tasks.on_tick()
+        return bool(results(node))
+
+    code, flag = int(schema.Op.EXTENDED_PUT), int(schema.Flag.RESERVE)
+    puts = [(code, b"%d" % number, bytes(4_000), 0, flag, 0) for number in range(4)]
+    assert [is_served(one) for one in puts] == [True, True, True, False]
+    assert is_served(schema.delete_range(b"0"))
+    assert is_served(puts[3])

@@ -37,7 +37,8 @@ LINE: tuple[Fault, ...] = (
         before="if not self.queue.is_entry(found):",
         after="if False:",
         breaks="The data of another program are overwritten, and two clients may hold the lock.",
-        caught_by="api/services/tests/test_lock.py::" + "test_a_lock_request_fails_if_its_queue_entry_exists_as_a_plain_key",
+        caught_by="api/services/tests/test_lock.py::"
+        + "test_a_lock_request_fails_if_its_queue_entry_exists_as_a_plain_key",
     ),
     Fault(
         name="the TTL of a lease starts when the reply to its keep-alive arrives",
@@ -74,7 +75,8 @@ LINE: tuple[Fault, ...] = (
     Fault(
         name="a lock takes the first page of its queue for the whole queue",
         file="client/recipes/contender.py",
-        before="return await queue.read() if found.more else queue.view_of(found.revision, found.items)",
+        before="return await queue.read() if found.more "
+        "else queue.view_of(found.revision, found.items)",
         after="return queue.view_of(found.revision, found.items)",
         breaks="A lock with many other keys below its name fails, or has two holders (F5).",
         caught_by=LOCKS + "test_a_lock_finds_its_holder_among_many_other_keys_with_few_reads",
@@ -109,7 +111,8 @@ LINE: tuple[Fault, ...] = (
         before="return bool(self.lost_reason or self.lease.lost_reason)",
         after="return bool(self.lost_reason)",
         breaks="Two clients act as the leader at the same time (F5).",
-        caught_by=LOCKS + "test_a_lock_and_a_leadership_end_when_the_lease_expires_by_the_clients_clock",
+        caught_by=LOCKS
+        + "test_a_lock_and_a_leadership_end_when_the_lease_expires_by_the_clients_clock",
     ),
     Fault(
         name="the loss of a lease is not reported",
@@ -204,7 +207,8 @@ LINE: tuple[Fault, ...] = (
     Fault(
         name="the end of a program releases the locks of its daemon threads",
         file="client/leases/keeper.py",
-        before="return entry.protects_work and entry.thread is not main and entry.thread.is_alive()",
+        before="return entry.protects_work and entry.thread is not main "
+        "and entry.thread.is_alive()",
         after="return False",
         breaks="Another client gets the lock while a thread still works (F5).",
         caught_by=PROGRAMS + "test_the_end_of_a_program_releases_what_it_no_longer_uses[daemon]",
@@ -223,6 +227,6 @@ LINE: tuple[Fault, ...] = (
         before="while not working.done():",
         after="while False:",
         breaks="Two leaders work at the same time (F5).",
-        caught_by=PROGRAMS + "test_an_asyncio_leader_is_told_and_cancelled_before_the_next_one_leads",
+        caught_by=PROGRAMS + "test_an_asyncio_leader_is_cancelled_before_the_next_one_leads",
     ),
 )

@@ -59,7 +59,8 @@ RECIPES: tuple[Fault, ...] = (
     Fault(
         name="a job can be ended by a worker that has lost it",
         file="client/leases/lease_state.py",
-        before="return [lease_of(self.key) == self.lease.id, create_revision(self.key) <= self.revision]",
+        before="return [lease_of(self.key) == self.lease.id, "
+        "create_revision(self.key) <= self.revision]",
         after="return [lease_of(self.key) == self.lease.id]",
         breaks="A job leaves the queue although its present worker may still fail.",
         caught_by=QUEUE + "test_a_worker_whose_job_another_one_has_taken_cannot_end_it",
