@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from watch_link import Reader, play, turns
 
-from metastore.api.services.watch import watch_progress, watch_stream
+from metastore.api.services.watch import subscription, watch_progress, watch_stream
 from metastore.api.services.watch.watch_messages import EventEncoder, events_bytes, split
 
 VALUE = b"v" * 1000
