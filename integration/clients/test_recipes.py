@@ -8,22 +8,37 @@ import signal
 import subprocess
 import sys
 import threading
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from shared_cluster import SharedCluster
 
-from metastore.client import Client, ClientClosed, Leadership, aio
+from metastore.client import Client, ClientClosed, Leadership, aio, ops
+from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 
 LONG_S = 600  # a time to live that no test waits for
 WAIT_S = 30
 
 
-def in_asyncio(cluster: SharedCluster, main: Callable[[aio.Client], Awaitable[None]]) -> None:
+@pytest.fixture(scope="module")
+def running() -> Iterator[LocalCluster]:
+    with LocalCluster(nodes=1, settings={"sync": "never"}) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def node(running: LocalCluster) -> LocalCluster:
+    """Returns a cluster without keys and leases."""
+    with running.client() as client:
+        revocations = [ops.lease_revoke(lease) for lease in client.leases()]
+        client.batch([*revocations, ops.delete("", prefix=True)], return_refused=True)
+    return running
+
+
+def in_asyncio(cluster: LocalCluster, main: Callable[[aio.Client], Awaitable[None]]) -> None:
     async def run() -> None:
         async with aio.Client(cluster.endpoints, timeout_s=WAIT_S) as client:
             await asyncio.wait_for(main(client), 4 * WAIT_S)
@@ -38,7 +53,7 @@ def held(client: Client) -> list[str]:
 
 
 def test_threads_of_one_client_exclude_each_other_and_meet_in_rounds(
-    shared_cluster: SharedCluster,
+    node: LocalCluster,
 ) -> None:
     def work(_: int) -> None:
         barrier = client.barrier("round", 8)
@@ -49,13 +64,13 @@ def test_threads_of_one_client_exclude_each_other_and_meet_in_rounds(
             assert barrier.wait(WAIT_S)
             assert client.counter("number").value() >= 8 * (round_number + 1)
 
-    with shared_cluster.client(timeout_s=WAIT_S) as client, ThreadPoolExecutor(8) as pool:
+    with node.client(timeout_s=WAIT_S) as client, ThreadPoolExecutor(8) as pool:
         list(pool.map(work, range(8)))
         assert (client.counter("number").value(), len(client.leases())) == (40, 1)
 
 
 def test_a_burst_of_coroutines_needs_one_request_for_each_call(
-    shared_cluster: SharedCluster,
+    node: LocalCluster,
 ) -> None:
     async def main(client: Any) -> None:
         client._perform = perform = Mock(wraps=client._perform)
@@ -67,11 +82,11 @@ def test_a_burst_of_coroutines_needs_one_request_for_each_call(
         assert sorted(int(job.text) for job in jobs) == [number + 1 for number in burst]
         assert (perform.call_count, len(await client.leases())) == (4 * len(burst), 1)
 
-    in_asyncio(shared_cluster, main)
+    in_asyncio(node, main)
 
 
 @pytest.mark.parametrize("turns", range(0, 12, 2))
-def test_cancelled_coroutines_leave_nothing_held(shared_cluster: SharedCluster, turns: int) -> None:
+def test_cancelled_coroutines_leave_nothing_held(node: LocalCluster, turns: int) -> None:
     async def main(client: aio.Client) -> None:
         await client.queue("jobs").put("")
         async with client.lock("first", ttl_s=6) as first:
@@ -89,11 +104,11 @@ def test_cancelled_coroutines_leave_nothing_held(shared_cluster: SharedCluster, 
             while [item.key for item in (await client.range("", prefix=True)).items] != [first.key]:
                 await asyncio.sleep(0.01)
 
-    in_asyncio(shared_cluster, main)
+    in_asyncio(node, main)
 
 
 def test_the_event_loop_calls_on_lost_and_a_blocked_loop_loses_nothing(
-    shared_cluster: SharedCluster,
+    node: LocalCluster,
 ) -> None:
     async def main(client: aio.Client) -> None:
         lost = asyncio.Event()
@@ -113,12 +128,12 @@ def test_the_event_loop_calls_on_lost_and_a_blocked_loop_loses_nothing(
             assert (await client.registry("workers").workers())["a"].text == "here"
         assert await client.barrier("alone", 1).wait()
 
-    in_asyncio(shared_cluster, main)
+    in_asyncio(node, main)
 
 
 @pytest.mark.parametrize("ending", ["stop", "close"])
 def test_a_background_leader_hands_over_after_its_work_has_returned(
-    shared_cluster: SharedCluster, ending: str
+    node: LocalCluster, ending: str
 ) -> None:
     events: list[str] = []
 
@@ -129,7 +144,7 @@ def test_a_background_leader_hands_over_after_its_work_has_returned(
         leadership.lost.wait()
         events.append(f"end, and still leads: {len(held(other)) == 2}")
 
-    with shared_cluster.client(timeout_s=WAIT_S) as client, shared_cluster.client() as other:
+    with node.client(timeout_s=WAIT_S) as client, node.client() as other:
         leader = client.lead_in_background("cron", work, ttl_s=LONG_S)
         eventually("it works again", lambda: len(events) == 2)
         with other.lead_in_background("cron", lambda _: events.append("next")):
@@ -143,11 +158,11 @@ def test_a_background_leader_hands_over_after_its_work_has_returned(
 
 
 def test_close_leaves_the_work_that_does_not_stop_and_other_threads_alone(
-    shared_cluster: SharedCluster,
+    node: LocalCluster,
 ) -> None:
     may_end = threading.Event()
-    with shared_cluster.client() as other, ThreadPoolExecutor(2) as pool:
-        client = shared_cluster.client()
+    with node.client() as other, ThreadPoolExecutor(2) as pool:
+        client = node.client()
         lock = client.lock("lock", ttl_s=LONG_S)
         pool.submit(lock.acquire).result()
         leading = pool.submit(client.lead, "cron", lambda _: may_end.wait(), ttl_s=LONG_S + 1)
@@ -161,7 +176,7 @@ def test_close_leaves_the_work_that_does_not_stop_and_other_threads_alone(
 
 @pytest.mark.parametrize("ending", ["stop", "close", "revoke"])
 def test_an_asyncio_leader_is_cancelled_before_the_next_one_leads(
-    shared_cluster: SharedCluster, ending: str
+    node: LocalCluster, ending: str
 ) -> None:
     async def main(client: aio.Client) -> None:
         events: list[str] = []
@@ -181,7 +196,7 @@ def test_an_asyncio_leader_is_cancelled_before_the_next_one_leads(
         async def succeed(_: object) -> None:
             events.append("next")
 
-        async with aio.Client(shared_cluster.endpoints) as leaving:
+        async with aio.Client(node.endpoints) as leaving:
             leader = leaving.lead_in_background(
                 "cron", work, ttl_s=3 if ending == "revoke" else LONG_S
             )
@@ -197,7 +212,7 @@ def test_an_asyncio_leader_is_cancelled_before_the_next_one_leads(
             await client.lead("cron", lambda: None)  # type: ignore[arg-type, misc]
         assert await client.election("cron").leader() is None, kept
 
-    in_asyncio(shared_cluster, main)
+    in_asyncio(node, main)
 
 
 PROGRAM = """
@@ -259,14 +274,14 @@ with client.lease(600) as lease, client.election("chief", **ttl) as chief:
 
 @pytest.mark.parametrize("name", ENDINGS)
 def test_the_end_of_a_program_releases_what_it_no_longer_uses(
-    shared_cluster: SharedCluster, name: str
+    node: LocalCluster, name: str
 ) -> None:
     ending, left = ENDINGS[name]
-    command = [sys.executable, "-c", PROGRAM + ending, ",".join(shared_cluster.endpoints)]
+    command = [sys.executable, "-c", PROGRAM + ending, ",".join(node.endpoints)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
         if name == "signal":
             process.stdout.readline()  # type: ignore[union-attr]
             process.send_signal(signal.SIGTERM)
         assert (process.communicate(timeout=WAIT_S)[1], process.returncode) == (b"", 0)
-    with shared_cluster.client() as client:
+    with node.client() as client:
         assert (held(client), client.get("last words") is not None) == (left, True)

@@ -8,7 +8,7 @@ from runtime import Runtime, ask, errors, put, results
 
 from metastore.node.services import space
 from metastore.node.settings.schema import Settings
-from metastore.transport.protocol import schema
+from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.framing import ErrorCode
 
 LARGE = schema.encode_request([schema.put(b"key", bytes(4_000))])
@@ -53,7 +53,7 @@ def test_the_reserve_of_a_full_store_has_an_end(
         for _ in range(2):
             node.settle()
             node.leader_tasks.on_tick()
-        return bool(results(node))
+        return isinstance(node.answers()[0], envelope.Results)
 
     code, flag = int(schema.Op.EXTENDED_PUT), int(schema.Flag.RESERVE)
     puts = [(code, b"%d" % number, bytes(4_000), 0, flag, 0) for number in range(4)]
