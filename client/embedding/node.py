@@ -104,12 +104,15 @@ class Node:
                 raise self.failure
 
     def _make_runner(self) -> Runner:
-        has_greenlets = _is_patched("thread")
-        if not has_greenlets and self._settings.engine != "rocksdb":
-            return ThreadRunner(self._settings)
-        if has_greenlets != _is_patched("subprocess"):
-            raise NodeStopped("a Node needs `threading` and `subprocess` both patched, or neither")
-        return ProcessRunner(self._arguments)
+        patched = [_is_patched(module) for module in ("thread", "subprocess", "select")]
+        if any(patched) and not all(patched):
+            raise NodeStopped(
+                "a Node cannot run in a partly patched program; patch `threading`, `subprocess` "
+                "and `select`, or run `metastore serve`"
+            )
+        if any(patched) or self._settings.engine == "rocksdb":
+            return ProcessRunner(self._arguments)
+        return ThreadRunner(self._settings)
 
     def stop(self) -> None:
         """Stops the node. A leader hands over its leadership before. Raises NodeStopped if the node

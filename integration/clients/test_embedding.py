@@ -291,3 +291,16 @@ os.kill(os.getpid(), 9)
     assert (done.stdout, done.stderr) == (b"done\n", b"")
     with metastore.Node(tmp_path, engine="rocksdb"):
         pass
+
+
+def test_a_node_refuses_a_partly_patched_program(tmp_path: Path) -> None:
+    program = """
+from gevent import monkey; monkey.patch_all(thread=False)
+import sys, metastore
+
+try:
+    metastore.Node(sys.argv[1]).start()
+except metastore.NodeStopped as error:
+    print("done" if "partly patched" in str(error) else error)
+"""
+    run_program(program, tmp_path)
