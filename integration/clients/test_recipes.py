@@ -190,8 +190,9 @@ def test_an_asyncio_leader_is_cancelled_before_the_next_one_leads(
             try:
                 await asyncio.sleep(LONG_S)
             finally:
-                await client.get("a slow clean-up")
-                events.append(f"told: {leadership.lost.is_set()}")
+                for _ in range(10):  # a slow clean-up
+                    leads = await client.election("cron").leader() is not None
+                events.append(f"lost: {leadership.lost.is_set()}, leads: {leads}")
 
         async def succeed(_: object) -> None:
             events.append("next")
@@ -207,7 +208,7 @@ def test_an_asyncio_leader_is_cancelled_before_the_next_one_leads(
             else:
                 await (leader.stop() if ending == "stop" else leaving.close())
             await client.lead("cron", succeed)
-        assert events == ["told: True", "next"]
+        assert events == [f"lost: True, leads: {ending != 'revoke'}", "next"]
         with pytest.raises(TypeError) as kept:  # the traceback refers to the election
             await client.lead("cron", lambda: None)  # type: ignore[arg-type, misc]
         assert await client.election("cron").leader() is None, kept
