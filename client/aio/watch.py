@@ -85,7 +85,7 @@ class Watch(Reader):
 
     def __del__(self) -> None:
         # After `async for ... break`, no code closes the watch.
-        if self._is_begun and not self._is_closed:
+        if getattr(self, "_is_begun", False) and not self._is_closed:
             self._bridge.drop_stream(self._stream)
 
     def _begin(self) -> None:

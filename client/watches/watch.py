@@ -205,7 +205,8 @@ class Watch(Reader):
         self._close()
 
     def __del__(self) -> None:
-        if not self._stream.is_closed:  # after `for event in client.watch(...): break`
+        # After `for event in client.watch(...): break`. Ctrl-C can have ended the constructor.
+        if hasattr(self, "_driver") and not self._stream.is_closed:
             self._driver.drop_stream(self._stream)
 
     def __iter__(self) -> "Watch":

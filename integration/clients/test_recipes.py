@@ -227,7 +227,8 @@ def work(leadership):
     leads.set()
     print("leads", flush=True)
     leadership.lost.wait()
-    client.put("last words", "")
+    for _ in range(20):  # a slow clean-up
+        client.put("last words", "")
 """
 ENDINGS = {
     "exit": ("client.lead_in_background('cron', work, **ttl); leads.wait()", []),

@@ -428,7 +428,7 @@ class Node:
         would take most of the time of an idle node."""
         is_stopping = self.requests.is_stopping
         self.leader_tasks.on_tick(is_stopping=is_stopping)
-        if self.leader_tasks.is_overflowing():
+        if self.leader_tasks.is_behind and self.leader_tasks.is_overflowing():
             self.snapshots.hurry()  # the store deletes no old versions during a snapshot
         self.checker.on_tick(is_stopping=is_stopping)
         self.staleness.on_tick()

@@ -46,7 +46,7 @@ class Outbox:
         for node_id, messages in self.by_peer.items():
             if node_id in self._witnesses:
                 messages = for_witness(messages)
-            for group in split_by_size(messages):
+            for group in [messages] if len(messages) == 1 else split_by_size(messages):
                 if not peers.send(node_id, encode_messages(group)):
                     # The peer would reject all appends after a gap. The core sends the remaining
                     # entries again after its next probe.
@@ -61,9 +61,6 @@ class Outbox:
 def split_by_size(messages: list[Message]) -> Iterator[list[Message]]:
     """Yields groups of messages that fit into one peer message. A single append takes at most a
     third of it."""
-    if len(messages) == 1:  # the usual case
-        yield messages
-        return
     group: list[Message] = []
     size = 0
     for message in messages:

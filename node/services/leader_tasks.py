@@ -73,8 +73,9 @@ class LeaderTasks:
         self._proposals.propose(operations)
 
     def _lease_operations(self) -> list[Operation]:
-        if Alarm.CORRUPT in self._store.alarms:
-            return []  # the store would refuse the expiry at every tick
+        # During the alarm, the store would refuse the expiry at every tick.
+        if not self._leases or Alarm.CORRUPT in self._store.alarms:
+            return []
         renewed_at = self._store.lease_renewed_at
         operations: list[Operation] = []
         for lease in self._leases.expired(EXPIRATIONS_MAX):

@@ -81,8 +81,10 @@ class LeaseClock:
         if self._stopped_at is not None:
             self._stopped_s += self._real_clock() - self._stopped_at
             self._stopped_at = None
+        if not (changes := self._store.take_lease_changes()):
+            return
         now = self._clock()
-        for lease, ttl_s in [(c.lease, c.ttl_s) for c in self._store.take_lease_changes()]:
+        for lease, ttl_s in [(change.lease, change.ttl_s) for change in changes]:
             self._expired.pop(lease, None)
             previous = self._leases.pop(lease, None)
             proposed_s = self._proposed.pop(lease, None)
