@@ -7,7 +7,6 @@ the state. The others compare their digests with the saved one when it arrives.
 
 import asyncio
 import logging
-import os
 from collections import deque
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, contextmanager
@@ -44,6 +43,7 @@ class Follower:
         self.log = CommandLog(steps, name, self.version)
         self.outcomes: dict[bytes, Outcome | None] = {}  # of the commands of this process, by id
         self.failed: KeyValue | None = None  # the last command at which this follower stopped
+        self.save_commands = SAVE_COMMANDS  # must be the same in all processes
         self._steps = steps
         self._name = name.decode(errors="backslashreplace")
         self._first_state = encode(machine.snapshot(), "a state")
@@ -100,6 +100,10 @@ class Follower:
             await self.log.save(*point)
         except MetastoreError as error:  # the caller must get the result of its command
             LOG.warning("state machine %r will save its state later: %s", self._name, error)
+
+    def new_id(self) -> bytes:
+        """Returns an id that no other process uses, even after a fork."""
+        return b"%024x" % self._steps.keeper.environment.randbelow(1 << 96)
 
     def outdated(self) -> MachineStopped:
         text = f"another process has used a newer version than {self.version}; upgrade this process"
@@ -181,7 +185,7 @@ class Follower:
         if item.mod_revision > self._marked_revision:
             self._count += 1
             self._bytes += len(item.value) + RECORD_BYTES
-            is_due = self._count >= SAVE_COMMANDS or self._bytes >= SAVE_BYTES
+            is_due = self._count >= self.save_commands or self._bytes >= SAVE_BYTES
             # The saved states must not cost much more than the commands between them.
             if is_due and self._bytes >= self._saved_bytes:
                 self._count = self._bytes = 0
@@ -196,7 +200,7 @@ class Follower:
         data, digest = self._checked_state()
         self._digests[last.mod_revision] = digest
         if is_own:
-            saved = Saved(self.version, last.mod_revision, digest, len(data), new_id())
+            saved = Saved(self.version, last.mod_revision, digest, len(data), self.new_id())
             self._to_save.append((saved, data, last))
 
     def _checked_state(self) -> tuple[bytes, bytes]:
@@ -235,8 +239,3 @@ class Follower:
         error = MachineStopped(f"state machine {self._name!r} has stopped: {reason}", revision)
         LOG.error("%s", error, exc_info=cause)
         return error
-
-
-def new_id() -> bytes:
-    """Returns an id that no other process uses, even after a fork."""
-    return os.urandom(12).hex().encode()

@@ -25,7 +25,7 @@ from metastore.client.errors import (
 from metastore.client.process_bound import ForkAware, ProcessBound
 from metastore.client.recipes.coroutine_runner import run
 from metastore.client.recipes.steps import LockingClient
-from metastore.client.replicas.follower import Follower, new_id
+from metastore.client.replicas.follower import Follower
 from metastore.client.replicas.machine import StateMachine, encode
 
 STALE_S = 5.0  # for which a replica relies on its watch alone
@@ -56,7 +56,7 @@ class BaseReplica(ProcessBound, ForkAware):
         """Runs the work while no other thread or task uses the follower."""
 
     async def _apply(self, command: object) -> Any:
-        follower, command_id = self._follower, new_id()
+        follower, command_id = self._follower, self._follower.new_id()
         data = encode((follower.version, command_id, command), "a command")
         self._check_caller()
         # A stopped replica must not add commands. An idle one may be too far behind to get results.
