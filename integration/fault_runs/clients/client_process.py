@@ -13,7 +13,7 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 
 from fault_runs.clients.holders import Leases, LockHolder
-from fault_runs.clients.recipe_users import JobWorker, MachineUser, Planner
+from fault_runs.clients.recipe_users import JobWorker, MachineUser, Member, NumberTaker, Planner
 from fault_runs.clients.registers import Counter, Registers
 from fault_runs.clients.round_log import RoundLog
 from fault_runs.clients.watchers import Watcher
@@ -31,6 +31,8 @@ KINDS: tuple[tuple[str, type[Worker]], ...] = (
     ("planner", Planner),
     ("jobs", JobWorker),
     ("machine", MachineUser),
+    ("numbers", NumberTaker),
+    ("member", Member),
 )
 WATCHERS_EACH = 2  # one connected to any node, one pinned to a single node
 STOP_LOAD, STOP = "stop the load", "stop"

@@ -1,4 +1,4 @@
-"""Workers that use the recipes: one planner at a time, a queue of jobs, and a state machine.
+"""Workers that use the recipes: an election, a queue, a counter, a registry and a state machine.
 
 Each worker records what it did. `check_recipes` reads the records at the end.
 """
@@ -8,6 +8,7 @@ import time
 import zlib
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +18,7 @@ from fault_runs.records import FAILURE, SUCCESS, UNKNOWN, read_lines
 
 from metastore.client import Client, Leadership
 from metastore.client.errors import (
+    LeaseLost,
     MachineStopped,
     MetastoreError,
     OutcomeUnknown,
@@ -26,12 +28,15 @@ from metastore.client.errors import (
 from metastore.client.replicas import follower
 
 PLANNER, JOBS, MACHINE = "planner", "jobs", "machine"
+NUMBERS, REGISTRY = "numbers", "registry"
 TTL_S = 4
+ATTEMPTS_MAX = 2  # so that some jobs become dead jobs
+RETURN_S = 20.0  # after the faults, until a mirror must show a worker
 ADDED, DONE, DOUBTFUL = "added", "done", "doubtful"
 
 
 class GivenUp(Exception):
-    """The worker has given its job back on purpose."""
+    """The worker fails its job on purpose."""
 
 
 class Planner(Worker):
@@ -71,17 +76,17 @@ class JobWorker(Worker):
     def __init__(self, *args: Any) -> None:
         super().__init__(*args)
         self._path = self.shared.plan.history / f"{self.name}.jobs"
-        self._queue = self.client.queue(JOBS, ttl_s=TTL_S)
+        self._queue = self.client.queue(JOBS, ttl_s=TTL_S, max_attempts=ATTEMPTS_MAX)
         self._count = 0
 
     def step(self) -> None:
         try:
-            if self.chance.random() < 0.5:
+            if self.chance.random() < 0.4:  # failed jobs return, and the queue must not grow
                 self._add()
             else:
                 self._do()
         except GivenUp:
-            self.shared.counts["jobs given back"] += 1
+            self.shared.counts["jobs failed"] += 1
         except MetastoreError as error:
             self.shared.counts[f"job: {type(error).__name__}"] += 1
 
@@ -99,7 +104,7 @@ class JobWorker(Worker):
         try:
             with job:
                 self.shared.stopping.wait(self.chance.uniform(0, 0.5))
-                if self.chance.random() < 0.1:
+                if self.chance.random() < 0.2:
                     raise GivenUp
             outcome = DONE
             self.shared.counts["jobs done"] += 1
@@ -109,6 +114,53 @@ class JobWorker(Worker):
         finally:
             if outcome:
                 _note(self._path, [outcome, job.text])
+
+
+class NumberTaker(Worker):
+    """Takes numbers from a counter that all workers share."""
+
+    def step(self) -> None:
+        try:
+            number = self.client.counter(NUMBERS).add()
+        except Unavailable:
+            return
+        except OutcomeUnknown:
+            number = 0
+        self.shared.counts["numbers" if number else "numbers unknown"] += 1
+        _note(self.shared.plan.history / f"{self.name}.numbers", [number])
+
+
+class Member(Worker):
+    """Stays in a registry, and changes its value. After the faults, a mirror must show the worker
+    with its last value."""
+
+    def __init__(self, *args: Any) -> None:
+        super().__init__(*args)
+        self._count = 0
+        self._registration = self.client.registry(REGISTRY).register(self.name, "0", ttl_s=TTL_S)
+        self._mirror = self.client.registry(REGISTRY).mirror()
+
+    def step(self) -> None:
+        self._count += 1
+        with suppress(Unavailable, OutcomeUnknown, LeaseLost):
+            self._registration.set_value(str(self._count))
+            self.shared.counts["registry values"] += 1
+            self._mirror.update()
+        self.shared.stopping.wait(0.5)
+
+    def run(self) -> None:
+        super().run()
+        deadline = time.monotonic() + RETURN_S
+        with self._registration, self._mirror:
+            self.step()
+            while not self._is_shown() and time.monotonic() < deadline:
+                time.sleep(0.1)
+            if not self._is_shown():
+                self.shared.problems.append(f"the registry does not show {self.name}")
+
+    def _is_shown(self) -> bool:
+        item = self._mirror.get(self._registration.key)
+        return item is not None and item.text == str(self._count)
 
 
 class Tally:
@@ -173,18 +225,29 @@ def check_recipes(history: Path, client: Client) -> list[str]:
     """Returns the problems that the records of all workers show. The load must have ended."""
     leaderships = [Holding(*line) for line in _lines(history, "leaderships")]
     left = client.range(f"{JOBS}/jobs/", prefix=True).items
+    dead = client.queue(JOBS).dead_jobs()
     with client.replica(MACHINE, Tally()) as replica:
         tally = replica.read(lambda machine: machine)
     return [
         *check_commands(_lines(history, "commands"), tally),
         *check_lock(PLANNER, leaderships),
-        *check_jobs(_lines(history, "jobs"), {item.text for item in left}),
+        *check_jobs(_lines(history, "jobs"), {job.text for job in (*left, *dead)}),
+        *check_numbers([n for (n,) in _lines(history, "numbers")], client.counter(NUMBERS).value()),
     ]
 
 
+def check_numbers(numbers: Sequence[int], last: int) -> list[str]:
+    """Checks the results of `add`, with 0 for an unknown outcome, against the counter's value."""
+    returned = Counter(filter(None, numbers))
+    problems = [f"the number {n} was returned twice" for n, count in returned.items() if count > 1]
+    if not max(returned, default=0) <= last <= len(numbers):
+        problems.append(f"the counter is at {last} after {len(numbers)} calls")
+    return problems
+
+
 def check_jobs(lines: Iterable[Sequence[str]], left: Collection[str]) -> list[str]:
-    """Checks that every added job was done or is still in the queue, and that none was done twice
-    for certain."""
+    """Checks that every added job was done, or is queued or dead, and that none was done twice for
+    certain."""
     names: defaultdict[str, Counter[str]] = defaultdict(Counter)
     for kind, name in lines:
         names[kind][name] += 1

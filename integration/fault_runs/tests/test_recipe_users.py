@@ -1,7 +1,15 @@
 """The checks of the recipes find lost and doubled jobs and commands."""
 
 import pytest
-from fault_runs.clients.recipe_users import ADDED, DONE, DOUBTFUL, Tally, check_commands, check_jobs
+from fault_runs.clients.recipe_users import (
+    ADDED,
+    DONE,
+    DOUBTFUL,
+    Tally,
+    check_commands,
+    check_jobs,
+    check_numbers,
+)
 from fault_runs.records import FAILURE, SUCCESS, UNKNOWN
 
 ONE = [ADDED, "a/1"]
@@ -50,3 +58,10 @@ def test_commands_are_applied_once_and_in_one_order(
     found = check_commands([[["a", 1], SUCCESS, places[0]], second], last)
     assert len(found) == bool(problem)
     assert all(problem in one for one in found)
+
+
+def test_the_numbers_of_a_counter_are_unique_and_explain_its_value() -> None:
+    assert not check_numbers([1, 0, 3, 0], 3)
+    assert "twice" in check_numbers([1, 1], 2)[0]
+    assert check_numbers([1, 2], 1)
+    assert check_numbers([1, 2], 3)
