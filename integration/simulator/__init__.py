@@ -6,6 +6,7 @@
     cluster                 the machines of a cluster, and the networks between them
     machine/, networks/     simulated disks, processes and networks
     clients/, faults/       the load and the faults of a run
+    recipes/                the part of the load that uses recipes
     checkers, final_checks  the checks after every step, and at the end; both raise Violation
     violation               that error
     seeds, shrinking        run many seeds, and make a failing run smaller; tracing.py prints a run

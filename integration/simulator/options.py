@@ -22,7 +22,9 @@ FOUNDINGS = ("other founding",)
 # Drawn from its own random numbers, so that runs of other seeds stay the same.
 ONE_REACHED = "one reached node"
 KINDS = (*KILLS, *CUTS, *SLEEPS, *DISKS, *CHANGES)
+RECIPES = ("lock", "semaphore", "lead", "queue", "counter", "barrier", "registry", "replica")
 
+RECIPES_SHARE = 0.25  # the share of runs with recipes, which take twice as long
 FOUNDINGS_SHARE = 0.3  # the share of runs with these faults
 
 
@@ -41,6 +43,7 @@ class Options:
     pause_s: float = 1.0
     clients: int = 4
     watchers: int = 2
+    recipes: tuple[str, ...] = ()
 
     def describe(self) -> str:
         network, kinds = self.network, ", ".join(self.kinds) or "none"
@@ -48,7 +51,7 @@ class Options:
             f"{self.size} nodes, {self.engine}, {self.clients} clients, {self.watchers} watchers, "
             f"{self.fault_s:.0f} s; loss {network.loss:.3f}, doubled {network.duplication:.3f}, "
             f"stragglers {network.straggling:.3f}, drift {self.processor.drift_max:.3f}; "
-            f"faults: {kinds}"
+            f"faults: {kinds}; recipes: {', '.join(self.recipes) or 'none'}"
         )
 
 
@@ -59,6 +62,7 @@ def draw(seed: int | str, *, engine: str | None = None) -> Options:
     drawn_engine = simulation.chance("engine").choice(("memory", "memory", "rocksdb"))
     size = chance.choice((3, 3, 3, 3, 3, 5, 5, 4, 2, 1))
     founding_kinds = FOUNDINGS if simulation.chance("foundings").random() < FOUNDINGS_SHARE else ()
+    recipes = _recipes(simulation.chance("recipes"))
     return Options(
         size=size,
         engine=engine or drawn_engine,
@@ -71,8 +75,9 @@ def draw(seed: int | str, *, engine: str | None = None) -> Options:
         kinds=_kinds(chance) + founding_kinds + _reach(simulation.chance("reach")),
         fault_s=chance.uniform(1.0, 6.0),
         pause_s=chance.choice((0.3, 0.6, 1.2, 2.5)),
-        clients=chance.choice((1, 1, 2, 3, 5)),
+        clients=1 if recipes else chance.choice((1, 1, 2, 3, 5)),
         watchers=chance.choice((0, 1, 2, 3)),
+        recipes=recipes,
     )
 
 
@@ -109,3 +114,8 @@ def _kinds(chance: random.Random) -> tuple[str, ...]:
 
 def _reach(chance: random.Random) -> tuple[str, ...]:
     return (ONE_REACHED,) if chance.random() < 0.2 else ()
+
+
+def _recipes(chance: random.Random) -> tuple[str, ...]:
+    count = chance.randint(1, 4) if chance.random() < RECIPES_SHARE else 0
+    return tuple(chance.sample(RECIPES, count))

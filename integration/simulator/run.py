@@ -15,6 +15,7 @@ from metastore.simulator.faults.nemesis import Nemesis
 from metastore.simulator.faults.recovery import Recovery
 from metastore.simulator.final_checks import check_clients, check_replicas
 from metastore.simulator.options import CHANGES, FOUNDINGS, Options, draw
+from metastore.simulator.recipes.programs import Programs
 from metastore.simulator.simulation import Simulation
 
 START_S_MAX = 60.0  # simulated seconds until a new cluster without faults must have a leader
@@ -74,6 +75,7 @@ class Run:
         )
         self._trace = trace
         self.nemesis = Nemesis(self.simulation, self.cluster, self.options, skip, self._trace_line)
+        trusts_clocks = not (self.options.processor.drift_max or "clock jump" in self.options.kinds)
         self.load = Load(
             self.simulation,
             self.cluster.networks.clients,
@@ -81,10 +83,10 @@ class Run:
             LoadOptions(
                 clients=self.options.clients,
                 watchers=self.options.watchers,
-                trusts_clocks=not self.options.processor.drift_max
-                and "clock jump" not in self.options.kinds,
+                trusts_clocks=trusts_clocks,
             ),
         )
+        self.programs = Programs(self.cluster, self.options.recipes, trusts_clocks=trusts_clocks)
         self.recovery = Recovery(self.simulation, self.cluster)
         self.phase = "start"
 
@@ -99,6 +101,7 @@ class Run:
             text = str(error) if isinstance(error, Violation) else f"raised {error!r}"
             violation = f"{self.phase}, {self.simulation.now:.4f} s: {text}"
         outcome = self._outcome(violation)
+        self.programs.close()
         outcome.took_s = time.perf_counter() - started_at
         return outcome
 
@@ -109,6 +112,7 @@ class Run:
             raise Violation("nobody was elected although nothing was wrong")
         self.phase = "faults"
         self.load.start()
+        self.programs.start()
         self.nemesis.start()
         end_s = simulation.now + self.options.fault_s
         while simulation.now < end_s and simulation.step():
@@ -121,13 +125,24 @@ class Run:
         if not kinds_that_change_voters.intersection(self.options.kinds):
             self.recovery.demand_progress_of_a_majority()
         self.recovery.demand_that_all_come_back()
-        self.phase = "end"
         self.load.stop()
+        if self.options.recipes:
+            self._end_programs()
+        self.phase = "end"
         if not self.recovery.helping(lambda: not self.load.unfinished(), FINISH_S_MAX):
             raise Violation(f"{self.load.unfinished()} operations of clients never ended")
         cluster.settle()
         check_replicas(cluster)
         check_clients(self.load)
+
+    def _end_programs(self) -> None:
+        self.phase = "minority cut off"
+        self.recovery.cut_off_a_minority()
+        self.programs.demand_progress(self.recovery.helping)
+        self.phase = "end of the recipes"
+        self.cluster.links.heal()
+        self.programs.finish(self.recovery.helping)
+        self.recovery.demand_that_all_come_back()
 
     def _calm(self) -> None:
         """Removes message losses, long delays and all planned disk faults."""
@@ -155,5 +170,5 @@ class Run:
             starts=sum(node.starts for node in cluster.nodes.values()),
             snapshots_sent=sum(cluster.networks.snapshots.sent.values()),
             faults=self.nemesis.faults,
-            operations=self.load.counts(),
+            operations=self.load.counts() | self.programs.counts(),
         )

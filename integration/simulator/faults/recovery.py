@@ -7,6 +7,7 @@ simulated seconds.
 """
 
 from collections.abc import Callable, Sequence
+from itertools import product
 
 from metastore.engines.contract import StorageDamaged
 from metastore.node.raft.model import LogLost, Role
@@ -66,6 +67,31 @@ class Recovery:
 
         if not self.helping(are_back, RETURN_S_MAX):
             raise Violation(f"not all came back in {RETURN_S_MAX:.0f} s: {self._describe()}")
+
+    def cut_off_a_minority(self) -> None:
+        """Cuts a minority of the voters off from their peers, often with the leader. Clients still
+        reach all nodes. The cluster must have settled."""
+        cluster, chance = self._cluster, self._chance
+        leader = cluster.leader_or_none()
+        if leader is None:
+            raise Violation("a cluster that has settled has no leader")
+        configuration = leader.real.core.raft.configuration
+        voters = sorted(configuration.voters)
+        # A witness can have an entry that only the minority can supply.
+        if configuration.voters_outgoing or not all(node.holds_data for node in cluster.running()):
+            return
+        chance.shuffle(voters)
+        if chance.random() < 0.5:
+            voters.sort(key=lambda voter: voter != leader.node_id)
+        minority = voters[: (len(voters) - 1) // 2]
+        sends, receives = chance.choice(
+            ((False, False), (False, False), (True, False), (False, True))
+        )
+        for node_id, other in product(minority, cluster.nodes.keys() - minority):
+            if not sends:
+                cluster.links.cut(node_id, other)
+            if not receives:
+                cluster.links.cut(other, node_id)
 
     def _start(self, node_ids: list[int]) -> None:
         for node_id in node_ids:

@@ -51,6 +51,9 @@ class Links:
     def heal(self) -> None:
         self._cut.clear()
 
+    def reconnect(self, machine: int) -> None:
+        self._cut = {link for link in self._cut if machine not in link}
+
     def is_cut(self, source: int, target: int) -> bool:
         return (source, target) in self._cut
 

@@ -173,6 +173,17 @@ LINE: tuple[Fault, ...] = (
         caught_by=KEEPER + "test_a_shared_lease_without_entries_is_dropped_after_one_ttl",
     ),
     Fault(
+        name="the keeper leaves stray keys",
+        file="client/leases/keeper.py",
+        before="for key in sorted(strays)",
+        after="for key in ()",
+        breaks="The job of a cancelled `take` stays taken as long as the program runs.",
+        caught_by=(
+            "integration/simulator/tests/test_recipes.py::"
+            "test_cancelled_workers_leave_no_claim_under_their_shared_lease"
+        ),
+    ),
+    Fault(
         name="the keeper deletes a claim whose reply is on its way",
         file="client/leases/keeper.py",
         before="settled = min(settled, entry.writes_after)",

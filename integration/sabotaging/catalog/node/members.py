@@ -200,6 +200,17 @@ MEMBERS: tuple[Fault, ...] = (
         ),
     ),
     Fault(
+        name="recipes wait at a node that is cut off",
+        file="node/services/staleness.py",
+        before="self._watches.set_stale(BEHIND if hears_leader else NO_LEADER)",
+        after="pass",
+        breaks="A lock stays free and jobs stay queued, although a majority works.",
+        caught_by=(
+            "integration/simulator/tests/test_recipes.py::"
+            "test_every_waiter_proceeds_while_a_node_is_cut_off_from_its_peers"
+        ),
+    ),
+    Fault(
         name="heartbeats alone prove that a node is current",
         file="node/services/staleness.py",
         before="elif not (self._watches.table.count or self._is_stale):",

@@ -1,0 +1,161 @@
+"""The steps of the recipes (client/recipes/steps.py) for the tasks of event_loop.py."""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import Any
+
+from metastore.client import ops
+from metastore.client.client import TIMEOUT_S, make_call
+from metastore.client.comparisons import Comparison
+from metastore.client.connections.driver import FOREVER_S, Predicate
+from metastore.client.connections.pending_request import to_level
+from metastore.client.errors import Unavailable
+from metastore.client.leases.keeper import Keeper
+from metastore.client.results import BatchResult, RangeResult, TxnResult, decode_call, decode_only
+from metastore.client.watches.watch import Event, Feed, Reader, make_stream
+from metastore.client.watches.watch_state import Batch, WatchState
+from metastore.simulator.clients.stepping import Turning
+from metastore.transport.protocol.schema import Operation
+
+
+class SimulatedSteps:
+    """The steps of one client. `on_request` is called in the task that has just sent a request."""
+
+    def __init__(self, turning: Turning, keeper: Keeper, on_request: Callable[[], None]) -> None:
+        self.turning = turning
+        self.keeper = keeper
+        self._on_request = on_request
+        self._waiting: dict[asyncio.Event, Predicate] = {}
+        turning.on_turn = self._wake
+
+    def lock_steps(self) -> "SimulatedSteps":
+        return self
+
+    async def until(self, is_done: Predicate, deadline: float) -> bool:
+        """Waits for a turn of the driver after which `is_done`. Returns False at the deadline."""
+        if not is_done() and self.now() < deadline:
+            event = asyncio.Event()
+            self._waiting[event] = is_done
+            # The clock of the client has an offset, so a very short pause could be rounded away.
+            limit_s = min(deadline - self.now(), FOREVER_S) + 1e-6
+            timer = asyncio.get_running_loop().call_later(limit_s, event.set)
+            try:
+                await event.wait()
+            finally:
+                timer.cancel()
+                del self._waiting[event]
+        return is_done() or self.now() < deadline
+
+    def _wake(self) -> None:
+        for event, is_done in self._waiting.items():
+            if is_done():
+                event.set()
+
+    async def perform(
+        self,
+        operations: Sequence[Operation],
+        timeout_s: float | None = None,
+        level: str = "linearizable",
+    ) -> list[BatchResult]:
+        deadline = self.now() + (TIMEOUT_S if timeout_s is None else timeout_s)
+        call = make_call(operations, deadline, to_level(level), use_sessions=True)
+        ended = asyncio.Event()
+        self.turning.perform(call, lambda _: ended.set())
+        self._on_request()
+        await ended.wait()
+        return decode_call(call)
+
+    async def txn(
+        self,
+        compares: Comparison | Sequence[Comparison],
+        success: Sequence[Operation],
+        failure: Sequence[Operation] = (),
+    ) -> TxnResult:
+        return decode_only(await self.perform([ops.txn(compares, success, failure)]), TxnResult)
+
+    async def range(self, key: bytes, range_end: bytes, **options: Any) -> RangeResult:
+        level = options.pop("level", "linearizable")
+        reading = ops.range(key, range_end, **options)
+        return decode_only(await self.perform([reading], level=level), RangeResult)
+
+    def now(self) -> float:
+        return self.keeper.now()
+
+    def caller(self) -> object:
+        return asyncio.current_task()
+
+    def callback(self, function: Callable[[], object]) -> Callable[[], None]:
+        return partial(asyncio.get_running_loop().call_soon, function)  # type: ignore[return-value]
+
+    async def sleep(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+
+    async def receive(self) -> None:
+        """Does nothing, because each message causes a turn when it arrives."""
+
+    @asynccontextmanager
+    async def watch(
+        self, key: bytes, range_end: bytes, start_revision: int
+    ) -> AsyncIterator["SimulatedWatch"]:
+        watch = await self._open(key, range_end, start_revision)
+        try:
+            yield watch
+        finally:
+            watch._close()
+
+    async def feed(self, key: bytes, range_end: bytes, start_revision: int) -> Feed:
+        return Feed(await self._open(key, range_end, start_revision))
+
+    async def _open(self, key: bytes, range_end: bytes, start_revision: int) -> "SimulatedWatch":
+        options: dict[str, Any] = {
+            "prefix": False,
+            "prev_kv": False,
+            "filters": (),
+            "progress": False,
+        }
+        stream = make_stream(key, range_end, start_revision=start_revision, **options)
+        stream.known_revision = self.turning.driver.known_revision
+        self.turning.driver.open_stream(stream)
+        self.turning.streams.add(stream)
+        self.turning.turn()
+        watch = SimulatedWatch(self, stream)
+        try:
+            await self.until(stream.is_ready, self.now() + TIMEOUT_S)
+            if not stream.is_created:
+                raise stream.error or Unavailable(f"no node serves the watch; {stream.trouble}")
+        except BaseException:
+            watch._close()
+            raise
+        return watch
+
+
+class SimulatedWatch(Reader):
+    def __init__(self, steps: SimulatedSteps, stream: WatchState) -> None:
+        super().__init__(stream, steps.now)
+        self._steps = steps
+        self._driver = steps.turning.driver
+
+    async def get(self, timeout_s: float | None = None) -> Event | None:
+        return await self._next_event_or_none(timeout_s)
+
+    def _take_batch(self) -> Batch | None:
+        if self._stream.is_closed or not self._stream.has_batch():
+            return None
+        return self._driver.take_batch(self._stream)
+
+    async def _wait(self, deadline: float, is_woken: Predicate = lambda: False) -> bool:
+        stream = self._stream
+
+        def has_unread() -> bool:
+            return stream.has_batch() or bool(self._unread) or is_woken()
+
+        has_news = await self._steps.until(lambda: stream.has_news() or has_unread(), deadline)
+        if stream.error is not None and not (has_unread() or stream.is_closed):
+            raise stream.error.with_traceback(None)
+        return has_news and not stream.is_closed
+
+    def _close(self) -> None:
+        self._steps.turning.streams.discard(self._stream)
+        self._driver.close_stream(self._stream)

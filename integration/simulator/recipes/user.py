@@ -1,0 +1,287 @@
+"""One process that uses recipes: a task for each recipe repeats a round, such as lock and release.
+
+No wait has a time limit, so a waiter that misses its event stays where it is. Mostly while a
+request is in flight, tasks are cancelled, and processes crash or are cut off from all nodes.
+"""
+
+import asyncio
+from collections import Counter
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from contextlib import suppress
+from itertools import count
+from typing import Any
+
+from metastore.client import ops
+from metastore.client.aio.leader import AsyncCampaign, Leadership
+from metastore.client.errors import (
+    LeaseLost,
+    MachineStopped,
+    MetastoreError,
+    OutcomeUnknown,
+    RequestRefused,
+    Unavailable,
+)
+from metastore.client.recipes.barrier import AsyncBarrier
+from metastore.client.recipes.counter import AsyncCounter
+from metastore.client.recipes.lock import AsyncLock, AsyncSemaphore
+from metastore.client.recipes.registry import AsyncRegistration, AsyncRegistry
+from metastore.client.recipes.work_queue import AsyncQueue
+from metastore.client.replicas.replica import AsyncReplica
+from metastore.client.results import TimeToLive, decode_only
+from metastore.simulator.clients.agent import Agent
+from metastore.simulator.cluster import SimulatedCluster
+from metastore.simulator.networks.client_network import ClientChannel
+from metastore.simulator.recipes.event_loop import SimulatedLoop
+from metastore.simulator.recipes.ledger import Attempt, Commands, Ledger
+from metastore.simulator.recipes.steps import SimulatedSteps
+from metastore.simulator.violation import Violation
+from metastore.transport.protocol.schema import Code
+
+PROCESSES = 3
+FIRST_MACHINE = 1000  # above those of all nodes
+TTL_S = 2
+ATTEMPTS_MAX = 3
+SAVE_COMMANDS = 4  # so that a short run saves states
+TROUBLE_SHARE = 0.07  # of the requests
+
+
+class Machine:
+    """The machine of one process, which a cut can hit alone."""
+
+    def __init__(self, cluster: SimulatedCluster, number: int) -> None:
+        self._cluster = cluster
+        self._number = number
+
+    def connect(self, client_name: str, endpoint: str) -> ClientChannel:
+        return self._cluster.networks.clients.connect(client_name, endpoint, self._number)
+
+    def cut_off(self, seconds: float) -> None:
+        self._cluster.links.partition([self._number], self._cluster.nodes)
+        self._cluster.simulation.after(seconds, self.reconnect, "client's cut ends")
+
+    def reconnect(self) -> None:
+        self._cluster.links.reconnect(self._number)
+
+
+class RecipeUser(Agent):
+    """`rounds` counts the completed rounds of each task, also those of crashed processes."""
+
+    def __init__(
+        self, cluster: SimulatedCluster, number: int, recipes: Sequence[str], ledger: Ledger
+    ) -> None:
+        self._machine = Machine(cluster, FIRST_MACHINE + number)
+        super().__init__(cluster.simulation, self._machine, cluster.endpoints, f"r{number}")
+        self._is_calm = False
+        self.rounds = Counter(dict.fromkeys(recipes, 0))
+        self._ledger = ledger
+        self._ids = count(number, PROCESSES)  # unique in the run
+        self._loop = SimulatedLoop(self.simulation)  # type: ignore[abstract]
+        self._tasks: list[asyncio.Task[None]] = []
+        self._cancellable: set[object] = set()
+
+    def start(self) -> None:
+        self._steps = steps = SimulatedSteps(self.turning, self.keeper, self._on_request)
+        delay_s = self.chance.choice((0, 2))
+        self._jobs = AsyncQueue(
+            steps, "queue", ttl_s=TTL_S, max_attempts=ATTEMPTS_MAX, retry_delay_s=delay_s
+        )
+        self._meeting = AsyncBarrier(steps, "barrier", PROCESSES, TTL_S)
+        self._workers = AsyncRegistry(steps, "registry")
+        self._mirror = self._workers.mirror()
+        self._copy = AsyncReplica(steps, "machine", Commands())
+        self._copy._follower.save_commands = SAVE_COMMANDS
+        self._registration: AsyncRegistration | None = None
+        names = [*self.rounds, *["producer"] * ("queue" in self.rounds)]
+        self._tasks = [self._loop.start(self._repeat(name)) for name in names]
+
+    def run(self, coroutine: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
+        return self._loop.start(coroutine)
+
+    async def stop(self) -> None:
+        """Cancels all rounds. The registration stays, so the shared lease lives on."""
+        tasks, self._tasks = self._tasks, []
+        for task in tasks:
+            task.cancel()
+        if tasks:
+            await asyncio.wait(tasks)
+        await self._mirror.close()
+        await self._copy.close()
+
+    async def end(self) -> None:
+        """Ends the process without releasing anything."""
+        self.close()
+        await self.stop()
+        if self._registration is not None:
+            await self._registration.close()
+
+    def calm(self) -> None:
+        """Ends crashes and cuts. Tasks are still cancelled, but only soon after a request."""
+        self._is_calm = True
+        self._machine.reconnect()
+
+    def _on_request(self) -> None:
+        task = asyncio.current_task()
+        if task in self._cancellable and self.chance.random() < TROUBLE_SHARE:
+            delay_s = self.chance.choice((0.0, 0.005, 0.3)) * self.chance.random()
+            self._loop.call_later(delay_s, self._harm, task)
+
+    def _harm(self, task: "asyncio.Task[None]") -> None:
+        drawn = self.chance.random()
+        if self._is_calm or drawn > 0.3:
+            task.cancel()
+        elif drawn > 0.1:
+            self._machine.cut_off(self.chance.uniform(0.0, 2 * TTL_S))
+        elif not self.driver.is_closed:
+            self.close()
+            self.run(self._begin_again())
+
+    async def _begin_again(self) -> None:
+        await self.end()
+        self._start_process()
+        self.start()
+
+    async def _repeat(self, name: str) -> None:
+        while True:
+            await self._pause(0.6)
+            task = self._loop.start(self._round(name))
+            self._cancellable.add(task)
+            try:
+                await asyncio.wait([task])
+            finally:
+                self._cancellable.discard(task)
+                if task.cancel():
+                    await asyncio.wait([task])
+
+    async def _round(self, name: str) -> None:
+        try:
+            await getattr(self, f"_{name}")()
+        except MetastoreError as error:
+            if isinstance(error, RequestRefused) and error.code == Code.RESOURCE_EXHAUSTED:
+                name = "queue" if name == "producer" else name  # a full store gets no new jobs
+            elif isinstance(error.__cause__, MachineStopped):
+                raise
+            elif self.driver.is_closed or isinstance(
+                error, Unavailable | OutcomeUnknown | LeaseLost
+            ):
+                return
+            else:
+                raise
+        if name in self.rounds:
+            self.rounds[name] += 1
+
+    async def _pause(self, longest_s: float) -> None:
+        await asyncio.sleep(self.chance.uniform(0.0, longest_s))
+
+    # The rounds
+
+    async def _lock(self) -> None:
+        async with AsyncLock(self._steps, "lock", ttl_s=TTL_S) as lock:
+            self._ledger.on_held("the lock", lock.fencing_token, lambda: lock.is_held)
+            await self._pause(0.5)
+
+    async def _semaphore(self) -> None:
+        async with AsyncSemaphore(self._steps, "semaphore", 2, ttl_s=TTL_S) as lock:
+            self._ledger.on_held("the semaphore", lock.fencing_token, lambda: lock.is_held, 2)
+            await self._pause(1.0)
+
+    async def _lead(self) -> None:
+        async def work(leadership: Leadership) -> None:
+            def leads() -> bool:  # the campaign can win again with another token
+                return one.is_leader and one.fencing_token == leadership.fencing_token
+
+            self._ledger.on_held("the election", leadership.fencing_token, leads)
+            await self._pause(0.5)
+
+        one = AsyncCampaign(self._steps, "election", work, ttl_s=TTL_S)
+        await one.lead()
+
+    async def _producer(self) -> None:
+        await self._pause(1.0)  # so that workers often wait
+        name = str(next(self._ids))
+        await self._jobs.put(name)
+        self._ledger.added_jobs.add(name)
+
+    async def _queue(self) -> None:
+        job = await self._jobs.take()
+        if job is None:
+            raise Violation("`take` without a time limit has returned no job")
+        attempt = Attempt(job.fencing_token, job.attempts)
+        self._ledger.attempts[job.text].append(attempt)
+        async with job:
+            self._ledger.on_held(f"the job {job.text}", job.fencing_token, lambda: job.is_held)
+            await self._pause(0.5)
+            attempt.ending = self.chance.choice(("done", "done", "done", "fail", "give_back"))
+            await getattr(job, attempt.ending)()
+            attempt.is_confirmed = True
+
+    async def _counter(self) -> None:
+        ledger = self._ledger
+        ledger.adds_count += 1
+        highest = max(ledger.numbers, default=0)
+        ledger.on_number(await AsyncCounter(self._steps, "counter").add(), highest)
+
+    async def _barrier(self) -> None:
+        await self._meeting.wait()
+
+    async def _register(self) -> AsyncRegistration:
+        if self._registration is None:
+            self._registration = await self._workers.register(self.name, ttl_s=TTL_S)
+        return self._registration
+
+    async def _registry(self) -> None:
+        """Waits until the mirror shows a new value of this worker."""
+        registration, value = await self._register(), str(next(self._ids))
+        await self._mirror.update()
+        changes = self._mirror.changes()
+        await registration.set_value(value)
+        async for event in changes:
+            if event.item.text == value:
+                break
+        await changes.aclose()
+
+    async def _replica(self) -> None:
+        ledger = self._ledger
+        if self.chance.random() < 0.6:
+            command = next(self._ids)
+            ledger.places[command] = await self._copy.apply(command)
+        acknowledged = dict(ledger.places)
+        ledger.on_state(await self._copy.read(lambda one: list(one.applied)), acknowledged)
+
+    # The end
+
+    async def wait_until_tidy(self, strays: set[bytes]) -> None:
+        """Stops, and waits until the registration is the only key of the shared lease. `strays`
+        contains the other keys meanwhile."""
+        key = (await self._persist(self._register)).key
+        await self.stop()
+
+        async def is_tidy() -> bool:
+            listing = ops.lease_time_to_live(self.keeper.shared_lease(TTL_S).id, keys=True)
+            keys = set(decode_only(await self._steps.perform([listing]), TimeToLive).keys) - {key}
+            strays.update(keys)
+            return not keys
+
+        while not await self._persist(is_tidy):
+            await asyncio.sleep(0.5)
+
+    async def check_stored(self) -> None:
+        """Compares the ledger with the store, after all processes have stopped."""
+
+        async def check() -> None:
+            # One read, because a job can become a dead job at any time.
+            found = await self._steps.range(b"queue/", b"queue0")
+            jobs = [one.text for one in found.items if one.key.split(b"/")[1] in (b"jobs", b"dead")]
+            self._ledger.check_jobs(jobs, ATTEMPTS_MAX)
+            if "replica" in self.rounds:
+                async with AsyncReplica(self._steps, "machine", Commands()) as new:
+                    new._follower.save_commands = SAVE_COMMANDS
+                    applied = await new.read(lambda one: one.applied)
+                self._ledger.on_state(applied, self._ledger.places)
+
+        await self._persist(check)
+
+    async def _persist(self, attempt: Callable[[], Awaitable[Any]]) -> Any:
+        while True:
+            with suppress(Unavailable, OutcomeUnknown, LeaseLost):
+                return await attempt()
+            await asyncio.sleep(0.5)

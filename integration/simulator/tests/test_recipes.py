@@ -1,0 +1,59 @@
+"""Seeded runs with the real recipes. The sabotage catalog shows that their checks can fail."""
+
+import re
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from metastore.client.recipes.job import BaseJob
+from metastore.client.recipes.lock_queue import QueueView
+from metastore.client.replicas.follower import Follower
+from metastore.simulator.options import RECIPES, Options
+from metastore.simulator.run import Run
+from metastore.simulator.tracing import Trace
+
+CALM = Options(fault_s=2.0, clients=0, watchers=0)
+
+
+def violations(options: Options, seeds: int) -> str:
+    return "".join(Run(seed, options=options).play().violation for seed in range(1, seeds + 1))
+
+
+def test_every_waiter_proceeds_while_a_node_is_cut_off_from_its_peers() -> None:
+    options = replace(CALM, recipes=("lock", "queue", "barrier", "registry", "replica"))
+    assert not violations(options, 3)
+
+
+def test_cancelled_workers_leave_no_claim_under_their_shared_lease() -> None:
+    assert not violations(replace(CALM, size=1, fault_s=10.0, recipes=("queue",)), 3)
+
+
+def test_the_same_seed_repeats_every_step_of_the_recipes() -> None:
+    options = replace(CALM, kinds=("kill", "isolated leader"), recipes=RECIPES)
+    traces: list[list[str]] = [[], []]
+    for lines in traces:
+        outcome = Run(1, options=options, trace=Trace(lines.append)).play()
+        assert not outcome.violation
+        lines.append(outcome.summary)
+    assert traces[0] == traces[1]
+
+
+async def _drop(job: BaseJob, entry: Any, *_: object) -> None:
+    await job._finish(entry, job._removal())
+
+
+@pytest.mark.parametrize(
+    ("recipe", "defect", "expected"),
+    [
+        ("lock", (QueueView, "before", lambda *_: ()), "holders .* at once"),
+        ("queue", (BaseJob, "_fail", _drop), "is lost"),
+        ("replica", (Follower, "_restore", lambda *_: None), "differ|not at place|twice"),
+    ],
+)
+def test_a_broken_recipe_is_detected(
+    monkeypatch: pytest.MonkeyPatch, recipe: str, defect: tuple[type, str, object], expected: str
+) -> None:
+    monkeypatch.setattr(*defect)
+    options = replace(CALM, size=1, fault_s=6.0, recipes=(recipe,))
+    assert re.search(expected, violations(options, 1))
