@@ -166,8 +166,11 @@ class Keeper(ForkAware):
                 lease.lose(ENDED)
             if not lease.lost_reason:
                 raise_if_refused(results[0])
-                return results
-        raise LeaseLost(entry.lease.id, entry.lease.lost_reason)
+                # Since a late reply, the lease may have expired with the key, and another request
+                # may have had it granted again.
+                if not granting or self.now() < sent_at + lease.ttl_s:
+                    return results
+        raise LeaseLost(entry.lease.id, entry.lease.lost_reason or "its grant came too late")
 
     # One coroutine for each lease
 

@@ -173,6 +173,17 @@ LINE: tuple[Fault, ...] = (
         caught_by=KEEPER + "test_a_shared_lease_without_entries_is_dropped_after_one_ttl",
     ),
     Fault(
+        name="a late reply is trusted under a lease that was granted again",
+        file="client/leases/keeper.py",
+        before="if not granting or self.now() < sent_at + lease.ttl_s:",
+        after="if True:",
+        breaks="A lock is held without its key, so another client gets it, too (F5).",
+        caught_by=(
+            "integration/simulator/tests/scenarios/test_shared_leases.py::"
+            "test_a_lock_is_not_held_under_a_lease_that_has_expired_and_was_granted_again"
+        ),
+    ),
+    Fault(
         name="the keeper leaves stray keys",
         file="client/leases/keeper.py",
         before="for key in sorted(strays)",

@@ -1,0 +1,63 @@
+"""Races between the recipes and the keeper of their shared lease, each at its exact moment."""
+
+import asyncio
+from collections.abc import Coroutine
+from typing import Any
+
+import pytest
+
+from metastore.client.recipes.lock import AsyncLock
+from metastore.simulator.clients.agent import Agent
+from metastore.simulator.cluster import SimulatedCluster
+from metastore.simulator.networks.peer_network import OUTSIDE
+from metastore.simulator.recipes.event_loop import SimulatedLoop
+from metastore.simulator.recipes.steps import SimulatedSteps
+from metastore.simulator.simulation import Simulation
+
+TTL_S = 3
+
+
+class Program:
+    """One client of a cluster with one node."""
+
+    def __init__(self) -> None:
+        self.cluster = cluster = SimulatedCluster(Simulation(1), size=1)
+        cluster.start()
+        cluster.settle()
+        self.agent = Agent(cluster.simulation, cluster.networks.clients, cluster.endpoints, "a")
+        self.steps: Any = SimulatedSteps(self.agent.turning, self.agent.keeper, lambda: None)
+
+    def run(self, coroutine: Coroutine[Any, Any, None]) -> None:
+        task = SimulatedLoop(self.cluster.simulation).start(coroutine)
+        assert self.cluster.simulation.run_until(task.done, 60.0)
+        self.agent.close()
+        task.result()
+
+
+@pytest.fixture
+def program() -> Program:
+    return Program()
+
+
+def test_a_lock_is_not_held_under_a_lease_that_has_expired_and_was_granted_again(
+    program: Program,
+) -> None:
+    steps, perform, links = program.steps, program.steps.perform, program.cluster.links
+    other = AsyncLock(steps, "other", ttl_s=TTL_S)
+
+    async def perform_with_a_late_reply(*arguments: Any, **options: Any) -> Any:
+        results = await perform(*arguments, **options)
+        links.partition([OUTSIDE], [1])
+        await asyncio.sleep(2 * TTL_S)
+        links.heal()
+        await other.acquire()
+        return results
+
+    async def main() -> None:
+        calls = iter([perform_with_a_late_reply])
+        steps.perform = lambda *arguments, **options: next(calls, perform)(*arguments, **options)
+        async with AsyncLock(steps, "lock", ttl_s=TTL_S) as lock:
+            await other.release()
+            assert (await steps.range(lock.key, b"")).items
+
+    program.run(main())
