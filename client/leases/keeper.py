@@ -11,6 +11,7 @@ import logging
 import re
 import threading
 import weakref
+from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -52,6 +53,7 @@ RETRY_S = 0.1  # after a failed keep-alive, until the next one
 RELEASE_S = 1.0  # the longest time that `close` waits for the cluster
 CLOSING_LOOK_S = 0.01  # between two looks of `close` at work that must stop
 LEASES_PER_WRITE = 3  # that are tried in turn if each is lost before the reply arrives
+GIVEN_UP_MAX = 64  # older keys are left to the sweep, or to the end of their lease
 
 Perform: TypeAlias = Callable[[Sequence[Operation]], Awaitable[list[BatchResult]]]
 
@@ -77,6 +79,8 @@ class Keeper(ForkAware):
         self._background = Background(self._driver, self.environment)
         self._shared: dict[int, LeaseState] = {}  # by the requested time to live
         self._leases: dict[LeaseState, Work] = {}
+        # Keys of contenders that have stopped waiting, and that may still be in their queue.
+        self.given_up: deque[bytes] = deque(maxlen=GIVEN_UP_MAX)
         self._closed: Signal | None = None
         self.is_closing = False
         # Entries of `lead`, whose work stops if it is asked to.

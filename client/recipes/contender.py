@@ -90,11 +90,18 @@ class Contender(Holder):
         deadline = math.inf if limit_s is None else self._steps.now() + limit_s
 
         async def acquire(entry: Entry) -> bool:
-            if await self._wait(entry, await self._enter(entry, value, deadline), deadline):
-                return True
-            with suppress(OperationalError):  # the keeper then deletes the key
-                await self._end(entry, ops.delete(entry.key))
-            return False
+            is_settled = False
+            try:
+                view = await self._enter(entry, value, deadline)
+                is_settled = has_won = await self._wait(entry, view, deadline)
+                if not has_won:
+                    with suppress(OperationalError):  # the keeper then deletes the key
+                        await self._end(entry, ops.delete(entry.key))
+                        is_settled = True
+                return has_won
+            finally:
+                if entry.key and not is_settled:
+                    self._keeper.given_up.append(entry.key)
 
         given = self._lease
         lease = self._keeper.shared_lease(self._ttl_s) if given is None else given._state
@@ -106,15 +113,26 @@ class Contender(Holder):
             queue.start, queue.end, limit=FIRST_READ_KEYS, keys_only=True, no_count=True
         )
 
+        # A barrier would count the keys of earlier attempts, and a lock would wait for them.
+        given_up = self._keeper.given_up
+        earlier = [key for key in given_up.copy() if key.startswith(queue.prefix)]
+
         def make() -> list[schema.Operation]:
             lease = entry.lease
+            if entry.key:
+                given_up.append(entry.key)
+                earlier.append(entry.key)
             entry.key = b"%s-%x" % (queue.key_of(lease.id), next(lease.numbers))
             entry.ending = schema.delete_range(entry.key)
-            return [from_reserve(schema.put(entry.key, value, lease=lease.id)), reading]
+            writing = from_reserve(schema.put(entry.key, value, lease=lease.id))
+            return [writing, *map(schema.delete_range, earlier), reading]
 
         limit_s = min(self._keeper.timeout_s, max(REQUEST_S_MIN, deadline - self._steps.now()))
         perform = partial(self._steps.perform, timeout_s=limit_s)
-        written, read = await self._keeper.write(entry, make, perform)
+        written, *_, read = await self._keeper.write(entry, make, perform)
+        for key in earlier:
+            with suppress(ValueError):  # another thread has deleted it, too
+                given_up.remove(key)
         entry.confirm(entry.key, decode_only([written], PutResult).revision)
         found = decode_only([read], RangeResult)
         return await queue.read() if found.more else queue.view_of(found.revision, found.items)

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from metastore.client.recipes.barrier import AsyncBarrier
 from metastore.client.recipes.lock import AsyncLock
 from metastore.simulator.clients.agent import Agent
 from metastore.simulator.cluster import SimulatedCluster
@@ -59,5 +60,17 @@ def test_a_lock_is_not_held_under_a_lease_that_has_expired_and_was_granted_again
         async with AsyncLock(steps, "lock", ttl_s=TTL_S) as lock:
             await other.release()
             assert (await steps.range(lock.key, b"")).items
+
+    program.run(main())
+
+
+def test_a_barrier_does_not_count_a_party_twice_that_was_cancelled_and_waits_again(
+    program: Program,
+) -> None:
+    async def main() -> None:
+        for _ in range(2):
+            with pytest.raises(TimeoutError):
+                async with asyncio.timeout(0.5):
+                    await AsyncBarrier(program.steps, "start", 2).wait()
 
     program.run(main())
