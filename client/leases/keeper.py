@@ -242,7 +242,8 @@ class Keeper(ForkAware):
             return
         if listed.ttl_s < 0:
             lease.lose(ENDED)
-        elif deletions := _compare(lease, listed):
+        # The key of an ending that has been added meanwhile is no stray: the ending needs it.
+        elif (deletions := _compare(lease, listed)) and not lease.endings:
             await self._background.perform([[deletion] for deletion in deletions], deadline)
 
     async def _send_endings(self, lease: LeaseState, deadline: float) -> None:

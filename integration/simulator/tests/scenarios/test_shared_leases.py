@@ -2,18 +2,22 @@
 
 import asyncio
 from collections.abc import Coroutine
+from contextlib import suppress
 from typing import Any
 
 import pytest
 
+from metastore.client.errors import Unavailable
 from metastore.client.recipes.barrier import AsyncBarrier
 from metastore.client.recipes.lock import AsyncLock
+from metastore.client.recipes.work_queue import AsyncQueue
 from metastore.simulator.clients.agent import Agent
 from metastore.simulator.cluster import SimulatedCluster
 from metastore.simulator.networks.peer_network import OUTSIDE
 from metastore.simulator.recipes.event_loop import SimulatedLoop
 from metastore.simulator.recipes.steps import SimulatedSteps
 from metastore.simulator.simulation import Simulation
+from metastore.transport.protocol.schema import Op
 
 TTL_S = 3
 
@@ -72,5 +76,34 @@ def test_a_barrier_does_not_count_a_party_twice_that_was_cancelled_and_waits_aga
             with pytest.raises(TimeoutError):
                 async with asyncio.timeout(0.5):
                     await AsyncBarrier(program.steps, "start", 2).wait()
+
+    program.run(main())
+
+
+def test_a_job_is_done_if_its_request_fails_while_the_keeper_lists_the_keys(
+    program: Program,
+) -> None:
+    steps, perform = program.steps, program.steps.keeper.perform
+
+    async def fail(*_: object) -> None:
+        raise Unavailable("no node")
+
+    async def main() -> None:
+        queue = AsyncQueue(steps, "queue", ttl_s=TTL_S)
+        await queue.put("job")
+        job = await queue.take()
+        assert job is not None
+
+        async def perform_for_the_keeper(operations: Any, deadline: float) -> Any:
+            if operations[0][0] == Op.LEASE_TIME_TO_LIVE and job.is_held:
+                steps.perform = fail
+                with suppress(Unavailable):
+                    await job.done()
+                del steps.perform
+            return await perform(operations, deadline)
+
+        steps.keeper.perform = perform_for_the_keeper
+        await asyncio.sleep(TTL_S)
+        assert await queue.count() == 0
 
     program.run(main())
