@@ -84,7 +84,11 @@ class BaseRegistration(Holder):
         value, entry.revision, entry.lost_reason = self._value, 0, ""
         try:
             self._is_replaced = not await self._announce(self._keeper.perform, former_lease, entry)
-            if not self._is_replaced and value != self._value:  # `set_value` has run meanwhile
+            while not self._is_replaced:
+                self._is_returning = False  # from here on, `set_value` writes its value itself
+                if value == self._value:
+                    break
+                value, self._is_returning = self._value, True
                 await self._announce(self._keeper.perform, entry.lease.id, entry)
         except MetastoreError:
             entry.revision = 0

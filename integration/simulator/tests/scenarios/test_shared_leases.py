@@ -10,6 +10,7 @@ import pytest
 from metastore.client.errors import Unavailable
 from metastore.client.recipes.barrier import AsyncBarrier
 from metastore.client.recipes.lock import AsyncLock
+from metastore.client.recipes.registry import AsyncRegistry
 from metastore.client.recipes.work_queue import AsyncQueue
 from metastore.simulator.clients.agent import Agent
 from metastore.simulator.cluster import SimulatedCluster
@@ -17,7 +18,7 @@ from metastore.simulator.networks.peer_network import OUTSIDE
 from metastore.simulator.recipes.event_loop import SimulatedLoop
 from metastore.simulator.recipes.steps import SimulatedSteps
 from metastore.simulator.simulation import Simulation
-from metastore.transport.protocol.schema import Op
+from metastore.transport.protocol.schema import Op, delete_range
 
 TTL_S = 3
 
@@ -105,5 +106,27 @@ def test_a_job_is_done_if_its_request_fails_while_the_keeper_lists_the_keys(
         steps.keeper.perform = perform_for_the_keeper
         await asyncio.sleep(TTL_S)
         assert await queue.count() == 0
+
+    program.run(main())
+
+
+def test_a_worker_returns_with_the_last_of_the_values_that_it_has_set_meanwhile(
+    program: Program,
+) -> None:
+    steps, perform, values = program.steps, program.steps.keeper.perform, ["3", "2", "1"]
+
+    async def main() -> None:
+        registry = AsyncRegistry(steps, "registry")
+
+        async def perform_for_the_keeper(operations: Any, *deadline: float) -> Any:
+            if operations[0][0] == Op.TXN and values:  # each announcement
+                await worker.set_value(values.pop())
+            return await perform(operations, *deadline)
+
+        async with registry.register("worker", "0", ttl_s=TTL_S) as worker:
+            steps.keeper.perform = perform_for_the_keeper
+            await steps.perform([delete_range(worker.key)])
+            await asyncio.sleep(TTL_S)
+            assert (await registry.workers())["worker"].text == "3"
 
     program.run(main())
