@@ -181,7 +181,7 @@ def test_closing_the_client_ends_its_leases(nodes: SingleNodes) -> None:
     lease = client.lease(30)
     client.close()
     nodes.simulation.run_for(31)
-    with pytest.raises(LeaseLost, match="the client is closed"):
+    with pytest.raises(LeaseLost, match="the client was closed"):
         lease.check()
     assert not nodes.simulation.step()
 
