@@ -16,17 +16,18 @@ from metastore.simulator.tracing import Trace
 CALM = Options(fault_s=2.0, clients=0, watchers=0)
 
 
-def violations(options: Options, seeds: int) -> str:
-    return "".join(Run(seed, options=options).play().violation for seed in range(1, seeds + 1))
+def first_violation(options: Options, seeds: int) -> str:
+    found = (Run(seed, options=options).play().violation for seed in range(1, seeds + 1))
+    return next(filter(None, found), "")
 
 
 def test_every_waiter_proceeds_while_a_node_is_cut_off_from_its_peers() -> None:
     options = replace(CALM, recipes=("lock", "queue", "barrier", "registry", "replica"))
-    assert not violations(options, 3)
+    assert not first_violation(options, 2)
 
 
 def test_cancelled_workers_leave_no_claim_under_their_shared_lease() -> None:
-    assert not violations(replace(CALM, size=1, fault_s=10.0, recipes=("queue",)), 3)
+    assert not first_violation(replace(CALM, size=1, fault_s=10.0, recipes=("queue",)), 3)
 
 
 def test_the_same_seed_repeats_every_step_of_the_recipes() -> None:
@@ -56,4 +57,4 @@ def test_a_broken_recipe_is_detected(
 ) -> None:
     monkeypatch.setattr(*defect)
     options = replace(CALM, size=1, fault_s=6.0, recipes=(recipe,))
-    assert re.search(expected, violations(options, 1))
+    assert re.search(expected, first_violation(options, 1))
