@@ -4,6 +4,7 @@ Uses run.py. The report of a failing seed contains the command that replays it.
 """
 
 import gc
+import logging
 import multiprocessing
 import os
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -85,6 +86,7 @@ def _begin_worker() -> None:
 
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     os.nice(1)
+    logging.getLogger("metastore.client").setLevel(logging.ERROR)  # faults cause many warnings
     gc.disable()
 
 
