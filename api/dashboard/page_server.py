@@ -4,7 +4,6 @@ The page sends all requests for data with POST. A browser adds the origin of the
 requests, and web/browsers.py checks it.
 """
 
-import json
 from collections.abc import Awaitable, Callable
 from typing import Any
 
@@ -17,6 +16,7 @@ from metastore.api.node_client import NodeClient
 from metastore.api.web.answers import NOT_FOUND, WRONG_METHOD, answer, plain, refusal
 from metastore.api.web.browsers import BrowserRules
 from metastore.api.web.call_headers import caller_of
+from metastore.api.web.incoming import read_json
 from metastore.transport.protocol.auth_ops import AuthAction, auth
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.member_ops import MOVE_LEADER
@@ -24,6 +24,7 @@ from metastore.transport.protocol.schema import Op
 
 PATH = "/dashboard"
 TRANSFER_S = 15.0
+BODY_BYTES_MAX = 4096
 NO_NODE = 'metastore: the body must be {"node_id": "ID"}'
 
 Reply = Callable[[Caller, Any], Awaitable[dict[str, Any]]]
@@ -55,10 +56,8 @@ class PageServer:
             file = self._files.response(name, request, self._rules.gateways)
             return file or plain(NOT_FOUND + "\n", 404)
         try:
-            body = json.loads(await request.read() or b"{}")
+            body = await read_json(request, _check_size)
             return answer(await reply(caller_of(request), body))
-        except ValueError:
-            return refusal(ApiError(Status.INVALID_ARGUMENT, "metastore: the body is not JSON"))
         except ApiError as error:
             return refusal(error)
 
@@ -74,6 +73,8 @@ class PageServer:
         """Transfers the leadership to the node `node_id`. Only administrators may do this."""
         node_id = body.get("node_id") if isinstance(body, dict) else None
         if not isinstance(node_id, str) or not (node_id.isascii() and node_id.isdigit()):
+            raise ApiError(Status.INVALID_ARGUMENT, NO_NODE)
+        if int(node_id) >= 1 << 64:
             raise ApiError(Status.INVALID_ARGUMENT, NO_NODE)
         await self._check_admin(caller)
         move = (MOVE_LEADER, int(node_id))
@@ -102,3 +103,10 @@ class PageServer:
     async def _check_admin(self, caller: Caller) -> None:
         """Raises ApiError if the caller is no administrator. Only administrators may list users."""
         await self._link.ask(caller, auth(AuthAction.USER_LIST))
+
+
+def _check_size(size: int) -> None:
+    if size > BODY_BYTES_MAX:
+        raise ApiError(
+            Status.INVALID_ARGUMENT, f"metastore: the body exceeds {BODY_BYTES_MAX} bytes"
+        )

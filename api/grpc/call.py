@@ -18,6 +18,7 @@ from metastore.api.metrics import Metrics
 FAILED = "etcdserver: the gateway failed to answer; its log says why"
 NO_MESSAGE = "EOF"  # the text of etcd for a call that ends before its only message
 TOO_LATE = "context deadline exceeded"
+UNFINISHED = "metastore: the request did not arrive completely in time; send it again"
 
 _log = logging.getLogger("metastore.api.grpc")
 
@@ -95,6 +96,10 @@ class Call:
 
     def receive(self, data: bytes, is_complete: bool) -> None:
         """Takes the next bytes of the request."""
+        raise NotImplementedError
+
+    def lacks_request(self) -> bool:
+        """Returns whether the call takes a single request, which has not arrived completely."""
         raise NotImplementedError
 
     def on_flushed(self) -> None:

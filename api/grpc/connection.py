@@ -8,9 +8,9 @@ import logging
 import time
 from typing import Any
 
-from metastore.api.calls import ApiError
+from metastore.api.calls import ApiError, Status
 from metastore.api.grpc import heads, limits
-from metastore.api.grpc.call import Call
+from metastore.api.grpc.call import UNFINISHED, Call
 from metastore.api.grpc.heads import Head, Methods, Refusal
 from metastore.api.grpc.running import Running
 from metastore.api.grpc.stream_call import StreamCall
@@ -41,6 +41,7 @@ class GrpcConnection(asyncio.Protocol):
         self._calls: dict[int, Call] = {}
         self._transport: Any = None
         self._loop = asyncio.get_running_loop()
+        self._check: asyncio.TimerHandle | None = None
         self._will_write = False
         self._unwritten_bytes = 0  # of messages
         self._is_shutting_down = False
@@ -69,6 +70,8 @@ class GrpcConnection(asyncio.Protocol):
                     self._calls[event.stream_id].on_abandoned()
             else:
                 self._fail(event)
+        if self._check is None:
+            self._check = self._loop.call_later(limits.UNFINISHED_S, self._end_unfinished, set())
         if self._http.has_output or self._is_shutting_down:
             self._write_soon()
 
@@ -91,6 +94,8 @@ class GrpcConnection(asyncio.Protocol):
     def connection_lost(self, error: Exception | None) -> None:
         self._abandon_calls()
         self._writable.set()
+        if self._check is not None:
+            self._check.cancel()
         if not self.closed.done():
             self.closed.set_result(None)
 
@@ -124,6 +129,18 @@ class GrpcConnection(asyncio.Protocol):
     def _abandon_calls(self) -> None:
         for call in tuple(self._calls.values()):
             call.on_abandoned()
+
+    def _end_unfinished(self, before: set[int]) -> None:
+        """Ends the calls that also lacked their request at the check `before`. One timer for the
+        connection costs less than one for each call."""
+        self._check = None
+        if not self._http.has_begun:
+            self.abort()
+        lacking = {stream_id for stream_id, call in self._calls.items() if call.lacks_request()}
+        for stream_id in lacking & before:
+            self._calls[stream_id].fail(ApiError(Status.DEADLINE_EXCEEDED, UNFINISHED))
+        if lacking - before:
+            self._check = self._loop.call_later(limits.UNFINISHED_S, self._end_unfinished, lacking)
 
     def shut_down(self) -> None:
         """Refuses new calls, and closes the connection when the running calls have ended."""

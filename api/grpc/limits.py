@@ -9,4 +9,7 @@ CALLS_MAX = 65_536  # open at a time on all connections
 # small ones (REQUEST_BYTES_FREE).
 REQUEST_BYTES_MAX = 256 << 20
 REQUEST_BYTES_FREE = 4096
+# Between two checks for unfinished input. A connection must begin HTTP/2 before the first check. A
+# call with one request must not lack it at two checks. Idle connections and streams have no limit.
+UNFINISHED_S = 30.0
 FLUSH_S = 10.0  # for a client to read the last bytes; then the server aborts the connection

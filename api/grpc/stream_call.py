@@ -56,6 +56,9 @@ class StreamCall(Call):
         except ApiError as fault:
             self.fail(fault)
 
+    def lacks_request(self) -> bool:
+        return self._task is None
+
     def on_flushed(self) -> None:
         if self._flushed is not None and not self._flushed.done():
             self._flushed.set_result(None)

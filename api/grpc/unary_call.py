@@ -32,6 +32,9 @@ class UnaryCall(Call):
         except Exception as error:
             self._on_exception(error)
 
+    def lacks_request(self) -> bool:
+        return not self._has_request
+
     def _read_part(self, data: bytes) -> bytes | None:
         """Adds bytes and returns the message if it is complete. Raises ApiError."""
         reader = self._reader

@@ -76,6 +76,7 @@ class ServerConnection(Generic[T]):
         self._events: list[Event[T]] = []
         self._unread = b""
         self._has_preface = False
+        self._has_settings = False
         self._is_over = False
         self._streams: dict[int, Stream] = {}
         self._last_id = 0  # of the newest stream of the client
@@ -102,6 +103,11 @@ class ServerConnection(Generic[T]):
     def streams_count(self) -> int:
         """The number of requests without a complete response."""
         return len(self._streams)
+
+    @property
+    def has_begun(self) -> bool:
+        """Whether the client has sent its settings or a request."""
+        return self._has_settings or self._last_id > 0
 
     @property
     def has_output(self) -> bool:
@@ -316,6 +322,7 @@ class ServerConnection(Generic[T]):
                 self._on_control(RESET_COST)
 
     def _on_settings(self, flags: int, stream_id: int, payload: bytes) -> None:
+        self._has_settings = True
         if stream_id:
             raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "settings of a stream")
         if len(payload) % _SETTING.size or (flags & _ACK and payload):

@@ -4,7 +4,8 @@ import resource
 
 CONNECTIONS_MAX = 10_000
 BACKLOG = 1024  # connections that wait to be accepted
-# In both protocols, the client sends first. The TLS handshake has the same time in addition.
+# For the headers of the first HTTP/1.1 request, or the preface of HTTP/2. The TLS handshake has the
+# same time in addition.
 FIRST_BYTES_S = 20.0
 CLOSE_S = 1.0  # for the connections to end
 LEFT_LOOK_S = 2.0  # between two checks whether a client has left while its connection is not read

@@ -46,6 +46,7 @@ class Listener:
         self._tls = None if tls is None else Tls(tls)
         self._servers: list[asyncio.Server] = []
         self._connections: set[Connection] = set()
+        self._by_host: dict[str, dict[Connection, None]] = {}  # the oldest connection first
         self._tasks: set[asyncio.Task[None]] = set()
 
     @property
@@ -101,8 +102,34 @@ class Listener:
 
     # Called by Connection
 
+    def admit(self, connection: Connection) -> bool:
+        """Counts a new connection, or returns False if it must be closed.
+
+        At the limit, the host with the most connections loses its newest one. So one host cannot
+        lock out the others with idle connections."""
+        if len(self._connections) >= self.connections_max:
+            self.refused_count += 1
+            if self.refused_count & (self.refused_count - 1) == 0:  # the 1st, 2nd, 4th, 8th ...
+                _log.warning(
+                    "a connection was refused: there are as many as may be",
+                    extra={"connections_max": self.connections_max, "refused": self.refused_count},
+                )
+            busiest = max(self._by_host.values(), key=len)
+            if len(busiest) <= len(self._by_host.get(connection.host, ())) + 1:
+                return False
+            newest = next(reversed(busiest))
+            self.ended(newest)
+            newest.abort()
+        self._connections.add(connection)
+        self._by_host.setdefault(connection.host, {})[connection] = None
+        return True
+
     def ended(self, connection: Connection) -> None:
-        self._connections.discard(connection)
+        if connection in self._connections:
+            self._connections.remove(connection)
+            del self._by_host[connection.host][connection]
+            if not self._by_host[connection.host]:
+                del self._by_host[connection.host]
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> None:
         task = asyncio.ensure_future(work)
@@ -125,20 +152,7 @@ class Listener:
                 raise ValueError(f"{url}: https needs the files of TLS")
             tls = self._tls
         host = None if parts.hostname == "*" else parts.hostname
-        return await _listen(lambda: self._accepted(tls), host, parts.port or 0)
-
-    def _accepted(self, tls: Tls | None) -> asyncio.Protocol:
-        if len(self._connections) >= self.connections_max:
-            self.refused_count += 1
-            if self.refused_count & (self.refused_count - 1) == 0:  # the 1st, 2nd, 4th, 8th ...
-                _log.warning(
-                    "a connection was refused: there are as many as may be",
-                    extra={"connections_max": self.connections_max, "refused": self.refused_count},
-                )
-            return _Refused()
-        connection = Connection(self, tls)
-        self._connections.add(connection)
-        return connection
+        return await _listen(partial(Connection, self, tls), host, parts.port or 0)
 
 
 async def _listen(
@@ -156,8 +170,3 @@ async def _listen(
         if error.errno != errno.EADDRNOTAVAIL and not isinstance(error, socket.gaierror):
             raise
     return await serve(family=other)
-
-
-class _Refused(asyncio.Protocol):
-    def connection_made(self, transport: Any) -> None:
-        transport.abort()

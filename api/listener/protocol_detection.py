@@ -36,6 +36,8 @@ class Owner(Protocol):
 
     def make_grpc_protocol(self, peer: Peer, on_lost: Callable[[], None]) -> asyncio.Protocol: ...
 
+    def admit(self, connection: "Connection") -> bool: ...
+
     def ended(self, connection: "Connection") -> None: ...
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> None: ...
@@ -52,9 +54,14 @@ class Connection(asyncio.Protocol):
         self._deadline: asyncio.TimerHandle | None = None
         self._transport: Any = None
         self._is_secured = tls is None
+        self.host = ""  # the IP address of the client
 
     def connection_made(self, transport: Any) -> None:
         self._transport = transport
+        self.host = (transport.get_extra_info("peername") or ("",))[0]
+        if not self._owner.admit(self):
+            transport.abort()
+            return
         _tune(transport.get_extra_info("socket"))
         if self._tls is None:
             self._start_deadline()
@@ -69,9 +76,12 @@ class Connection(asyncio.Protocol):
                 self._detect_protocol(self._data)
 
     def connection_lost(self, error: Exception | None) -> None:
+        self.end_deadline()
+        self._owner.ended(self)
+
+    def end_deadline(self) -> None:
         if self._deadline is not None:
             self._deadline.cancel()
-        self._owner.ended(self)
 
     def has_vanished(self) -> bool:
         """Returns whether the client has acknowledged no data for too long. TCP keepalive does not
@@ -117,9 +127,8 @@ class Connection(asyncio.Protocol):
         if len(data) < len(PREFACE_ENOUGH) and PREFACE.startswith(data):
             return
         self._data = None
-        if self._deadline is not None:
-            self._deadline.cancel()
         if data.startswith(PREFACE_ENOUGH):
+            self.end_deadline()  # the gRPC server has its own
             on_lost = partial(self._owner.ended, self)
             self._serve(self._owner.make_grpc_protocol(self._peer(), on_lost), data)
         elif data[:1] in _METHOD_STARTS:
@@ -149,12 +158,18 @@ class _HttpSide(asyncio.Protocol):
         self._connection = connection
         self._transport: Any = None
         self._timer: asyncio.TimerHandle | None = None
+        self._last_bytes: bytes | None = b""  # None after the headers of the first request
 
     def connection_made(self, transport: Any) -> None:
         self._transport = transport
         self._inner.connection_made(transport)
 
     def data_received(self, data: bytes) -> None:
+        if self._last_bytes is not None:
+            seen = self._last_bytes + data
+            self._last_bytes = None if b"\r\n\r\n" in seen else seen[-3:]
+            if self._last_bytes is None:
+                self._connection.end_deadline()
         self._inner.data_received(data)
         if self._timer is None and not self._transport.is_reading():
             self._check_later()

@@ -3,6 +3,7 @@
 Used by calls.py.
 """
 
+import asyncio
 import codecs
 import logging
 from collections.abc import AsyncIterator, Callable
@@ -12,8 +13,10 @@ from aiohttp import web
 from aiohttp.web_protocol import RequestPayloadError
 
 from metastore.api.calls import ApiError, Method, Status
+from metastore.api.grpc.call import UNFINISHED
 from metastore.api.grpc.limits import MESSAGE_BYTES_MAX
 from metastore.api.metrics import Metrics
+from metastore.api.web import limits
 from metastore.api.web.json_messages import to_message
 from metastore.api.web.json_text import JsonStream, Malformed, first_value, text_of
 from metastore.api.web.limits import BODY_BYTES_MAX
@@ -41,24 +44,14 @@ class Incoming:
         this is too much."""
         self._method = method
         self._hold = hold
-        self._content = request.content
-        self._length = request.content_length or 0
+        self._request = request
         self._metrics = metrics
 
     async def message(self) -> Any:
         """Returns the only message of the body. Raises RequestRefused."""
-        if self._length > BODY_BYTES_MAX:
-            raise _too_large(self._length)
-        pieces, size = [], 0
         try:
-            async for piece in self._content.iter_any():
-                size += len(piece)
-                if size > BODY_BYTES_MAX:
-                    raise _too_large(size)
-                self._hold(size)
-                pieces.append(piece)
-            return self._decoded(first_value(text_of(b"".join(pieces))))
-        except (Malformed, RequestPayloadError) as error:
+            return self._decoded(await read_json(self._request, self._hold))
+        except Malformed as error:
             raise RequestRefused(Status.INVALID_ARGUMENT, str(error)) from None
 
     async def messages(self) -> AsyncIterator[Any]:
@@ -86,9 +79,13 @@ class Incoming:
     async def _values(self) -> AsyncIterator[Any]:
         stream = JsonStream()
         decoder = codecs.getincrementaldecoder("utf-8")("replace")
-        async for piece in self._content.iter_any():
+        deadline = None  # only while a message is unfinished
+        while piece := await _next_piece(self._request, deadline):
             for value in stream.add(decoder.decode(piece)):
+                deadline = None
                 yield value
+            if stream.size and deadline is None:
+                deadline = _deadline()
             if stream.size > BODY_BYTES_MAX:
                 raise _too_large(stream.size)
             self._hold(stream.size)
@@ -101,6 +98,39 @@ class Incoming:
             raise _too_large(size)
         self._metrics.received(size)
         return message
+
+
+async def read_json(request: web.BaseRequest, hold: Callable[[int], None]) -> Any:
+    """Returns the first JSON value of the body, or None if the body is empty. `hold` is described
+    in Incoming. Raises RequestRefused."""
+    if (request.content_length or 0) > BODY_BYTES_MAX:
+        raise _too_large(request.content_length or 0)
+    pieces, size, deadline = [], 0, _deadline()
+    try:
+        while piece := await _next_piece(request, deadline):
+            size += len(piece)
+            if size > BODY_BYTES_MAX:
+                raise _too_large(size)
+            hold(size)
+            pieces.append(piece)
+        return first_value(text_of(b"".join(pieces)))
+    except (Malformed, RequestPayloadError) as error:
+        raise RequestRefused(Status.INVALID_ARGUMENT, str(error)) from None
+
+
+def _deadline() -> float:
+    return asyncio.get_running_loop().time() + limits.MESSAGE_S
+
+
+async def _next_piece(request: web.BaseRequest, deadline: float | None) -> bytes:
+    """Returns more of the body, or b"" at its end. Raises RequestRefused at `deadline`."""
+    if request.content.is_eof():  # nothing to wait for, so the cost of a timer is avoided
+        return await request.content.readany()
+    try:
+        async with asyncio.timeout_at(deadline):
+            return await request.content.readany()
+    except TimeoutError:
+        raise RequestRefused(Status.DEADLINE_EXCEEDED, UNFINISHED) from None
 
 
 def _too_large(size: int) -> RequestRefused:

@@ -175,3 +175,18 @@ def test_responses_that_are_ready_together_are_sent_in_few_writes(
             assert len(writes) < 10
 
     asyncio.run(ask())
+
+
+def test_a_call_whose_request_stays_unfinished_ends_but_an_idle_stream_does_not(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(limits, "UNFINISHED_S", 0.02)
+
+    async def ask() -> None:
+        async with connected() as (server, (reader, writer)):
+            unfinished = call(PUT, b"", 3)[: -len(framed(b"")) - 9]  # without its DATA frame
+            writer.write(call(WATCHING, b"", ends=False) + unfinished)
+            await reader.readuntil(b"did not arrive completely")
+            assert server.running_count == 1
+
+    asyncio.run(ask())

@@ -2,6 +2,7 @@
 
 import asyncio
 import socket
+from functools import partial
 
 import aiohttp
 import grpc
@@ -9,6 +10,7 @@ import pytest
 from fronting import PREFACE, REQUEST, ask_put, fronted
 from grpc_serving import LIMIT_S, STREAM, WATCHING, status_of
 
+from metastore.api.grpc import limits as grpc_limits
 from metastore.api.listener import limits, protocol_detection
 from metastore.api.protocol.messages import rpc
 
@@ -70,17 +72,18 @@ def test_a_client_that_sends_neither_http_nor_grpc_is_disconnected(first: bytes)
     asyncio.run(ask())
 
 
-@pytest.mark.parametrize("first", [b"", b"PRI * HT"])
-def test_a_client_that_sends_too_few_bytes_to_detect_its_protocol_is_disconnected(
+@pytest.mark.parametrize("first", [b"", b"PRI * HT", REQUEST[:-2], PREFACE])
+def test_a_client_that_does_not_finish_its_first_bytes_is_disconnected(
     first: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(protocol_detection, "FIRST_BYTES_S", 0.05)
+    monkeypatch.setattr(grpc_limits, "UNFINISHED_S", 0.05)
 
     async def ask() -> None:
         async with fronted() as fronted_:
             reader, writer = await asyncio.open_connection("127.0.0.1", fronted_.port)
             writer.write(first)
-            assert await read_all(reader) == b""
+            assert await read_all(reader) == b"" or first == PREFACE  # the server sends settings
             writer.close()
             await fronted_.until(lambda: fronted_.front.connection_count == 0)
 
@@ -94,7 +97,7 @@ def test_the_timeout_for_first_bytes_does_not_disconnect_active_connections(
         """Advances the loop's clock. A short real timeout would also end a slow first request."""
         loop = asyncio.get_running_loop()
         clock = loop.time
-        monkeypatch.setattr(loop, "time", lambda: clock() + protocol_detection.FIRST_BYTES_S)
+        monkeypatch.setattr(loop, "time", lambda: clock() + 2 * grpc_limits.UNFINISHED_S)
         await asyncio.sleep(0.001)  # runs after the timers that have become due
 
     async def ask() -> None:
@@ -143,6 +146,22 @@ def test_connections_above_the_limit_are_refused_until_others_end() -> None:
             assert (await reader.readline()).startswith(b"HTTP/1.1 200")
             writer.close()
             kept[1][1].close()
+
+    asyncio.run(ask())
+
+
+def test_one_host_cannot_lock_out_the_others_with_idle_connections() -> None:
+    async def ask() -> None:
+        async with fronted(connections_max=2) as fronted_:
+            connect = partial(asyncio.open_connection, "127.0.0.1", fronted_.port)
+            idle = [await connect(local_addr=("127.0.0.2", 0)) for _ in range(2)]
+            reader, writer = await connect()
+            writer.write(REQUEST)
+            assert (await reader.readline()).startswith(b"HTTP/1.1 200")
+            assert await read_all(idle[1][0]) == b""
+            assert fronted_.front.connection_count == 2
+            for _, each in (*idle, (reader, writer)):
+                each.close()
 
     asyncio.run(ask())
 

@@ -1,7 +1,6 @@
 """Unary calls over HTTP: messages, errors, limits, and cancellation."""
 
 import asyncio
-from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
@@ -191,8 +190,10 @@ def test_a_body_with_a_broken_chunk_is_refused(is_stream: bool) -> None:
         def content(self) -> Any:
             return self
 
-        async def iter_any(self) -> AsyncIterator[bytes]:
-            yield b"{"
+        def is_eof(self) -> bool:
+            return False
+
+        async def readany(self) -> bytes:
             raise RequestPayloadError("not a chunk")
 
     async def main() -> None:

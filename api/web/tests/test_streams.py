@@ -148,3 +148,26 @@ def test_a_body_may_be_longer_than_the_limit_of_one_message() -> None:
             assert (await client.chunk())["result"]["ID"] == "7"
 
     run(body)
+
+
+def test_an_unfinished_message_is_refused_after_a_time_but_an_idle_stream_stays_open(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("metastore.api.web.limits.MESSAGE_S", 0.02)
+
+    async def body(one: Served) -> None:
+        idle = await one.connect()
+        idle.begin(WATCH)
+        idle.piece(CREATE + "\n")
+        await idle.head()
+        await idle.chunk()
+        for path in ("/v3/kv/put", WATCH):
+            slow = await one.connect()
+            slow.begin(path)
+            slow.piece("{")
+            assert b"did not arrive completely" in (await slow.answer()).body
+            await slow.close()
+        idle.piece(CREATE)
+        assert await idle.chunk() == {"result": {"watch_id": "2", **CREATED}}
+
+    run(body)

@@ -26,7 +26,7 @@ FAST = {"sync": "never"}
 def ask(url: str, path: str, body: Any = None, **headers: str) -> tuple[int, Any]:
     """Sends a POST request with JSON, or a GET request without a body."""
     with closing(http.client.HTTPConnection(urlsplit(url).netloc, timeout=ANSWER_S)) as connection:
-        text = None if body is None else json.dumps(body)
+        text = body if isinstance(body, bytes | None) else json.dumps(body)
         connection.request("GET" if body is None else "POST", path, text, headers)
         response = connection.getresponse()
         data = response.read()
@@ -71,6 +71,9 @@ def test_browsers_are_led_to_the_page_and_etcd_clients_get_404_as_from_etcd(
         ("/dashboard/api/transfer", {"node_id": 2}, 400),
         ("/dashboard/api/transfer", {"node_id": "²"}, 400),
         ("/dashboard/api/transfer", [], 400),
+        ("/dashboard/api/transfer", {"node_id": "9" * 20}, 400),
+        pytest.param("/dashboard/api/overview", b"[" * 4000, 400, id="nested"),
+        pytest.param("/dashboard/api/overview", b"[" * 200_000, 400, id="large"),
     ],
 )
 def test_other_requests_get_a_clear_error(
