@@ -242,7 +242,8 @@ class NodeLoop:
                 self._on_saved(item)
             case Sent(node_id, ok, reason):
                 node.snapshots.sending.pop(node_id, None)
-                node.health.on_sent(node_id, "" if ok else reason)
+                if ok or reason:
+                    node.health.on_sent(node_id, "" if ok else reason)
                 node.core.report_snapshot(node_id, ok)
                 node.snapshots.maybe_save()
             case Received():

@@ -17,7 +17,7 @@ from metastore.node.codec import MalformedMessage, unpack_snapshot_facts
 from metastore.node.raft.messages import InstallSnapshot
 from metastore.node.raft.model import Snapshot
 from metastore.node.settings.schema import Settings
-from metastore.node.storage.recovery import LogMirror, to_meta, to_snapshot
+from metastore.node.storage.recovery import BOOTSTRAP_INDEX, LogMirror, to_meta, to_snapshot
 from metastore.node.storage.witness import write_empty_snapshot
 
 WITNESS_FOLDER = "for-witnesses"  # below the data directory; for snapshots without data
@@ -34,7 +34,8 @@ class Saved:
 
 @dataclass(frozen=True, slots=True)
 class Sent:
-    """A report to the loop that the transfer of a snapshot to a peer has ended."""
+    """A report to the loop that the transfer of a snapshot to a peer has ended. A failure without a
+    `reason` is part of normal operation."""
 
     node_id: int
     ok: bool
@@ -215,10 +216,12 @@ class SnapshotManager:
         }
 
         is_for_witness = to in self._witnesses
+        is_unwritten = False
 
         def find_path() -> Path:
             """Returns the file. Runs on the sender's thread, because the file may have to be
             written first."""
+            nonlocal is_unwritten
             if is_for_witness:
                 return write_empty_snapshot(self._witness_folder, meta, self._files)
             try:
@@ -227,12 +230,16 @@ class SnapshotManager:
                 # If the snapshot is not the newest, the next attempt sends a newer one. If the
                 # newest snapshot has no file, a new snapshot must be written.
                 self._is_missing = meta.index >= self._mirror.newest.index
+                is_unwritten = meta.index == BOOTSTRAP_INDEX  # this snapshot never has a file
                 raise
             except StorageDamaged as error:
                 self._report(Unusable(error))
                 raise
 
-        sender.start(to, address, facts, find_path, lambda ok, why: self._report(Sent(to, ok, why)))
+        def on_done(ok: bool, reason: str) -> None:
+            self._report(Sent(to, ok, "" if is_unwritten else reason))
+
+        sender.start(to, address, facts, find_path, on_done)
 
     def prepare(self, sender: int, facts: Mapping[str, Any], path: Path) -> None:
         """Lets the store verify and load a received file.

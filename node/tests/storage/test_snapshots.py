@@ -151,6 +151,19 @@ def test_a_missing_snapshot_file_raises_an_error_in_the_transfer_and_not_in_the_
         started.find_path()
 
 
+@pytest.mark.parametrize(("index", "reason"), [(1, ""), (7, "no file")])
+def test_only_the_missing_file_of_the_bootstrap_snapshot_is_no_reason_for_a_warning(
+    node: Node, index: int, reason: str
+) -> None:
+    sender = Sender()
+    node.manager.send(message_for(2, SnapshotMeta(index, 1)), ADDRESS, sender)
+    [(*_, find_path, on_done)] = sender.started
+    with pytest.raises(FileNotFoundError):
+        find_path()
+    on_done(False, "no file")
+    assert node.reports.get_nowait() == Sent(2, False, reason)
+
+
 def test_damage_that_is_found_while_a_snapshot_is_sent_stops_the_node(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
