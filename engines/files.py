@@ -4,18 +4,39 @@ The log and the snapshot files access the disk only through this class. So a tes
 a file system that fails, is full, or loses data that was not synced.
 """
 
+import errno
 import os
 import shutil
+import time
+from collections.abc import Callable
 from pathlib import Path
-from typing import BinaryIO
+from typing import BinaryIO, ParamSpec, TypeVar
 
 _READ_BYTES = 1 << 20
+DESCRIPTOR_WAIT_S = 5.0  # longer than an unfinished connection can hold a descriptor
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def with_descriptor(opener: Callable[P, T], *arguments: P.args, **options: P.kwargs) -> T:
+    """Calls `opener`, and repeats the call for DESCRIPTOR_WAIT_S while no descriptor is free.
+
+    A flood of connections can take the last descriptors before the node closes them again."""
+    deadline = time.monotonic() + DESCRIPTOR_WAIT_S
+    while True:
+        try:
+            return opener(*arguments, **options)
+        except OSError as error:
+            if error.errno not in (errno.EMFILE, errno.ENFILE) or time.monotonic() >= deadline:
+                raise
+        time.sleep(0.001)
 
 
 class Files:
     """The real file system. Every method raises OSError if the operation fails.
 
-    No operation is retried. After a failed sync, the kernel may have dropped the pages that it
+    No write or sync is retried. After a failed sync, the kernel may have dropped the pages that it
     could not write. A second sync would then succeed although the data is missing on the disk."""
 
     def make_directory(self, directory: Path) -> None:
@@ -31,11 +52,13 @@ class Files:
 
     def names(self, directory: Path) -> list[str]:
         """Returns the names of the files in the directory, in ascending order."""
-        return sorted(entry.name for entry in os.scandir(directory) if entry.is_file())
+        return sorted(
+            entry.name for entry in with_descriptor(os.scandir, directory) if entry.is_file()
+        )
 
     def entries(self, directory: Path) -> list[str]:
         """Returns the names of all files and directories in the directory, in ascending order."""
-        return sorted(os.listdir(directory))
+        return sorted(with_descriptor(os.listdir, directory))
 
     def exists(self, path: Path) -> bool:
         return path.exists()
@@ -48,13 +71,13 @@ class Files:
 
         An existing file with this name is truncated."""
         flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND | os.O_CLOEXEC
-        return os.open(path, flags, 0o600)
+        return with_descriptor(os.open, path, flags, 0o600)
 
     def open_append(self, path: Path) -> int:
-        return os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CLOEXEC)
+        return with_descriptor(os.open, path, os.O_WRONLY | os.O_APPEND | os.O_CLOEXEC)
 
     def open_read(self, path: Path) -> BinaryIO:
-        return open(path, "rb", buffering=_READ_BYTES)
+        return with_descriptor(open, path, "rb", buffering=_READ_BYTES)
 
     def write(self, descriptor: int, data: bytes) -> None:
         """Writes all of `data`, usually with one system call."""
@@ -71,7 +94,7 @@ class Files:
         After a failed sync, the kernel may treat pages as written although they are not on the
         disk. Writing the data again makes sure that the next sync includes these pages."""
         # Without O_APPEND: with it, pwrite would ignore the offset and append.
-        descriptor = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
+        descriptor = with_descriptor(os.open, path, os.O_WRONLY | os.O_CLOEXEC)
         try:
             rest = memoryview(data)
             while rest:
@@ -98,13 +121,15 @@ class Files:
 
     def remove_tree(self, directory: Path) -> None:
         """Removes a directory with its content. After a failure or a crash, a part can remain."""
-        shutil.rmtree(directory)
+        with_descriptor(shutil.rmtree, directory)
 
     def sync_directory(self, directory: Path) -> None:
         """Makes created, renamed and removed names in the directory durable.
 
         The sync of a file does not make its name durable."""
-        descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        descriptor = with_descriptor(
+            os.open, directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
+        )
         try:
             os.fsync(descriptor)
         finally:

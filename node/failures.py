@@ -27,6 +27,7 @@ from metastore.transport.errors import (
 )
 
 _DISK_IS_FULL = (os.strerror(errno.ENOSPC), os.strerror(errno.EDQUOT))
+_NO_DESCRIPTORS = (os.strerror(errno.EMFILE), os.strerror(errno.ENFILE))
 
 # Grouped by what an operator must do; see ExitCode. An OSError that reaches this module comes from
 # the disk.
@@ -66,6 +67,8 @@ _EXITS: tuple[tuple[ExitCode, tuple[type[BaseException], ...]], ...] = (
 def describe(error: BaseException) -> tuple[ExitCode, str]:
     """Returns the exit code of a failure and a description in one line."""
     text = " ".join(str(error).split()) or type(error).__name__
+    if any(reason in text for reason in _NO_DESCRIPTORS):
+        return ExitCode.DESCRIPTORS, f"{text}; raise the limit of open files (ulimit -n)"
     for code, kinds in _EXITS:
         if not isinstance(error, kinds):
             continue

@@ -23,6 +23,7 @@ from metastore.transport.sockets import (
     NOBLOCK_MORE,
     Context,
     Socket,
+    Watch,
     close_router,
     open_router,
     receive,
@@ -72,7 +73,9 @@ class ClientSocket:
 
     Raises BindFailed if the socket cannot listen."""
 
-    def __init__(self, bind: str, context: Context, curve: CurveServer | None = None) -> None:
+    def __init__(
+        self, bind: str, context: Context, curve: CurveServer | None = None, watch: Watch = None
+    ) -> None:
         self._has_keys = curve is not None
         self._dropped = Counters()
         self._received_count = 0
@@ -85,6 +88,7 @@ class ClientSocket:
             send_max=limits.CLIENT_SEND_QUEUE_MAX,
             receive_max=limits.CLIENT_RECEIVE_QUEUE_MAX,
             curve=curve,
+            watch=watch,
             # Connection ids are easy to guess. If takes_over were True, a client could take over
             # another client's id and get its replies.
             takes_over=False,

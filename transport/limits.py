@@ -58,6 +58,16 @@ KEEPALIVE_COUNT = 3
 LISTEN_BACKLOG = 256
 CURVE_OVERHEAD_BYTES = 33  # added to an encrypted frame: name, number, authentication tag, flags
 
+# Limits at the accept (connection_guard.py). A connection gets none of the last descriptors of the
+# process, unless its socket has only a few connections. So clients cannot lock out peers and status
+# requests. The other 256 reserved descriptors are for storage and for outgoing connections.
+DESCRIPTORS_RESERVED = 384
+CONNECTIONS_GUARANTEED = 32  # for each of the four listening sockets
+# Unfinished handshakes of one socket. libzmq has one frame limit before and after the handshake, so
+# each of them can hold a frame of the largest size.
+PEER_HANDSHAKES_MAX = 8
+HANDSHAKES_MAX = 128
+
 # Limits of the listening socket for clients. The node refuses a client that exceeds them, so that
 # the other clients are not affected.
 CONNECTIONS_MAX = 10_000  # connected clients; a default, which the settings can change
@@ -70,7 +80,7 @@ REFUSAL_REASONS_MAX = 64  # refusal reasons with a counter of their own
 
 # Keys. The number of events that a thread handles before it checks whether it must stop.
 ZAP_QUESTIONS_PER_TURN = 64
-HANDSHAKE_EVENTS_PER_TURN = 256
+HANDSHAKE_EVENTS_PER_TURN = 250_000  # all events of a flood within HANDSHAKE_TIMEOUT_MS
 
 invariant(APPEND_BYTES_MAX * 2 <= PEER_PAYLOAD_BYTES_MAX, "an append fits with room to spare")
 invariant(REQUEST_BYTES_MAX * 2 <= PEER_PAYLOAD_BYTES_MAX, "a request always fits a peer message")

@@ -6,7 +6,7 @@ Comments beside the options explain why each option is needed.
 import ctypes
 import itertools
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TypeAlias
 
 import zmq
@@ -19,6 +19,7 @@ from metastore.transport.errors import BindFailed
 
 Socket: TypeAlias = "zmq.Socket[bytes]"
 Context: TypeAlias = "zmq.Context[zmq.Socket[bytes]]"
+Watch: TypeAlias = "Callable[[Socket], None] | None"
 
 # Plain ints, because combining pyzmq's enum flags costs a microsecond per frame on the hot path.
 NOBLOCK = int(zmq.NOBLOCK)
@@ -122,8 +123,6 @@ def _set_curve_server(socket: Socket, curve: CurveServer) -> None:
     socket.setsockopt(zmq.ZAP_DOMAIN, curve.domain.encode("ascii"))
     # Without this option, a context without a ZAP handler would accept every connection.
     socket.setsockopt(zmq.ZAP_ENFORCE_DOMAIN, 1)
-    if curve.watch is not None:
-        curve.watch(socket, curve.domain)
 
 
 def open_router(
@@ -135,12 +134,14 @@ def open_router(
     receive_max: int,
     curve: CurveServer | None = None,
     takes_over: bool = False,
+    watch: Watch = None,
 ) -> tuple[Socket, str]:
     """Returns a listening ROUTER socket and its actual address. Close the socket with
     `close_router`.
 
     `send_max` and `receive_max` limit the queues of each connection, in messages. With `curve`, the
-    socket accepts only encrypted connections.
+    socket accepts only encrypted connections. `watch` is called before the socket listens (see
+    HandshakeMonitor.watch).
 
     `takes_over` decides what happens if a new connection has the id of an open one. If True, the
     new connection replaces the open one and receives its messages. If False, libzmq ignores all
@@ -168,6 +169,8 @@ def open_router(
         socket.setsockopt(zmq.IPV6, int(address.is_ipv6 or address.host == "*"))
         if curve is not None:
             _set_curve_server(socket, curve)
+        if watch is not None:
+            watch(socket)
         socket.bind(str(address))
         return socket, socket.getsockopt_string(zmq.LAST_ENDPOINT).rstrip("\0")
     except zmq.ZMQError as error:

@@ -17,7 +17,7 @@ from metastore.transport.counters import ANYBODY, Counters
 from metastore.transport.encryption.curve_keys import CurveServer
 from metastore.transport.errors import Malformed
 from metastore.transport.socket_thread import Died, SocketThread
-from metastore.transport.sockets import Context, open_router, receive_with_key
+from metastore.transport.sockets import Context, Watch, open_router, receive_with_key
 
 MALFORMED = "malformed"
 UNKNOWN_METHOD = "unknown_method"
@@ -58,6 +58,7 @@ class StatusServer:
         died: Died,
         curve: CurveServer | None = None,
         is_known: Callable[[str], bool] = anybody,
+        watch: Watch = None,
     ) -> None:
         self._answer = answer
         self._is_known = is_known
@@ -69,6 +70,7 @@ class StatusServer:
             send_max=limits.STATUS_QUEUE_MAX,
             receive_max=limits.STATUS_QUEUE_MAX,
             curve=curve,
+            watch=watch,
         )
         self._thread = SocketThread(context, self._router, "status", self._serve_one, died)
         self._thread.start()

@@ -3,12 +3,14 @@
 import asyncio
 import gc
 import logging
+import re
 import shutil
 import signal
 import socket
 import subprocess
 import sys
 import threading
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -37,6 +39,16 @@ def test_a_node_in_a_program_serves_clients_and_keeps_its_data(tmp_path: Path, e
     assert (tmp_path / "data").stat().st_mode & 0o777 == 0o700, "others can read the data"
     with pytest.raises(metastore.NodeStopped, match="make a new one"):
         node.start()
+
+
+def test_healthy_joins_log_no_warning(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    with ExitStack() as stack:
+        first = stack.enter_context(metastore.Node(tmp_path / "1"))
+        client = stack.enter_context(first.client(timeout_s=30))
+        for n in (2, 3, 4):
+            stack.enter_context(metastore.Node(tmp_path / str(n), node_id=n, join=[first.endpoint]))
+        eventually("all vote", lambda: [m.role for m in client.members()] == ["voter"] * 4)
+        assert not [line for line in caplog.messages if re.search("refuse|failed", line)]
 
 
 def test_three_nodes_of_one_program_form_a_cluster_that_survives_one_of_them(

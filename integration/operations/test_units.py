@@ -14,7 +14,7 @@ ROOT = Path(__file__).resolve().parents[2]
 UNITS = ROOT / "deploy" / "systemd"
 # The threshold of `systemd-analyze security`, in tenths. The remaining points are for the network.
 EXPOSURE_MAX = 20
-RESTARTS_HELP = {ExitCode.NETWORK, ExitCode.DISK_FULL, ExitCode.INTERNAL}
+RESTARTS_HELP = {ExitCode.NETWORK, ExitCode.DISK_FULL, ExitCode.DESCRIPTORS, ExitCode.INTERNAL}
 
 needs_systemd = pytest.mark.skipif(
     shutil.which("systemd-analyze") is None, reason="systemd-analyze is missing"

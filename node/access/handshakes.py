@@ -1,10 +1,11 @@
 """Checks the keys of new connections to a node, and counts the refused connections.
 
 sockets.py creates the HandshakeAuthenticator before the sockets and closes it after them. Without
-`security`, nothing is encrypted and every connection is accepted.
+`security`, nothing is encrypted and only the number of connections is limited.
 """
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import zmq
@@ -14,6 +15,7 @@ from metastore.transport.encryption.curve_keys import CurveServer
 from metastore.transport.encryption.handshake_monitor import HandshakeMonitor
 from metastore.transport.encryption.zap import ZapHandler
 from metastore.transport.peers.peer_keys import PeerSecurity
+from metastore.transport.sockets import Watch
 
 
 class HandshakeAuthenticator:
@@ -36,14 +38,18 @@ class HandshakeAuthenticator:
         """Returns the configuration of a socket that listens for clients, or None if nothing is
         encrypted."""
         security = self._security
-        return None if security is None else security.server(domain, self._monitor.watch)
+        return None if security is None else security.server(domain)
 
     def for_peers(self) -> PeerSecurity | None:
         security = self._security
-        return None if security is None else security.for_peers(self._monitor.watch)
+        return None if security is None else security.for_peers()
+
+    def watch(self, domain: str) -> Watch:
+        """Returns the function that puts a listening socket under the limits for connections."""
+        return partial(self._monitor.watch, domain=domain)
 
     def start(self) -> None:
-        """Starts to count failed handshakes. Must be called when all sockets listen."""
+        """Starts to limit and count connections. Must be called when all sockets listen."""
         self._monitor.start()
 
     def counters(self) -> dict[str, Any]:

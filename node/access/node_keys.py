@@ -15,7 +15,6 @@ from metastore.transport.encryption.curve_keys import (
     CurveClient,
     CurveServer,
     Keys,
-    Watch,
     read_key_file,
 )
 from metastore.transport.peers.peer_keys import PeerSecurity
@@ -31,16 +30,16 @@ class NodeSecurity:
     keys: Keys
     access: AccessFile
 
-    def server(self, domain: str, watch: Watch) -> CurveServer:
-        return CurveServer(self.keys, domain, watch)
+    def server(self, domain: str) -> CurveServer:
+        return CurveServer(self.keys, domain)
 
     def curves(self) -> list[CurveClient]:
         """Returns one client configuration for each key that a node may have. The caller must try
         them one after the other."""
         return [CurveClient(self.keys, key) for key in self.server_keys()]
 
-    def for_peers(self, watch: Watch) -> PeerSecurity:
-        return PeerSecurity(self.keys, self.server_keys(), self.is_node, watch)
+    def for_peers(self) -> PeerSecurity:
+        return PeerSecurity(self.keys, self.server_keys(), self.is_node)
 
     def server_keys(self) -> list[str]:
         """Returns the public keys of all nodes. Every node has one of these keys."""

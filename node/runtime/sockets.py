@@ -20,7 +20,12 @@ from metastore.node.storage.identity import Identity
 from metastore.node.storage.snapshots import Received
 from metastore.transport.addresses import parse_bind_address
 from metastore.transport.client_socket import ClientSocket
-from metastore.transport.encryption.curve_keys import CLIENT_DOMAIN, STATUS_DOMAIN
+from metastore.transport.encryption.curve_keys import (
+    CLIENT_DOMAIN,
+    PEER_DOMAIN,
+    SNAPSHOT_DOMAIN,
+    STATUS_DOMAIN,
+)
 from metastore.transport.peers.peer_transport import PeerTransport
 from metastore.transport.snapshots.snapshot_receiver import SnapshotReceiver, SnapshotSender
 from metastore.transport.status_socket import StatusServer, anybody
@@ -94,6 +99,7 @@ def _receiver(
         on_received=lambda sender, facts, path: inbox.put(Received(sender, facts, path)),
         died=_failure_reporter(inbox, "snapshot receiver"),
         security=handshakes.for_peers(),
+        watch=handshakes.watch(SNAPSHOT_DOMAIN),
     )
 
 
@@ -112,6 +118,7 @@ def _status_server(
         _failure_reporter(inbox, "status"),
         handshakes.curve(STATUS_DOMAIN),
         anybody if security is None else security.is_known,
+        handshakes.watch(STATUS_DOMAIN),
     )
 
 
@@ -137,9 +144,20 @@ def bind_sockets(
         # would be refused.
         handshakes = HandshakeAuthenticator(context, security, _failure_reporter(inbox, "keys"))
         undo.callback(handshakes.close)
-        peers = PeerTransport(*ids, settings.peer_bind, context, security=handshakes.for_peers())
+        peers = PeerTransport(
+            *ids,
+            settings.peer_bind,
+            context,
+            security=handshakes.for_peers(),
+            watch=handshakes.watch(PEER_DOMAIN),
+        )
         undo.callback(peers.close)
-        clients = ClientSocket(settings.client_bind, context, handshakes.curve(CLIENT_DOMAIN))
+        clients = ClientSocket(
+            settings.client_bind,
+            context,
+            handshakes.curve(CLIENT_DOMAIN),
+            handshakes.watch(CLIENT_DOMAIN),
+        )
         undo.callback(clients.close)
         status_server = _status_server(settings, context, inbox, board, handshakes, security)
         undo.callback(status_server.close)

@@ -4,5 +4,6 @@ curve_keys         key files, and the encryption options of a socket
 zap                checks the key of each new connection
 certificates       when a TLS certificate expires
 handshake_monitor  counts connections that fail before they send a key
+connection_guard   closes new connections before they use up descriptors or memory
 tls                the certificates of servers for HTTP and gRPC
 """

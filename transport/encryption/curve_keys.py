@@ -8,9 +8,9 @@ rejected values, because a secret key in the wrong field looks like a public key
 import os
 import stat
 import tomllib
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from pathlib import Path
-from typing import Any, NamedTuple, TypeAlias
+from typing import NamedTuple
 
 import zmq
 
@@ -40,19 +40,14 @@ class Keys(NamedTuple):
         return f"Keys(public={self.public!r}, secret=<hidden>)"
 
 
-Watch: TypeAlias = Callable[[Any, str], None]
-
-
 class CurveServer(NamedTuple):
     """The encryption options of a listening socket.
 
-    The ZAP handler receives `domain` with every new connection to the socket. `watch(socket,
-    domain)` is called before the socket listens (see HandshakeMonitor.watch).
+    The ZAP handler receives `domain` with every new connection to the socket.
     """
 
     keys: Keys
     domain: str
-    watch: Watch | None = None
 
 
 class CurveClient(NamedTuple):

@@ -1,24 +1,25 @@
 """Counts and logs connections that fail before they send a key, and so never reach zap.py.
 
-A thread reads libzmq's monitor events for the listening sockets. The thread makes no decisions, and
-no other part of the node needs its results. The event of a failure does not name the connection.
+A thread reads libzmq's monitor events for the listening sockets, and also passes them to the limits
+of connection_guard.py. The event of a failure does not name the connection.
 But libzmq's only I/O thread reports the closing of that connection next, with its file descriptor.
 """
 
 import errno
 import logging
-import os
-import socket as tcp
-import stat
 import struct
+from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import zmq
 
 from metastore.transport import limits
+from metastore.transport.encryption.connection_guard import UNKNOWN_ADDRESS, ConnectionGuard
+from metastore.transport.encryption.curve_keys import PEER_DOMAIN
 from metastore.transport.refusals import Counts, Refusals
 from metastore.transport.socket_thread import Died, SocketThread
-from metastore.transport.sockets import Context, Socket, close_monitor, open_monitor
+from metastore.transport.sockets import NOBLOCK, Context, Socket, close_monitor, open_monitor
 
 # Both cases have one reason, because a race decides which of them the node sees. A plaintext client
 # that reads this node's greeting first closes the connection before the node has read the client's
@@ -31,8 +32,6 @@ SILENT = "it did not finish its handshake in time"
 
 # Clients and nodes try several server keys in turn, so these two also occur in a healthy cluster.
 _ORDINARY = (PLAINTEXT, OTHER_SERVER_KEY)
-
-UNKNOWN_ADDRESS = "unknown address"
 
 _EVENTS = (
     zmq.EVENT_ACCEPTED
@@ -51,10 +50,15 @@ _MECHANISM_MISMATCH = 0x11000002
 class WatchedSocket:
     """The monitor events of one listening socket, and the state of its connections."""
 
-    __slots__ = ("_clients", "_domain", "_failure", "_key_count", "_logged", "_refusals", "monitor")
-
-    def __init__(self, monitor: Socket, domain: str, refusals: Refusals) -> None:
+    def __init__(
+        self, monitor: Socket, domain: str, refusals: Refusals, *, has_keys: bool = True
+    ) -> None:
         self.monitor = monitor
+        handshakes_max = (
+            limits.PEER_HANDSHAKES_MAX if domain == PEER_DOMAIN else limits.HANDSHAKES_MAX
+        )
+        self.guard = ConnectionGuard(handshakes_max, partial(refusals.note, domain))
+        self._has_keys = has_keys
         self._domain = domain
         self._refusals = refusals
         self._logged: set[str] = set()  # reasons that were already logged for some connection
@@ -65,17 +69,23 @@ class WatchedSocket:
         self._clients: dict[int, tuple[str, int]] = {}
 
     def on_event(self, number: int, value: int, endpoint: bytes) -> None:
+        """`endpoint` is empty if the connection is known to have ended."""
         match number:
             case zmq.EVENT_ACCEPTED:
-                self._clients[value] = (remote_address(value, endpoint), self._key_count)
+                address = self.guard.on_accepted(value, endpoint) if endpoint else UNKNOWN_ADDRESS
+                self._clients[value] = (address, self._key_count)
+            case zmq.EVENT_HANDSHAKE_SUCCEEDED:
+                self.guard.on_handshake()
+                self._key_count += 1
             # zap.py logs the refused key. The connection closes some time later.
-            case zmq.EVENT_HANDSHAKE_SUCCEEDED | zmq.EVENT_HANDSHAKE_FAILED_AUTH:
+            case zmq.EVENT_HANDSHAKE_FAILED_AUTH:
                 self._key_count += 1
             case zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL:
                 self._failure = _reason_of(value)
             case zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL:
                 self._failure = SILENT if value == errno.EAGAIN else PLAINTEXT
             case zmq.EVENT_DISCONNECTED:
+                self.guard.on_disconnected(value)
                 self._on_closed(value)
 
     def _on_closed(self, descriptor: int) -> None:
@@ -87,7 +97,7 @@ class WatchedSocket:
             # counted. A missing count is better than a false report about a client that
             # disconnected normally.
             failure = NOT_ZMTP
-        if not failure:
+        if not failure or not self._has_keys:
             return
         if address == UNKNOWN_ADDRESS and failure in self._logged:
             self._refusals.count(self._domain, failure)  # the client was most likely logged before
@@ -100,7 +110,7 @@ class WatchedSocket:
 class HandshakeMonitor:
     """Reads the handshake events of all listening sockets on one thread.
 
-    First call `watch` for each socket before it listens (CurveServer.watch does this), then
+    First call `watch` for each socket before it listens (open_router does this), then
     `start`. Close the sockets with close_router before you call `close`. Otherwise, `close` would
     change a socket that another thread still uses. `died` is described in socket_thread.py."""
 
@@ -115,8 +125,13 @@ class HandshakeMonitor:
         """Starts to monitor `socket`. `domain` names the socket in counters and logs.
 
         Must be called before `start`, by the thread that opens the socket."""
+        has_keys = bool(socket.getsockopt(zmq.CURVE_SERVER))
         monitor = open_monitor(self._context, socket, _EVENTS)
-        self._watched.append(WatchedSocket(monitor, domain, self._refusals))
+        try:
+            self._watched.append(WatchedSocket(monitor, domain, self._refusals, has_keys=has_keys))
+        except OSError as error:  # no free descriptors
+            close_monitor(monitor)
+            raise zmq.ZMQError(error.errno) from None
 
     def start(self) -> None:
         if not self._watched:
@@ -143,34 +158,24 @@ class HandshakeMonitor:
         """Stops the thread and closes the monitors. Can be called twice."""
         if self._thread is not None:
             self._thread.close()
-        for watched in self._watched:
+        while self._watched:
+            watched = self._watched.pop()
             close_monitor(watched.monitor)
+            watched.guard.close()
 
     def _serve(self) -> None:
         for watched in self._watched:
-            for _ in range(limits.HANDSHAKE_EVENTS_PER_TURN):
-                try:
-                    event, endpoint = watched.monitor.recv_multipart(zmq.NOBLOCK)
-                except zmq.Again:
-                    break
-                number, value = _EVENT.unpack(event)
-                watched.on_event(number, value, endpoint)
-
-
-def remote_address(descriptor: int, endpoint: bytes) -> str:
-    """Returns the IP address of the client whose connection was accepted at `endpoint`.
-
-    Returns UNKNOWN_ADDRESS if the descriptor has been closed, or now belongs to something else."""
-    try:
-        if not stat.S_ISSOCK(os.fstat(descriptor).st_mode):
-            return UNKNOWN_ADDRESS  # a duplicate that is no socket would stay open
-        with tcp.socket(fileno=os.dup(descriptor)) as connection:
-            local, remote = connection.getsockname(), connection.getpeername()
-    except OSError:
-        return UNKNOWN_ADDRESS
-    if not isinstance(local, tuple) or endpoint.rpartition(b":")[2] != str(local[1]).encode():
-        return UNKNOWN_ADDRESS
-    return str(remote[0]).removeprefix("::ffff:")  # ZAP omits this prefix, too
+            events, recv = [], watched.monitor.recv
+            with suppress(zmq.Again):
+                for _ in range(limits.HANDSHAKE_EVENTS_PER_TURN):
+                    number, value = _EVENT.unpack(recv(NOBLOCK))
+                    events.append((number, value, recv(NOBLOCK)))
+            # A connection that has already ended is not inspected. So the thread catches up with a
+            # flood, and does not mistake a later connection with the same descriptor for it.
+            ends = {e[1]: at for at, e in enumerate(events) if e[0] == zmq.EVENT_DISCONNECTED}
+            for at, (number, value, endpoint) in enumerate(events):
+                watched.on_event(number, value, endpoint if ends.get(value, -1) < at else b"")
+            watched.guard.limit_handshakes()
 
 
 def _reason_of(value: int) -> str:

@@ -164,14 +164,14 @@ class PeerConnection:
             self._move_to(endpoints[0], now)
         self._endpoints = endpoints
 
-    def tick(self, now: float) -> None:
+    def tick(self, now: float, may_ask: bool = True) -> None:
         """Dials the next endpoint if no node or the wrong node answers at the current one.
 
         If there is only one endpoint, dials it again. libzmq also reconnects on its own, but not
         after a stranger has answered or a key was refused. libzmq does not always report these
         cases. libzmq also does not resolve the host name again, which may lead to another node by
         now. `now` is as in the constructor. Raises zmq.ZMQError if the process has no free
-        descriptors. The next call then tries again."""
+        descriptors. The next call then tries again. If `may_ask` is False, no QUESTION is sent."""
         is_settled = now - self._dialed_at >= SETTLED_S and self._has_answered
         is_fine = is_settled and self.is_connected and self.refusal is None
         if is_fine and self._connected_at <= now < self._connected_at + CHECK_EVERY_S:
@@ -180,7 +180,7 @@ class PeerConnection:
         self.check_state()
         is_misplaced = self.refusal in MISPLACED
         is_useless = (is_misplaced and len(self._endpoints) > 1) or (
-            self.is_connected and not self._is_answering(now)
+            self.is_connected and may_ask and not self._is_answering(now)
         )
         may_move = is_misplaced and self._dialing.has_host_name
         if self.is_connected and not is_useless and not may_move:

@@ -153,6 +153,7 @@ class PeerVerifier:
         "_refused",
         "_removed",
         "accepted",
+        "knows_founding",
         "restarted",
         "speaks_for",
     )
@@ -167,6 +168,7 @@ class PeerVerifier:
         self._refused: dict[bytes, None] = {}
         self._founding: Founding | None = UNNAMED
         self.speaks_for = UNNAMED  # the founding that this node's own headers must name
+        self.knows_founding = True  # False without a log, until a member has sent its founding
         self.accepted: dict[bytes, int] = {}
         self.restarted: set[int] = set()  # peers with a newer process; the user removes them
         self.set_members(directories, ())
@@ -199,6 +201,7 @@ class PeerVerifier:
         Without a log, the node adopts the founding of the first member that sends to it."""
         if founding != self._founding:
             self._founding = founding
+            self.knows_founding = founding is not None
             self.judge_again()
         if founding is not None:
             self.speaks_for = founding
@@ -231,7 +234,7 @@ class PeerVerifier:
         self._newest[header.node_id] = (header, data)
         self.accepted[data] = header.node_id
         if self._founding is None:
-            self.speaks_for = header.founding
+            self.speaks_for, self.knows_founding = header.founding, True
         return header.node_id
 
     def _refusal_or_none(self, header: Header) -> Refusal | None:

@@ -8,7 +8,7 @@ import itertools
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
-from metastore.transport.encryption.curve_keys import CurveClient, CurveServer, Keys, Watch
+from metastore.transport.encryption.curve_keys import CurveClient, CurveServer, Keys
 from metastore.transport.sockets import NOBLOCK, Socket, receive_with_key
 
 
@@ -24,11 +24,10 @@ class PeerSecurity(NamedTuple):
     keys: Keys
     server_keys: Sequence[str]
     is_allowed: Callable[[str], bool]
-    watch: Watch | None = None  # records handshakes that fail before the key is received
 
     def as_server(self, domain: str) -> CurveServer:
         """Returns the encryption options of a listening socket. `domain` is its ZAP domain."""
-        return CurveServer(self.keys, domain, self.watch)
+        return CurveServer(self.keys, domain)
 
     def as_client(self, server_key: str) -> CurveClient:
         """Returns the encryption options of a socket that connects to the node with this key."""

@@ -32,6 +32,7 @@ from metastore.transport.poller import PolledSocket
 from metastore.transport.sockets import (
     Context,
     Socket,
+    Watch,
     close_router,
     open_router,
     receive,
@@ -41,6 +42,7 @@ UNKNOWN_PEER = "unknown peer"
 # Seconds. A running process asks every second whether its peers accept it (peer_connection.py). The
 # last messages of a process that has exited arrive within a moment.
 DUPLICATE_S_MIN, DUPLICATE_GAP_S_MAX = 2.0, 5.0
+UNKNOWN_NODE_PATIENCE_S = 5.0  # a new member can send before this node has applied its entry
 _ADVICE = {
     Refusal.OTHER_FOUNDING: (
         "; the logs of the two nodes begin in different foundings of this cluster. Decide whose "
@@ -84,6 +86,7 @@ class PeerTransport:
         context: Context,
         *,
         security: PeerSecurity | None = None,
+        watch: Watch = None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._context = context
@@ -108,6 +111,7 @@ class PeerTransport:
         self._foreign_message: tuple[int, bytes] | None = None
         self._must_update_links = False  # a link does not have the addresses of its peer yet
         self._has_lacked_sockets = False
+        self._unknown_since = math.inf  # first message of an unknown node since set_members
         self._router, self.address = open_router(
             context,
             bind,
@@ -115,6 +119,7 @@ class PeerTransport:
             send_max=limits.VERDICT_QUEUE_MAX,
             receive_max=limits.PEER_RECEIVE_QUEUE_MAX,
             curve=None if security is None else security.as_server(PEER_DOMAIN),
+            watch=watch,
             takes_over=True,  # a peer may reconnect with the routing id of its dead connection
         )
         self._reading = KeyedReading(self._router, security)
@@ -227,6 +232,10 @@ class PeerTransport:
         """Counts a refusal. Logs only the first one of each sender and reason, so that a flood of
         refused messages cannot fill the log."""
         self._refused.count(sender, refusal.value)
+        if refusal is Refusal.UNKNOWN_NODE:
+            self._unknown_since = min(self._unknown_since, self._clock())
+            if self._clock() - self._unknown_since < UNKNOWN_NODE_PATIENCE_S:
+                return
         if (sender, refusal) not in self._logged:
             self._logged.add((sender, refusal))
             advice = _ADVICE.get(refusal, "")
@@ -265,6 +274,7 @@ class PeerTransport:
             for address in peer_addresses:
                 parse_connect_address(address)
         self._verifier.set_members(directories, removed)
+        self._unknown_since = math.inf
         self._addresses = {
             peer: tuple(dict.fromkeys(peer_addresses))
             for peer, peer_addresses in addresses.items()
@@ -302,7 +312,8 @@ class PeerTransport:
             self._update_links()
         for peer, link in self._links.items():
             try:
-                link.tick(now)
+                # Without a founding in its header, this node would look like a stranger.
+                link.tick(now, self._verifier.knows_founding)
             except zmq.ZMQError as error:
                 self._log_lack_of_sockets(error)
             if link.refusal in _ADVICE and self._refused_by.get(peer) is not link.refusal:

@@ -39,7 +39,7 @@ from metastore.transport.snapshots.snapshot_frames import (
 from metastore.transport.snapshots.snapshot_sender import SnapshotSender
 from metastore.transport.snapshots.transfers import Active, Preparing
 from metastore.transport.socket_thread import Died, SocketThread
-from metastore.transport.sockets import Context, open_router
+from metastore.transport.sockets import Context, Watch, open_router
 
 __all__ = ["SnapshotReceiver", "SnapshotSender"]
 
@@ -82,6 +82,7 @@ class SnapshotReceiver:
         on_received: Callable[[int, dict[str, Any], Path], None],
         died: Died,
         security: PeerSecurity | None = None,
+        watch: Watch = None,
     ) -> None:
         clean_directory(directory)
         self._header = encode_header(Header(cluster_id, node_id, directory_id, incarnation))
@@ -104,6 +105,7 @@ class SnapshotReceiver:
             send_max=limits.SNAPSHOT_WINDOW_CHUNKS * 2,
             receive_max=limits.SNAPSHOT_WINDOW_CHUNKS,
             curve=None if security is None else security.as_server(SNAPSHOT_DOMAIN),
+            watch=watch,
         )
         self._reading = KeyedReading(self._router, security)
         self._thread = self._make_thread(context, died)

@@ -1,6 +1,7 @@
 """Sockets with keys for the tests of zap.py, handshake_monitor.py and the servers."""
 
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import zmq
@@ -18,7 +19,8 @@ WAIT_MS = 20_000
 
 
 def listen(context: Any, domain: str = "client", watch: Any = None) -> tuple[Any, str]:
-    return open_router(context, ANY_PORT, curve=CurveServer(SERVER, domain, watch), **SIZES)
+    watch = watch and partial(watch, domain=domain)
+    return open_router(context, ANY_PORT, curve=CurveServer(SERVER, domain), watch=watch, **SIZES)
 
 
 def connect(

@@ -58,6 +58,17 @@ TRANSPORT: tuple[Fault, ...] = (
         ),
     ),
     Fault(
+        name="connections can take the descriptors that storage needs",
+        file="transport/encryption/connection_guard.py",
+        before="return limit != resource.RLIM_INFINITY and descriptor >= first_reserved",
+        after="return False",
+        breaks="Idle connections stop a node at its next snapshot.",
+        caught_by=(
+            "transport/tests/encryption/test_connection_guard.py::"
+            "test_only_the_guaranteed_connections_get_reserved_descriptors"
+        ),
+    ),
+    Fault(
         name="a link that could not be opened is not tried again",
         file="transport/peers/peer_transport.py",
         before="self._must_update_links = True",

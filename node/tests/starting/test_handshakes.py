@@ -47,8 +47,10 @@ def listening(
 
     def listen(security: NodeSecurity | None) -> tuple[HandshakeAuthenticator, Any, str]:
         authenticator = HandshakeAuthenticator(context, security, no_death)
-        curve = authenticator.curve(CLIENT_DOMAIN)
-        router, address = open_router(context, "tcp://127.0.0.1:*", curve=curve, **SIZES)
+        curve, watch = authenticator.curve(CLIENT_DOMAIN), authenticator.watch(CLIENT_DOMAIN)
+        router, address = open_router(
+            context, "tcp://127.0.0.1:*", curve=curve, watch=watch, **SIZES
+        )
         authenticator.start()
         made.append((authenticator, router))
         return authenticator, router, address

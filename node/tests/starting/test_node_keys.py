@@ -78,7 +78,7 @@ def test_a_node_connects_with_its_own_key_and_tries_the_server_keys_of_all_nodes
     keys = sorted((OWN.public, OTHER.public))
     assert [curve.server_key for curve in security.curves()] == keys
     assert {curve.keys for curve in security.curves()} == {OWN}
-    assert security.for_peers(lambda *_: None).server_keys == keys
+    assert security.for_peers().server_keys == keys
 
 
 def test_a_node_key_is_refused_after_its_removal_from_the_access_file(

@@ -87,6 +87,11 @@ FAILURES = [
     (StorageFailed("sync of wal/log-1: no space left"), ExitCode.STORAGE),
     (StorageDamaged("wal/log-1 at 17"), ExitCode.STORAGE),
     (OSError(5, "Input/output error"), ExitCode.STORAGE),
+    (OSError(24, "Too many open files"), ExitCode.DESCRIPTORS),
+    (
+        StorageFailed("IO error: 9.log: Too many open files"),
+        ExitCode.DESCRIPTORS,
+    ),
     (OSError(28, "No space left on device"), ExitCode.DISK_FULL),
     (StorageFailed("IO error: No space left on device: while appending"), ExitCode.DISK_FULL),
     (RaftFailed("two leaders of one term"), ExitCode.INVARIANT),

@@ -1,6 +1,5 @@
 """Connections that never send a key are refused, counted, and logged once with their address."""
 
-import os
 import queue
 import socket as tcp
 import threading
@@ -11,16 +10,15 @@ import keyed
 import pytest
 import zmq
 
+from metastore.transport.encryption.connection_guard import UNKNOWN_ADDRESS
 from metastore.transport.encryption.curve_keys import new_keys
 from metastore.transport.encryption.handshake_monitor import (
     BROKEN_HANDSHAKE,
     NOT_ZMTP,
     OTHER_SERVER_KEY,
     PLAINTEXT,
-    UNKNOWN_ADDRESS,
     HandshakeMonitor,
     WatchedSocket,
-    remote_address,
 )
 from metastore.transport.encryption.zap import ZapHandler
 from metastore.transport.refusals import Refusals
@@ -157,23 +155,6 @@ def test_an_accepted_client_that_disconnects_is_not_counted_as_refused(
     assert watching.watch.counters() == {"client": {PLAINTEXT: 1}}
 
 
-def test_the_address_of_a_connection_is_found_while_it_is_open() -> None:
-    listener = tcp.create_server(("127.0.0.1", 0))
-    endpoint = f"tcp://127.0.0.1:{listener.getsockname()[1]}".encode()
-    client = tcp.create_connection(listener.getsockname())
-    accepted, _ = listener.accept()
-    assert remote_address(accepted.fileno(), endpoint) == "127.0.0.1"
-    # The descriptor may have been reused.
-    assert remote_address(accepted.fileno(), b"tcp://127.0.0.1:1") == UNKNOWN_ADDRESS
-    with open("/dev/null", "rb") as file:
-        assert remote_address(file.fileno(), endpoint) == UNKNOWN_ADDRESS
-    one, other = tcp.socketpair()
-    assert remote_address(one.fileno(), endpoint) == UNKNOWN_ADDRESS
-    assert remote_address(1 << 20, endpoint) == UNKNOWN_ADDRESS
-    for socket in (listener, client, accepted, one, other):
-        socket.close()
-
-
 def test_a_monitor_that_reads_no_events_does_not_block_connections(
     context: zmq.Context[Any], zap: ZapHandler
 ) -> None:
@@ -194,7 +175,7 @@ def test_closing_the_monitor_does_not_block_while_clients_are_connecting() -> No
     zap = ZapHandler(context, lambda domain, key: "", fail)
     for _ in range(10):  # repeated, because the race is lost only now and then
         watch = HandshakeMonitor(context, fail)
-        routers = [keyed.listen(context, name, watch.watch) for name in ("peer", "client")]
+        routers = [keyed.listen(context, name, watch.watch) for name in ("client", "peer")]
         watch.start()
         clients: zmq.Context[Any] = zmq.Context()
         (router, address), _ = routers
@@ -275,6 +256,7 @@ def test_a_refused_key_is_not_counted_as_plaintext_when_its_connection_closes_la
     watched.on_event(CLOSED, plain, b"")
     watched.on_event(CLOSED, stranger, b"")
     assert refusals.as_dict() == {"client": {PLAINTEXT: 1}}
+    watched.guard.close()
 
 
 def test_a_refusal_without_an_address_is_not_logged_after_one_with_an_address(
@@ -300,10 +282,4 @@ def test_a_refusal_without_an_address_is_not_logged_after_one_with_an_address(
     ]
     for socket in (listener, client, accepted):
         socket.close()
-
-
-def test_looking_up_the_address_of_a_file_leaves_no_descriptor_open() -> None:
-    with open(os.devnull) as file:
-        before = len(os.listdir("/proc/self/fd"))
-        assert remote_address(file.fileno(), b"tcp://127.0.0.1:1") == UNKNOWN_ADDRESS
-        assert len(os.listdir("/proc/self/fd")) == before
+    watched.guard.close()

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from metastore.transport.peers.peer_connection import QUESTION
-from metastore.transport.peers.peer_handshake import Founding
+from metastore.transport.peers.peer_handshake import UNNAMED, Founding
 from metastore.transport.peers.peer_transport import PeerTransport
 
 FOUNDED = Founding(11, 0)
@@ -66,6 +66,18 @@ def test_a_node_without_a_log_answers_a_leader_of_any_founding(
     eventually(lambda: arrives(leader, joining))
     eventually(lambda: arrives(joining, leader))
     assert not joining.refusals
+
+
+def test_a_node_without_a_log_sends_nothing_before_it_knows_the_founding(
+    pair: tuple[PeerTransport, PeerTransport], eventually: Eventually
+) -> None:
+    leader, joining = pair
+    joining.set_founding(UNNAMED)  # as at its start
+    joining.set_founding(None)
+    joining.tick()
+    eventually(lambda: arrives(leader, joining))
+    eventually(lambda: arrives(joining, leader))
+    assert not leader.counters()["refused"]
 
 
 def test_a_node_id_that_two_running_processes_use_is_reported_until_one_of_them_stops(

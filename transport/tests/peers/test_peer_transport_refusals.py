@@ -13,7 +13,7 @@ from headers import of_version
 from metastore.transport import limits
 from metastore.transport.peers.peer_connection import PeerConnection, PeerEndpoint
 from metastore.transport.peers.peer_handshake import Header, encode_header
-from metastore.transport.peers.peer_transport import PeerTransport
+from metastore.transport.peers.peer_transport import UNKNOWN_NODE_PATIENCE_S, PeerTransport
 
 NOWHERE = "tcp://127.0.0.1:1"
 CLUSTER = 9
@@ -103,10 +103,15 @@ def test_the_queue_of_connection_events_is_unlimited() -> None:
 def test_a_refused_unknown_sender_is_logged_with_the_reason(
     node: Opener, raw: Any, eventually: Eventually, caplog: pytest.LogCaptureFixture
 ) -> None:
-    one = node(1, {2: NOWHERE})
+    now = 0.0
+    one = node(1, {2: NOWHERE}, clock=lambda: now)
+    speak(raw, one.address, encode_header(Header(CLUSTER, 3, 77, 1)), b"payload")
+    eventually(lambda: one.drain(10) or one.counters()["refused"])
+    assert not caplog.records, "node 3 may be a member that has just joined"
+    now = UNKNOWN_NODE_PATIENCE_S
     speak(raw, one.address, encode_header(Header(8, 2, 77, 1)), b"payload")
     speak(raw, one.address, encode_header(Header(CLUSTER, 3, 77, 1)), b"payload")
-    eventually(lambda: one.drain(10) or len(one.counters()["refused"].get(0, ())) == 2)
+    eventually(lambda: one.drain(10) or len(caplog.records) == 2)
     assert {record.getMessage() for record in caplog.records} == {
         "refused a message of an unknown node: it belongs to another cluster",
         "refused a message of node 3: its id is not in the member list of this node",

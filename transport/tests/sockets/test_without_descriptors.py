@@ -1,12 +1,15 @@
-"""Connections to peers while clients use all file descriptors of the process."""
+"""Storage and connections to peers while clients use all file descriptors of the process."""
 
+import os
 import resource
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
 from typing import Any
 
 import pytest
 
+from metastore.engines import files
 from metastore.transport.peers.peer_connection import DIAL_PATIENCE_S
 from metastore.transport.peers.peer_transport import PeerTransport
 
@@ -29,6 +32,18 @@ def no_descriptors() -> Iterator[None]:
 def is_heard(sender: PeerTransport, receiver: PeerTransport) -> bool:
     sender.send(2, b"x")
     return (1, b"x") in receiver.drain(100)
+
+
+def test_storage_waits_for_a_free_descriptor_for_a_limited_time(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with ExitStack() as shortage:
+        monkeypatch.setattr(files.time, "sleep", lambda _: shortage.close())
+        shortage.enter_context(no_descriptors())
+        os.close(files.Files().create(tmp_path / "segment"))
+    monkeypatch.setattr(files, "DESCRIPTOR_WAIT_S", 0.0)
+    with pytest.raises(OSError, match="Too many open files"), no_descriptors():
+        files.Files().sync_directory(tmp_path)
 
 
 def test_a_peer_is_reached_after_a_temporary_lack_of_file_descriptors(

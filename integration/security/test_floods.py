@@ -1,0 +1,74 @@
+"""Many connections stop no node, and hold only a limited part of its descriptors and memory."""
+
+import resource
+import socket
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack, suppress
+
+import pytest
+from node_processes import LOOPBACK, SOCKETS, NodeProcesses, eventually
+
+from metastore import Client
+from metastore.transport import limits
+
+GREETING = b"\xff" + bytes(8) + b"\x7f\x03\x00" + b"NULL".ljust(52, b"\0")
+HANDSHAKE = GREETING + b"\x04\x1c\x05READY\x0bSocket-Type\0\0\0\x06DEALER"
+
+
+def connect(stack: ExitStack, address: str, data: bytes) -> socket.socket:
+    port = int(address.rpartition(":")[2])
+    connection = stack.enter_context(socket.create_connection((LOOPBACK, port), 10))
+    with suppress(ConnectionError):
+        connection.sendall(data)
+    return connection
+
+
+def count_open(connections: Sequence[socket.socket]) -> int:
+    count = 0
+    for connection in connections:
+        connection.setblocking(False)
+        try:
+            while connection.recv(1024):
+                pass
+        except OSError as error:
+            count += isinstance(error, BlockingIOError)
+    return count
+
+
+def test_idle_clients_leave_descriptors_for_storage_and_the_other_sockets(
+    make_cluster: Callable[..., NodeProcesses],
+) -> None:
+    cluster = make_cluster(1)
+    cluster.options += ("--snapshot-bytes", "2000000")
+    cluster.start()
+    resource.prlimit(cluster.pids[1], resource.RLIMIT_NOFILE, (256, 256))
+    with Client([cluster.address(1, "client")]) as client, ExitStack() as stack:
+        client.put("key", "value")
+        idle = []
+        for _ in range(300):
+            idle.append(connect(stack, cluster.address(1, "client"), HANDSHAKE))
+            with suppress(ConnectionError):
+                assert idle[-1].recv(1) in (b"", b"\xff")  # the node has accepted it
+        eventually("the node closes connections", lambda: 32 <= count_open(idle) < 128)
+        for _ in range(5):
+            client.put("key", bytes(1_000_000))
+        eventually("a snapshot is saved", lambda: "snapshot saved" in cluster.log(1))
+        assert cluster.status(1)["state"] == "leader"
+
+
+@pytest.mark.parametrize("name", SOCKETS)
+def test_every_socket_limits_its_unfinished_handshakes(
+    make_cluster: Callable[..., NodeProcesses], name: str
+) -> None:
+    """Each of them can hold a frame of the largest size."""
+    cluster = make_cluster(1)
+    cluster.start()
+    count = limits.PEER_HANDSHAKES_MAX if name == "peer" else limits.HANDSHAKES_MAX
+    with ExitStack() as stack:
+
+        def is_limited() -> bool:
+            for _ in range(count + 8):
+                connect(stack, cluster.address(1, name), GREETING)
+            return f"{name} socket from {LOOPBACK}: too many connections" in cluster.log(1)
+
+        eventually("the node closes connections", is_limited)
