@@ -17,6 +17,7 @@ from pathlib import Path
 PAGES = (
     "README.md",
     "CONTRIBUTING.md",
+    "SECURITY.md",
     "CHANGELOG.md",
     "docs/**/*.md",
     "deploy/**/*.md",
