@@ -61,7 +61,7 @@ class Watch(Reader):
         already sent. `revisions` yields the notification if the watch was created with
         progress=True."""
         await self._open()
-        self._bridge.ask_progress(self._stream)
+        self._ask_progress()
 
     async def close(self) -> None:
         """Ends the watch. Unread events are lost. Closing again has no effect."""
@@ -111,6 +111,9 @@ class Watch(Reader):
         self.revision = max(self.revision, stream.first_revision - 1)
         self._is_open = True
         self._listen()
+
+    def _ask_progress(self) -> None:
+        self._bridge.ask_progress(self._stream)
 
     def _close(self) -> None:
         self._is_closed = True

@@ -10,5 +10,5 @@
     environment                  the interfaces to clocks and sockets, which the simulator replaces
     system_environment, sockets  the real clocks and sockets; client_keys.py has the keys
 
-For special cases: descriptors (open files), greenlets (gevent), interruption (signal handlers).
+For special cases: descriptors (open files), greenlets (gevent).
 """

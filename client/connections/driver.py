@@ -24,7 +24,6 @@ from metastore.client.connections.connection import Connection
 from metastore.client.connections.discovery import Discovery
 from metastore.client.connections.environment import Channel, Condition, Environment
 from metastore.client.connections.error_mapping import unknown_of
-from metastore.client.connections.interruption import is_within
 from metastore.client.connections.pending_request import PendingRequest
 from metastore.client.connections.routing import Router
 from metastore.client.errors import ClientClosed, ClientMisused, MetastoreError, Unavailable
@@ -61,7 +60,10 @@ class Driver(ForkAware):
 
     def _start(self, router: Router) -> None:
         self._router = router
-        self._lock = threading.Lock()
+        # An RLock knows its owner. So a thread that Ctrl-C has left without the lock notices this,
+        # and never releases it for another thread.
+        self._lock = threading.RLock()
+        self._is_whole = True  # False while a turn changes the connections
         self._waiting: dict[Condition, Predicate] = {}
         self._is_driven = False
         # Threads that have released the lock during a call.
@@ -332,7 +334,7 @@ class Driver(ForkAware):
         """
         self._follow_fork()
         self.is_closed = True
-        if is_within(self):
+        if self.is_interrupted():
             return  # the interrupted method holds the lock or drives
         with self._lock:
             # The driving thread uses the connections, so wait until this thread has stopped.
@@ -381,11 +383,15 @@ class Driver(ForkAware):
             )
 
     def is_interrupted(self) -> bool:
-        """Returns whether this thread is already inside another call of this client. The check is
-        usually cheap, because most calls find the lock free."""
+        """Returns whether this thread is already inside another call of this client, which a
+        signal handler or a finalizer has interrupted."""
         self._follow_fork()
         is_waiting = self._environment.thread_id() in self._waiting_threads
-        return is_waiting or (self._lock.locked() and is_within(self))
+        return is_waiting or self._has_lock()
+
+    def _has_lock(self) -> bool:
+        # threading.Condition relies on this method, too, so gevent and eventlet also have it.
+        return bool(self._lock._is_owned())  # type: ignore[attr-defined]
 
     def _check_open(self) -> None:
         if self.is_closed:
@@ -403,6 +409,10 @@ class Driver(ForkAware):
         try:
             self._waiting_threads.add(thread)
             condition.wait(timeout_s)
+        except BaseException:
+            if not self._has_lock():
+                self._lock.acquire()
+            raise
         finally:
             self._waiting_threads.discard(thread)
             del self._waiting[condition]
@@ -426,6 +436,9 @@ class Driver(ForkAware):
 
     def _turn(self, timeout_s: float) -> None:
         router = self._router
+        was_whole, self._is_whole = self._is_whole, False
+        if not was_whole:  # Ctrl-C may have left half a message in a socket
+            router.drop_all(self.now())
         while self._dropped:
             stream = self._dropped.popleft()
             if not stream.is_closed:
@@ -446,6 +459,7 @@ class Driver(ForkAware):
         if router.parked or now - self._swept_at > SWEEP_S:
             router.sweep(now)
             self._swept_at = now
+        self._is_whole = True
 
     def _receive(self, connections: list[Connection], now: float) -> None:
         for connection in connections:
@@ -462,14 +476,15 @@ class Driver(ForkAware):
         thread = self._environment.thread_id()
         try:
             self._waiting_threads.add(thread)
-            ready = self._wait_unlocked(timeout_s)
+            self._is_whole = True
+            self._lock.release()
+            ready = poll.wait(timeout_s)
+            self._lock.acquire()
+        except BaseException:  # Ctrl-C can strike before, in or after each of these calls
+            if not self._has_lock():
+                self._lock.acquire()
+            raise
         finally:
             self._waiting_threads.discard(thread)
+        self._is_whole = False
         return [self._by_channel[channel] for channel in ready]
-
-    def _wait_unlocked(self, timeout_s: float) -> Sequence[Channel]:
-        try:
-            self._lock.release()  # inside the block, because Ctrl-C can strike right after it
-            return self._poll.wait(timeout_s)
-        finally:
-            self._lock.acquire()

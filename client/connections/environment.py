@@ -105,7 +105,7 @@ class Environment(Protocol):
 
     def make_poll(self) -> Poll: ...
 
-    def make_condition(self, lock: threading.Lock) -> Condition:
+    def make_condition(self, lock: "threading.RLock") -> Condition:
         """Returns a condition for a thread that waits while another thread drives."""
         ...
 

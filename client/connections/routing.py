@@ -79,10 +79,10 @@ class Router:
             connection.send_queued()
 
     def _route_parked(self, now: float) -> None:
-        calls, self.parked = self.parked, deque()
         leader: Connection | None = None
         is_leader_sought = needs_session = False
-        for call in calls:
+        for _ in range(len(self.parked)):
+            call = self.parked.popleft()  # one at a time, so that Ctrl-C cannot lose the others
             if self.nodes.refusal is not None:
                 self._refuse(call, self.nodes.refusal)
                 continue
@@ -101,7 +101,7 @@ class Router:
             elif self.watching.must_wait(call, now):
                 call.reason = "no node has accepted a watch that the program made before"
                 self.parked.append(call)
-            elif call.wants_session and not self._sessions.admit(call):
+            elif call.wants_session and not self._sessions.admit(call, now):
                 if not call.is_done:
                     call.reason = self._sessions.why_not_admitted
                     needs_session = True
@@ -133,12 +133,8 @@ class Router:
         # Check for the end first. If the connection has ended, all its remaining messages are
         # already in the channel.
         connection.check_broken()
-        try:
-            for frame in connection.receive():
-                self._on_frame(connection, frame, now)
-        except BaseException:  # of a signal handler: replies, or parts of one, may be lost
-            self._drop(connection, INTERRUPTED, now)
-            raise
+        for frame in connection.receive():
+            self._on_frame(connection, frame, now)
         if connection.is_broken and not connection.is_closed:
             self._drop(connection, connection.ending, now)
 
@@ -350,6 +346,11 @@ class Router:
                 call.fail(error_mapping.unknown_of(call, text))
             else:
                 self._park(call, is_lost=True)
+
+    def drop_all(self, now: float) -> None:
+        """Starts again with new connections, after an exception has ended a turn half-way."""
+        for connection in list(self.nodes.connections.values()):
+            self._drop(connection, INTERRUPTED, now)
 
     def withdraw(self, calls: Collection[PendingRequest], error: MetastoreError) -> None:
         """Ends those of the calls that no connection has sent yet."""

@@ -22,6 +22,8 @@ OPEN_S_MAX = 5.0
 # The maximum number of numbered writes without a reply. A node stores 1024 replies of a session.
 # The client can request the reply to its oldest write again as long as this write is in flight.
 UNANSWERED_MAX = 1000
+# A call that has not ended so long after its deadline was lost in a turn that Ctrl-C has cut short.
+LOST_S = 2.0
 SESSION_ID_MAX = (1 << 63) - 1
 
 _REFUSALS = frozenset((schema.SESSION_NOT_FOUND, schema.SESSION_ANSWERED, schema.REPLY_TOO_LARGE))
@@ -58,11 +60,15 @@ class Session:
         # The first call has no reply yet. Later calls may already have replies.
         self._unanswered: deque[PendingRequest] = deque()
 
-    def number(self, call: PendingRequest) -> bool:
+    def number(self, call: PendingRequest, now: float) -> bool:
         """Gives the call the next number of the session. Returns False if too many calls are in
         flight."""
         unanswered = self._unanswered
-        while unanswered and (unanswered[0].is_done or unanswered[0].session is not self):
+        while unanswered and (
+            unanswered[0].is_done
+            or unanswered[0].session is not self
+            or unanswered[0].deadline + LOST_S < now
+        ):
             unanswered.popleft()
         below = unanswered[0].sequence if unanswered else self._next_sequence
         if self._next_sequence - below >= UNANSWERED_MAX:
@@ -87,14 +93,14 @@ class Sessions:
         self._next: Session | None = None  # the session that is being opened
         self._opening: PendingRequest | None = None
 
-    def admit(self, call: PendingRequest) -> bool:
+    def admit(self, call: PendingRequest, now: float) -> bool:
         """Returns whether the call can be sent now. Gives the call a number if it has none. If the
         session could not be opened, ends the call with the same error."""
         if call.session is not None:
             return True
         self._settle()
         if self._session is not None:
-            return self._session.number(call)
+            return self._session.number(call, now)
         if self._opening is not None and isinstance(self._opening.error, _FINAL):
             call.fail(self._opening.error)
         return False
@@ -122,7 +128,9 @@ class Sessions:
         again after the cluster has deleted it. The session would then have no record of earlier
         writes, so the cluster could apply them twice.
         """
-        if self._session is not None or (self._opening is not None and not self._opening.is_done):
+        opening = self._opening
+        is_opening = opening is not None and not opening.is_done and now < opening.deadline + LOST_S
+        if self._session is not None or is_opening:
             return None
         self._next = Session(1 + self._randbelow(SESSION_ID_MAX))
         operation = (int(schema.Op.SESSION_OPEN), self._next.session_id)

@@ -117,7 +117,8 @@ class SocketPoll:
 
     def __init__(self) -> None:
         self._is_closed = False
-        self._waking = threading.Lock()  # prevents writes to the pipe after it was closed
+        # Prevents writes to the pipe after it was closed. Reentrant for finalizers.
+        self._waking = threading.RLock()
         self._wake_reader, self._wake_writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         self._poller = CooperativePoller([self._wake_reader])
         self._channels: Sequence[SocketChannel] = ()

@@ -3,6 +3,7 @@
 This module implements the interfaces of environment.py.
 """
 
+import logging
 import os
 import queue
 import secrets
@@ -27,6 +28,9 @@ from metastore.transport.encryption.curve_keys import CurveClient
 
 if TYPE_CHECKING:
     from metastore.client.leases.background import Background
+
+LOG = logging.getLogger("metastore.client")
+RETRY_S = 0.1
 
 
 class SystemEnvironment:
@@ -60,7 +64,7 @@ class SystemEnvironment:
     def make_poll(self) -> SocketPoll:
         return SocketPoll()
 
-    def make_condition(self, lock: threading.Lock) -> threading.Condition:
+    def make_condition(self, lock: "threading.RLock") -> threading.Condition:
         return threading.Condition(lock)
 
     def make_signal(self) -> threading.Event:
@@ -113,8 +117,13 @@ def _run(reference: "weakref.ref[Background]", wake_ups: "queue.SimpleQueue[None
         if background.is_stopped:
             return
         if background.calls_count:
-            with suppress(ClientClosed):  # the calls have then ended with an error
+            try:
                 background.driver.wait(background.has_ready, background.driver.now() + pause_s)
+            except ClientClosed:
+                pass  # the calls have then ended with an error
+            except Exception:  # without this thread, no lease would be renewed or reported lost
+                LOG.exception("the connections of the client have failed")
+                time.sleep(RETRY_S)
             continue
         del background  # a reference would keep a dropped client in memory during the pause
         with suppress(queue.Empty):

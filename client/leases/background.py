@@ -13,9 +13,10 @@ from collections.abc import Callable, Coroutine, Generator, Sequence
 from functools import partial
 from typing import Any, Protocol, TypeAlias
 
-from metastore.client.connections.driver import Driver
+from metastore.client.connections.driver import TURN_S_MAX, Driver
 from metastore.client.connections.environment import Environment
 from metastore.client.connections.pending_request import PendingRequest
+from metastore.client.errors import OutcomeUnknown
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import Operation
 
@@ -99,8 +100,10 @@ class Background:
         self.driver.submit(calls)
         self.calls_count += len(calls)
         for call in calls:
-            while not call.is_done:
-                await pause(math.inf)
+            while not call.is_done and self.driver.now() < deadline + TURN_S_MAX:
+                await pause(deadline + TURN_S_MAX)
+            if not call.is_done:  # Ctrl-C has struck another thread while it moved this call
+                call.fail(OutcomeUnknown("the request outlived its time-out"))
         self.calls_count -= len(calls)
         return calls
 

@@ -46,7 +46,7 @@ from metastore.client.results import (
     decode_only,
     raise_if_refused,
 )
-from metastore.transport.protocol.schema import Code, Op, Operation
+from metastore.transport.protocol.schema import Code, Flag, Op, Operation
 
 LOG = logging.getLogger("metastore.client")
 RETRY_S = 0.1  # after a failed keep-alive, until the next one
@@ -345,9 +345,18 @@ def _compare(lease: LeaseState, listed: TimeToLive) -> list[Operation]:
     if not lease.is_shared:  # the other keys belong to the program
         strays = set(filter(re.compile(rb"/%x-[0-9a-f]+\Z" % lease.id).search, strays))
     return [
-        ops.txn([lease_of(key) == lease.id, mod_revision(key) <= int(settled)], [ops.delete(key)])
+        ops.txn([lease_of(key) == lease.id, mod_revision(key) <= int(settled)], undoing(lease, key))
         for key in sorted(strays)
     ]
+
+
+def undoing(lease: LeaseState, key: bytes) -> list[Operation]:
+    """Returns the operations that delete a key. If it is a claim, they also take its count back."""
+    for claims, counts in list(lease.counts.items()):
+        if key.startswith(claims):
+            uncount = (int(Op.ADD), counts + key.removeprefix(claims), -1, int(Flag.RESERVE))
+            return [uncount, ops.delete(key)]
+    return [ops.delete(key)]
 
 
 def _end(lease: LeaseState, is_in_use: Callable[[Entry], bool]) -> list[Operation]:

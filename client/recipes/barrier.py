@@ -32,7 +32,7 @@ class _Party(Contender):
     def __init__(self, client: LockingClient, name: bytes, parties: int, ttl_s: int) -> None:
         super().__init__(client, name, ttl_s=ttl_s)
         self._state_key = name + b"/state"
-        self._parties = parties
+        self._parties = self._holders_max = parties
         self.passed = 0  # a revision of the state; only an opening up to it has let this party pass
 
     async def wait(self, timeout_s: float | None) -> bool:

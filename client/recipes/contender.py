@@ -31,7 +31,7 @@ from metastore.client.watches.watch import Event
 from metastore.transport.protocol import schema
 
 TTL_S = 10  # the default of all recipes
-LOOK_S = 0.5  # between two checks of the client's own entry during a wait
+LOOK_S = 3.0  # between two checks of the client's own entry during a wait
 REQUEST_S_MIN = 1.0  # for the first request, even if the lock has a shorter limit
 FIRST_READ_KEYS = 32  # a longer queue is read with requests of its own
 
@@ -41,6 +41,7 @@ class Contender(Holder):
 
     _not_held = "it is not held; call acquire() of the lock or campaign() of the election first"
     _holders_max = 1
+    _is_crowded = False  # whether the queue was longer than its first read
 
     def __init__(
         self,
@@ -135,7 +136,17 @@ class Contender(Holder):
                 given_up.remove(key)
         entry.confirm(entry.key, decode_only([written], PutResult).revision)
         found = decode_only([read], RangeResult)
-        return await queue.read() if found.more else queue.view_of(found.revision, found.items)
+        view = queue.view_of(found.revision, found.items)
+        self._is_crowded = len(view.entries) == FIRST_READ_KEYS
+        return await self._read(entry) if found.more else view
+
+    async def _read(self, entry: Entry) -> QueueView:
+        """Returns the queue, or at least as many entries before this one as can hold a place."""
+        if self._is_crowded:  # otherwise each of N waiters would read N keys
+            view = await self._queue.read_until(entry.revision, self._holders_max + 1)
+            if view is not None:
+                return view
+        return await self._queue.read()
 
     async def _wait(self, entry: Entry, view: QueueView, deadline: float) -> bool:
         """Returns True when the entry has one of the first places, and False at the deadline."""
@@ -151,7 +162,7 @@ class Contender(Holder):
             keys = (before[-1].key, b"") if self._holders_max == 1 else (queue.start, queue.end)
             if not await self._watch(entry, keys, view.revision, is_departure, deadline):
                 return False
-            view = await queue.read()
+            view = await self._read(entry)
 
     async def _watch(
         self,

@@ -22,9 +22,7 @@ from metastore.transport.protocol.schema import Flag, Op, Operation
 
 
 def from_reserve(operation: Operation) -> Operation:
-    """Returns the put or the add so that a full store accepts it, too."""
-    if operation[0] == Op.ADD:
-        return (*operation[:3], int(Flag.RESERVE))
+    """Returns the put so that a full store accepts it, too."""
     _, key, value, lease, flags, *ttl_s = operation
     return (int(Op.EXTENDED_PUT), key, value, lease, flags | int(Flag.RESERVE), *(ttl_s or (0,)))
 

@@ -14,6 +14,7 @@ from typing import Self
 from metastore.client import ops
 from metastore.client.errors import ClientClosed, OperationalError
 from metastore.client.leases.background import LOG
+from metastore.client.leases.keeper import undoing
 from metastore.client.leases.lease_state import Entry
 from metastore.client.recipes.coroutine_runner import run
 from metastore.client.recipes.holder import Holder, deletion_of, from_reserve
@@ -95,6 +96,7 @@ class BaseJob(Holder):
 
         async def claim(entry: Entry) -> bool:
             def make() -> list[Operation]:
+                entry.lease.counts[taken] = attempts
                 return [ops.claim(jobs, taken, counts=attempts, lease=entry.lease)]
 
             results = await self._keeper.write(entry, make, self._steps.perform)
@@ -109,7 +111,7 @@ class BaseJob(Holder):
                 claimed.count,
             )
             entry.confirm(self._key_of("taken"), claimed.revision)
-            entry.ending = deletion_of(entry)
+            entry.ending = deletion_of(entry)  # from now on, the attempt counts
             return True
 
         return await self._take(self._keeper.shared_lease(self._rules.ttl_s), claim)
@@ -127,8 +129,7 @@ class BaseJob(Holder):
         return [ops.delete(self._key_of(kind)) for kind in ("jobs", "attempts", "taken")]
 
     async def _give_back(self, entry: Entry) -> None:
-        uncount = from_reserve(ops.add(self._key_of("attempts"), -1))
-        await self._finish(entry, [uncount, ops.delete(entry.key)])
+        await self._finish(entry, undoing(entry.lease, entry.key))
 
     async def _fail(self, entry: Entry, reason: str) -> None:
         rules = self._rules

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from metastore.client.calls.paging import scan_pages
-from metastore.client.errors import Compacted, LeaseLost
+from metastore.client.errors import AnswerTooLarge, Compacted, LeaseLost
 from metastore.client.keys import prefix_range
 from metastore.client.recipes.steps import QueueSteps
 from metastore.client.results import KeyValue, RangeResult
@@ -67,6 +67,19 @@ class LockQueue:
         while True:
             with suppress(Compacted):  # between two pages: read the queue again
                 return await self._read_once()
+
+    async def read_until(self, revision: int, count: int) -> QueueView | None:
+        """Returns the last `count` entries that were created up to `revision`, or all of them if
+        there are fewer. Returns None if other keys are in the way; use `read` then."""
+        order = {"sort_order": "descend", "sort_target": "create", "max_create_revision": revision}
+        with suppress(AnswerTooLarge):  # the node sorts all keys of the range
+            found = await self.steps.range(
+                self.start, self.end, limit=count, keys_only=True, **order
+            )
+            view = self.view_of(found.revision, found.items)
+            if len(view.entries) == count or not found.more:
+                return view
+        return None
 
     async def first(self) -> tuple[int, KeyValue | None]:
         """Returns (revision, first entry with its value). The entry is None if the queue is

@@ -130,24 +130,32 @@ class _Copy(ProcessBound, ForkAware, Mapping[bytes, KeyValue]):
             self._seen = self._seen.next[1]
         now = self._steps.now
         end_s = now() + UPDATE_S_MAX
-        wait_s, count = 0.0, 0
+        wait_s, count, is_behind = 0.0, 0, False
         while not self._is_closed and (self._feed is None or now() < end_s):
             try:
                 feed = self._feed or await self._open()
                 if (found := feed.take()) is not None:
                     self._apply(found.events)
                     wait_s, count = 0.0, count + 1
+                    if is_behind and not found.events:
+                        is_behind = False
+                        break
                 elif await feed.wait(now() + wait_s):
                     continue
-                # The node sends more, now that these were read. Or the watch has just lost its
-                # node; only this update waits for the next one, so an outage blocks no others.
-                elif count >= IN_ADVANCE_MIN or (self._was_current and not feed.is_current):
-                    wait_s, count = SETTLE_S, 0
+                elif count >= IN_ADVANCE_MIN and not is_behind:
+                    # The node may have held changes back. Its reply comes after the last of them.
+                    feed.ask_progress()
+                    is_behind = True
+                # Only the update that finds the watch without its node waits for the next one, so
+                # that an outage blocks no others.
+                elif is_behind or (self._was_current and not feed.is_current):
+                    wait_s = SETTLE_S
                 else:
                     break
             except Compacted:  # this mirror was too slow
                 self._drop_feed()
-        self._was_current = self._feed is not None and self._feed.is_current
+                is_behind = False
+        self._was_current = self._feed is not None and self._feed.is_current and not is_behind
         if self._is_closed:  # `close` may have run while there was no watch
             self._drop_feed()
 

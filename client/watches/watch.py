@@ -86,6 +86,9 @@ class Reader(ProcessBound, ForkAware):
         (of `now()`), or when the watch is closed. Raises the error that has ended the watch."""
 
     @abstractmethod
+    def _ask_progress(self) -> None: ...
+
+    @abstractmethod
     def _close(self) -> None: ...
 
     def _restart(self) -> None:
@@ -157,6 +160,7 @@ class Feed:
     def __init__(self, reader: Reader) -> None:
         self._reader = reader
         self.take, self.wait, self.close = reader._take_revision, reader._wait, reader._close
+        self.ask_progress = reader._ask_progress
 
     @property
     def is_current(self) -> bool:
@@ -198,7 +202,7 @@ class Watch(Reader):
     def ask_progress(self) -> None:
         """Requests a progress notification. `revisions` yields it after all events that the node
         has sent before."""
-        self._driver.ask_progress(self._stream)
+        self._ask_progress()
 
     def close(self) -> None:
         """Ends the watch. Unread events are lost. Closing a watch again has no effect."""
@@ -223,6 +227,9 @@ class Watch(Reader):
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+    def _ask_progress(self) -> None:
+        self._driver.ask_progress(self._stream)
 
     def _close(self) -> None:
         self._driver.close_stream(self._stream)

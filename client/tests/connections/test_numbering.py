@@ -45,7 +45,7 @@ def test_the_user_header_follows_the_session_header_and_needs_no_session_itself(
     ]
     assert [one.is_read for one in named] == [True, False, False]
     assert [one.wants_session for one in named] == [False, False, True]
-    assert sessions.Session(1).number(named[2])
+    assert sessions.Session(1).number(named[2], 0.0)
     numbered = schema.decode_request(named[2].request)
     assert [operation[0] for operation in numbered] == [schema.Op.SESSION, schema.Op.AS, 1]
 
@@ -62,23 +62,23 @@ def below(numbered: PendingRequest) -> int:
 def test_a_session_header_confirms_all_numbers_below_the_first_unanswered_one() -> None:
     session = Session(1)
     first, second, third, fourth = (call() for _ in range(4))
-    assert all(session.number(each) for each in (first, second, third))
+    assert all(session.number(each, 0.0) for each in (first, second, third))
     assert [below(each) for each in (first, second, third)] == [1, 1, 1]
     second.finish(())
-    session.number(fourth)
+    session.number(fourth, 0.0)
     assert below(fourth) == 1
     first.finish(())
     fifth = call()
-    session.number(fifth)
+    session.number(fifth, 0.0)
     assert below(fifth) == 3
 
 
 def test_a_call_removed_from_the_session_does_not_count_as_unanswered() -> None:
     session = Session(1)
     first, second = call(), call()
-    session.number(first)
+    session.number(first, 0.0)
     first.session = None
-    session.number(second)
+    session.number(second, 0.0)
     assert below(second) == 2
 
 
@@ -88,8 +88,8 @@ def test_a_session_limits_the_number_of_its_unanswered_writes(
     monkeypatch.setattr(sessions, "UNANSWERED_MAX", 3)
     session = Session(1)
     calls = [call() for _ in range(5)]
-    assert [session.number(each) for each in calls] == [True, True, True, False, False]
+    assert [session.number(each, 0.0) for each in calls] == [True, True, True, False, False]
     calls[1].finish(())
-    assert not session.number(calls[3])
+    assert not session.number(calls[3], 0.0)
     calls[0].finish(())
-    assert session.number(calls[3])
+    assert session.number(calls[3], 0.0)

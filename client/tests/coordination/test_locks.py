@@ -221,3 +221,16 @@ def test_the_leader_of_an_election_is_visible_with_its_value(client: Client) -> 
         other.proclaim("d")
     assert other.leader() is None
     client.close()
+
+
+@pytest.mark.parametrize(("limit", "is_free"), [(1, False), (300, False), (301, True)])
+def test_a_waiter_does_not_read_a_long_queue_page_by_page(
+    client: Client, limit: int, is_free: bool
+) -> None:
+    client.batch(
+        [ops.lease_grant(60, 7), *(ops.put(f"jobs/7-{n}", "", lease=7) for n in range(300))]
+    )
+    semaphore, requests = client.semaphore("jobs", limit), count_requests(client)
+    assert semaphore.acquire(timeout_s=0) == is_free
+    assert requests() <= 3
+    client.close()

@@ -4,7 +4,7 @@ from contextlib import suppress
 from typing import Any
 
 import pytest
-from failing_requests import count_requests, keys_of
+from failing_requests import count_requests, fail_next, keys_of
 
 from metastore.client import ClientMisused, InvalidRequest, LeaseLost, Queue, ops
 from metastore.testing import SimulatedCluster
@@ -115,3 +115,16 @@ def test_an_idle_worker_does_not_ask_for_each_job_that_others_take(
     job = client.queue("mails").take(timeout_s=105)
     assert job is None or job.done() is None
     assert requests() < 15
+
+
+def test_a_claim_that_no_worker_has_received_is_no_attempt(simulated: SimulatedCluster) -> None:
+    client = simulated.client()
+    queue = client.queue("mails", max_attempts=1)
+    queue.put("only one")
+    for _ in range(3):
+        fail_next(client, KeyboardInterrupt(), is_applied=True)
+        with pytest.raises(KeyboardInterrupt):
+            queue.take()
+        simulated.run_for(1)
+    with take(queue) as job:
+        assert job.attempts == 1

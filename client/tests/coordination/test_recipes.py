@@ -212,3 +212,11 @@ def test_both_clients_make_their_recipes_with_the_same_arguments() -> None:
     threaded, asynchronous = public(metastore.client.Client), public(aio.Client)
     assert {name: threaded[name] for name in asynchronous} == asynchronous
     assert threaded.keys() - asynchronous.keys() == {"pipeline"}
+
+
+def test_the_first_access_to_an_idle_mirror_gets_the_changes_that_the_node_held_back() -> None:
+    with SimulatedCluster(1, delay_s=(0.02, 0.02)) as slow:
+        mirror, writer = slow.client().mirror("config/"), slow.client()
+        for number in range(100):
+            writer.put("config/port", str(number))
+        assert mirror["config/port"].text == "99"

@@ -156,6 +156,9 @@ class SimulatedWatch(Reader):
             raise stream.error.with_traceback(None)
         return has_news and not stream.is_closed
 
+    def _ask_progress(self) -> None:
+        self._driver.ask_progress(self._stream)
+
     def _close(self) -> None:
         self._steps.turning.streams.discard(self._stream)
         self._driver.close_stream(self._stream)

@@ -196,7 +196,8 @@ CONNECTIONS: tuple[Fault, ...] = (
     Fault(
         name="closing a client in a signal handler waits for the interrupted thread",
         file="client/connections/driver.py",
-        before="if is_within(self):",
+        inside="Driver.close",
+        before="if self.is_interrupted():",
         after="if False:",
         breaks="A program that closes its client in a signal handler hangs.",
         caught_by="client/tests/connections/test_closing.py::"
@@ -242,7 +243,7 @@ CONNECTIONS: tuple[Fault, ...] = (
     Fault(
         name="a call in a finalizer waits for a lock that its own thread holds",
         file="client/connections/driver.py",
-        before="return is_waiting or (self._lock.locked() and is_within(self))",
+        before="return is_waiting or self._has_lock()",
         after="return is_waiting",
         breaks="The program hangs and never continues.",
         caught_by=CLOSING

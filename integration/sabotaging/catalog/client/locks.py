@@ -75,9 +75,8 @@ LINE: tuple[Fault, ...] = (
     Fault(
         name="a lock takes the first page of its queue for the whole queue",
         file="client/recipes/contender.py",
-        before="return await queue.read() if found.more "
-        "else queue.view_of(found.revision, found.items)",
-        after="return queue.view_of(found.revision, found.items)",
+        before="return await self._read(entry) if found.more else view",
+        after="return view",
         breaks="A lock with many other keys below its name fails, or has two holders (F5).",
         caught_by=LOCKS + "test_a_lock_finds_its_holder_among_many_other_keys_with_few_reads",
     ),

@@ -9,7 +9,7 @@ RECIPES: tuple[Fault, ...] = (
     Fault(
         name="a mirror waits for more after each change",
         file="client/recipes/mirror.py",
-        before="elif count >= IN_ADVANCE_MIN or (self._was_current and not feed.is_current):",
+        before="elif is_behind or (self._was_current and not feed.is_current):",
         after="elif count:",
         breaks="Each access takes a second while the keys change all the time.",
         caught_by=(
