@@ -37,7 +37,9 @@ PREFIXES_OVERLAP = _invalid("no prefix of a claim may begin with another one")
 TTL_TOO_LARGE: Result = (int(Code.OUT_OF_RANGE), LEASE_TTL_TOO_LARGE)
 TOO_MANY_LEASES: Result = (int(Code.RESOURCE_EXHAUSTED), "metastore: too many leases")
 
-IGNORES = int(Flag.IGNORE_VALUE | Flag.IGNORE_LEASE)
+# Plain ints, because an operation with a member of Flag takes ten times as long.
+_IGNORE_VALUE, _IGNORE_LEASE = int(Flag.IGNORE_VALUE), int(Flag.IGNORE_LEASE)
+IGNORES = _IGNORE_VALUE | _IGNORE_LEASE
 
 
 def put_refusal(operation: Operation) -> Result | None:
@@ -45,8 +47,8 @@ def put_refusal(operation: Operation) -> Result | None:
     _, key, value, lease, flags = operation
     if not key:
         return NO_KEY
-    if flags & Flag.IGNORE_VALUE and value:
+    if flags & _IGNORE_VALUE and value:
         return NEEDLESS_VALUE
-    if flags & Flag.IGNORE_LEASE and lease:
+    if flags & _IGNORE_LEASE and lease:
         return NEEDLESS_LEASE
     return None

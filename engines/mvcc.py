@@ -45,7 +45,8 @@ DELETED_AT_ONCE = 500  # keys in one slice; takes about 2 ms in memory, and 10 m
 BYTES_PER_KEY = 4096  # deleting values of this size counts as one more key of the slice
 EVENTS_MAX = 1_000  # a delete adds no events beyond this number; see `unreported`
 
-_RANGE = int(Op.RANGE)
+_RANGE, _EXTENDED_PUT = int(Op.RANGE), int(Op.EXTENDED_PUT)
+_OF_A_LOCK = (int(Flag.RESERVE), 0)  # the flags and the TTL of an extended put
 _PREV_KV, _IGNORE_VALUE = int(Flag.PREV_KV), int(Flag.IGNORE_VALUE)
 _IGNORE_LEASE = int(Flag.IGNORE_LEASE)
 
@@ -267,6 +268,9 @@ class KeySpace:
 
     def atomic(self, operation: Operation) -> Result:
         """Carries out one of schema.ATOMIC_OPERATIONS."""
+        if operation[0] == _EXTENDED_PUT and operation[4:] == _OF_A_LOCK:  # the most frequent one
+            result = self.put(operation[:5])
+            return result if result[0] else (*result, operation[1])
         return transactions.execute_atomic(self, self._leases, operation)
 
     def compact(self, operation: Operation) -> Result:

@@ -125,6 +125,8 @@ class FakeCluster:
             self.session_changes.append(operation)
             self.sessions.pop(operation[1], None)
             return [0, self.revision]
+        if code == schema.Op.LEASE_REVOKE:  # a client revokes its leases when it is closed
+            return [0, self.revision]
         if code == member_ops.MOVE_LEADER:
             self.applied.append(operation)
             self.leader_id = operation[1] or self.leader_id % len(self.nodes) + 1

@@ -235,7 +235,8 @@ print("done")
 """
 PATCHES = {
     "gevent": "from gevent import monkey; monkey.patch_all()",
-    "eventlet": "import eventlet; eventlet.monkey_patch()",
+    # The default hub of eventlet has an epoll descriptor, which a forked child would share.
+    "eventlet": "import eventlet.hubs; eventlet.hubs.use_hub('poll'); eventlet.monkey_patch()",
 }
 
 

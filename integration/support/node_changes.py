@@ -44,7 +44,7 @@ BROKEN: dict[str, Callable[[], None]] = {
     "loop": _breaking(NodeLoop, "_take_clients"),
     "timer": _breaking(Node, "on_tick"),
     "handler": _breaking(RequestHandler, "request"),
-    "apply": _breaking(MemoryStore, "apply"),
+    "apply": _breaking(MemoryStore, "apply_in_slices"),
     "disk": _breaking(DiskWriter, "perform"),
     "registration": _breaking(Registrar, "_register"),
     "status": _breaking(StatusServer, "_serve_one"),
