@@ -65,4 +65,21 @@ RECIPES: tuple[Fault, ...] = (
         breaks="A job leaves the queue although its present worker may still fail.",
         caught_by=QUEUE + "test_a_worker_whose_job_another_one_has_taken_cannot_end_it",
     ),
+    Fault(
+        name="an idle mirror does not wait for the changes that its node has held back",
+        file="client/recipes/mirror.py",
+        before="elif count >= IN_ADVANCE_MIN and not is_behind:",
+        after="elif False:",
+        breaks="A program gets an old value while the mirror counts as current.",
+        caught_by=OTHERS
+        + "test_the_first_access_to_an_idle_mirror_gets_the_changes_that_the_node_held_back",
+    ),
+    Fault(
+        name="a claim that no worker has received counts as an attempt",
+        file="client/recipes/job.py",
+        before="entry.lease.counts[taken] = attempts",
+        after="pass",
+        breaks="A job dies although no worker has tried it.",
+        caught_by=QUEUE + "test_a_claim_that_no_worker_has_received_is_no_attempt",
+    ),
 )

@@ -365,4 +365,12 @@ NODE: tuple[Fault, ...] = (
         breaks="After a power loss, one term can have two leaders.",
         caught_by="node/tests/loop/test_disk.py::test_a_vote_is_synced_in_every_mode",
     ),
+    Fault(
+        name="the reserve of a full store has no end",
+        file="node/requests/write_requests.py",
+        before="elif not self._space.has_reserve and _may_use_reserve(operations):",
+        after="elif False:",
+        breaks="Any client can ignore the quota, and fill the disks (I2).",
+        caught_by="node/tests/serving/test_space.py::test_the_reserve_of_a_full_store_has_an_end",
+    ),
 )
