@@ -9,8 +9,8 @@ RECIPES: tuple[Fault, ...] = (
     Fault(
         name="a mirror waits for more after each change",
         file="client/recipes/mirror.py",
-        before="elif is_behind or (self._was_current and not feed.is_current):",
-        after="elif count:",
+        before="wait_s, count = 0.0, count + 1",
+        after="wait_s, count = SETTLE_S, 0",
         breaks="Each access takes a second while the keys change all the time.",
         caught_by=(
             "integration/clients/test_mirror.py::"
