@@ -106,9 +106,9 @@ class Discovery:
             self._members_source_id = node_id
         if leader_id == node_id:
             self._forget_unlisted(endpoint)
-        # Only the leader itself can replace the current leader id, because the report of a follower
-        # can be outdated. An exception is a leader that the client cannot reach.
-        if leader_id == node_id or not self.leader_id or self.is_detouring:
+        # Only the new or the old leader can replace the current leader id, because the report of a
+        # follower can be outdated. An exception is a leader that the client cannot reach.
+        if node_id in (leader_id, self.leader_id) or not self.leader_id or self.is_detouring:
             self.leader_id = leader_id
         if not self.leader_id:
             self.reason = NO_LEADER

@@ -155,11 +155,23 @@ class Router:
                 self.discovery.on_served()
                 self._finish(call, reply)
         elif isinstance(reply, envelope.Welcome):
+            was_leader = reply.node_id == self.discovery.leader_id
             self.nodes.on_welcome(connection, reply)
+            if was_leader and not reply.leader_id:
+                self._move_reads(connection)
         elif reply.request_id in connection.greeting_ids:
             self.nodes.on_greeting_failed(connection, reply)
         elif not self.watching.on_failure(connection, reply, now):
             self._on_failure(connection, reply, now)
+
+    def _move_reads(self, connection: Connection) -> None:
+        """Takes the reads away from a leader that has lost its majority. It would refuse a write at
+        once, but holds a read until it has a leader again."""
+        for request_id, call in list(connection.waiting.items()):
+            if call.is_read and call.is_sent and call.level is not ReadLevel.LOCAL:
+                call.reason = f"{connection.endpoint}: {NO_REPLY}"
+                connection.late[request_id] = connection.waiting.pop(request_id)
+                self._park(call, is_lost=True)
 
     def _late(self, connection: Connection, reply: envelope.Results) -> PendingRequest | None:
         """Returns the call if its reply comes late, after the call was sent again. The result is as
