@@ -1,4 +1,4 @@
-"""What a client knows about one lease, and about the entries that its objects have under the lease.
+"""The client's record of one lease, and of the locks, jobs and registrations that use it.
 
 The client treats a lease as ended before the cluster does. The client counts the time to live from
 the moment when it *sent* the last confirmed keep-alive, by a clock that cannot be set. The cluster

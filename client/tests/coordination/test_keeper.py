@@ -1,4 +1,4 @@
-"""Nothing stays under a shared lease without an owner, and nothing in use is released early."""
+"""Tests that the keeper deletes keys without an owner, and keeps the keys that are in use."""
 
 import gc
 import itertools
