@@ -134,6 +134,39 @@ def test_a_client_cannot_access_keys_outside_its_prefix(
     check_logged_once(cluster, "who=writer", "reason=prefix")
 
 
+def test_recipes_need_the_permission_to_write_their_own_prefix_and_no_other(ring: Keyring) -> None:
+    def lock(client: Client, name: str) -> None:
+        with client.lock(name, timeout_s=10):
+            pass
+
+    def job(client: Client, name: str) -> None:
+        client.queue(name).put("work")
+        taken = client.queue(name).take(timeout_s=10)
+        assert taken is not None
+        taken.done()
+
+    uses: list[Callable[[Client, str], object]] = [
+        lock,
+        job,
+        lambda client, name: client.counter(name).add(1),
+        lambda client, name: client.put(name, "v", ttl_s=60, if_absent=True),
+        lambda client, name: client.lead(name, lambda _: None, timeout_s=10),
+        lambda client, name: client.barrier(name, 1).wait(timeout_s=10),
+        lambda client, name: client.registry(name).register("one", "v").close(),
+    ]
+    ring.let_in("worker", "write", "own/")
+    ring.let_in("viewer", "read", "own/")
+    with ring.client("worker") as worker, ring.client("viewer") as viewer:
+        for number, use in enumerate(uses):
+            with pytest.raises(PermissionDenied, match="client 'worker' may not"):
+                use(worker, f"foreign/{number}")
+            with pytest.raises(PermissionDenied, match="client 'viewer' may read, not write"):
+                use(viewer, f"own/{number}")
+            use(worker, f"own/{number}")
+    with ring.client("admin") as admin:
+        assert not admin.range("foreign/", prefix=True).items
+
+
 def test_a_backup_by_a_client_with_a_prefix_is_refused_for_the_right_reason(
     ring: Keyring, cluster: NodeProcesses, tmp_path: Path
 ) -> None:
