@@ -11,6 +11,7 @@ from typing import Any
 from metastore.client.connections.client_keys import ClientSecurity, read_security
 from metastore.client.errors import InvalidRequest
 from metastore.transport.addresses import parse_connect_address
+from metastore.transport.encryption.tokens import is_url
 from metastore.transport.errors import BadAddress
 
 DEFAULT_ENDPOINT = "tcp://127.0.0.1:7002"
@@ -49,6 +50,8 @@ def parse_endpoints(endpoints: str | Sequence[str]) -> list[str]:
     if not all(isinstance(text, str) for text in texts):
         text = f"endpoints must be addresses such as {DEFAULT_ENDPOINT}, in a str or a list of str"
         raise InvalidRequest(f"{text}, not {endpoints!r}")
+    if any(map(is_url, texts)):  # the error below would quote the token
+        raise InvalidRequest("endpoints: expected addresses, not a URL")
     parts = [part.strip() for text in texts for part in text.split(",") if part.strip()]
     if not parts:
         raise InvalidRequest(f"endpoints is empty; name at least one, such as {DEFAULT_ENDPOINT}")

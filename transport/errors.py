@@ -4,6 +4,8 @@
     ├── BadAddress   (also ValueError)  fix the setting
     ├── KeyInvalid   (also ValueError)  fix the setting or the file
     │   └── KeyFileInvalid              fix the file; the node must not start
+    ├── SecretFileInvalid               fix the file; the node must not start
+    ├── UrlInvalid   (also ValueError)  fix the URL
     ├── TlsFilesInvalid                 fix the file; the server must not start
     ├── BindFailed                      free the port or fix the setting; the node must not start
     └── Malformed                       count it, reply with an error if possible, and continue
@@ -32,6 +34,19 @@ class KeyFileInvalid(KeyInvalid):
         super().__init__(f"key file {path}: {reason}")
         self.path = str(path)
         self.reason = reason
+
+
+class SecretFileInvalid(TransportError):
+    """The secret file `path` cannot be used. `reason` never contains text from the file."""
+
+    def __init__(self, path: object, reason: str) -> None:
+        super().__init__(f"secret file {path}: {reason}")
+        self.path = str(path)
+        self.reason = reason
+
+
+class UrlInvalid(TransportError, ValueError):
+    """A text is not a valid URL of a cluster. The message never contains the text."""
 
 
 class TlsFilesInvalid(TransportError):

@@ -69,6 +69,7 @@ SUBCOMMANDS = {
     "recover": Entry(
         "offline.recover", "recover", "Continue with one node after a majority is lost."
     ),
+    "secret": Entry("cluster.secret", "secret", "Create or rotate the secret of a cluster."),
     "keygen": Entry("keygen", "keygen", "Create a key pair for a node or a client."),
     "verify": Entry(
         "offline.verify", "verify", "Check the data directory of a stopped node, or a backup."

@@ -13,9 +13,11 @@ from pathlib import Path
 from typing import NamedTuple
 
 import zmq
+from zmq.utils import z85
 
 from metastore.transport.errors import KeyFileInvalid, KeyInvalid
 
+KEY_BYTES = 32
 KEY_CHARACTERS = 40  # 32 bytes in Z85
 KEY_FILE_BYTES_MAX = 64 << 10  # a larger file is not a key file; its path is a mistake
 OTHERS_MASK = 0o077
@@ -62,6 +64,12 @@ def new_keys() -> Keys:
     """Returns a new key pair, made from the random numbers of the operating system."""
     public, secret = zmq.curve_keypair()
     return Keys(public.decode("ascii"), secret.decode("ascii"))
+
+
+def keys_of(private: bytes) -> Keys:
+    """Returns the key pair with this private key of KEY_BYTES bytes."""
+    secret = z85.encode(private)
+    return Keys(zmq.curve_public(secret).decode("ascii"), secret.decode("ascii"))
 
 
 def check_public_key(text: object) -> None:

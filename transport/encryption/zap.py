@@ -15,13 +15,13 @@ import zmq
 from zmq.utils import z85
 
 from metastore.transport import limits
+from metastore.transport.encryption.curve_keys import KEY_BYTES
 from metastore.transport.refusals import Counts, Refusals
 from metastore.transport.socket_thread import Died, SocketThread
 from metastore.transport.sockets import Context
 
 ZAP_ENDPOINT = "inproc://zeromq.zap.01"
 VERSION = b"1.0"
-KEY_BYTES = 32
 
 BROKEN = "the check of keys failed"
 NOT_CURVE = "it does not use a key"

@@ -7,4 +7,5 @@ member        `metastore member` and `transfer`; member_text.py creates the outp
 check         `metastore check` compares the replicas
 history       `metastore compact` and `hash`
 backup        `metastore backup`
+secret        `metastore secret` creates and rotates the secret file
 """

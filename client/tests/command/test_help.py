@@ -37,6 +37,7 @@ CONFIRMING = {
     "recover",
     "load",
     *(f"member {name}" for name in ("add", "promote", "remove", "update", "replace")),
+    *(f"secret {name}" for name in ("create", "rotate", "finish")),
     "local",
     "serve",
     "gateway",

@@ -1,0 +1,93 @@
+"""`metastore secret create`, `rotate` and `finish` change a secret file.
+
+The secret is written only to this file. It never appears on the screen or on a connection.
+"""
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import click
+
+from metastore.client.command.exit_codes import ExitCode
+from metastore.transport.encryption.secret import (
+    begin_rotation,
+    create_secret_file,
+    finish_rotation,
+)
+from metastore.transport.errors import SecretFileInvalid
+
+_FOLDER_MODE = 0o755  # the user that runs the node must be able to enter it
+_file_argument = click.argument("file", type=click.Path(path_type=Path, readable=False))
+
+
+@click.group()
+def secret() -> None:
+    """Create the secret of a cluster, or replace it without downtime.
+
+    The secret encrypts all connections. Its owner is the administrator of the cluster.
+
+    \b
+    metastore secret create /etc/metastore/secret
+    """
+
+
+@secret.command()
+@_file_argument
+def create(file: Path) -> None:
+    """Write a new secret to FILE, which only you can read. An existing file is never overwritten.
+
+    \b
+    metastore secret create /etc/metastore/secret
+    """
+    with suppress(OSError):  # usually the folder exists; other reasons are reported below
+        file.parent.mkdir()
+        os.chmod(file.parent, _FOLDER_MODE)
+    with _reporting_errors():
+        create_secret_file(file)
+    click.echo(f"Created {file}. Copy it to each node, and give it with --secret-file.")
+
+
+@secret.command()
+@_file_argument
+def rotate(file: Path) -> None:
+    """Begin a rotation: add the next secret to FILE. The old secret and all URLs still work.
+
+    Run this on one machine only, and copy FILE to the others. Running nodes read it again.
+
+    \b
+    metastore secret rotate /etc/metastore/secret
+    """
+    with _reporting_errors():
+        begin_rotation(file)
+    click.echo(
+        f"Added the next secret to {file}. Now:\n"
+        "  1. Copy the file to each node.\n"
+        "  2. Give each program a new URL: metastore token create NAME\n"
+        f"  3. Run: metastore secret finish {file}"
+    )
+
+
+@secret.command()
+@_file_argument
+def finish(file: Path) -> None:
+    """End a rotation: remove the old secret from FILE.
+
+    As soon as one node has read this file, the old secret and older URLs no longer work.
+
+    \b
+    metastore secret finish /etc/metastore/secret
+    """
+    with _reporting_errors():
+        finish_rotation(file)
+    click.echo(f"Removed the old secret from {file}. Copy the file to each node.")
+
+
+@contextmanager
+def _reporting_errors() -> Iterator[None]:
+    try:
+        yield
+    except SecretFileInvalid as error:
+        click.echo(f"metastore: {error}", err=True)
+        click.get_current_context().exit(ExitCode.FAILED)

@@ -1,0 +1,191 @@
+"""The cluster secret: its file, the CURVE keys that are derived from it, and its rotation.
+
+The file contains one secret as 64 hex digits. During a rotation, a second line contains the next
+secret. Lines that begin with # are comments. No repr, error or log contains text from the file.
+"""
+
+import hmac
+import os
+import re
+import secrets
+import stat
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import cached_property
+from pathlib import Path
+from typing import TypeAlias
+
+from metastore.transport.encryption.curve_keys import KEY_BYTES, CurveClient, Keys, keys_of
+from metastore.transport.errors import SecretFileInvalid
+from metastore.transport.files.atomic_files import sync_directory, written_aside
+from metastore.transport.files.private_files import opener
+
+FILE_BYTES_MAX = 4096
+_SALT = b"metastore cluster secret"
+_SECRET = re.compile(rb"[0-9a-fA-F]{64}")
+_HEADING = "# The secret of a MetaStore cluster. It gives all rights. Protect it like the data.\n"
+_NEXT = "# The next secret. `metastore secret finish` removes the one above.\n"
+
+FilePath: TypeAlias = str | os.PathLike[str]
+
+
+def hkdf_sha256(key: bytes, salt: bytes, info: bytes, length: int) -> bytes:
+    """Returns `length` bytes that are derived from `key` (RFC 5869)."""
+    extracted = hmac.digest(salt, key, "sha256")
+    output = block = b""
+    while len(output) < length:
+        block = hmac.digest(extracted, block + info + bytes([len(output) // 32 + 1]), "sha256")
+        output += block
+    return output[:length]
+
+
+@dataclass(frozen=True)
+class Secret:
+    """One secret, and the keys that are derived from it."""
+
+    value: bytes = field(repr=False)
+
+    @cached_property
+    def server(self) -> Keys:
+        """The keys with which all nodes listen. The public half is the cluster's public key."""
+        return keys_of(hkdf_sha256(self.value, _SALT, b"server key", KEY_BYTES))
+
+    @cached_property
+    def client(self) -> CurveClient:
+        """The keys with which nodes and the administrator connect."""
+        keys = keys_of(hkdf_sha256(self.value, _SALT, b"client key", KEY_BYTES))
+        return CurveClient(keys, self.server.public)
+
+    @cached_property
+    def fingerprint(self) -> str:
+        """A short name for logs and the status, which reveals nothing about the secret."""
+        return hkdf_sha256(self.value, _SALT, b"fingerprint", 4).hex()
+
+
+def new_secret() -> Secret:
+    """Returns a secret from the random numbers of the operating system."""
+    return Secret(secrets.token_bytes(KEY_BYTES))
+
+
+def read_secret_file(path: FilePath) -> tuple[Secret, ...]:
+    """Returns the secret, followed by the next one during a rotation. Raises SecretFileInvalid if
+    the file is missing or malformed, or if other users have access to it."""
+    lines = [line.strip() for line in _read(Path(path)).splitlines()]
+    lines = [line for line in lines if line and not line.startswith(b"#")]
+    if not 1 <= len(lines) <= 2 or not all(map(_SECRET.fullmatch, lines)):
+        reason = "it is not a secret file; copy that of a node, or run `metastore secret create`"
+        raise SecretFileInvalid(path, reason)
+    return tuple(dict.fromkeys(Secret(bytes.fromhex(line.decode())) for line in lines))
+
+
+class SecretFile:
+    """The last valid content of a secret file. The constructor raises SecretFileInvalid."""
+
+    def __init__(self, path: FilePath) -> None:
+        self.path = Path(path).absolute()  # the process may change its directory
+        self.secrets = read_secret_file(path)
+        self.problem = ""  # why the present file cannot be used
+
+    def reload(self) -> None:
+        """Reads the file again. An invalid file changes only `problem`. Any thread may call
+        this."""
+        try:
+            found = read_secret_file(self.path)
+        except SecretFileInvalid as error:
+            self.problem = str(error)
+            return
+        self.problem = ""
+        if found != self.secrets:  # the present objects have derived their keys already
+            self.secrets = found
+
+
+def create_secret_file(path: FilePath) -> Secret:
+    """Writes a new secret to a new file that only its owner can read. Raises SecretFileInvalid if
+    the file exists or cannot be written."""
+    path, secret = Path(path), new_secret()
+    try:
+        with open(path, "xb", opener=opener) as file:
+            try:
+                file.write(file_content([secret]))
+                file.flush()
+                os.fsync(file.fileno())
+            except OSError:
+                path.unlink()  # this call created the file, and the file is incomplete
+                raise
+        sync_directory(path.absolute().parent)
+    except FileExistsError:
+        reason = "it exists already; `metastore secret rotate` replaces the secret of a cluster"
+        raise SecretFileInvalid(path, reason) from None
+    except OSError as error:
+        raise SecretFileInvalid(path, error.strerror or str(error)) from None
+    return secret
+
+
+def begin_rotation(path: FilePath) -> None:
+    """Adds a next secret to the file. Raises SecretFileInvalid, also if it has one already."""
+    found = read_secret_file(path)
+    if len(found) > 1:
+        reason = "a rotation has begun already; end it with `metastore secret finish`"
+        raise SecretFileInvalid(path, reason)
+    _replace(Path(path), [*found, new_secret()])
+
+
+def finish_rotation(path: FilePath) -> None:
+    """Removes the old secret from the file. Raises SecretFileInvalid, also without a rotation."""
+    found = read_secret_file(path)
+    if len(found) == 1:
+        reason = "no rotation has begun; begin one with `metastore secret rotate`"
+        raise SecretFileInvalid(path, reason)
+    _replace(Path(path), found[1:])
+
+
+def file_content(content: Sequence[Secret]) -> bytes:
+    """Returns the bytes of a file with these secrets. The old secret comes first, so a node that
+    reads half of a copy does not finish the rotation."""
+    return (_HEADING + _NEXT.join(f"{secret.value.hex()}\n" for secret in content)).encode()
+
+
+def _replace(path: Path, content: Sequence[Secret]) -> None:
+    try:
+        status = path.stat()
+        with written_aside(path) as file:
+            # Root often changes the file of the user that runs the node.
+            with suppress(PermissionError):
+                os.fchown(file.fileno(), status.st_uid, status.st_gid)
+            file.write(file_content(content))
+    except OSError as error:
+        raise SecretFileInvalid(path, error.strerror or str(error)) from None
+
+
+def _read(path: Path) -> bytes:
+    try:
+        # Without O_NONBLOCK, opening a named pipe would block the process.
+        descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
+        try:
+            _check_access(path, os.fstat(descriptor))  # `path` may name another file by now
+            return os.read(descriptor, FILE_BYTES_MAX)
+        finally:
+            os.close(descriptor)
+    except OSError as error:
+        raise SecretFileInvalid(path, error.strerror or str(error)) from None
+
+
+def _check_access(path: Path, status: os.stat_result) -> None:
+    if not stat.S_ISREG(status.st_mode):
+        raise SecretFileInvalid(path, "it is not a file")
+    mode = stat.S_IMODE(status.st_mode)
+    forbidden = 0o077
+    if status.st_uid == 0:  # systemd and Kubernetes give a file of root to the service's group
+        forbidden &= ~stat.S_IRGRP
+    if mode & forbidden and _is_in_kubernetes_volume(path):
+        forbidden &= ~(stat.S_IRGRP | stat.S_IROTH)
+    if mode & forbidden:
+        reason = f"other users can read or change it (mode {mode:04o}); run `chmod 600 {path}`"
+        raise SecretFileInvalid(path, reason)
+
+
+def _is_in_kubernetes_volume(path: Path) -> bool:
+    """Returns whether the file has the layout of a mounted Secret. Its default mode is 0644, but
+    only the pod can see it."""
+    return os.path.realpath(path) == os.path.realpath(path.parent / "..data" / path.name)
