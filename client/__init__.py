@@ -4,6 +4,7 @@
     errors         all errors as a tree, sorted by what the caller must do
     results, ops   the results of calls, and the operations of transactions; also member_results.py
     keys, members  key ranges and member definitions; comparisons.py builds conditions
+    tokens         the operations on tokens, and their results
     target         selects the cluster from arguments or variables; arguments.py checks arguments
     process_bound  objects that belong to one process, and what a fork does to them
     futures        pipelines: many requests in flight
@@ -91,6 +92,7 @@ if TYPE_CHECKING:
         TimeToLive,
         TxnResult,
     )
+    from metastore.client.tokens import TokenInfo
     from metastore.client.watches.watch import Event, Revision, Watch
 
 __all__ = [
@@ -152,6 +154,7 @@ __all__ = [
     "StateMachine",
     "TimeToLive",
     "TimedOut",
+    "TokenInfo",
     "TxnResult",
     "Unavailable",
     "Watch",
@@ -172,6 +175,7 @@ _SUBMODULES = ("aio", "members", "ops")
 _MODULES = (
     "errors",
     "results",
+    "tokens",
     "keys",
     "comparisons",
     "client",

@@ -2,7 +2,7 @@
 
 Users start here. Every call waits for its result for at most `timeout_s` seconds. The module
 errors.py explains the errors, and routing.py decides which requests are sent again. The calls are
-defined in key_calls.py, coordination.py and member_calls.py.
+defined in key_calls.py, coordination.py, member_calls.py and token_calls.py.
 """
 
 import os
@@ -14,6 +14,7 @@ import zmq
 
 from metastore.client.arguments import check_default_timeout
 from metastore.client.calls.member_calls import MemberCalls
+from metastore.client.calls.token_calls import TokenCalls
 from metastore.client.connections.discovery import Discovery
 from metastore.client.connections.driver import Driver
 from metastore.client.connections.pending_request import PendingRequest
@@ -34,7 +35,7 @@ OPERATIONS_MAX = schema.OPERATIONS_MAX - 1
 REQUEST_BYTES_MAX = schema.REQUEST_BYTES_MAX - HEADER_BYTES_MAX
 
 
-class Client(Coordination, MemberCalls):
+class Client(Coordination, MemberCalls, TokenCalls):
     """A client of one cluster. One address is enough, because the nodes report the addresses of the
     other nodes.
 

@@ -27,6 +27,7 @@ from metastore.client.member_results import (
     decode_members,
 )
 from metastore.client.member_results import Member as Member
+from metastore.client.tokens import TokenList, decode_tokens
 from metastore.transport.protocol import member_ops, schema
 from metastore.transport.protocol.schema import Code, Op, Operation
 
@@ -224,6 +225,7 @@ BatchResult: TypeAlias = (
     | MemberList
     | LeaderMoved
     | ReplicaCheck
+    | TokenList
     | Refused
 )
 
@@ -276,6 +278,7 @@ _DECODERS: dict[int, Callable[[Operation, Sequence[Any]], BatchResult]] = {
     Op.UNFENCE: _done,
     Op.SESSION_OPEN: _done,
     Op.SESSION_CLOSE: _done,
+    Op.AUTH: lambda operation, result: decode_tokens(operation, result) or Done(result[1]),
     member_ops.MEMBERS: lambda _, result: decode_members(result),
     member_ops.MEMBER_CHANGE: lambda _, result: decode_members(result),
     member_ops.MOVE_LEADER: lambda _, result: decode_leader_moved(result),

@@ -322,6 +322,11 @@ class Store(Protocol):
         The result is not a copy. It is valid until the next entry is applied."""
         ...
 
+    def user_of_token(self, key: str) -> str | None:
+        """Returns the user of the token with this public key (Z85), or None if the applied state
+        has no such token. Any thread may call this method."""
+        ...
+
     def history(self, first: int, last: int, skipped: int = 0) -> Iterator[Event]:
         """Yields the events with first <= revision <= last, without the first `skipped` events of
         the revision `first`.

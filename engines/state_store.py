@@ -166,6 +166,10 @@ class StateStore(ABC):
     def lease_keys(self, lease: int) -> Sequence[bytes]:
         return self._state.leases.keys_of(lease)
 
+    def user_of_token(self, key: str) -> str | None:
+        token = self._state.auth.tokens.get(key)
+        return None if token is None else token.user
+
     def cost_of(self, operations: Sequence[Operation]) -> float:
         return cost_of(self._state, operations)
 

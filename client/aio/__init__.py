@@ -2,7 +2,8 @@
 
 The names, the results and the errors are those of the threaded client.
 
-    client                     the class Client; its methods are in key_calls.py and member_calls.py
+    client                     the class Client; more of its methods are in key_calls.py,
+                               member_calls.py and token_calls.py
     leader                     runs a coroutine while this process leads; the others are in recipes/
     watch                      watches
     bridge                     passes calls from the event loop to the thread, and results back

@@ -20,6 +20,7 @@ from metastore.client.aio.bridge import Bridge
 from metastore.client.aio.key_calls import KeyCalls
 from metastore.client.aio.leader import AsyncCampaign, Leader, Work, start_task
 from metastore.client.aio.member_calls import MemberCalls
+from metastore.client.aio.token_calls import TokenCalls
 from metastore.client.aio.watch import Watch
 from metastore.client.arguments import check_default_timeout, check_timeout
 from metastore.client.client import TIMEOUT_S, make_call
@@ -62,7 +63,7 @@ from metastore.transport.protocol.schema import Operation
 T = TypeVar("T")
 
 
-class Client(ProcessBound, KeyCalls, MemberCalls):
+class Client(ProcessBound, KeyCalls, MemberCalls, TokenCalls):
     """The client of one cluster. The arguments are those of the threaded client.
 
     The client belongs to the first event loop that uses it. Another loop can use the client after

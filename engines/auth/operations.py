@@ -1,4 +1,4 @@
-"""Carries out the operations on users, roles and permissions, with the same results as etcd.
+"""Carries out the operations on users, roles and tokens. Those of etcd have the results of etcd.
 
 Last in the reading order of engines/auth. authorizer.py has already checked the permissions of the
 caller. The error texts, the codes and the changes that create a new auth revision were compared
@@ -10,10 +10,18 @@ with etcd 3.5:
 """
 
 from bisect import insort
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, Protocol
 
-from metastore.engines.auth.tables import AuthTables, User
+from metastore.engines.auth.tables import (
+    ROLE_FACT,
+    TOKEN_FACT,
+    USER_FACT,
+    AuthTables,
+    Role,
+    Token,
+    User,
+)
 from metastore.transport.protocol import auth_ops
 from metastore.transport.protocol.auth_ops import ROOT, AuthAction
 from metastore.transport.protocol.schema import Code, Operation, Result
@@ -97,7 +105,9 @@ class AuthOperations:
             return _MISMANAGED
         if name not in tables.users:
             return _NO_USER
-        tables.drop_user(name)
+        # A later user of the same name must not inherit the tokens.
+        tokens = [(TOKEN_FACT, key, None) for key in self._keys_of_tokens(name)]
+        tables.change((USER_FACT, name, None), *tokens)
         return self._changed()
 
     def _user_change_password(self, name: str, password_hash: bytes) -> Result:
@@ -154,7 +164,7 @@ class AuthOperations:
             return _MISMANAGED
         if name not in tables.roles:
             return _NO_ROLE
-        tables.drop_role(name)
+        tables.change((ROLE_FACT, name, None))
         for holder, user in list(tables.users.items()):
             if name in user.roles:
                 # Cannot fail for lack of space, because the user takes fewer bytes than before.
@@ -187,14 +197,68 @@ class AuthOperations:
     def _role_list(self) -> Result:
         return self._done(tuple(sorted(self._tables.roles)))
 
+    # Tokens
+
+    def _token_add(self, name: str, key: str, grants: Role) -> Result:
+        tables = self._tables
+        if not name:
+            return _invalid(auth_ops.USER_EMPTY)
+        if key in tables.tokens:
+            return _failed("a token with this key exists; create another one")
+        if not grants and name not in tables.users:
+            return _failed(f"there is no user {name!r}; name the prefixes that it may use")
+        changes: list[Any] = [(TOKEN_FACT, key, Token(name, tables.revision + 1))]
+        if grants:
+            by_range = {grant[1:]: grant for grant in grants}
+            role = tuple(by_range[keys] for keys in sorted(by_range))
+            user = tables.users.get(name, User(b"", tables.revision + 1))
+            if problem := self._why_not_own_role(name, user, role):
+                return _failed(f"{problem}; choose another name, or give no prefixes")
+            changes += (ROLE_FACT, name, role), (USER_FACT, name, user._replace(roles=(name,)))
+        return self._changed(self._described([key])) if tables.change(*changes) else _FULL
+
+    def _why_not_own_role(self, name: str, user: User, role: Role) -> str:
+        """Returns why a token would get more than `role`, or why other users would be affected."""
+        tables = self._tables
+        if name == ROOT:
+            return "the role root allows everything"
+        if set(user.roles) - {name}:
+            return f"the user {name!r} has other roles"
+        is_shared = any(name in one.roles for other, one in tables.users.items() if other != name)
+        is_changed = tables.roles.get(name) != role
+        return f"other users have the role {name!r}" if is_shared and is_changed else ""
+
+    def _token_revoke(self, name: str, token_id: int) -> Result:
+        tokens = self._tables.tokens
+        keys = [key for key in self._keys_of_tokens(name) if token_id in (0, tokens[key].id)]
+        if not keys:
+            which = f" {token_id}" if token_id else ""
+            return (int(Code.NOT_FOUND), f"the user {name!r} has no token{which}")
+        revoked = self._described(keys)
+        self._tables.change(*((TOKEN_FACT, key, None) for key in keys))
+        return self._changed(revoked)
+
+    def _token_list(self) -> Result:
+        return self._done(self._described(self._tables.tokens))
+
+    def _keys_of_tokens(self, name: str) -> list[str]:
+        return [key for key, token in self._tables.tokens.items() if token.user == name]
+
+    def _described(self, keys: Iterable[str]) -> tuple[Any, ...]:
+        tables, rows = self._tables, []
+        for token, key in sorted((tables.tokens[key], key) for key in keys):
+            user = tables.users[token.user]
+            rows.append((*token, key, user.roles, tuple(tables.grants_of(user))))
+        return tuple(rows)
+
     # Results
 
     def _done(self, *more: Any) -> Result:
         return (int(Code.OK), self._keys.revision, *more)
 
-    def _changed(self) -> Result:
+    def _changed(self, *more: Any) -> Result:
         self._tables.advance()
-        return self._done()
+        return self._done(*more)
 
 
 # Functions instead of bound methods: bound methods would form a reference cycle. A replaced state
@@ -218,6 +282,9 @@ _ACTIONS: Mapping[int, Callable[..., Result]] = {
     AuthAction.ROLE_LIST: AuthOperations._role_list,
     AuthAction.CREDENTIALS: AuthOperations._credentials,
     AuthAction.CHECK: AuthOperations._check,
+    AuthAction.TOKEN_ADD: AuthOperations._token_add,
+    AuthAction.TOKEN_REVOKE: AuthOperations._token_revoke,
+    AuthAction.TOKEN_LIST: AuthOperations._token_list,
 }
 
 

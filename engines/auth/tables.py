@@ -1,4 +1,4 @@
-"""The tables of users and roles, and their stored form as facts.
+"""The tables of users, roles and tokens, and their stored form as facts.
 
 First in the reading order of engines/auth. A *fact* is a name and a value in bytes, which the
 engine stores. A change of a user or a role rewrites one fact. This module does not check whether a
@@ -15,11 +15,12 @@ from metastore.transport.protocol.auth_ops import Permission
 
 FIRST_AUTH_REVISION = 1  # as in etcd; each change adds 1
 ROLE_BYTES_MAX = 1 << 20  # the maximum size of one encoded role or user
-AUTH_BYTES_MAX = 64 << 20  # the maximum size of all encoded roles and users
+AUTH_BYTES_MAX = 64 << 20  # the maximum size of all encoded roles, users and tokens
 
 AUTH_FACT = b"auth/"
 ROLE_FACT = AUTH_FACT + b"role/"
 SCALARS_FACT = AUTH_FACT + b"scalars"
+TOKEN_FACT = AUTH_FACT + b"token/"
 USER_FACT = AUTH_FACT + b"user/"
 
 Grant: TypeAlias = tuple[int, bytes, bytes]
@@ -37,49 +38,64 @@ class User(NamedTuple):
     roles: tuple[str, ...] = ()  # ascending
 
 
-class AuthTables:
-    """All users and roles, and whether auth is on. Auth is off at first, and the tables are empty.
+class Token(NamedTuple):
+    """The public half of a token. `id` is the auth revision in which the token was added."""
 
-    Other modules must not modify `users` and `roles` directly."""
+    user: str
+    id: int
+
+
+class AuthTables:
+    """All users, roles and tokens, and whether auth is on. At first, auth is off and the tables are
+    empty. `tokens` is by public key. Other modules must not modify the tables directly."""
 
     def __init__(self) -> None:
         self.revision = FIRST_AUTH_REVISION
         self.is_enabled = False
-        self.token_secret = b""
+        self.token_secret = b""  # signs the tokens of etcd's Authenticate, which are not stored
         self.users: dict[str, User] = {}
         self.roles: dict[str, Role] = {}
+        self.tokens: dict[str, Token] = {}
         self.changed_facts: dict[bytes, bytes | None] | None = None  # None if not collected
         self._size_bytes = 0
 
-    # Changes. For a new auth revision after changes of users or roles, the caller calls `advance`.
+    # Changes. For a new auth revision after changes of the tables, the caller calls `advance`.
+
+    def change(self, *changes: tuple[bytes, str, User | Role | Token | None]) -> bool:
+        """Makes the changes (prefix of the fact, name, new value). The value None deletes.
+
+        Returns False and changes nothing if the new size would exceed a limit."""
+        tables: dict[bytes, dict[str, Any]]
+        tables = {ROLE_FACT: self.roles, TOKEN_FACT: self.tokens, USER_FACT: self.users}
+        size_bytes, facts = self._size_bytes, {}
+        for prefix, name, value in changes:
+            fact, before = prefix + name.encode(), tables[prefix].get(name)
+            old, new = (None if one is None else _encode(one) for one in (before, value))
+            if len(new or b"") > max(ROLE_BYTES_MAX, len(old or b"")):
+                return False
+            size_bytes += _size_bytes(fact, new) - _size_bytes(fact, old)
+            facts[fact] = new
+        if size_bytes > max(AUTH_BYTES_MAX, self._size_bytes):
+            return False
+        self._size_bytes = size_bytes
+        for prefix, name, value in changes:
+            if value is None:
+                del tables[prefix][name]
+            else:
+                tables[prefix][name] = value
+        if self.changed_facts is not None:
+            self.changed_facts.update(facts)
+        return True
 
     def put_user(self, name: str, user: User) -> bool:
-        """Adds or replaces a user.
-
-        Returns False and changes nothing if the new size would exceed a limit."""
-        before = self.users.get(name)
-        old = None if before is None else _encode(before)
-        if not self._replace(USER_FACT + name.encode(), old, _encode(user)):
-            return False
-        self.users[name] = user
-        return True
+        return self.change((USER_FACT, name, user))
 
     def put_role(self, name: str, role: Role) -> bool:
-        """Adds or replaces a role.
+        return self.change((ROLE_FACT, name, role))
 
-        Returns False and changes nothing if the new size would exceed a limit."""
-        before = self.roles.get(name)
-        old = None if before is None else _encode(before)
-        if not self._replace(ROLE_FACT + name.encode(), old, _encode(role)):
-            return False
-        self.roles[name] = role
-        return True
-
-    def drop_user(self, name: str) -> None:
-        self._replace(USER_FACT + name.encode(), _encode(self.users.pop(name)), None)
-
-    def drop_role(self, name: str) -> None:
-        self._replace(ROLE_FACT + name.encode(), _encode(self.roles.pop(name)), None)
+    def grants_of(self, user: User) -> list[Grant]:
+        """Returns the permissions of all roles of the user."""
+        return [grant for role in user.roles for grant in self.roles.get(role, ())]
 
     def enable(self, token_secret: bytes) -> None:
         """Turns auth on. `token_secret` is ignored if there is already a secret.
@@ -109,7 +125,7 @@ class AuthTables:
 
         Another thread may read the result while the tables change. There are no facts if the tables
         were never changed."""
-        return _facts(dict(self.roles), self._scalars(), dict(self.users))
+        return _facts(dict(self.roles), self._scalars(), dict(self.tokens), dict(self.users))
 
     def load(self, facts: Iterable[tuple[bytes, bytes]]) -> None:
         """Fills empty tables from facts, which can be in any order.
@@ -136,6 +152,8 @@ class AuthTables:
             user = User(*_checked(value, (bytes, int, tuple)))
             _checked(user.roles, (str,) * len(user.roles))
             self.users[name[len(USER_FACT) :].decode()] = user
+        elif name.startswith(TOKEN_FACT):
+            self.tokens[name[len(TOKEN_FACT) :].decode()] = Token(*_checked(value, (str, int)))
         elif name == SCALARS_FACT:
             self.revision, self.is_enabled, self.token_secret = _checked(value, (int, bool, bytes))
         else:
@@ -148,29 +166,22 @@ class AuthTables:
         if self.changed_facts is not None:
             self.changed_facts[SCALARS_FACT] = _encode(self._scalars())
 
-    def _replace(self, name: bytes, old: bytes | None, new: bytes | None) -> bool:
-        size_bytes = self._size_bytes - _size_bytes(name, old)
-        if new is not None:
-            grows = old is None or len(new) > len(old)
-            size_bytes += _size_bytes(name, new)
-            if grows and (len(new) > ROLE_BYTES_MAX or size_bytes > AUTH_BYTES_MAX):
-                return False
-        self._size_bytes = size_bytes
-        if self.changed_facts is not None:
-            self.changed_facts[name] = new
-        return True
-
 
 _SCALARS_AT_FIRST = (FIRST_AUTH_REVISION, False, b"")
 
 
 def _facts(
-    roles: Mapping[str, Role], scalars: tuple[int, bool, bytes], users: Mapping[str, User]
+    roles: Mapping[str, Role],
+    scalars: tuple[int, bool, bytes],
+    tokens: Mapping[str, Token],
+    users: Mapping[str, User],
 ) -> Iterator[tuple[bytes, bytes]]:
     for name in sorted(roles):
         yield ROLE_FACT + name.encode(), _encode(roles[name])
     if scalars != _SCALARS_AT_FIRST:
         yield SCALARS_FACT, _encode(scalars)
+    for key in sorted(tokens):
+        yield TOKEN_FACT + key.encode(), _encode(tokens[key])
     for name in sorted(users):
         yield USER_FACT + name.encode(), _encode(users[name])
 

@@ -47,6 +47,16 @@ def add_user(machine: Machine, name: str, *grants: tuple[Permission, bytes, byte
     assert done(*machine.run(*operations))
 
 
+def key_of(name: str) -> str:
+    """Returns the public key of a token, which shows the name."""
+    return name.ljust(40, "-")
+
+
+def token_add(user: str, *grants: tuple[int, bytes, bytes], key: str = "") -> Operation:
+    plain = tuple((int(permission), *keys) for permission, *keys in grants)
+    return auth(AuthAction.TOKEN_ADD, user, key_of(key or user), plain)
+
+
 def guarded() -> Machine:
     """Returns a state with authentication enabled and root as the only user."""
     machine = Machine()

@@ -182,6 +182,8 @@ def _of_auth(chance: random.Random) -> Operation:
                 (AuthAction.DISABLE,),
                 (AuthAction.CREDENTIALS, user),
                 (AuthAction.ROLE_GET, role),
+                (AuthAction.TOKEN_ADD, user, chance.choice("abc") * 40, ((2, key, b"30"),)),
+                (AuthAction.TOKEN_REVOKE, user, 0),
             )
         )
     )

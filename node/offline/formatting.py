@@ -171,6 +171,12 @@ def _auth(action: int, *fields: Any) -> str:
         names.append(keys_shown(*fields[-2:]))
     if action == AuthAction.ROLE_GRANT:
         names.append(Permission(fields[1]).name.lower())
+    if action == AuthAction.TOKEN_ADD:
+        names += (
+            f"{Permission(kind).name.lower()} {keys_shown(*keys)}" for kind, *keys in fields[2]
+        )
+    if action == AuthAction.TOKEN_REVOKE:
+        names.append(str(fields[1] or "all"))
     if action == AuthAction.CHECK:
         need, *span = fields
         names = [Need(need).name.lower(), keys_shown(*span)]

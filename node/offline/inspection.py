@@ -118,6 +118,8 @@ def _state_pieces(stored: Held, wanted: Wanted) -> Iterator[Piece]:
             "fenced": [list(replica) for replica in state.alarms.fenced()],
         },
     )
+    for token in sorted(state.auth.tokens.values()):
+        yield Piece("token", token._asdict())
     yield from _lease_pieces(state)
     for name, _ in state.sessions.facts():
         session = int.from_bytes(name[len(SESSION_FACT) :], "big", signed=True)

@@ -16,6 +16,13 @@ These operations belong to the table in schema.py. Their second element is the a
                                                refused after an AS header
     [AUTH, CHECK, need, key, range_end]        succeeds if the user of the AS header may do this;
                                                `need` is a Need
+    [AUTH, TOKEN_ADD, user, key, [[permission, key, range_end], ...]]
+                                               `key` is the public key of the token, in Z85. The
+                                               permissions become those of the user and its role of
+                                               the same name, which are created if necessary.
+                                               Without permissions, the user must exist.
+    [AUTH, TOKEN_REVOKE, user, token_id]       token_id 0: all tokens of the user
+    [AUTH, TOKEN_LIST]
 
 The AS header names the user of a request. Only a SESSION header may come before it:
 
@@ -36,6 +43,8 @@ Results:
     ROLE_GET     [OK, revision, [[permission, key, range_end], ...]]      sorted by key
     CREDENTIALS  [OK, revision, is_enabled, auth_revision, password_hash, password_revision,
                   token_secret]      password_revision 0: no such user; hash b"": no password
+    TOKEN_ADD, TOKEN_REVOKE, TOKEN_LIST   [OK, revision, [token, ...]]    sorted by user and id
+                 token = [user, token_id, key, [role, ...], [[permission, key, range_end], ...]]
     others       [OK, revision]
 """
 
@@ -65,6 +74,9 @@ class AuthAction(IntEnum):
     ROLE_LIST = 16
     CREDENTIALS = 17
     CHECK = 18
+    TOKEN_ADD = 19
+    TOKEN_REVOKE = 20
+    TOKEN_LIST = 21
 
 
 class Need(IntEnum):
@@ -85,6 +97,7 @@ class Permission(IntEnum):
 
 ROOT = "root"  # the user that must exist while auth is on, and the role that allows everything
 SECRET_BYTES = 32
+KEY_CHARACTERS = 40  # of the public key of a token, in Z85
 
 USER_EMPTY = "etcdserver: user name is empty"
 ROLE_EMPTY = "etcdserver: role name is empty"
@@ -108,5 +121,5 @@ def as_user(user: str, auth_revision: int) -> Sequence[Any]:
     return (AS, user, auth_revision)
 
 
-def auth(action: AuthAction, *arguments: str | bytes | int) -> Sequence[Any]:
+def auth(action: AuthAction, *arguments: str | bytes | int | tuple[Any, ...]) -> Sequence[Any]:
     return (AUTH, int(action), *arguments)

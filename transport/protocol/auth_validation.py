@@ -9,7 +9,13 @@ does.
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from metastore.transport.protocol.auth_ops import SECRET_BYTES, AuthAction, Need, Permission
+from metastore.transport.protocol.auth_ops import (
+    KEY_CHARACTERS,
+    SECRET_BYTES,
+    AuthAction,
+    Need,
+    Permission,
+)
 from metastore.transport.protocol.fields import MalformedRequest, check_fields
 
 NAME_CHARACTERS_MAX = 1024  # of the name of a user or a role
@@ -35,6 +41,9 @@ _ARGUMENTS: Mapping[int, tuple[type, ...]] = {
     AuthAction.ROLE_LIST: (),
     AuthAction.CREDENTIALS: (str,),
     AuthAction.CHECK: (int, bytes, bytes),
+    AuthAction.TOKEN_ADD: (str, str, tuple),
+    AuthAction.TOKEN_REVOKE: (str, int),
+    AuthAction.TOKEN_LIST: (),
 }
 _PERMISSIONS = frozenset(map(int, Permission))
 _NEEDS = frozenset(map(int, Need))
@@ -45,6 +54,12 @@ def check_name(name: str) -> None:
     """Raises MalformedRequest if the name of a user or a role is too long."""
     if len(name) > NAME_CHARACTERS_MAX:
         raise MalformedRequest(f"a name of {len(name)} characters, at most {NAME_CHARACTERS_MAX}")
+
+
+def check_key(key: str) -> None:
+    """Raises MalformedRequest if the text cannot be the public key of a token."""
+    if len(key) != KEY_CHARACTERS or not key.isascii():
+        raise MalformedRequest(f"the public key of a token has {KEY_CHARACTERS} characters of Z85")
 
 
 def check_auth(operation: Sequence[Any]) -> None:
@@ -78,6 +93,14 @@ def _check_permission(operation: Sequence[Any]) -> None:
         raise MalformedRequest(f"unknown permission {operation[3]}")
 
 
+def _check_token(operation: Sequence[Any]) -> None:
+    check_key(operation[3])
+    for grant in operation[4]:
+        is_shaped = type(grant) is tuple and tuple(map(type, grant)) == (int, bytes, bytes)
+        if not is_shaped or grant[0] not in _PERMISSIONS:
+            raise MalformedRequest("a permission of a token is [permission, key, range end]")
+
+
 def _check_need(operation: Sequence[Any]) -> None:
     if operation[2] not in _NEEDS:
         raise MalformedRequest(f"unknown need {operation[2]}")
@@ -88,4 +111,5 @@ _CHECKS: Mapping[int, Callable[[Sequence[Any]], None]] = {
     **dict.fromkeys(_SETS_PASSWORD, _check_password),
     AuthAction.ROLE_GRANT: _check_permission,
     AuthAction.CHECK: _check_need,
+    AuthAction.TOKEN_ADD: _check_token,
 }

@@ -32,6 +32,7 @@ _READING_ACTIONS = frozenset(
             AuthAction.USER_LIST,
             AuthAction.ROLE_GET,
             AuthAction.ROLE_LIST,
+            AuthAction.TOKEN_LIST,
         ),
     )
 )

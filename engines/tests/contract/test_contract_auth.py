@@ -5,7 +5,7 @@ from typing import Any
 
 import msgpack
 import pytest
-from auth_machine import ENABLE, ROOT_IS_THERE, SECRET
+from auth_machine import BOTH, ENABLE, ROOT_IS_THERE, SECRET, key_of, token_add
 from engines_under_test import OPEN, hash_of, install, read, run, save
 
 from metastore.engines.auth import tables
@@ -86,6 +86,20 @@ def test_an_installed_snapshot_replaces_the_users_and_roles(
     check_peopled(peopled)
 
 
+def test_tokens_and_their_revocation_outlast_a_restart_and_travel_in_a_snapshot(
+    open_store: OPEN, tmp_path: Path
+) -> None:
+    store, target = open_store("source"), open_store("target")
+    run(target, token_add("other", (BOTH, b"a", b"b")))
+    run(store, token_add("kept", (BOTH, b"a", b"b")), token_add("gone", (BOTH, b"a", b"b")))
+    save(store)
+    run(store, auth(AuthAction.TOKEN_REVOKE, "gone", 0))
+    install(store, target, tmp_path / "received")
+    for found in (target, open_store("source")):
+        users = [found.user_of_token(key_of(name)) for name in ("kept", "gone", "other")]
+        assert users == ["kept", None, None]
+
+
 def test_adding_a_user_does_not_change_the_hash(peopled: Any) -> None:
     before = hash_of(peopled)
     run(peopled, auth(AuthAction.USER_ADD, "x", b""))
@@ -113,6 +127,7 @@ def fact(name: bytes, *value: object) -> tuple[bytes, bytes]:
         fact(tables.ROLE_FACT + b"r", (0, b"k")),
         fact(tables.ROLE_FACT + b"r", (3, b"k", b"")),
         fact(tables.ROLE_FACT + b"r", 7),
+        fact(tables.TOKEN_FACT + b"k", b"u", 1),
         (tables.ROLE_FACT + b"r", b"\xc1"),
     ],
 )

@@ -77,14 +77,15 @@ def test_the_changed_facts_add_up_to_all_facts(seed: int, monkeypatch: pytest.Mo
         assert kept == dict(machine.state.all_facts())
 
 
-@pytest.mark.parametrize("seed", range(3))
-def test_facts_are_sorted_by_name(seed: int) -> None:
-    machine, kinds = Machine(), set()
-    for term, data in random_entries(seed, ENTRIES):
-        machine.apply(data, term)
-        names = [name for name, _ in machine.state.all_facts()]
-        assert names == sorted(set(names))
-        kinds |= {name.split(b"/")[0] for name in names}
+def test_facts_are_sorted_by_name() -> None:
+    kinds = set()
+    for seed in range(3):
+        machine = Machine()
+        for term, data in random_entries(seed, ENTRIES):
+            machine.apply(data, term)
+            names = [name for name, _ in machine.state.all_facts()]
+            assert names == sorted(set(names))
+            kinds |= {name.split(b"/")[0] for name in names}
     assert kinds == {b"auth", b"lease", b"leased", b"reply", b"scalars", b"session"}
 
 

@@ -22,6 +22,7 @@ READING: dict[AuthAction, Operation] = {
     AuthAction.ROLE_LIST: auth(AuthAction.ROLE_LIST),
     AuthAction.CREDENTIALS: auth(AuthAction.CREDENTIALS, "u"),
     AuthAction.CHECK: auth(AuthAction.CHECK, 3, b"", b""),
+    AuthAction.TOKEN_LIST: auth(AuthAction.TOKEN_LIST),
 }
 CHANGING: dict[AuthAction, Operation] = {
     AuthAction.ENABLE: auth(AuthAction.ENABLE, SECRET),
@@ -35,6 +36,8 @@ CHANGING: dict[AuthAction, Operation] = {
     AuthAction.ROLE_DELETE: auth(AuthAction.ROLE_DELETE, "r"),
     AuthAction.ROLE_GRANT: auth(AuthAction.ROLE_GRANT, "r", 2, b"\x00", b"\x00"),
     AuthAction.ROLE_REVOKE: auth(AuthAction.ROLE_REVOKE, "r", b"", b""),
+    AuthAction.TOKEN_ADD: auth(AuthAction.TOKEN_ADD, "u", "k" * 40, ((2, b"a", b"b"),)),
+    AuthAction.TOKEN_REVOKE: auth(AuthAction.TOKEN_REVOKE, "u", 0),
 }
 
 
@@ -59,7 +62,7 @@ def test_an_action_with_a_field_too_many_or_too_few_is_refused(action: AuthActio
     [
         ([18], "unknown action None"),
         ([18, 0], "unknown action 0"),
-        ([18, 19], "unknown action 19"),
+        ([18, 99], "unknown action 99"),
         ([18, True], "unknown action True"),
         ([18, "3"], "unknown action '3'"),
         ([18, [3]], "unknown action"),

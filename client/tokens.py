@@ -1,0 +1,102 @@
+"""The operations on tokens, and their results. The threaded and the asyncio client share them."""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from typing import Any, NamedTuple, TypeAlias
+
+from metastore.client.arguments import to_bytes
+from metastore.client.errors import InvalidRequest
+from metastore.transport.protocol.auth_ops import ROOT, AuthAction, Permission, auth
+from metastore.transport.protocol.schema import Operation, prefix_end
+
+Prefixes: TypeAlias = str | bytes | Iterable[str | bytes]
+
+_ACTIONS = (AuthAction.TOKEN_ADD, AuthAction.TOKEN_REVOKE, AuthAction.TOKEN_LIST)
+
+
+class KeyRange(NamedTuple):
+    """The keys of one permission, as in `Client.range`. As text, a prefix ends with `*`."""
+
+    key: bytes
+    range_end: bytes
+
+    def __str__(self) -> str:
+        key, end = (part.decode(errors="backslashreplace") for part in self)
+        if self == ALL_KEYS:
+            return "*"
+        if self.range_end == prefix_end(self.key):
+            return f"{key}*"
+        return f"{key}..{end.strip(chr(0))}" if end else key
+
+
+ALL_KEYS = KeyRange(b"\0", b"\0")
+
+
+@dataclass(frozen=True, slots=True)
+class TokenInfo:
+    """What the cluster stores about a token. The token itself cannot be computed from this.
+
+    id: distinguishes the tokens of a user. A later token has a higher id.
+    public_key: the public half of the token, in Z85.
+    roles, read, write: the roles of the user, and the keys that they allow to read and to write.
+    """
+
+    user: str
+    id: int
+    public_key: str
+    roles: tuple[str, ...]
+    read: tuple[KeyRange, ...]
+    write: tuple[KeyRange, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class TokenList:
+    revision: int
+    tokens: tuple[TokenInfo, ...]
+
+
+def add(user: str, public_key: str, read: Prefixes, write: Prefixes) -> Operation:
+    """Returns the operation of `Client.token_add`. Raises InvalidRequest."""
+    if not isinstance(user, str) or not isinstance(public_key, str):
+        raise InvalidRequest("the user and the public key of a token must be text")
+    permissions = dict.fromkeys(_ranges(read), Permission.READ)
+    permissions |= dict.fromkeys(_ranges(write), Permission.READWRITE)
+    grants = tuple((int(permission), *keys) for keys, permission in permissions.items())
+    return auth(AuthAction.TOKEN_ADD, user, public_key, grants)
+
+
+def revoke(user: str, token_id: int | None) -> Operation:
+    """Returns the operation of `Client.token_revoke`. Raises InvalidRequest."""
+    if not isinstance(user, str):
+        raise InvalidRequest("the user of a token must be text")
+    if token_id is not None and not (type(token_id) is int and 0 < token_id < 1 << 63):
+        raise InvalidRequest(f"the id of a token is a number from 1 on, not {token_id!r}")
+    return auth(AuthAction.TOKEN_REVOKE, user, token_id or 0)
+
+
+def list_all() -> Operation:
+    return auth(AuthAction.TOKEN_LIST)
+
+
+def decode_tokens(operation: Operation, result: Sequence[Any]) -> TokenList | None:
+    """Returns the result of an AUTH operation, or None if the operation is not about tokens."""
+    if operation[1] not in _ACTIONS:
+        return None
+    return TokenList(result[1], tuple(_token(*row) for row in result[2]))
+
+
+def _token(
+    user: str, token_id: int, key: str, roles: tuple[str, ...], grants: Sequence[Any]
+) -> TokenInfo:
+    if ROOT in roles:
+        grants = [(Permission.READWRITE, *ALL_KEYS)]
+    read = tuple(KeyRange(*keys) for kind, *keys in grants if kind != Permission.WRITE)
+    write = tuple(KeyRange(*keys) for kind, *keys in grants if kind != Permission.READ)
+    return TokenInfo(user, token_id, key, roles, read, write)
+
+
+def _ranges(prefixes: Prefixes) -> list[KeyRange]:
+    if isinstance(prefixes, str | bytes) or not isinstance(prefixes, Iterable):
+        prefixes = [prefixes]
+    keys = [to_bytes(prefix, "prefix") for prefix in prefixes]
+    return [KeyRange(key, prefix_end(key)) if key else ALL_KEYS for key in keys]
