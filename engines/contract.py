@@ -11,7 +11,7 @@ from typing import Any, Protocol, TypeAlias, runtime_checkable
 
 from metastore.engines.reading.response_budget import ResponseBudget
 from metastore.engines.records import KeyValue, Sliced
-from metastore.transport.protocol.schema import Operation
+from metastore.transport.protocol.schema import Operation, Result
 
 STANDALONE = "standalone"
 
@@ -325,6 +325,16 @@ class Store(Protocol):
     def user_of_token(self, key: str) -> str | None:
         """Returns the user of the token with this public key (Z85), or None if the applied state
         has no such token. Any thread may call this method."""
+        ...
+
+    @property
+    def auth_revision(self) -> int:
+        """A number that grows with each change of users, roles and tokens."""
+        ...
+
+    def refusal_or_none(self, header: Operation, operations: Sequence[Operation]) -> Result | None:
+        """Returns the error that the operations would get now because of the user in the header
+        (auth_ops.py), or None if they are allowed. Also works while the store is busy."""
         ...
 
     def history(self, first: int, last: int, skipped: int = 0) -> Iterator[Event]:

@@ -11,6 +11,7 @@ from struct import Struct
 from struct import error as StructError
 from typing import Protocol
 
+from metastore.engines.auth.tables import decode_owner, encode_owner
 from metastore.engines.contract import LeaseChange, StorageDamaged
 from metastore.engines.error_results import TOO_MANY_LEASES, TTL_TOO_LARGE
 from metastore.engines.records import Sliced
@@ -49,13 +50,22 @@ class Lease:
     also distinguishes the lease from an earlier lease with the same id. `remaining_s` is the last
     checkpoint of the remaining time, or 0 if the whole `ttl_s` is left. The object was created at
     the moment `moment` of its table, see Leases. A lease with `is_own` was made for a key with a
-    TTL, and ends when it has no key any more."""
+    TTL, and ends when it has no key any more.
 
-    __slots__ = ("is_own", "keys", "moment", "remaining_s", "renewed_at", "ttl_s")
+    `owner` is the user whose token has granted the lease, or ADMINISTRATOR. A lease of the etcd API
+    has no owner."""
+
+    __slots__ = ("is_own", "keys", "moment", "owner", "remaining_s", "renewed_at", "ttl_s")
 
     def __init__(
-        self, ttl_s: int, renewed_at: int, remaining_s: int = 0, is_own: bool = False
+        self,
+        ttl_s: int,
+        renewed_at: int,
+        remaining_s: int = 0,
+        is_own: bool = False,
+        owner: str | None = None,
     ) -> None:
+        self.owner = owner
         self.is_own = is_own
         self.ttl_s = ttl_s
         self.renewed_at = renewed_at
@@ -88,6 +98,7 @@ class Leases:
         self._changes: dict[int, int] = {}
         self.changed_facts: dict[bytes, bytes | None] | None = None  # None if not collected
         self.emptied: list[int] = []  # a heap that includes all own leases without a key
+        self.next_owner: str | None = None  # of the leases that are added from now on
 
     def __len__(self) -> int:
         return len(self._leases)
@@ -177,7 +188,7 @@ class Leases:
         """Adds a lease. `index` is the index of the entry that grants the lease.
 
         `index` is 0 if no entry of this log granted the lease."""
-        self._leases[lease] = added = Lease(ttl_s, index, is_own=is_own)
+        self._leases[lease] = added = Lease(ttl_s, index, 0, is_own, self.next_owner)
         added.moment = self._moment
         self._note(lease, added)
 
@@ -218,7 +229,7 @@ class Leases:
         if kept.moment == self._moment:
             return kept
         self._leases[lease] = copy = Lease(
-            kept.ttl_s, kept.renewed_at, kept.remaining_s, kept.is_own
+            kept.ttl_s, kept.renewed_at, kept.remaining_s, kept.is_own, kept.owner
         )
         copy.keys, copy.moment = kept.keys[:], self._moment
         return copy
@@ -246,12 +257,13 @@ class Leases:
             for name, value in facts:
                 if name.startswith(LEASE_FACT):
                     lease = _ID.unpack(name[len(LEASE_FACT) :])[0]
-                    self._leases[lease] = Lease(*_LEASE.unpack(value))
+                    self._leases[lease] = Lease(*_LEASE.unpack_from(value))
+                    self._leases[lease].owner = decode_owner(value[_LEASE.size :])
                 else:
                     leased.append(name[len(LEASED_FACT) :])
             for name in sorted(leased):
                 self._leases[_ID.unpack_from(name)[0]].keys.append(name[_ID.size :])
-        except (KeyError, StructError):
+        except (KeyError, StructError, ValueError):
             raise StorageDamaged(f"a fact that is no lease: {name!r}") from None
         self._changes = {lease: kept.to_live_s for lease, kept in sorted(self._leases.items())}
         self.emptied = [lease for lease in self._changes if self._leases[lease].is_emptied]
@@ -375,4 +387,5 @@ def _mix(number: int) -> int:
 
 
 def _encode(lease: Lease) -> bytes:
-    return _LEASE.pack(lease.ttl_s, lease.renewed_at, lease.remaining_s, lease.is_own)
+    numbers = _LEASE.pack(lease.ttl_s, lease.renewed_at, lease.remaining_s, lease.is_own)
+    return numbers + encode_owner(lease.owner)

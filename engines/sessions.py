@@ -11,6 +11,7 @@ from struct import Struct
 from struct import error as StructError
 from typing import Final
 
+from metastore.engines.auth.tables import decode_owner, encode_owner
 from metastore.engines.contract import StorageDamaged
 from metastore.engines.snapshots.background import in_order
 from metastore.transport.protocol.schema import (
@@ -50,11 +51,14 @@ class Session:
     """One session with its stored replies by sequence number. `used` is the log position of the
     last use: (index of the entry, position within the entry). Sequence numbers lower than
     `answered_below` count as answered, and their replies are no longer stored. The object was
-    created at the moment `moment` of its table, see Sessions."""
+    created at the moment `moment` of its table, see Sessions. `owner` is as for a Lease."""
 
-    __slots__ = ("answered_below", "bytes_kept", "moment", "replies", "used")
+    __slots__ = ("answered_below", "bytes_kept", "moment", "owner", "replies", "used")
 
-    def __init__(self, answered_below: int = 0, used: tuple[int, int] = (0, 0)) -> None:
+    def __init__(
+        self, owner: str | None, answered_below: int = 0, used: tuple[int, int] = (0, 0)
+    ) -> None:
+        self.owner = owner
         self.answered_below = answered_below
         self.used = used
         self.replies: dict[int, bytes] = {}
@@ -82,12 +86,15 @@ class Sessions:
     def bytes_kept(self) -> int:
         return self._bytes_kept
 
-    def open(self, session_id: int, used: tuple[int, int]) -> None:
+    def get(self, session_id: int) -> Session | None:
+        return self._sessions.get(session_id)
+
+    def open(self, session_id: int, used: tuple[int, int], owner: str | None) -> None:
         """Opens a session. If the session is already open, only its last use changes. `used` is the
         log position of the operation."""
         session = self._to_change_or_none(session_id)
         if session is None:
-            session = self._sessions[session_id] = Session()
+            session = self._sessions[session_id] = Session(owner)
             session.moment = self._moment
             if len(self._sessions) > SESSIONS_MAX:
                 self._forget_oldest()
@@ -168,13 +175,14 @@ class Sessions:
                 if name.startswith(REPLY_FACT):
                     replies.append((name, value))
                     continue
-                answered_below, *used = _SESSION.unpack(value)
-                session = Session(answered_below, (used[0], used[1]))
+                answered_below, *used = _SESSION.unpack_from(value)
+                owner = decode_owner(value[_SESSION.size :])
+                session = Session(owner, answered_below, (used[0], used[1]))
                 sessions[_ID.unpack(name[len(SESSION_FACT) :])[0]] = session
             for name, value in sorted(replies):
                 session_id, sequence = _REPLY_NAME.unpack(name[len(REPLY_FACT) :])
                 self._put(sessions[session_id], sequence, value)
-        except (KeyError, StructError):
+        except (KeyError, StructError, ValueError):
             raise StorageDamaged(f"a fact that is no session: {name!r}") from None
         self._sessions = OrderedDict(sorted(sessions.items(), key=lambda item: item[1].used))
 
@@ -183,7 +191,9 @@ class Sessions:
         session = self._sessions.get(session_id)
         if session is None or session.moment == self._moment:
             return session
-        self._sessions[session_id] = copy = Session(session.answered_below, session.used)
+        self._sessions[session_id] = copy = Session(
+            session.owner, session.answered_below, session.used
+        )
         copy.replies, copy.bytes_kept = session.replies.copy(), session.bytes_kept
         copy.moment = self._moment
         return copy
@@ -241,4 +251,4 @@ def _by_name(sessions: Mapping[int, Session]) -> Iterator[tuple[bytes, Session]]
 
 
 def _encode(session: Session) -> bytes:
-    return _SESSION.pack(session.answered_below, *session.used)
+    return _SESSION.pack(session.answered_below, *session.used) + encode_owner(session.owner)

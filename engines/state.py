@@ -22,7 +22,7 @@ from typing import Any, TypeAlias
 from metastore.engines.alarms import AlarmOperations, Alarms, allowed
 from metastore.engines.auth.authorizer import Authorizer
 from metastore.engines.auth.operations import AuthOperations
-from metastore.engines.auth.tables import AUTH_FACT, AuthTables
+from metastore.engines.auth.tables import ADMINISTRATOR, AUTH_FACT, AuthTables
 from metastore.engines.contract import EntryUnreadable, LeaseChange, LogEntry, StorageDamaged
 from metastore.engines.leases import LEASE_FACT, LEASED_FACT, LeaseOperations, Leases
 from metastore.engines.mvcc import KeySpace
@@ -30,6 +30,7 @@ from metastore.engines.reading.encoded_records import encode_read_results
 from metastore.engines.records import Records, Sliced, at_once
 from metastore.engines.scalars import SCALARS_FACT, Scalars, decode_scalars
 from metastore.engines.sessions import REPLY_FACT, SESSION_FACT, Sessions
+from metastore.transport.protocol.auth_ops import AS_TOKEN, USER_HEADERS
 from metastore.transport.protocol.schema import (
     ATOMIC_OPERATIONS,
     Code,
@@ -52,7 +53,7 @@ HASH_ELSEWHERE = "metastore: a hash must be the only operation of its request"
 NOT_A_READ = "only reads are answered without the log"
 
 _OK = int(Code.OK)
-_SESSION, _AS = int(Op.SESSION), int(Op.AS)
+_SESSION = int(Op.SESSION)
 _TIME_TO_LIVE, _LEASES, _AUTH = int(Op.LEASE_TIME_TO_LIVE), int(Op.LEASES), int(Op.AUTH)
 
 
@@ -84,7 +85,7 @@ class State:
         self._lease_operations = LeaseOperations(self.leases, self.keys)
         self._auth_operations = AuthOperations(self.auth, self.keys)
         self._alarm_operations = AlarmOperations(self.alarms, self.keys)
-        self._guard = Authorizer(self.auth, self.leases.keys_of)
+        self.authorizer = Authorizer(self.auth, self.leases, self.sessions)
         self._changed: dict[bytes, bytes | None] | None = None
         self._stored_scalars = self._scalars()
         # The position in the log: (index of the entry, counter within the entry). _next_place never
@@ -156,7 +157,7 @@ class State:
         if not is_read_only(operations):
             return _invalid(NOT_A_READ)
         table = self._read_table
-        if operations[0][0] == _AS:
+        if operations[0][0] in USER_HEADERS:
             table, operations = self._as_user(table, operations)
         return encode_read_results([table[operation[0]](operation) for operation in operations])
 
@@ -177,14 +178,17 @@ class State:
     def _answer(self, operations: Sequence[Operation]) -> Sliced[bytes]:
         """Carries out one request and returns its reply. A request with a SESSION header is carried
         out only once."""
-        table, is_numbered = self._table, operations[0][0] == _SESSION
+        table, self.leases.next_owner = self._table, ADMINISTRATOR
+        if operations[0][0] == AS_TOKEN:  # before the session, whose replies are its owner's
+            table, operations = self._as_user(table, operations)
+        is_numbered = operations[0][0] == _SESSION
         if is_numbered:
             _, session, sequence, answered_below = operations[0]
             kept = self.sessions.begin(session, sequence, answered_below, self._next_place())
             if kept is not None:
                 return kept
             operations = operations[1:]
-        if operations[0][0] == _AS:
+        if operations[0][0] in USER_HEADERS:
             table, operations = self._as_user(table, operations)
         results = []
         for operation in operations:
@@ -198,15 +202,17 @@ class State:
     def _as_user(
         self, table: _Table, operations: Sequence[Operation]
     ) -> tuple[_Table, Sequence[Operation]]:
-        """Returns the table for a request with an AS header, and the operations after the header.
+        """Returns the table for a request with a user's header, and the operations after it.
 
         The user needs permission for all operations. Otherwise, the table returns the same error
-        for each of them."""
-        header, *operations = operations
-        refusal = self._guard.refusal_or_none(header, operations)
-        if refusal is not None:
-            table = {operation[0]: lambda _: refusal for operation in operations}
-        return table, operations
+        for each of them, and a session after the header is not used."""
+        header, operations = operations[0], operations[1:]
+        refusal = self.authorizer.refusal_or_none(header, operations)
+        if refusal is None:
+            self.leases.next_owner = self.authorizer.owner_of(header)
+            return table, operations
+        refused = [operation for operation in operations if operation[0] != _SESSION]
+        return {operation[0]: lambda _: refusal for operation in refused}, refused
 
     # The tables of operations, and the operations that involve more than the keys
 
@@ -267,7 +273,7 @@ class State:
         self.is_checked = True
 
     def _open_session(self, operation: Operation) -> Result:
-        self.sessions.open(operation[1], self._next_place())
+        self.sessions.open(operation[1], self._next_place(), self.leases.next_owner)
         return (_OK, self.keys.revision)
 
     def _close_session(self, operation: Operation) -> Result:

@@ -27,7 +27,7 @@ from metastore.engines.records import KeyValue, Sliced, at_once
 from metastore.engines.snapshots.background import Work
 from metastore.engines.snapshots.digests import Digest, FrozenState, digest_of
 from metastore.engines.state import State
-from metastore.transport.protocol.schema import Operation
+from metastore.transport.protocol.schema import Operation, Result
 
 DIGESTER = "digester"  # the name of the background work that computes a digest
 
@@ -169,6 +169,13 @@ class StateStore(ABC):
     def user_of_token(self, key: str) -> str | None:
         token = self._state.auth.tokens.get(key)
         return None if token is None else token.user
+
+    @property
+    def auth_revision(self) -> int:
+        return self._state.auth.revision
+
+    def refusal_or_none(self, header: Operation, operations: Sequence[Operation]) -> Result | None:
+        return self._state.authorizer.refusal_or_none(header, operations)
 
     def cost_of(self, operations: Sequence[Operation]) -> float:
         return cost_of(self._state, operations)

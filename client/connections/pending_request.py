@@ -7,13 +7,13 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from metastore.client.errors import InvalidRequest, MetastoreError
-from metastore.transport.protocol import member_ops, schema
+from metastore.transport.protocol import auth_ops, member_ops, schema
 from metastore.transport.protocol.envelope import ReadLevel
 
 LEVELS = {level.name.lower(): level for level in ReadLevel}
-# Writes that have no additional effect if they are applied twice, so they need no session. Op.AS is
-# not a write, but a header with the user.
-_HARMLESS = frozenset((schema.Op.LEASE_KEEP_ALIVE, schema.Op.SESSION_OPEN, schema.Op.AS))
+# Writes that have no additional effect if they are applied twice, so they need no session, and the
+# headers that name a user.
+_HARMLESS = frozenset((schema.Op.LEASE_KEEP_ALIVE, schema.Op.SESSION_OPEN, *auth_ops.USER_HEADERS))
 
 
 def _repeats_itself(operations: Sequence[schema.Operation]) -> bool:

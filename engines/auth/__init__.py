@@ -1,11 +1,11 @@
-"""Users, roles and the check of permissions, as in etcd.
+"""Users, roles, tokens and the check of permissions, for our protocol and for the etcd API.
 
-    tables      the users, the roles and the state of auth (on or off, revision, token secret)
+    tables      the users, the roles, the tokens and the state of etcd's auth (on or off, revision)
     ranges      the permissions of several roles as one set of keys
     authorizer  checks whether a user may carry out a request
-    operations  carries out the operations on users and roles
+    operations  carries out the operations on users, roles and tokens
 
-Users and roles are part of the state machine: only log entries change them, so they are the same on
-every replica. This package does not authenticate users. The sender of the AS header
-(transport/protocol/auth_ops.py) has already checked the identity of the user.
+All this is part of the state machine: only log entries change it, so it is the same on every
+replica. This package does not authenticate users. The node or the gateway has done that before it
+named the user in a header of the request (transport/protocol/auth_ops.py).
 """

@@ -1,238 +1,258 @@
-"""Checks for each operation of a request whether the user may carry it out, as in etcd.
+"""Decides for each operation of a request whether its user may carry it out.
 
-In the reading order, this module is beside operations.py. An operation that is not listed in
-`_JUDGES` needs the role root. The checks are stricter than those of etcd 3.5, which does not check:
+All permissions are decided here, for tokens and for the users of the etcd API. An operation that is
+not listed in `_RULES` needs the role root. The checks are stricter than those of etcd 3.5, which
+does not check:
 
 * operations in nested transactions
 * the lease and the previous value of a put in a transaction
 * whether there is a user for COMPACT, LEASES, the keys of a lease and changes of alarms
+
+A check returns what the user may not do, such as "write 'a/k'", or "" if the user may.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final
 
 from metastore.engines.auth.ranges import KeySet
 from metastore.engines.auth.tables import AuthTables, User
 from metastore.engines.error_results import NO_KEY, put_refusal
+from metastore.engines.leases import Leases
+from metastore.engines.sessions import Sessions
 from metastore.engines.txn_validation import txn_refusal
-from metastore.transport.protocol.auth_ops import (
-    AUTH_OLD_REVISION,
-    PERMISSION_DENIED,
-    ROOT,
-    USER_EMPTY,
-    AuthAction,
-    Need,
-    Permission,
+from metastore.transport.protocol import auth_ops
+from metastore.transport.protocol.auth_ops import AS_TOKEN, ROOT, AuthAction, Need, Permission
+from metastore.transport.protocol.schema import (
+    Code,
+    Flag,
+    Op,
+    Operation,
+    Result,
+    prefix_end,
+    ranges_of,
 )
-from metastore.transport.protocol.schema import Code, Flag, Op, Operation, Result, ranges_of
 
-OLD_REVISION: Final[Result] = (int(Code.INVALID_ARGUMENT), AUTH_OLD_REVISION)
-DENIED: Final[Result] = (int(Code.PERMISSION_DENIED), PERMISSION_DENIED)
-NO_NAME: Final[Result] = (int(Code.INVALID_ARGUMENT), USER_EMPTY)
+OLD_REVISION: Final[Result] = (int(Code.INVALID_ARGUMENT), auth_ops.AUTH_OLD_REVISION)
+DENIED: Final[Result] = (int(Code.PERMISSION_DENIED), auth_ops.PERMISSION_DENIED)
+NO_NAME: Final[Result] = (int(Code.INVALID_ARGUMENT), auth_ops.USER_EMPTY)
+NO_TOKEN: Final[Result] = (int(Code.PERMISSION_DENIED), auth_ops.UNKNOWN_TOKEN)
 
 CALLERS_MAX = 10_000  # the number of cached callers; the cache is cleared when it is full
+SHOWN_BYTES_MAX = 100  # of a key in an error message
 
-_READS = (Permission.READ, Permission.READWRITE)
-_WRITES = (Permission.WRITE, Permission.READWRITE)
-_PREV_KV = int(Flag.PREV_KV)
-_PUT, _TXN = int(Op.PUT), int(Op.TXN)
+_ONLY_ROOT = "do this; it needs the cluster secret or the role root"
+_PREV_KV, _IF_ABSENT = int(Flag.PREV_KV), int(Flag.IF_ABSENT)
 _OF_RANGES = frozenset(map(int, (Op.RANGE, Op.FILTERED_RANGE, Op.DELETE_RANGE)))
-
-KeysOfLease = Callable[[int], Sequence[bytes]]  # the keys are in ascending order
 
 
 class Caller:
-    """The permissions of one user. `refusal` is the result of every forbidden operation."""
+    """The permissions of a user without the role root. The user has shown a token, or has logged
+    in at the gateway as in etcd."""
 
-    __slots__ = ("is_known", "is_root", "name", "reads", "refusal", "roles", "writes")
-
-    def __init__(self, name: str, user: User | None, tables: AuthTables) -> None:
+    def __init__(
+        self, name: str, has_token: bool, tables: AuthTables, leases: Leases, sessions: Sessions
+    ) -> None:
         self.name = name
-        self.refusal = DENIED if name else NO_NAME
-        self.is_known = user is not None
-        self.roles = () if user is None else user.roles
-        self.is_root = ROOT in self.roles
-        grants = [grant for role in self.roles for grant in tables.roles.get(role, ())]
-        self.reads = KeySet(grant[1:] for grant in grants if grant[0] in _READS)
-        self.writes = KeySet(grant[1:] for grant in grants if grant[0] in _WRITES)
+        self.has_token = has_token
+        self.leases = leases
+        self.sessions = sessions
+        self.is_known = name in tables.users
+        user = tables.users.get(name, User(b"", 0))
+        self.roles = user.roles
+        grants = tables.grants_of(user)
+        self.reads = KeySet(grant[1:] for grant in grants if grant[0] != Permission.WRITE)
+        self.writes = KeySet(grant[1:] for grant in grants if grant[0] != Permission.READ)
 
-    def may_read(self, key: bytes, range_end: bytes = b"") -> bool:
-        return self.is_root or self.reads.covers(key, range_end)
+    def check(self, operations: Iterable[Operation]) -> str:
+        for operation in operations:
+            rule = _RULES.get(operation[0])
+            if lack := _ONLY_ROOT if rule is None else rule(self, operation):
+                return lack
+        return ""
 
-    def may_write(self, key: bytes, range_end: bytes = b"") -> bool:
-        return self.is_root or self.writes.covers(key, range_end)
+    def read(self, key: bytes, range_end: bytes = b"") -> str:
+        return "" if self.reads.covers(key, range_end) else f"read {_shown(key, range_end)}"
 
-    def may_end(self, keys: Sequence[bytes]) -> bool:
-        """Returns whether the user may revoke a lease with these keys.
+    def write(self, key: bytes, range_end: bytes = b"") -> str:
+        return "" if self.writes.covers(key, range_end) else f"write {_shown(key, range_end)}"
 
-        Every put on a lease makes this check, and a lease can have very many keys."""
-        return self.is_root or self.writes.covers_all(keys)
+    def owns(self, owner: str | None) -> bool:
+        """Returns whether a lease or a session is open to this user. The users of the etcd API
+        share those without an owner, as in etcd."""
+        return not self.has_token if owner is None else bool(owner) and owner == self.name
+
+    def use_lease(self, lease_id: int, *, is_renewal: bool = False) -> str:
+        """Checks whether the user may renew the lease, or end it and attach keys to it."""
+        lease = self.leases.get(lease_id)
+        if lease is None:
+            return ""  # the operation will fail, unless its own request grants the lease
+        # Without an owner, the keys decide, because they are deleted with the lease.
+        needs_keys = lease.owner is None and not is_renewal
+        if self.owns(lease.owner) and (not needs_keys or self.writes.covers_all(lease.keys)):
+            return ""
+        return f"use the lease {lease_id:x}, which is not its own"
 
 
 class Authorizer:
-    """Checks each request with an AS header before any of its operations is carried out."""
+    """Checks a request with the header of a user before any of its operations is carried out."""
 
-    def __init__(self, tables: AuthTables, keys_of_lease: KeysOfLease) -> None:
+    def __init__(self, tables: AuthTables, leases: Leases, sessions: Sessions) -> None:
         self._tables = tables
-        self._keys_of_lease = keys_of_lease
-        self._callers: dict[str, Caller] = {}  # a cache, valid for the auth revision `_revision`
+        self._leases = leases
+        self._sessions = sessions
+        self._callers: dict[tuple[str, bool], Caller] = {}  # valid for `_revision` of the tables
         self._revision = tables.revision
 
     def refusal_or_none(self, header: Operation, operations: Sequence[Operation]) -> Result | None:
-        """Returns an error if the user in the AS header may not carry out the request, else None.
-
-        `operations` are the operations after the header. All of them must be allowed."""
+        """Returns an error unless the user of the header may carry out all `operations`."""
         tables = self._tables
+        if header[0] == AS_TOKEN:  # always checked, also while auth is off
+            token = tables.tokens.get(header[1])
+            if token is None:
+                return NO_TOKEN
+            caller = self._caller(token.user, has_token=True)
+            lack = "" if ROOT in caller.roles else caller.check(operations)
+            return (DENIED[0], f"the user {token.user!r} may not {lack}") if lack else None
         _, name, revision = header
         # Check the revision even while auth is off. Otherwise, a gateway that has not noticed the
-        # change would continue to accept tokens.
+        # change would continue to accept its logins.
         if revision < tables.revision:
             return OLD_REVISION
-        if not tables.is_enabled:
+        if not tables.is_enabled or ROOT in (caller := self._caller(name, has_token=False)).roles:
             return None
-        caller = self._caller(name)
         for operation in operations:
-            if not _may(caller, operation, self._keys_of_lease):
-                return _shape_refusal(operation) or caller.refusal
+            if caller.check((operation,)):  # the clients of etcd compare the texts of errors
+                return _shape_refusal(operation) or (DENIED if name else NO_NAME)
         return None
 
-    def _caller(self, name: str) -> Caller:
+    def owner_of(self, header: Operation) -> str | None:
+        """Returns the owner of the leases and sessions that an allowed request creates."""
+        return self._tables.tokens[header[1]].user if header[0] == AS_TOKEN else None
+
+    def _caller(self, name: str, *, has_token: bool) -> Caller:
         if self._revision != self._tables.revision or len(self._callers) >= CALLERS_MAX:
             self._callers.clear()
             self._revision = self._tables.revision
-        caller = self._callers.get(name)
+        caller = self._callers.get((name, has_token))
         if caller is None:
-            caller = Caller(name, self._tables.users.get(name), self._tables)
-            self._callers[name] = caller
+            caller = Caller(name, has_token, self._tables, self._leases, self._sessions)
+            self._callers[name, has_token] = caller
         return caller
-
-
-def _may(caller: Caller, operation: Operation, keys_of_lease: KeysOfLease) -> bool:
-    judge = _JUDGES.get(operation[0], _may_as_root)
-    return judge(caller, operation, keys_of_lease)
 
 
 def _shape_refusal(operation: Operation) -> Result | None:
     """Returns an error if the operation is not well-formed, else None.
 
     etcd makes this check before it checks the user, so this error has priority."""
-    if operation[0] == _PUT:
+    if operation[0] == Op.PUT:
         return put_refusal(operation)
-    if operation[0] == _TXN:
+    if operation[0] == Op.TXN:
         return txn_refusal(operation)
     return NO_KEY if operation[0] in _OF_RANGES and not operation[1] else None
 
 
-# Checks whether a caller may carry out one operation
+def _shown(key: bytes, range_end: bytes) -> str:
+    first, end = (repr(part[:SHOWN_BYTES_MAX])[1:] for part in (key, range_end))
+    if range_end == b"\0":
+        return f"the keys from {first} on" if key > b"\0" else "all keys"
+    if range_end == prefix_end(key):
+        return f"the keys with the prefix {first}"
+    return f"the keys from {first} to {end}" if range_end else first
 
 
-def _may_as_root(caller: Caller, operation: Operation, _: KeysOfLease) -> bool:
-    return caller.is_root
+# The rules, one for each operation
 
 
-def _may_as_anybody(caller: Caller, operation: Operation, _: KeysOfLease) -> bool:
-    return True
-
-
-def _may_as_user(caller: Caller, operation: Operation, _: KeysOfLease) -> bool:
-    return caller.is_known
-
-
-def _may_put(caller: Caller, operation: Operation, keys_of_lease: KeysOfLease) -> bool:
+def _put(caller: Caller, operation: Operation) -> str:
     _, key, _, lease, flags = operation
-    if not caller.may_write(key):
-        return False
-    if flags & _PREV_KV and not caller.may_read(key):
-        return False
-    # Otherwise, the key would be attached to a lease that this user may not revoke.
-    return not lease or caller.may_end(keys_of_lease(lease))
+    lack = caller.write(key) or (caller.read(key) if flags & _PREV_KV else "")
+    return lack or (caller.use_lease(lease) if lease else "")
 
 
-def _may_extended_put(caller: Caller, operation: Operation, keys_of_lease: KeysOfLease) -> bool:
+def _extended_put(caller: Caller, operation: Operation) -> str:
     _, key, _, lease, flags, _ = operation
-    if flags & (Flag.PREV_KV | Flag.IF_ABSENT) and not caller.may_read(key):
-        return False
-    return caller.may_write(*ranges_of(operation)[0]) and caller.may_end(keys_of_lease(lease))
+    lack = caller.write(*ranges_of(operation)[0]) or caller.use_lease(lease)
+    return lack or (caller.read(key) if flags & (_PREV_KV | _IF_ABSENT) else "")
 
 
-def _may_add(caller: Caller, operation: Operation, _: KeysOfLease) -> bool:
-    return all(caller.may_read(*keys) and caller.may_write(*keys) for keys in ranges_of(operation))
+def _add(caller: Caller, operation: Operation) -> str:
+    lacks = (caller.write(*keys) or caller.read(*keys) for keys in ranges_of(operation))
+    return next(filter(None, lacks), "")
 
 
-def _may_claim(caller: Caller, operation: Operation, keys_of_lease: KeysOfLease) -> bool:
-    may_attach = caller.may_end(keys_of_lease(operation[4]))
-    return may_attach and _may_add(caller, operation, keys_of_lease)
+def _claim(caller: Caller, operation: Operation) -> str:
+    return _add(caller, operation) or caller.use_lease(operation[4])
 
 
-def _may_range(caller: Caller, operation: Operation, _: KeysOfLease) -> bool:
-    return caller.may_read(operation[1], operation[2])
+def _range(caller: Caller, operation: Operation) -> str:
+    return caller.read(operation[1], operation[2])
 
 
-def _may_delete(caller: Caller, operation: Operation, _: KeysOfLease) -> bool:
+def _delete(caller: Caller, operation: Operation) -> str:
     _, key, range_end, flags = operation
-    if flags & _PREV_KV and not caller.may_read(key, range_end):
-        return False
-    return caller.may_write(key, range_end)
+    return caller.write(key, range_end) or (caller.read(key, range_end) if flags & _PREV_KV else "")
 
 
-def _may_txn(caller: Caller, operation: Operation, keys_of_lease: KeysOfLease) -> bool:
-    """Returns whether the caller may read all compared keys and carry out both branches.
-
-    If only the taken branch were checked, the result would reveal which branch it was."""
-    _, compares, *branches = operation
-    return all(caller.may_read(compare[2], compare[3]) for compare in compares) and all(
-        _may(caller, nested, keys_of_lease) for branch in branches for nested in branch
-    )
+def _txn(caller: Caller, operation: Operation) -> str:
+    """Checks both branches. Otherwise, the result would reveal which branch was taken."""
+    _, compares, success, failure = operation
+    lack = next(filter(None, (caller.read(*compare[2:4]) for compare in compares)), "")
+    return lack or caller.check(success) or caller.check(failure)
 
 
-def _may_revoke(caller: Caller, operation: Operation, keys_of_lease: KeysOfLease) -> bool:
-    return caller.may_end(keys_of_lease(operation[1]))
+def _grant(caller: Caller, _: Operation) -> str:
+    return "" if caller.writes or not caller.has_token else "write, so it may not grant a lease"
 
 
-def _may_time_to_live(caller: Caller, operation: Operation, keys_of_lease: KeysOfLease) -> bool:
+def _time_to_live(caller: Caller, operation: Operation) -> str:
     _, lease, wants_keys = operation
-    if not wants_keys:
-        return True
-    return caller.is_root or (caller.is_known and caller.reads.covers_all(keys_of_lease(lease)))
+    may_see = caller.is_known and caller.reads.covers_all(caller.leases.keys_of(lease))
+    return "" if may_see or not wants_keys else f"read all keys of the lease {lease:x}"
 
 
-def _may_auth(caller: Caller, operation: Operation, _: KeysOfLease) -> bool:
-    if caller.is_root:
-        return True
-    action = operation[1]
-    if action == AuthAction.USER_GET:
-        return bool(operation[2] == caller.name)
-    if action == AuthAction.ROLE_GET:
-        return operation[2] in caller.roles
-    if action == AuthAction.CHECK:
-        _, _, need, key, range_end = operation
-        if need == Need.ADMIN:
-            return False
-        may = caller.may_read if need == Need.READ else caller.may_write
-        return may(key, range_end)
-    return False
+def _leases(caller: Caller, _: Operation) -> str:
+    may_list = caller.reads.covers(b"\0", b"\0") if caller.has_token else caller.is_known
+    return "" if may_list else "read all keys, so it may not list all leases"
 
 
-_JUDGES: Mapping[int, Callable[[Caller, Operation, KeysOfLease], bool]] = {
-    int(Op.PUT): _may_put,
-    int(Op.DELETE_RANGE): _may_delete,
-    int(Op.RANGE): _may_range,
-    int(Op.FILTERED_RANGE): _may_range,
-    int(Op.TXN): _may_txn,
-    int(Op.EXTENDED_PUT): _may_extended_put,
-    int(Op.ADD): _may_add,
-    int(Op.CLAIM): _may_claim,
-    int(Op.SHARED_LEASE_GRANT): _may_as_anybody,
-    int(Op.COMPACT): _may_as_user,
-    int(Op.LEASE_GRANT): _may_as_anybody,
-    int(Op.LEASE_REVOKE): _may_revoke,
-    int(Op.LEASE_KEEP_ALIVE): _may_as_anybody,
-    int(Op.LEASE_TIME_TO_LIVE): _may_time_to_live,
-    int(Op.LEASES): _may_as_user,
-    int(Op.ALARMS): _may_as_anybody,
-    int(Op.ALARM_CHANGE): _may_as_root,  # because the alarm NOSPACE stops all writes
-    int(Op.SESSION_OPEN): _may_as_anybody,
-    int(Op.SESSION_CLOSE): _may_as_anybody,
-    int(Op.HASH): _may_as_root,
-    int(Op.AUTH): _may_auth,
+def _compact(caller: Caller, _: Operation) -> str:
+    """A compaction takes the history from all users. etcd allows it to each of them."""
+    return "" if caller.is_known and not caller.has_token else _ONLY_ROOT
+
+
+def _session(caller: Caller, operation: Operation) -> str:
+    session = caller.sessions.get(operation[1])
+    return "" if session is None or caller.owns(session.owner) else "use another user's session"
+
+
+def _auth(caller: Caller, operation: Operation) -> str:
+    _, action, *fields = operation
+    if action == AuthAction.CHECK and fields[0] != Need.ADMIN:
+        return (caller.read if fields[0] == Need.READ else caller.write)(*fields[1:])
+    is_own_user = action == AuthAction.USER_GET and fields[0] == caller.name
+    is_own_role = action == AuthAction.ROLE_GET and fields[0] in caller.roles
+    return "" if is_own_user or is_own_role else _ONLY_ROOT
+
+
+_RULES: Mapping[int, Callable[[Caller, Operation], str]] = {
+    int(Op.PUT): _put,
+    int(Op.DELETE_RANGE): _delete,
+    int(Op.RANGE): _range,
+    int(Op.FILTERED_RANGE): _range,
+    int(Op.TXN): _txn,
+    int(Op.EXTENDED_PUT): _extended_put,
+    int(Op.ADD): _add,
+    int(Op.CLAIM): _claim,
+    int(Op.COMPACT): _compact,
+    int(Op.LEASE_GRANT): _grant,
+    int(Op.SHARED_LEASE_GRANT): _grant,
+    int(Op.LEASE_REVOKE): lambda caller, revoke: caller.use_lease(revoke[1]),
+    int(Op.LEASE_KEEP_ALIVE): lambda caller, renewal: caller.use_lease(renewal[1], is_renewal=True),
+    int(Op.LEASE_TIME_TO_LIVE): _time_to_live,
+    int(Op.LEASES): _leases,
+    int(Op.ALARMS): lambda caller, _: "",
+    int(Op.SESSION): _session,
+    int(Op.SESSION_OPEN): _session,
+    int(Op.SESSION_CLOSE): _session,
+    int(Op.AUTH): _auth,
 }

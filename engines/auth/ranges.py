@@ -22,11 +22,14 @@ class KeySet:
         for key, range_end in sorted(ranges):
             self._add(key, _end(key, range_end))
 
+    def __bool__(self) -> bool:
+        return bool(self._starts)
+
     def covers(self, key: bytes, range_end: bytes = b"") -> bool:
         """Returns whether the set contains the whole range.
 
         For an empty range, returns whether the set contains `key`."""
-        place = bisect_right(self._starts, key) - 1
+        place = bisect_right(self._starts, key or b"\0") - 1  # no key is empty
         if place < 0:
             return False
         has_end = self._ends[place]

@@ -17,6 +17,8 @@ FIRST_AUTH_REVISION = 1  # as in etcd; each change adds 1
 ROLE_BYTES_MAX = 1 << 20  # the maximum size of one encoded role or user
 AUTH_BYTES_MAX = 64 << 20  # the maximum size of all encoded roles, users and tokens
 
+ADMINISTRATOR = ""  # as the owner of a lease or a session; no user has this name
+
 AUTH_FACT = b"auth/"
 ROLE_FACT = AUTH_FACT + b"role/"
 SCALARS_FACT = AUTH_FACT + b"scalars"
@@ -168,6 +170,18 @@ class AuthTables:
 
 
 _SCALARS_AT_FIRST = (FIRST_AUTH_REVISION, False, b"")
+
+
+def encode_owner(owner: str | None) -> bytes:
+    """Returns the end of the fact of a lease or a session."""
+    return b"" if owner is None else b"@" + owner.encode()
+
+
+def decode_owner(data: bytes) -> str | None:
+    """Raises ValueError if `encode_owner` has not made the data."""
+    if data[:1] not in (b"", b"@"):
+        raise ValueError(data)
+    return data[1:].decode() if data else None
 
 
 def _facts(

@@ -10,6 +10,7 @@ from metastore.transport.protocol.auth_ops import (
     SECRET_BYTES,
     AuthAction,
     Permission,
+    as_token,
     as_user,
     auth,
 )
@@ -69,6 +70,11 @@ def named(machine: Machine, user: str, *operations: Operation) -> Any:
     return machine.run(as_user(user, revision_of(machine)), *operations)
 
 
+def with_token(machine: Machine, user: str, *operations: Operation) -> Any:
+    """Sends one request as a node does for the token of this user. Returns the results."""
+    return machine.run(as_token(key_of(user)), *operations)
+
+
 def one_named(machine: Machine, user: str, operation: Operation) -> Any:
     (result,) = named(machine, user, operation)
     return result
@@ -82,7 +88,8 @@ def peopled() -> Machine:
     add_user(
         machine, "u", (READ, b"a", b"c"), (READ, b"c", b"e"), (BOTH, b"p", b"q"), (WRITE, b"w", b"")
     )
-    machine.run((Op.LEASE_GRANT, OWN, 60), (Op.LEASE_GRANT, FOREIGN, 60), (Op.SESSION_OPEN, 1))
+    named(machine, "", (Op.LEASE_GRANT, OWN, 60), (Op.LEASE_GRANT, FOREIGN, 60))
+    machine.run((Op.SESSION_OPEN, 1))
     machine.run(put(b"p", b"1", lease=OWN), put(b"w", b"1", lease=OWN))
     machine.run(put(b"p1", b"1", lease=FOREIGN), put(b"z", b"1", lease=FOREIGN))
     return machine

@@ -12,7 +12,7 @@ from metastore.engines.records import KEY, MOD, KeyValue
 from metastore.engines.snapshots.hashing import visible
 from metastore.engines.state import State
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.auth_ops import SECRET_BYTES, AuthAction, as_user, auth
+from metastore.transport.protocol.auth_ops import SECRET_BYTES, AuthAction, as_token, as_user, auth
 from metastore.transport.protocol.schema import Code, Op, Operation
 
 TERM = 3
@@ -114,6 +114,8 @@ def _request(chance: random.Random) -> bytes:
         sequence = chance.randint(1, 30)
         answered_below = sequence - chance.randint(0, 20)
         operations.insert(0, (Op.SESSION, chance.randint(1, 4), sequence, answered_below))
+    if chance.random() < 0.1 and not any(_is_secret(op) or op[0] == Op.AS for op in operations):
+        operations.insert(0, as_token(chance.choice("abc") * 40))
     return schema.encode_request(operations)
 
 

@@ -37,7 +37,7 @@ _KINDS = {
 }
 KIND_OF = {SEVERAL: "batch", **{int(code): kind for code, kind in _KINDS.items()}}
 # These operations name the session or the user of a request, and do not count as operations here.
-HEADERS = frozenset({int(Op.SESSION), int(Op.AS)})
+HEADERS = frozenset({int(Op.SESSION), int(Op.AS), int(Op.AS_TOKEN)})
 
 
 class RequestTimes:

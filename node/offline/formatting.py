@@ -207,6 +207,7 @@ _WORDS: dict[int, Callable[..., str]] = {
     Op.SESSION_CLOSE: lambda session: f"close session {session:x}",
     Op.ALARMS: lambda: "list alarms",
     Op.AS: lambda user, revision: f"as user {user!r} of auth revision {revision}",
+    Op.AS_TOKEN: lambda key: f"as the token with the public key {key}",
     Op.AUTH: _auth,
     Op.LEASE_EXPIRE: lambda lease, renewed_at: (
         f"let lease {lease:x} expire if it was last renewed at {renewed_at}"

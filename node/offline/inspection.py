@@ -148,7 +148,7 @@ def _lease_pieces(state: State) -> Iterator[Piece]:
                 "renewed_at": details.renewed_at,
                 "keys": [shown(key) for key in sorted(details.keys)],
             }
-            yield Piece("lease", fields)
+            yield Piece("lease", fields | ({"user": details.owner} if details.owner else {}))
 
 
 _PAGE_KEYS = 1000

@@ -2,7 +2,8 @@
 
 The holder of a lock gives it up if it gets no reply within the TTL, and a delete can take longer.
 The result of a committed keep-alive is known before it is applied: the lease is renewed, unless an
-earlier entry ends it. So the leader reads the committed entries ahead of the store.
+earlier entry ends it or changes a user. So the leader reads the committed entries ahead of the
+store.
 """
 
 from collections.abc import Callable, Sequence
@@ -11,6 +12,7 @@ from metastore.engines.contract import Store
 from metastore.node.raft.model import Entry, EntryType, Role
 from metastore.node.raft.node import RaftCore
 from metastore.transport.protocol import schema
+from metastore.transport.protocol.auth_ops import USER_HEADERS
 from metastore.transport.protocol.schema import Code, Op, Operation
 
 READ_BYTES_MAX = 64 << 10  # of entries between two slices, or one larger entry
@@ -27,11 +29,13 @@ class EarlyRenewals:
         self._reply = reply
         self._read_to = 0  # an index
         self._ending: set[int] = set()  # the leases that the entries up to this index can end
+        self._may_change_users = False  # in the same entries
 
     def read_ahead(self) -> None:
         """Must be called between the slices of a delete."""
         if self._read_to <= self._store.last_applied:
             self._read_to, self._ending = self._store.last_applied, set()
+            self._may_change_users = False
         core = self._core
         if core.role is not Role.LEADER or self._read_to >= core.commit_index:
             return
@@ -48,8 +52,13 @@ class EarlyRenewals:
         if (internal := schema.decode_internal_or_none(batch)) is not None:
             self._note_ends(internal[1])
             return
-        for place, operations in enumerate(map(schema.decode_request, batch)):
+        for place, request in enumerate(batch):
+            operations = schema.decode_request(request)
             self._note_ends(operations)
+            if operations[0][0] in USER_HEADERS:
+                header, *operations = operations
+                if self._may_change_users or self._store.refusal_or_none(header, operations):
+                    continue
             ttls_s = [self._certain_ttl_s(operation) for operation in operations]
             if all(ttls_s):
                 results = [(int(Code.OK), self._store.revision, ttl_s) for ttl_s in ttls_s]
@@ -58,6 +67,7 @@ class EarlyRenewals:
     def _note_ends(self, operations: Sequence[Operation]) -> None:
         ends = (Op.LEASE_REVOKE, Op.LEASE_EXPIRE)
         self._ending.update(operation[1] for operation in operations if operation[0] in ends)
+        self._may_change_users |= any(operation[0] == Op.AUTH for operation in operations)
 
     def _certain_ttl_s(self, operation: Operation) -> int:
         """Returns the TTL if the operation is a keep-alive that will succeed, and otherwise 0."""

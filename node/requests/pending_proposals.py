@@ -7,6 +7,7 @@ writes that the loop received in one turn, so one record per entry is sufficient
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple, TypeAlias
 
+from metastore.transport.protocol.auth_ops import AS, AS_TOKEN, KEY_CHARACTERS, USER_HEADERS
 from metastore.transport.protocol.member_ops import MEMBER_OPERATIONS, check_replicas, members
 from metastore.transport.protocol.schema import Op, encode_request
 
@@ -31,15 +32,15 @@ _PLAIN_READS = frozenset(
 # Operations that can be read-only. A transaction is read-only if all of its operations are
 # read-only. Some actions on users are read-only, too. Operations on members are included because
 # the leader must not append them to the log like writes.
-_MAYBE_READS = _PLAIN_READS | {int(Op.TXN), int(Op.AUTH), int(Op.AS)} | MEMBER_OPERATIONS
-_AS = int(Op.AS)
+_MAYBE_READS = _PLAIN_READS | {int(Op.TXN), int(Op.AUTH)} | USER_HEADERS | MEMBER_OPERATIONS
 # The header [AS, user, auth_revision] names the user of a request. The first byte of `user` and of
 # `auth_revision` determines how many bytes the value takes. Only the usual encoding is supported
 # here.
-_HEADER = bytes((0x93, _AS))
+_HEADER = bytes((0x93, AS))
 _REVISION_BYTES = {**dict.fromkeys(range(0x80), 1), 0xCC: 2, 0xCD: 3, 0xCE: 5, 0xCF: 9}
 _SHORT_NAMES = range(0xA0, 0xC0)
 _NAME_8 = 0xD9
+_TOKEN_HEADER = bytes((_TWO, AS_TOKEN, _NAME_8, KEY_CHARACTERS))  # the key follows
 
 _MEMBER_LIST = encode_request([members()])
 _CHECK = encode_request([check_replicas()])
@@ -93,7 +94,7 @@ def may_be_read(request: bytes) -> bool:
     if not at or len(request) <= at + 1:
         return False
     code = request[at + 1]
-    if code == _AS:
+    if code in USER_HEADERS:
         code = _code_after_header(request, at)
     return code in _MAYBE_READS
 
@@ -105,18 +106,21 @@ def single_operation(request: bytes) -> int:
     the request."""
     if request[0] == _ONE:
         return request[2]
-    if request[0] == _TWO and request[2] == _AS:
+    if request[0] == _TWO and request[2] in USER_HEADERS:
         code = _code_after_header(request, 1)
-        return code if code != _AS else 0
+        return 0 if code in USER_HEADERS else code
     return 0
 
 
 def _code_after_header(request: bytes, at: int) -> int:
     """Returns the code of the operation after the user's header, which begins at position `at`.
 
-    Returns the code of the header itself if its encoding is unusual or no operation follows."""
+    Returns AS if the encoding of the header is unusual or no operation follows."""
+    if request.startswith(_TOKEN_HEADER, at):
+        at += len(_TOKEN_HEADER) + KEY_CHARACTERS
+        return request[at + 1] if at + 1 < len(request) else AS
     if request[at : at + 2] != _HEADER or len(request) < at + 4:
-        return _AS
+        return AS
     at += 2
     name = request[at]
     if name in _SHORT_NAMES:
@@ -124,11 +128,11 @@ def _code_after_header(request: bytes, at: int) -> int:
     elif name == _NAME_8:
         at += 2 + request[at + 1]
     else:
-        return _AS
+        return AS
     if at >= len(request):
-        return _AS
+        return AS
     at += _REVISION_BYTES.get(request[at], len(request))
-    return request[at + 1] if at + 1 < len(request) else _AS
+    return request[at + 1] if at + 1 < len(request) else AS
 
 
 def is_plain_read(code: int) -> bool:

@@ -1,4 +1,4 @@
-"""Operations on users, roles and permissions, as in etcd. Engine, node, client and API share them.
+"""Operations on users, roles, permissions and tokens. Engine, node, client and API share them.
 
 These operations belong to the table in schema.py. Their second element is the action:
 
@@ -13,8 +13,8 @@ These operations belong to the table in schema.py. Their second element is the a
     [AUTH, ROLE_GRANT, role, permission, key, range_end]
     [AUTH, ROLE_REVOKE, role, key, range_end]
     [AUTH, CREDENTIALS, user]                  for the gateway, which checks passwords and tokens;
-                                               refused after an AS header
-    [AUTH, CHECK, need, key, range_end]        succeeds if the user of the AS header may do this;
+                                               refused after the header of a user
+    [AUTH, CHECK, need, key, range_end]        succeeds if the user of the header may do this;
                                                `need` is a Need
     [AUTH, TOKEN_ADD, user, key, [[permission, key, range_end], ...]]
                                                `key` is the public key of the token, in Z85. The
@@ -24,15 +24,19 @@ These operations belong to the table in schema.py. Their second element is the a
     [AUTH, TOKEN_REVOKE, user, token_id]       token_id 0: all tokens of the user
     [AUTH, TOKEN_LIST]
 
-The AS header names the user of a request. Only a SESSION header may come before it:
+One of two headers can name the user of a request:
 
-    [AS, user, auth_revision]                  user "": the caller gave no name
+    [AS, user, auth_revision]                  a user of the etcd API; "": the caller gave no name
+    [AS_TOKEN, key]                            the user of the token with this public key
 
 `auth_revision` is the revision of users and roles at which the gateway looked up the user. The
 store refuses the request if users or roles have changed since, even while auth is off. The gateway
 must then look up the user again. While auth is on, the store also refuses the whole request if the
-user may not perform every operation in it. A request without an AS header comes from a client that
-was admitted in another way: by the access file or over loopback.
+user may not perform every operation in it. A token is checked always.
+
+A request without such a header is the administrator's. A node puts AS_TOKEN in front of each
+request of a token, so a SESSION header after it must name a session of that user. The gateway puts
+the header of its caller after its own SESSION header.
 
 Results:
 
@@ -52,7 +56,8 @@ from collections.abc import Sequence
 from enum import IntEnum
 from typing import Any
 
-AS, AUTH = 17, 18
+AS, AUTH, AS_TOKEN = 17, 18, 25
+USER_HEADERS = frozenset((AS, AS_TOKEN))
 
 
 class AuthAction(IntEnum):
@@ -114,11 +119,17 @@ INVALID_MANAGEMENT = "etcdserver: invalid auth management"
 AUTH_OLD_REVISION = "etcdserver: revision of auth store is old"
 PERMISSION_DENIED = "etcdserver: permission denied"
 AUTH_NOT_ENABLED = "etcdserver: authentication is not enabled"
+UNKNOWN_TOKEN = "this token was revoked, or belongs to another cluster; ask for a new one"
 
 
 def as_user(user: str, auth_revision: int) -> Sequence[Any]:
     """Returns the AS header. Only a SESSION header may come before it."""
     return (AS, user, auth_revision)
+
+
+def as_token(key: str) -> Sequence[Any]:
+    """Returns the AS_TOKEN header for the public key of a token."""
+    return (AS_TOKEN, key)
 
 
 def auth(action: AuthAction, *arguments: str | bytes | int | tuple[Any, ...]) -> Sequence[Any]:

@@ -56,9 +56,13 @@ def check_name(name: str) -> None:
         raise MalformedRequest(f"a name of {len(name)} characters, at most {NAME_CHARACTERS_MAX}")
 
 
+def is_key(key: str) -> bool:
+    return len(key) == KEY_CHARACTERS and key.isascii()
+
+
 def check_key(key: str) -> None:
     """Raises MalformedRequest if the text cannot be the public key of a token."""
-    if len(key) != KEY_CHARACTERS or not key.isascii():
+    if not is_key(key):
         raise MalformedRequest(f"the public key of a token has {KEY_CHARACTERS} characters of Z85")
 
 

@@ -9,10 +9,11 @@ from typing import Any
 from metastore.transport.protocol import validation
 from metastore.transport.protocol.auth_ops import AuthAction
 
-# AS is the header that names the user of a request. A header changes nothing, so AS is a read.
+# The headers that name the user of a request change nothing, so they count as reads.
 _READS = frozenset(
     (
         validation.AS,
+        validation.AS_TOKEN,
         validation.RANGE,
         validation.FILTERED_RANGE,
         validation.LEASE_TIME_TO_LIVE,

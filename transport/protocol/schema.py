@@ -25,9 +25,9 @@ the other elements:
     [HASH, revision]  [ALARMS]
     [ALARM_CHANGE, alarm, is_on]                  a cleared alarm returns if its cause remains
     [UNFENCE, node_id]                            the node's replica may serve clients again
-    [SESSION, session, sequence, answered_below]               optional header, always first
+    [SESSION, session, sequence, answered_below]               optional header
     [SESSION_OPEN, session]  [SESSION_CLOSE, session]
-    [AS, ...]  [AUTH, action, ...]                             users and roles: auth_ops.py
+    [AS, ...]  [AS_TOKEN, key]  [AUTH, action, ...]            users, roles, tokens: auth_ops.py
 
 A result is an array that begins with its status (OK or an error code):
 
@@ -48,10 +48,10 @@ A result is an array that begins with its status (OK or an error code):
     LEASE_REVOKE, COMPACT, ALARM_CHANGE, UNFENCE, SESSION_OPEN and _CLOSE  [OK, revision]
     error               [code, message]
 
-A header (SESSION, AS) has no result. A kv is [key, value, create_revision, mod_revision, version,
-lease]. Keys and values are bytes. `range_end` has the same meaning as in etcd. If `range_end` is
-b"", the range is the single key. If `range_end` is b"\\0", the range contains all keys from `key`
-on. Otherwise the range ends before `range_end`.
+A header (SESSION, AS, AS_TOKEN) has no result. A kv is [key, value, create_revision, mod_revision,
+version, lease]. Keys and values are bytes. `range_end` has the same meaning as in etcd. If
+`range_end` is b"", the range is the single key. If `range_end` is b"\\0", the range contains all
+keys from `key` on. Otherwise the range ends before `range_end`.
 """
 
 from collections.abc import Callable, Sequence
@@ -95,7 +95,8 @@ class Op(IntEnum):
     ADD = validation.ADD
     CLAIM = validation.CLAIM
     SHARED_LEASE_GRANT = validation.SHARED_LEASE_GRANT
-    AS = validation.AS  # auth_ops.py describes AS and AUTH
+    AS = validation.AS  # auth_ops.py describes AS, AS_TOKEN and AUTH
+    AS_TOKEN = validation.AS_TOKEN
     AUTH = validation.AUTH
     # Proposed only by the leader itself, see encode_internal:
     # [LEASE_EXPIRE, lease, renewed_at as seen by the leader].

@@ -9,17 +9,24 @@ from collections.abc import Sequence
 from typing import Any
 
 from metastore.transport.protocol import auth_ops
-from metastore.transport.protocol.auth_validation import NAME_CHARACTERS_MAX, check_auth, check_name
+from metastore.transport.protocol.auth_validation import (
+    NAME_CHARACTERS_MAX,
+    check_auth,
+    check_key,
+    check_name,
+    is_key,
+)
 from metastore.transport.protocol.fields import IDS, NUMBERS, check_fields
 from metastore.transport.protocol.fields import MalformedRequest as MalformedRequest
 
-OPERATIONS_MAX = 4096  # per request
+OPERATIONS_MAX = 4096  # per request, without the header that a node adds for a token
 NESTING_MAX = 16  # levels of transactions inside transactions
 
 PUT, DELETE_RANGE, RANGE, FILTERED_RANGE, TXN = 1, 2, 3, 4, 5
 COMPACT, LEASE_GRANT, LEASE_REVOKE, LEASE_KEEP_ALIVE, LEASE_TIME_TO_LIVE = 6, 7, 8, 9, 10
 LEASES, HASH, SESSION, SESSION_OPEN, SESSION_CLOSE, ALARMS = 11, 12, 13, 14, 15, 16
-AS, AUTH = auth_ops.AS, auth_ops.AUTH  # the shapes of AUTH are in auth_validation.py
+AS, AS_TOKEN = auth_ops.AS, auth_ops.AS_TOKEN
+AUTH = auth_ops.AUTH  # its shapes are in auth_validation.py
 ALARM_CHANGE, UNFENCE = 19, 20
 EXTENDED_PUT, ADD, CLAIM, SHARED_LEASE_GRANT = 21, 22, 23, 24
 LEASE_EXPIRE, LEASE_CHECKPOINT, ALARM, FENCE, CHECK = 32, 33, 34, 35, 36
@@ -44,6 +51,7 @@ SHAPES: dict[int, tuple[type, ...]] = {
     ALARM_CHANGE: (int, int, bool),
     UNFENCE: (int, int),
     AS: (int, str, int),
+    AS_TOKEN: (int, str),
     EXTENDED_PUT: (int, bytes, bytes, int, int, int),
     ADD: (int, bytes, int, int),
     CLAIM: (int, bytes, bytes, bytes, int),
@@ -65,7 +73,8 @@ _SIMPLE = {SHAPES[code]: code for code in (DELETE_RANGE, RANGE)}  # the last fie
 _FLAGS_AT = {PUT: 4, DELETE_RANGE: 3, RANGE: 5, FILTERED_RANGE: 5, EXTENDED_PUT: 4, ADD: 3}
 _FLAGS_END = 1 << 9
 _IN_TXN = (PUT, DELETE_RANGE, RANGE, FILTERED_RANGE, TXN, EXTENDED_PUT, ADD, CLAIM)
-_HEADERS = (SESSION, AS)
+_HEADERS = (SESSION, AS, AS_TOKEN)
+_HEADER_PAIRS = ((SESSION, AS), (SESSION, AS_TOKEN), (AS_TOKEN, SESSION))
 _WITH_IDS = (UNFENCE, FENCE)
 _ALARM_CHANGES, _ALARM_MAX = (ALARM, ALARM_CHANGE), 2
 _COMPARE = (int, int, bytes, bytes)  # the operand follows
@@ -75,36 +84,42 @@ _ORDER_MAX, _SORT_TARGET_MAX = 2, 4
 
 def check_operations(operations: Sequence[Any]) -> None:
     """Checks all operations of a request. Raises MalformedRequest if one is not valid."""
-    if len(operations) > OPERATIONS_MAX:
-        raise MalformedRequest(f"{len(operations)} operations, at most {OPERATIONS_MAX}")
+    count = len(operations)
+    if count > OPERATIONS_MAX and count > OPERATIONS_MAX + (_code_of(operations[0]) == AS_TOKEN):
+        raise MalformedRequest(f"{count} operations, at most {OPERATIONS_MAX}")
     for position, operation in enumerate(operations):
         # The frequent cases need few comparisons. The check of other operations may be slower.
         if _is_simple(operation):
             continue
-        if not position and len(operations) > 1 and _is_usual_header(operation):
-            continue
-        check_operation(operation)
+        if not _is_usual_header(operation):
+            check_operation(operation)
         if operation[0] in _HEADERS:
-            _check_header(operations, position)
+            if position or count == 1:
+                _check_header(operations, position)
         elif operation[0] == AUTH:
-            _check_credentials(operations[: min(position, len(_HEADERS))], operation)
+            _check_credentials(operations[: min(position, 2)], operation)
+
+
+def _code_of(operation: Any) -> Any:
+    return operation[0] if type(operation) is tuple and operation else None
 
 
 def _check_header(operations: Sequence[Any], position: int) -> None:
-    """Checks whether the header at `position` is allowed there. The operations before `position`
+    """Checks whether the header at `position` is allowed there. The operations up to `position`
     must have been checked."""
-    is_last = position == len(operations) - 1
-    if operations[position][0] == SESSION and (position or is_last):
+    is_pair = position == 1 and (operations[0][0], operations[1][0]) in _HEADER_PAIRS
+    if is_pair and len(operations) > 2:
+        return
+    if operations[position][0] == SESSION:
         raise MalformedRequest("a session's header comes first, with operations after it")
-    if any(earlier[0] != SESSION for earlier in operations[:position]) or is_last:
-        raise MalformedRequest("a user's header comes right before operations, once")
+    raise MalformedRequest("a user's header comes right before operations, once")
 
 
 def _check_credentials(headers: Sequence[Any], operation: Sequence[Any]) -> None:
-    """Refuses a CREDENTIALS operation in a request with an AS header. The gateway needs credentials
-    to check passwords and tokens, but must never return them to a user."""
+    """Refuses a CREDENTIALS operation in a user's request. The gateway needs credentials to check
+    passwords and logins, but must never return them to a user."""
     is_secret = operation[1] == auth_ops.AuthAction.CREDENTIALS
-    if is_secret and any(header[0] == AS for header in headers):
+    if is_secret and any(header[0] in auth_ops.USER_HEADERS for header in headers):
         raise MalformedRequest("credentials cannot be read in a user's name")
 
 
@@ -125,12 +140,14 @@ def _is_simple(operation: Any) -> bool:
 
 
 def _is_usual_header(operation: Any) -> bool:
-    """Returns whether this is a valid SESSION or AS header, which may be the first operation."""
+    """Returns whether this is a valid header."""
     if type(operation) is not tuple:
         return False
     types = tuple(map(type, operation))
     if types == SHAPES[SESSION]:
         return operation[0] == SESSION and max(operation) in NUMBERS
+    if types == SHAPES[AS_TOKEN]:
+        return operation[0] == AS_TOKEN and is_key(operation[1])
     return (
         types == SHAPES[AS]
         and operation[0] == AS
@@ -160,6 +177,8 @@ def check_operation(operation: Any, depth: int = 0, shapes: Any = SHAPES) -> Non
         _check_sorting(operation[6], operation[7])
     elif operation[0] == AS:
         check_name(operation[1])
+    elif operation[0] == AS_TOKEN:
+        check_key(operation[1])
     elif operation[0] in _ALARM_CHANGES and not 0 < operation[1] <= _ALARM_MAX:
         raise MalformedRequest(f"unknown alarm {operation[1]}")
 

@@ -182,7 +182,7 @@ def test_granting_and_renewing_leases_and_using_sessions_need_no_user_name(
 
 @pytest.mark.parametrize("user", ["", "u", "gone"])
 def test_revoking_a_lease_without_keys_needs_no_permission(machine: Machine, user: str) -> None:
-    machine.run((Op.LEASE_GRANT, 9, 60))
+    one_named(machine, "root", (Op.LEASE_GRANT, 9, 60))
     assert done(one_named(machine, user, (Op.LEASE_REVOKE, 9)))
 
 
@@ -196,7 +196,8 @@ def test_a_user_with_read_permission_for_all_keys_of_a_lease_can_list_the_keys(
 def test_a_put_on_a_lease_does_not_check_every_key_of_the_lease(
     machine: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    machine.run((Op.LEASE_GRANT, 9, 60), *(put(b"p%03d" % n, b"", lease=9) for n in range(1_000)))
+    one_named(machine, "root", (Op.LEASE_GRANT, 9, 60))
+    machine.run(*(put(b"p%03d" % n, b"", lease=9) for n in range(1_000)))
     checked: list[bytes] = []
     covers = KeySet.covers
 

@@ -22,6 +22,8 @@ from state_machine import SEEN, Machine
 from metastore.engines import error_results
 from metastore.engines.auth import authorizer
 from metastore.engines.auth.authorizer import DENIED, NO_NAME, OLD_REVISION
+from metastore.engines.leases import Leases
+from metastore.engines.sessions import Sessions
 from metastore.engines.state import HASH_ELSEWHERE
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import AuthAction, as_user, auth
@@ -87,7 +89,7 @@ def test_the_cache_of_user_permissions_is_limited(
     monkeypatch.setattr(authorizer, "CALLERS_MAX", 3)
     for number in range(9):
         assert one_named(machine, f"nobody{number}", range_(b"a")) == DENIED
-    assert len(machine.state._guard._callers) <= 3
+    assert len(machine.state.authorizer._callers) <= 3
     assert done(one_named(machine, "u", range_(b"a")))
 
 
@@ -178,6 +180,6 @@ def test_internal_entries_of_the_leader_need_no_permission(machine: Machine) -> 
 
 def test_an_unknown_operation_needs_the_role_root() -> None:
     tables = guarded().state.auth
-    judge = authorizer.Authorizer(tables, lambda _: ())
+    judge = authorizer.Authorizer(tables, Leases(), Sessions())
     for user, expected in (("root", None), ("u", DENIED), ("", NO_NAME)):
         assert judge.refusal_or_none(as_user(user, tables.revision), [(99,)]) == expected

@@ -25,6 +25,7 @@ from sabotaging.catalog.node.reads import READS
 from sabotaging.catalog.node.recovery import RECOVERY
 from sabotaging.catalog.node.runtime import NODE
 from sabotaging.catalog.transport import TRANSPORT
+from sabotaging.catalog.users import USERS
 from sabotaging.faults import Fault
 
 FAULTS: tuple[Fault, ...] = (
@@ -48,6 +49,7 @@ FAULTS: tuple[Fault, ...] = (
     *LINE,
     *TRANSPORT,
     *KEYS,
+    *USERS,
     *ANSWERS,
     *GATEWAY,
     *FORWARDING,

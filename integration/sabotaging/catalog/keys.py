@@ -152,28 +152,4 @@ KEYS: tuple[Fault, ...] = (
         caught_by="node/access/tests/test_permissions.py::"
         "test_a_client_may_not_touch_a_key_outside_of_its_prefix",
     ),
-    Fault(
-        name="access: a put if absent needs no permission to read",
-        file="engines/auth/authorizer.py",
-        before="if flags & (Flag.PREV_KV | Flag.IF_ABSENT) and not caller.may_read(key):",
-        after="if False:",
-        breaks="A user who may only write a key can find out whether it exists.",
-        caught_by="engines/tests/state/test_auth_guard.py::test_a_denied_operation_changes_nothing",
-    ),
-    Fault(
-        name="access: a claim ignores the permissions for its keys",
-        file="engines/auth/authorizer.py",
-        before="return may_attach and _may_add(caller, operation, keys_of_lease)",
-        after="return may_attach",
-        breaks="A user takes the jobs of other users.",
-        caught_by="engines/tests/state/test_auth_guard.py::test_a_denied_operation_changes_nothing",
-    ),
-    Fault(
-        name="access: a claim may use any lease",
-        file="engines/auth/authorizer.py",
-        before="may_attach = caller.may_end(keys_of_lease(operation[4]))",
-        after="may_attach = True",
-        breaks="A user attaches a key to the lease of another user, who then cannot revoke it.",
-        caught_by="engines/tests/state/test_auth_guard.py::test_a_denied_operation_changes_nothing",
-    ),
 )

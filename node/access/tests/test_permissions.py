@@ -127,7 +127,7 @@ def test_the_tables_of_this_file_contain_every_operation() -> None:
     named = {operation[0] for operation in (*READS.values(), *WRITES.values())}
     named |= {operation[0] for operation in FOR_ADMINS.values()}
     internal = {Op.LEASE_EXPIRE, Op.LEASE_CHECKPOINT, Op.ALARM, Op.FENCE, Op.CHECK}
-    headers = {Op.SESSION, Op.AS}
+    headers = {Op.SESSION, Op.AS, Op.AS_TOKEN}
     assert named == (set(Op) - internal - headers) | member_ops.MEMBER_OPERATIONS
 
 

@@ -13,6 +13,7 @@ from metastore.node.raft.model import Role
 from metastore.node.runtime.loop import NodeLoop
 from metastore.node.storage.snapshots import Received, Saved
 from metastore.transport.protocol import schema
+from metastore.transport.protocol.auth_ops import AuthAction, as_token, auth
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import Op
 from metastore.transport.protocol.watch_frames import Watch, WatchFlag
@@ -131,6 +132,33 @@ def test_a_keep_alive_waits_if_an_earlier_entry_can_end_its_lease(
     node.turn()
     reply: Any = node.answers()[-1]
     assert (reply.request_id, schema.decode_results(reply.results)[0][2]) == (2, 0)
+
+
+def test_only_the_keep_alive_of_a_token_that_will_be_allowed_gets_an_early_reply(
+    leader: Runtime,
+) -> None:
+    node = one_key_per_turn(leader)
+    owner, other = "a" * 40, "b" * 40
+    added = [auth(AuthAction.TOKEN_ADD, key, key, ((2, b"k", b"l"),)) for key in (owner, other)]
+    ask(node, 0, schema.encode_request(added))
+    ask(node, 0, schema.encode_request([as_token(owner), (int(Op.LEASE_GRANT), 7, 10)]))
+    ask(node, 0, FILL)
+    node.settle()
+    node.acknowledge()
+    node.answers()
+    ask(node, 1, DELETE)
+    commit(node)
+    renewal = (int(Op.LEASE_KEEP_ALIVE), 7)
+    requests = [
+        [as_token(other), renewal],
+        [as_token(owner), renewal],
+        [auth(AuthAction.TOKEN_REVOKE, owner, 0)],
+        [as_token(owner), renewal],
+    ]
+    for request_id, operations in enumerate(requests, 2):
+        ask(node, request_id, schema.encode_request(operations))
+    commit(node)
+    assert results(node) == [3]
 
 
 def test_leases_lose_no_time_during_a_delete(deleting: Runtime) -> None:

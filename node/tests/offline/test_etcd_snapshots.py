@@ -130,7 +130,9 @@ def test_the_backup_of_a_node_keeps_its_keys_and_leases_in_an_etcd_snapshot(
     backup = make_backup(tmp_path / "backup", tmp_path / "old", engine)
     export_snapshot(backup, tmp_path / "etcd", quiet)
     adopt_snapshot(tmp_path / "etcd", tmp_path / "back", quiet)
-    assert contents(tmp_path / "back") == contents(backup)
+    *others, facts = contents(backup)
+    without_owners = [(name, value.removesuffix(b"@")) for name, value in facts]  # etcd has none
+    assert contents(tmp_path / "back") == (*others, without_owners)
 
 
 def test_exported_changes_of_one_revision_keep_their_order_and_mark_deletions(
