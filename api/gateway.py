@@ -78,7 +78,7 @@ class Gateway:
         settings = self._settings
         context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
         stack.callback(context.term)
-        security = read_security(settings.key_file, settings.server_keys)
+        security = read_security(settings.secret_file)
         link = NodeClient(settings.node, settings.node_status, context=context, security=security)
         stack.push_async_callback(link.close)
         authenticator = Authenticator(link, settings.auth_token)

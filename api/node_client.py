@@ -44,7 +44,6 @@ DELETE_TIMEOUT_S = 600.0  # for a request that can delete many keys, while there
 STALE_ATTEMPTS_MAX = 8  # of one call, while users and roles keep changing
 # The limit for the keys of a watch. The rest of the frame contains numbers.
 WATCH_BYTES_MAX = REQUEST_BYTES_MAX - 1024
-FIRST_STATUS_S = 1.0  # to get the keys of the other nodes before the first call
 # The seconds before the first log line about an unreachable node. Normally a node recovers faster.
 FIRST_REPORT_S = 5.0
 LISTED_S = 5.0  # the time limit of `wait_until_listed`, as in etcd
@@ -124,9 +123,6 @@ class NodeClient:
         if not await self._is_reached_within(timeout_s):
             text = f"the node at {self.client_address} was not reached within {timeout_s:g} s"
             raise ApiError(Status.UNAVAILABLE, f"{text}: {node.reason}")
-        if self._security is not None:
-            with suppress(ApiError):  # the gateway repeats this request twice a second
-                await self.status(FIRST_STATUS_S)
 
     async def wait_until_listed(self, client_urls: str) -> None:
         """Waits until the member list has these URLs for the own node, so that the first response
@@ -330,9 +326,6 @@ class NodeClient:
         answer = (await self.statuses((address,), limit_s))[address]
         if "error" in answer:
             raise ApiError(Status.UNAVAILABLE, TIMED_OUT)
-        if self._security is not None and address == self.status_address:
-            # The other nodes may have keys of their own, and the keys may change at any time.
-            self._security.learn(answer.get("node_keys", ()))
         return answer
 
     async def statuses(

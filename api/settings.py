@@ -34,8 +34,7 @@ class GatewaySettings:
     node_status: str
     listen: Sequence[str] = (DEFAULT_LISTEN,)
     listen_metrics: Sequence[str] = ()
-    key_file: Path | None = None  # the gateway's key for connections to its node (CURVE)
-    server_keys: Sequence[str] = ()
+    secret_file: Path | None = None  # for the connections to its node
     cert_file: Path | None = None  # the TLS certificate for clients
     cert_key_file: Path | None = None
     trusted_ca_file: Path | None = None
@@ -66,8 +65,6 @@ def check(settings: GatewaySettings) -> GatewaySettings:
         raise GatewaySettingsInvalid("https needs --cert-file and --cert-key-file")
     if settings.client_cert_auth and settings.trusted_ca_file is None:
         raise GatewaySettingsInvalid("--client-cert-auth needs --trusted-ca-file")
-    if (settings.key_file is None) != (not settings.server_keys):
-        raise GatewaySettingsInvalid("--key-file and --server-key belong together")
     return settings
 
 
@@ -107,17 +104,10 @@ _OPTIONS = (
         help="An additional URL for /metrics and /health. Repeatable.",
     ),
     click.option(
-        "--key-file",
+        "--secret-file",
         type=click.Path(path_type=Path),
-        help="The gateway's own key (`metastore keygen`), for a node that uses keys; its public "
-        "half belongs to a client with the role admin, or to the nodes, in the access file.",
-    ),
-    click.option(
-        "--server-key",
-        "server_keys",
-        multiple=True,
-        metavar="KEY",
-        help="Public key that the node may have. Repeatable.",
+        envvar="METASTORE_SECRET_FILE",
+        help="The secret of the cluster, if it has one. [env METASTORE_SECRET_FILE]",
     ),
     click.option("--cert-file", type=click.Path(path_type=Path), help="The certificate for https."),
     click.option(

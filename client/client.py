@@ -47,16 +47,15 @@ class Client(Coordination, MemberCalls, TokenCalls):
     use_sessions: numbers the writes. The client can then send a write without a reply again until
         its time limit, and the cluster applies the write once. If False, a write without a reply
         raises OutcomeUnknown. Default: True.
-    key_file, server_keys: only for nodes that use keys (docs/guide/keys.md). `key_file` contains
-        the key pair of this client and is read only once, when the client is created. `server_keys`
-        are the public keys of the nodes, as a sequence or as one string with commas. While the keys
-        of the nodes are being replaced, give the old and the new ones. If `endpoints` is None, the
-        defaults are METASTORE_CLIENT_KEY_FILE and METASTORE_CLIENT_SERVER_KEYS.
+    secret_file: the file with the secret of the cluster, which makes this client the administrator
+        (docs/guide/keys.md). The secret replaces the token of a URL. The file is read again for
+        each connection. If the endpoints come from METASTORE_ENDPOINTS or are the default, the
+        default is METASTORE_SECRET_FILE.
     context: a ZeroMQ context to share. If None, the client uses the global context of the process.
     environment: replaces sockets, clock and threads in a simulation. If None, the client uses the
         real ones.
 
-    Raises InvalidRequest if an endpoint is not an address or a key cannot be used. Raises
+    Raises InvalidRequest if an endpoint, the URL or the secret file is invalid. Raises
     Unavailable if the process has too few file descriptors left. The client sends nothing before
     the first call.
 
@@ -76,8 +75,7 @@ class Client(Coordination, MemberCalls, TokenCalls):
         timeout_s: float = TIMEOUT_S,
         is_pinned: bool = False,
         use_sessions: bool = True,
-        key_file: str | os.PathLike[str] | None = None,
-        server_keys: str | Sequence[str] = (),
+        secret_file: str | os.PathLike[str] | None = None,
         context: "zmq.Context[zmq.Socket[bytes]] | None" = None,
         environment: BackgroundEnvironment | None = None,
     ) -> None:
@@ -85,7 +83,7 @@ class Client(Coordination, MemberCalls, TokenCalls):
         self._timeout_s = timeout_s
         self._use_sessions = use_sessions
         self._environment = environment = environment or SystemEnvironment(context)
-        target = find_target(endpoints, key_file, server_keys)
+        target = find_target(endpoints, secret_file)
         self._security = target.security
         self._discovery = Discovery(target.endpoints, is_pinned)
         self._driver = Driver(self._environment, self._discovery, self._security)

@@ -1,4 +1,4 @@
-"""Which cluster a client talks to: the endpoints and keys given, or those of the environment.
+"""Which cluster a client talks to: that of the arguments, or that of the environment.
 
 Opens no socket.
 """
@@ -11,14 +11,15 @@ from typing import Any
 from metastore.client.connections.client_keys import ClientSecurity, read_security
 from metastore.client.errors import InvalidRequest
 from metastore.transport.addresses import parse_connect_address
-from metastore.transport.encryption.tokens import is_url
-from metastore.transport.errors import BadAddress
+from metastore.transport.encryption.secret import FilePath
+from metastore.transport.encryption.tokens import Url, is_url, parse_url
+from metastore.transport.errors import BadAddress, UrlInvalid
 
 DEFAULT_ENDPOINT = "tcp://127.0.0.1:7002"
 # The variables of the `metastore` command, see command/main.py
 ENDPOINTS_VARIABLE = "METASTORE_ENDPOINTS"
-KEY_FILE_VARIABLE = "METASTORE_CLIENT_KEY_FILE"
-SERVER_KEYS_VARIABLE = "METASTORE_CLIENT_SERVER_KEYS"
+SECRET_FILE_VARIABLE = "METASTORE_SECRET_FILE"
+URL_VARIABLE = "METASTORE_URL"
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,31 +28,49 @@ class Target:
     security: ClientSecurity | None  # None if nothing is encrypted
 
 
-def find_target(
-    endpoints: str | Sequence[str] | None,
-    key_file: str | os.PathLike[str] | None,
-    server_keys: str | Sequence[str],
-) -> Target:
-    """The arguments are those of Client. The variables for keys count only if the endpoints come
-    from the environment, too: they are about that cluster. Raises InvalidRequest."""
+def find_target(endpoints: str | Sequence[str] | None, secret_file: FilePath | None) -> Target:
+    """The arguments are those of Client. The variables count only without `endpoints`, because they
+    may describe another cluster. Raises InvalidRequest."""
+    if endpoints is None and (url := url_of_environment_or_none()):
+        return _target_of(url, secret_file)
     if endpoints is None:
         # Spaces separate as well as commas: the command takes both.
         endpoints = os.environ.get(ENDPOINTS_VARIABLE, "").split() or DEFAULT_ENDPOINT
-        key_file = key_file or os.environ.get(KEY_FILE_VARIABLE)
-        variable = os.environ.get(SERVER_KEYS_VARIABLE, "")
-        server_keys = server_keys or ",".join(variable.split())
-    return Target(parse_endpoints(endpoints), read_security(key_file, server_keys))
+        secret_file = secret_file or os.environ.get(SECRET_FILE_VARIABLE)
+    if isinstance(endpoints, str) and is_url(endpoints):
+        return _target_of(_parsed(endpoints, "endpoints"), secret_file)
+    return Target(parse_endpoints(endpoints), read_security(secret_file))
+
+
+def url_of_environment_or_none() -> Url | None:
+    """Returns the parts of METASTORE_URL. Raises InvalidRequest."""
+    text = os.environ.get(URL_VARIABLE)
+    return _parsed(text, URL_VARIABLE) if text else None
+
+
+def _parsed(url: str, source: str) -> Url:
+    try:
+        token, addresses = parse_url(url)
+        return Url(token, tuple(f"tcp://{at}" for at in addresses))
+    except UrlInvalid as error:
+        raise InvalidRequest(f"{source}: {error}") from None
+
+
+def _target_of(url: Url, secret_file: FilePath | None) -> Target:
+    security = read_security(secret_file) or (url.token and ClientSecurity(url.token))
+    return Target(parse_endpoints(url.addresses), security)
 
 
 def parse_endpoints(endpoints: str | Sequence[str]) -> list[str]:
     """Raises InvalidRequest if an endpoint is no address, and if there is none."""
     is_several = hasattr(endpoints, "__iter__") and not isinstance(endpoints, str | bytes)
     texts: list[Any] = list(endpoints) if is_several else [endpoints]
+    if any(is_url(text if isinstance(text, str) else ascii(text)) for text in texts):
+        # The errors below would quote the token.
+        raise InvalidRequest("endpoints: give a URL as one str, without other addresses")
     if not all(isinstance(text, str) for text in texts):
         text = f"endpoints must be addresses such as {DEFAULT_ENDPOINT}, in a str or a list of str"
         raise InvalidRequest(f"{text}, not {endpoints!r}")
-    if any(map(is_url, texts)):  # the error below would quote the token
-        raise InvalidRequest("endpoints: expected addresses, not a URL")
     parts = [part.strip() for text in texts for part in text.split(",") if part.strip()]
     if not parts:
         raise InvalidRequest(f"endpoints is empty; name at least one, such as {DEFAULT_ENDPOINT}")

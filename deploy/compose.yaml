@@ -2,7 +2,7 @@
 #   docker compose --file deploy/compose.yaml up --build --detach --wait
 #   docker compose --file deploy/compose.yaml exec node1 metastore status
 # Only containers of this network reach the nodes, so nothing is encrypted. For several machines, use
-# keys (docs/guide/keys.md) and one container on each machine.
+# a secret (docs/guide/keys.md) and one container on each machine.
 name: metastore
 
 x-settings: &settings

@@ -20,7 +20,6 @@ from importlib.util import find_spec
 from typing import Any
 from urllib.parse import urlsplit
 
-from metastore.node.access.node_keys import NodeSecurity
 from metastore.node.settings.checks import is_loopback
 from metastore.node.settings.schema import PackageMissing, Settings
 from metastore.transport.addresses import parse_bind_address
@@ -51,15 +50,13 @@ def _is_installed(package: str) -> bool:
 
 def is_open_without_certificates(settings: Settings) -> bool:
     """Returns whether clients of other machines can use the etcd API without a certificate,
-    although the cluster uses keys. Then only users and passwords can protect the data."""
+    although the cluster has a secret. Then only users and passwords can protect the data."""
     is_open = any(not is_loopback(f"tcp://{urlsplit(url).netloc}") for url in settings.etcd)
-    return is_open and settings.key_file is not None and not settings.etcd_client_cert_auth
+    return is_open and settings.secret_file is not None and not settings.etcd_client_cert_auth
 
 
-def command_of(
-    settings: Settings, security: NodeSecurity | None, client: str, status: str
-) -> Sequence[str]:
-    """Returns the command that starts the gateway of this node, with the key of the node.
+def command_of(settings: Settings, client: str, status: str) -> Sequence[str]:
+    """Returns the command that starts the gateway of this node, with the secret file of the node.
 
     `client` and `status` are the addresses on which these sockets listen. The gateway does not use
     the advertised addresses, because the node may be unable to reach them, for example behind a
@@ -72,10 +69,8 @@ def command_of(
     ):
         for url in values:
             arguments += [option, url]
-    if security is not None:
-        arguments += ["--key-file", str(settings.key_file)]
-        arguments += ["--server-key", security.keys.public]
     for option, value in (
+        ("--secret-file", settings.secret_file),
         ("--cert-file", settings.etcd_cert_file),
         ("--cert-key-file", settings.etcd_key_file),
         ("--trusted-ca-file", settings.etcd_trusted_ca_file),

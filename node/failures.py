@@ -4,7 +4,6 @@ import errno
 import os
 
 from metastore.engines.contract import StorageDamaged, StorageFailed
-from metastore.node.access.file import AccessInvalid
 from metastore.node.exit_codes import ExitCode
 from metastore.node.raft.model import LeaderLacksEntries, LogLost, RaftFailed
 from metastore.node.settings.schema import SettingsInvalid
@@ -22,7 +21,7 @@ from metastore.transport.errors import (
     BadAddress,
     BindFailed,
     InvariantViolated,
-    KeyFileInvalid,
+    SecretFileInvalid,
     TlsFilesInvalid,
 )
 
@@ -37,9 +36,8 @@ _EXITS: tuple[tuple[ExitCode, tuple[type[BaseException], ...]], ...] = (
         (
             SettingsInvalid,
             BadAddress,
-            KeyFileInvalid,
+            SecretFileInvalid,
             TlsFilesInvalid,
-            AccessInvalid,
             JoinRefused,
         ),
     ),

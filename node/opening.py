@@ -162,7 +162,6 @@ def make_metrics_server(settings: Settings, loop: "NodeLoop", logger: Any) -> "M
 
 def make_gateway(
     settings: Settings,
-    security: NodeSecurity | None,
     loop: "NodeLoop",
     logger: Any,
     on_ready: Callable[[], None] = lambda: None,
@@ -179,7 +178,7 @@ def make_gateway(
     _, client, status, _ = loop.node.sockets.with_ports([ANY_PORT] * 4)
     if on_line is not None:
         settings = replace(settings, log_format="json")
-    command = command_of(settings, security, client, status)
+    command = command_of(settings, client, status)
     gateway = Gateway(
         command, logger, environment=environment_of(settings), on_ready=on_ready, on_line=on_line
     )

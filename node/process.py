@@ -75,7 +75,7 @@ def _run(settings: Settings, manager: ServiceManager) -> ExitCode:
         if settings.metrics:
             stack.enter_context(opening.make_metrics_server(settings, loop, logger))
         if settings.etcd:
-            gateway = opening.make_gateway(settings, security, loop, logger, service.on_gateway)
+            gateway = opening.make_gateway(settings, loop, logger, service.on_gateway)
             signals.forward_to(stack.enter_context(gateway).request_stop)
         opening.log_start(settings, directory, logger, is_new=is_new)
         check_directory = opening.directory_check(directory)

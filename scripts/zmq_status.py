@@ -2,15 +2,15 @@
 """Requests the RaftStatus of nodes with a REQ socket. Prints a table with a verdict, or JSON.
 
     python3 scripts/zmq_status.py tcp://127.0.0.1:12003 [ENDPOINT ...] [--json] [--watch]
-                                  [--key-file PATH --server-key=KEY ...]
+                                  [--secret-file PATH]
 
+A cluster with a secret needs the secret file, or a token in METASTORE_URL.
 The verdict is that of `metastore status` for these nodes. Exit code 1: an operator must act, for
 example because a node did not reply within a second; 2: wrong arguments.
 """
 
 import argparse
 import json
-import os
 import sys
 import time
 from typing import TYPE_CHECKING, Any
@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 import environment
 
 if TYPE_CHECKING:
-    from metastore.client.command.local.status import Keys
+    from metastore.client.connections.client_keys import ClientSecurity
 
 WATCH_SECONDS = 1.0
 
@@ -32,42 +32,19 @@ def arguments() -> argparse.Namespace:
         "--full", action="store_true", help="the whole status of each node (with --json)"
     )
     parser.add_argument(
-        "--key-file",
-        default=os.environ.get("METASTORE_CLIENT_KEY_FILE"),
+        "--secret-file",
         metavar="PATH",
-        help="the client's key, for nodes that use keys [env METASTORE_CLIENT_KEY_FILE]",
-    )
-    parser.add_argument(
-        "--server-key",
-        action="append",
-        metavar="KEY[,KEY...]",
-        help="public key that the nodes may have; repeatable [env METASTORE_CLIENT_SERVER_KEYS]",
+        help="the secret of the cluster [default: the token in METASTORE_URL, or "
+        "METASTORE_SECRET_FILE]",
     )
     return parser.parse_args()
 
 
-def read_keys(options: argparse.Namespace) -> "Keys | None":
-    """Raises KeyInvalid."""
-    from metastore.client.command.local.status import Keys
-    from metastore.transport.encryption.curve_keys import check_public_key, read_key_file
-    from metastore.transport.errors import KeyInvalid
-
-    texts = options.server_key or [os.environ.get("METASTORE_CLIENT_SERVER_KEYS", "")]
-    server_keys = [key for key in ",".join(texts).split(",") if key]
-    if not options.key_file and not server_keys:
-        return None
-    if not options.key_file or not server_keys:
-        raise KeyInvalid("--key-file and --server-key go together: give both or neither")
-    for key in server_keys:
-        check_public_key(key)
-    return Keys(*read_key_file(options.key_file), server_keys)
-
-
-def show(options: argparse.Namespace, keys: "Keys | None") -> bool:
+def show(options: argparse.Namespace, security: "ClientSecurity | None") -> bool:
     """Prints the status once. Returns whether the cluster is healthy."""
     from metastore.client.command.local import status
 
-    answers = status.ask_all(options.endpoints, "status", keys=keys)
+    answers = status.ask_all(options.endpoints, "status", security=security)
     verdict = status.verdict(answers)
     if options.json:
         for answer in answers:
@@ -84,18 +61,21 @@ def show(options: argparse.Namespace, keys: "Keys | None") -> bool:
 def main() -> int:
     options = arguments()
     environment.enter()
+    from metastore.client.errors import InvalidRequest
+    from metastore.client.target import find_target
+
     try:
-        keys = read_keys(options)
-    except ValueError as error:
+        security = find_target(None, options.secret_file).security
+    except InvalidRequest as error:
         print(f"error: {error}", file=sys.stderr)
         return 2
-    is_healthy = show(options, keys)
+    is_healthy = show(options, security)
     try:
         while options.watch:
             time.sleep(WATCH_SECONDS)
             if not options.json and sys.stdout.isatty():
                 print("\033[H\033[2J", end="")
-            is_healthy = show(options, keys)
+            is_healthy = show(options, security)
     except KeyboardInterrupt:
         pass
     return 0 if is_healthy else 1

@@ -12,7 +12,7 @@ import zmq
 
 from metastore.transport import clock, limits
 from metastore.transport.counters import ANYBODY, Counters
-from metastore.transport.encryption.curve_keys import CurveServer
+from metastore.transport.encryption.curve_keys import CurveServer, Keys
 from metastore.transport.errors import Malformed
 from metastore.transport.limits import LARGE_ANSWER_BYTES, UNSENT_BYTES_MAX
 from metastore.transport.poller import PolledSocket
@@ -24,6 +24,7 @@ from metastore.transport.sockets import (
     Context,
     Socket,
     Watch,
+    change_server_key,
     close_router,
     open_router,
     receive,
@@ -162,6 +163,11 @@ class ClientSocket:
             return Delivery.GONE
         self._replied_count += len(frames)
         return Delivery.SENT
+
+    def change_key(self, keys: Keys) -> None:
+        """Listens with other keys, and closes all connections. Raises BindFailed."""
+        change_server_key(self._router, keys)
+        self.pollable.has_message()  # binding can consume the signal of a waiting message
 
     def unsent_bytes(self) -> int:
         """Returns the size in bytes of the replies that their clients have not read yet, see

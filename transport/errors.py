@@ -2,8 +2,6 @@
 
     TransportError
     ├── BadAddress   (also ValueError)  fix the setting
-    ├── KeyInvalid   (also ValueError)  fix the setting or the file
-    │   └── KeyFileInvalid              fix the file; the node must not start
     ├── SecretFileInvalid               fix the file; the node must not start
     ├── UrlInvalid   (also ValueError)  fix the URL
     ├── TlsFilesInvalid                 fix the file; the server must not start
@@ -21,19 +19,6 @@ class TransportError(Exception):
 
 class BadAddress(TransportError, ValueError):
     """A text is not a valid address. The message contains the text and the reason."""
-
-
-class KeyInvalid(TransportError, ValueError):
-    """A text is not a valid key. The message never contains the text, which may be a secret key."""
-
-
-class KeyFileInvalid(KeyInvalid):
-    """The key file `path` cannot be used. `reason` never contains text from the file."""
-
-    def __init__(self, path: object, reason: str) -> None:
-        super().__init__(f"key file {path}: {reason}")
-        self.path = str(path)
-        self.reason = reason
 
 
 class SecretFileInvalid(TransportError):

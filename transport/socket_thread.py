@@ -5,6 +5,7 @@ on the messages.
 """
 
 import threading
+from collections import deque
 from collections.abc import Callable, Sequence
 
 import zmq
@@ -54,40 +55,57 @@ class SocketThread:
         self._died = died
         self._wait_ms = wait_ms
         self._finish = finish
-        endpoint = inproc_address(f"{name}-stop")
-        self._stop_receiver = context.socket(zmq.PAIR)
-        self._stop_receiver.bind(endpoint)
-        self._stop_sender = context.socket(zmq.PAIR)
-        self._stop_sender.connect(endpoint)
+        self._tasks: deque[Callable[[], None] | None] = deque()  # None ends the thread
+        endpoint = inproc_address(f"{name}-tasks")
+        self._task_receiver = context.socket(zmq.PAIR)
+        self._task_receiver.bind(endpoint)
+        self._task_sender = context.socket(zmq.PAIR)
+        self._task_sender.connect(endpoint)
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
 
     def start(self) -> None:
         self._thread.start()
 
+    def call(self, task: Callable[[], None]) -> None:
+        """Makes the thread call `task`, which may use the sockets. Does not wait."""
+        self._tasks.append(task)
+        self._task_sender.send(b"")
+
     def close(self) -> None:
         """Stops the thread and waits until the thread has ended. Safe to call twice.
 
-        The thread leaves `_stop_receiver` open. Otherwise, a thread that ends because of an error
+        The thread leaves `_task_receiver` open. Otherwise, a thread that ends because of an error
         could close it just before `send`, which then never returns.
         """
         if self._thread.is_alive():
-            self._stop_sender.send(b"")
+            self._tasks.append(None)
+            self._task_sender.send(b"")
             self._thread.join()
-        self._stop_sender.close(0)
-        self._stop_receiver.close(0)
+        self._task_sender.close(0)
+        self._task_receiver.close(0)
 
     def _run(self) -> None:
         poller = zmq.Poller()
         for socket in self._sockets:
             poller.register(socket, zmq.POLLIN)
-        poller.register(self._stop_receiver, zmq.POLLIN)
+        poller.register(self._task_receiver, zmq.POLLIN)
         try:
             try:
-                while self._stop_receiver not in dict(poller.poll(self._wait_ms())):
-                    self._serve()
+                self._serve_until_closed(poller)
             finally:
                 self._finish()
                 for socket in () if self._leaves_open else self._sockets:
                     close_router(socket)
         except BaseException as error:  # without a report, the node would seem to be healthy
             self._died(error)
+
+    def _serve_until_closed(self, poller: zmq.Poller) -> None:
+        while True:
+            if self._task_receiver not in dict(poller.poll(self._wait_ms())):
+                self._serve()
+                continue
+            self._task_receiver.recv()
+            task = self._tasks.popleft()
+            if task is None:
+                return
+            task()

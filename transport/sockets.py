@@ -6,6 +6,7 @@ Comments beside the options explain why each option is needed.
 import ctypes
 import itertools
 import os
+import time
 from collections.abc import Callable, Sequence
 from typing import TypeAlias
 
@@ -14,7 +15,7 @@ import zmq
 from metastore.transport import limits
 from metastore.transport.addresses import parse_connect_address, resolve_bind_address
 from metastore.transport.dialing import connect_socket
-from metastore.transport.encryption.curve_keys import CurveClient, CurveServer
+from metastore.transport.encryption.curve_keys import CurveClient, CurveServer, Keys
 from metastore.transport.errors import BindFailed
 
 Socket: TypeAlias = "zmq.Socket[bytes]"
@@ -25,6 +26,7 @@ Watch: TypeAlias = "Callable[[Socket], None] | None"
 NOBLOCK = int(zmq.NOBLOCK)
 NOBLOCK_MORE = int(zmq.NOBLOCK) | int(zmq.SNDMORE)
 _EVENTS, _POLLIN = int(zmq.EVENTS), int(zmq.POLLIN)
+_REBIND_PAUSE_S, _REBIND_S_MAX = 0.001, 5.0
 
 _srand = getattr(ctypes.CDLL(None), "srand", None)  # None if the C library has no srand()
 _inproc_numbers = itertools.count()
@@ -176,6 +178,26 @@ def open_router(
     except zmq.ZMQError as error:
         close_router(socket)
         raise BindFailed(bind, error.strerror or str(error)) from None
+
+
+def change_server_key(router: Socket, keys: Keys) -> None:
+    """Makes a listening socket use other keys, and closes all its connections. Raises BindFailed.
+
+    libzmq copies the keys when it binds. It closes the old port in the background, so the new bind
+    can fail for a moment."""
+    address = router.getsockopt_string(zmq.LAST_ENDPOINT).rstrip("\0")
+    router.unbind(address)
+    router.setsockopt(zmq.CURVE_SECRETKEY, keys.secret.encode("ascii"))
+    deadline = time.monotonic() + _REBIND_S_MAX
+    while True:
+        try:
+            router.bind(address)
+        except zmq.ZMQError as error:
+            if time.monotonic() > deadline:
+                raise BindFailed(address, error.strerror or str(error)) from None
+            time.sleep(_REBIND_PAUSE_S)
+        else:
+            return
 
 
 def close_router(socket: Socket) -> None:

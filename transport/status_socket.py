@@ -14,10 +14,16 @@ import zmq
 
 from metastore.transport import limits
 from metastore.transport.counters import ANYBODY, Counters
-from metastore.transport.encryption.curve_keys import CurveServer
+from metastore.transport.encryption.curve_keys import CurveServer, Keys
 from metastore.transport.errors import Malformed
 from metastore.transport.socket_thread import Died, SocketThread
-from metastore.transport.sockets import Context, Watch, open_router, receive_with_key
+from metastore.transport.sockets import (
+    Context,
+    Watch,
+    change_server_key,
+    open_router,
+    receive_with_key,
+)
 
 MALFORMED = "malformed"
 UNKNOWN_METHOD = "unknown_method"
@@ -80,6 +86,10 @@ class StatusServer:
         "internal" | "permission_denied" | "gone": count}. "gone" counts replies that could not be
         sent."""
         return self._counters.as_dict().get(ANYBODY, {})
+
+    def change_key(self, keys: Keys) -> None:
+        """Listens with other keys in a moment, and closes all connections."""
+        self._thread.call(lambda: change_server_key(self._router, keys))
 
     def close(self) -> None:
         """Stops the thread and frees the port. Safe to call twice."""

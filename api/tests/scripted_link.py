@@ -1,7 +1,7 @@
 """Runs a NodeClient with a cluster of scripted nodes, for one test."""
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from typing import Any
 
@@ -10,8 +10,6 @@ from fake_cluster import FakeCluster
 
 from metastore.api.calls import Caller
 from metastore.api.node_client import NodeClient
-from metastore.client.connections.client_keys import ClientSecurity
-from metastore.transport.encryption.curve_keys import Keys
 from metastore.transport.protocol import schema
 
 PLAY_S = 20.0
@@ -21,10 +19,8 @@ PUT = schema.put(b"k", b"v")
 
 
 @contextmanager
-def cluster_of(
-    count: int, leader_id: int = 1, node_keys: Sequence[Keys] = ()
-) -> Iterator[FakeCluster]:
-    cluster = FakeCluster(count, leader_id, node_keys)
+def cluster_of(count: int, leader_id: int = 1) -> Iterator[FakeCluster]:
+    cluster = FakeCluster(count, leader_id)
     try:
         yield cluster
     finally:
@@ -39,18 +35,15 @@ def play(
     timeout_s: float = 7.0,
     starts: bool = True,
 ) -> Any:
-    """Runs the test body with the NodeClient of one node. If the nodes have keys, the NodeClient
-    has only the key of its own node."""
+    """Runs the test body with the NodeClient of one node."""
 
     async def main() -> Any:
         context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
         node = cluster[node_id]
-        keys = cluster.node_keys[node_id - 1] if cluster.node_keys else None
         link = NodeClient(
             node.client_address,
             node.status_address,
             context=context,
-            security=None if keys is None else ClientSecurity(keys, [keys.public]),
             timeout_s=timeout_s,
         )
         try:

@@ -11,7 +11,6 @@ from metastore.api import node_client as link_module
 from metastore.api.calls import ApiError, Status
 from metastore.api.node_client import AnswerTooLarge, NodeClient
 from metastore.client.connections import routing
-from metastore.transport.encryption.curve_keys import new_keys
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import Op
@@ -150,31 +149,6 @@ def test_the_id_of_the_own_node_is_kept_while_it_is_unreachable() -> None:
 
     with cluster_of(2) as cluster:
         play(cluster, body, node_id=2)
-
-
-# Keys
-
-
-def test_the_leader_is_reached_with_the_key_that_the_own_node_reports() -> None:
-    async def body(link: NodeClient) -> None:
-        assert (await link.ask(CALLER, PUT))[0] == 0
-
-    with cluster_of(3, leader_id=2, node_keys=[new_keys() for _ in range(3)]) as cluster:
-        play(cluster, body)
-
-
-def test_changed_node_keys_are_read_from_the_next_status() -> None:
-    async def body(link: NodeClient) -> None:
-        keys, cluster.node_keys = cluster.node_keys, cluster.node_keys[:1]
-        await link.status()
-        with pytest.raises(ApiError, match="timed out"):
-            await link.ask(CALLER, PUT, timeout_s=0.3)
-        cluster.node_keys = keys
-        await link.status()
-        assert (await link.ask(CALLER, PUT))[0] == 0
-
-    with cluster_of(2, leader_id=2, node_keys=[new_keys(), new_keys()]) as cluster:
-        play(cluster, body)
 
 
 # Requests

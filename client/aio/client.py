@@ -69,8 +69,8 @@ class Client(ProcessBound, KeyCalls, MemberCalls, TokenCalls):
     The client belongs to the first event loop that uses it. Another loop can use the client after
     the first one was closed. The client sends nothing before the first call.
 
-    Raises InvalidRequest if an address or a key is malformed. Raises ClientMisused if another event
-    loop uses the client.
+    Raises InvalidRequest if an address, the URL or the secret file is invalid. Raises
+    ClientMisused if another event loop uses the client.
     """
 
     def __init__(
@@ -80,15 +80,14 @@ class Client(ProcessBound, KeyCalls, MemberCalls, TokenCalls):
         timeout_s: float = TIMEOUT_S,
         is_pinned: bool = False,
         use_sessions: bool = True,
-        key_file: str | os.PathLike[str] | None = None,
-        server_keys: str | Sequence[str] = (),
+        secret_file: str | os.PathLike[str] | None = None,
         context: "zmq.Context[zmq.Socket[bytes]] | None" = None,
     ) -> None:
         check_default_timeout(timeout_s)
         self._timeout_s = timeout_s
         self._use_sessions = use_sessions
         self._environment = SystemEnvironment(context)
-        target = find_target(endpoints, key_file, server_keys)
+        target = find_target(endpoints, secret_file)
         self._security = target.security
         self._discovery = Discovery(target.endpoints, is_pinned)
         driver = Driver(self._environment, self._discovery, self._security)

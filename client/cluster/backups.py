@@ -18,7 +18,6 @@ from metastore.client.connections import error_mapping
 from metastore.client.connections.client_keys import (
     HANDSHAKE_FAILURES,
     ClientSecurity,
-    is_of_server_key,
     why_failed,
 )
 from metastore.client.connections.descriptors import NO_ROOM, has_room
@@ -158,21 +157,16 @@ def _connect(
     if security is None:
         return _open(context, endpoint, None, timeout_s)
     reason = "it does not answer; is it its client address?"
-    for _ in range(security.server_keys_count):
-        curve = security.curve(endpoint)
+    for curve in security.curves():
         with ExitStack() as unless_accepted:
             client = unless_accepted.enter_context(_open(context, endpoint, curve, timeout_s))
             found = client.handshake_event(timeout_s)
             if found is None:
                 break
             if found.event == zmq.EVENT_HANDSHAKE_SUCCEEDED:
-                security.on_worked(endpoint, curve)
                 unless_accepted.pop_all()
                 return client
-        reason = why_failed(found.event, found.value, curve)
-        if not is_of_server_key(found.event):
-            break
-        security.on_failed(endpoint, curve)
+        reason = why_failed(found.event, curve)
     raise Unavailable(f"{endpoint}: {reason}")
 
 

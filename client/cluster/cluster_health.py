@@ -142,7 +142,7 @@ class _Examination:
         yield from self._old_entries()
         yield from self._alarms()
         yield from self._versions()
-        yield from self._access_files()
+        yield from self._secret_files()
 
     def _entries_missing_since_start(self, answer: Answer) -> int:
         """Returns how far a follower is behind the leader, or 0 if it has caught up since its
@@ -289,13 +289,13 @@ class _Examination:
                 prefix = "" if len(node_ids) > 1 else f"node {node_ids[0]}: "
                 yield Problem(prefix + text, advice)
 
-    def _access_files(self) -> Iterator[Problem]:
-        groups = list(self._nodes_by("access_digest").values())
+    def _secret_files(self) -> Iterator[Problem]:
+        groups = list(self._nodes_by("secrets").values())
         if len(groups) > 1:
             nodes = " and ".join(f"node {', '.join(map(str, group))}" for group in groups)
             yield Problem(
-                f"the access files differ between {nodes}",
-                "copy the newest one to every node, or some nodes refuse clients of the others",
+                f"the secret files differ between {nodes}",
+                "copy the newest one to every node",
             )
 
     def _nodes_by(self, name: str) -> dict[str, list[int]]:

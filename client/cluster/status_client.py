@@ -2,8 +2,8 @@
 
 A status socket replies even if its node cannot serve other requests, so this module does not use
 the driver. Its protocol has no greeting and no request ids, so RequestClient does not fit either.
-Any REQ socket can request a status. The sockets of this module also have a time limit, report why a
-node refused the connection, and try all known server keys.
+Any REQ socket can request a status. The sockets of this module also have a time limit, and report
+why a node refused the connection.
 """
 
 import time
@@ -18,7 +18,6 @@ from zmq.utils.monitor import recv_monitor_message
 from metastore.client.connections.client_keys import (
     HANDSHAKE_FAILURES,
     ClientSecurity,
-    is_of_server_key,
     why_failed,
 )
 from metastore.client.connections.descriptors import NO_ROOM, has_room
@@ -70,9 +69,8 @@ def ask_statuses(
 
 
 class _Question:
-    """A status request to one node. If the node may have one of several server keys, the keys are
-    tried one after the other, each on a new connection. `answer` is None until the request has
-    ended."""
+    """A status request to one node. During a rotation of the secret, the keys are tried one after
+    the other. `answer` is None until the request has ended."""
 
     def __init__(
         self, context: "zmq.Context[Any]", address: str, security: ClientSecurity | None
@@ -83,10 +81,10 @@ class _Question:
         # The sockets to wait for: the REQ socket and its monitor.
         self.sockets: tuple[Any, ...] = ()
         self._context = context
-        self._security = security
+        curves = [] if security is None else security.curves()
+        self._curve, self._other_curves = next(iter(curves), None), curves[1:]
         self._dialing: Dialing | None = None
         self._has_tried_next = False  # whether a second IP address of the host name was tried
-        self._tries_left = 1 if security is None else security.server_keys_count
 
     def is_resolving(self) -> bool:
         """Returns whether the host name is still being resolved. Sends the request as soon as the
@@ -105,8 +103,6 @@ class _Question:
         request, monitor = self.sockets
         try:
             self.answer = _decode(request.recv(zmq.NOBLOCK))
-            if self._security is not None and self._curve is not None:
-                self._security.on_worked(self.address, self._curve)
             return
         except zmq.ZMQError as error:
             # EAGAIN: no reply has arrived. EFSM: the request could not be sent. In both cases, the
@@ -120,7 +116,7 @@ class _Question:
         if failure["event"] == zmq.EVENT_CLOSED:
             self._on_not_connected()
         else:
-            self._on_failed(failure["event"], failure["value"])
+            self._on_failed(failure["event"])
 
     def close(self) -> None:
         if self.sockets:
@@ -134,7 +130,6 @@ class _Question:
         if not self.address:
             self.answer = _error("no_address", NO_ADDRESS)
             return
-        self._curve = None if self._security is None else self._security.curve(self.address)
         if not has_room():
             self.answer = _error("no_descriptors", NO_ROOM)
             return
@@ -161,19 +156,16 @@ class _Question:
             self.close()
             self.ask()
 
-    def _on_failed(self, event: int, value: int) -> None:
-        self._tries_left -= 1
-        reason = why_failed(event, value, self._curve)
-        if self._security is None or self._curve is None:
+    def _on_failed(self, event: int) -> None:
+        reason = why_failed(event, self._curve)
+        if self._curve is None:
             self.trouble = f"; {reason}"  # the node may only be stopping, and libzmq reconnects
-            return
-        if is_of_server_key(event):
-            self._security.on_failed(self.address, self._curve)
-            if self._tries_left:
-                self.close()
-                self.ask()
-                return
-        self.answer = _error(NOT_LET_IN, reason)
+        elif self._other_curves:
+            self._curve = self._other_curves.pop()
+            self.close()
+            self.ask()
+        else:
+            self.answer = _error(NOT_LET_IN, reason)
 
 
 def _decode(data: bytes) -> dict[str, Any]:

@@ -7,10 +7,10 @@ keys, txn, watch        commands for keys; txn_syntax.py parses transactions
 leases, lock, election  commands for leases, locks and elections
 process_tree            stops the command of `metastore lock`, even if `metastore` was killed
 bulk/                   commands that store or print many keys
-cluster/                commands for members, status, replicas and backups
+cluster/                commands for members, status, replicas, backups, the secret and tokens
 doctor/                 `metastore doctor` finds problems
 local/                  `metastore local`: a cluster on this machine
-serve, ready, keygen    run a node, check that it is ready, and create its keys
+serve, ready            run a node, and check that it is ready
 new/                    `metastore new` creates a small project
 offline/                commands for the data directory of a stopped node
 etcd/                   commands that replace etcd, or copy data from and to etcd

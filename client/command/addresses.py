@@ -1,7 +1,8 @@
 """Creates clients from the global options, and finds their endpoints and keys.
 
 Options have priority over environment variables, variables over ./cluster.json, and this file over
-the default. The option --cluster also has priority over variables.
+the default. The option --cluster also has priority over variables. METASTORE_URL has priority over
+the other variables.
 """
 
 import json
@@ -15,19 +16,19 @@ from click.core import ParameterSource
 from metastore.client.client import Client
 from metastore.client.connections.client_keys import ClientSecurity, read_security
 from metastore.client.errors import InvalidRequest
-from metastore.client.target import DEFAULT_ENDPOINT
+from metastore.client.target import DEFAULT_ENDPOINT, URL_VARIABLE, url_of_environment_or_none
+from metastore.transport.encryption.tokens import Token, Url, format_url, is_url
 
 CLUSTER_FILE = "cluster.json"
 
 
 @dataclass(frozen=True, slots=True)
 class ClusterFile:
-    """The contents of a launcher's cluster.json: addresses by node id, and keys."""
+    """The contents of a launcher's cluster.json: addresses by node id, and the secret file."""
 
     client: dict[int, str]
     status: dict[int, str]
-    key_file: str  # "" if the cluster uses no keys
-    server_key: str
+    secret_file: str  # "" if the cluster has no secret
 
 
 def open_client(
@@ -39,14 +40,13 @@ def open_client(
     """Returns a client with the global options. Raises click.UsageError for invalid addresses or
     keys."""
     endpoints = [endpoint] if endpoint else find_endpoints(ctx)
-    key_file, server_keys = _find_keys(ctx)
+    token = _token_or_none(ctx)
     try:
         return Client(
-            endpoints,
+            endpoints if token is None else format_url(token, endpoints),
             timeout_s=ctx.obj["timeout_s"],
             is_pinned=is_pinned,
-            key_file=key_file,
-            server_keys=server_keys,
+            secret_file=_find_secret_file(ctx),
         )
     except InvalidRequest as error:
         raise click.UsageError(str(error), ctx) from None
@@ -64,40 +64,54 @@ def find_security(ctx: click.Context) -> ClientSecurity | None:
     """Returns the keys for a connection without a Client, or None. Raises click.UsageError for
     invalid keys."""
     try:
-        return read_security(*_find_keys(ctx))
+        token = _token_or_none(ctx)
+        return read_security(_find_secret_file(ctx)) or (token and ClientSecurity(token))
     except InvalidRequest as error:
         raise click.UsageError(str(error), ctx) from None
 
 
 def uses_keys(ctx: click.Context) -> bool:
     """Returns whether the cluster uses encryption."""
-    return bool(_find_keys(ctx)[0])
+    return bool(_find_secret_file(ctx) or _token_or_none(ctx))
 
 
-def _find_keys(ctx: click.Context) -> tuple[str, str]:
-    """Returns the key file and the comma-separated server keys. Both are "" if there are no
-    keys."""
-    key_file = _option(ctx, "key_file") or ""
-    server_keys = ",".join(_option(ctx, "server_keys") or ())
-    cluster = None if key_file and server_keys else read_cluster_or_none(ctx)
-    if cluster is None:
-        return key_file, server_keys
-    return key_file or cluster.key_file, server_keys or cluster.server_key
+def _find_secret_file(ctx: click.Context) -> str:
+    if given := _option(ctx, "secret_file"):
+        return str(given)
+    cluster = read_cluster_or_none(ctx)
+    return "" if cluster is None else cluster.secret_file
+
+
+def _token_or_none(ctx: click.Context) -> Token | None:
+    url = _url_or_none(ctx)
+    return url.token if url else None
+
+
+def _url_or_none(ctx: click.Context) -> Url | None:
+    try:
+        return None if ctx.obj["cluster"] is not None else url_of_environment_or_none()
+    except InvalidRequest as error:
+        raise click.UsageError(str(error), ctx) from None
 
 
 def _option(ctx: click.Context, name: str) -> Any:
-    """Returns the value of a global option. With --cluster, values of environment variables are
-    ignored, because they may belong to another cluster."""
-    source = ctx.find_root().get_parameter_source(name)
-    is_of_other_cluster = ctx.obj["cluster"] is not None and source is ParameterSource.ENVIRONMENT
-    return None if is_of_other_cluster else ctx.obj[name]
+    """Returns the value of a global option. With --cluster or METASTORE_URL, its variable is
+    ignored, because it may belong to another cluster or user."""
+    is_variable = ctx.find_root().get_parameter_source(name) is ParameterSource.ENVIRONMENT
+    is_replaced = is_variable and (ctx.obj["cluster"] is not None or _url_or_none(ctx))
+    return None if is_replaced else ctx.obj[name]
 
 
 def find_endpoints(ctx: click.Context) -> list[str]:
     given = [part.strip() for text in _option(ctx, "endpoints") or () for part in text.split(",")]
     given = [part for part in given if part]
+    if any(map(is_url, given)):
+        text = f"put a URL into {URL_VARIABLE}, because other users can see the arguments"
+        raise click.UsageError(f"--endpoints takes addresses; {text}", ctx)
     if given:
         return given
+    if url := _url_or_none(ctx):
+        return list(url.addresses)
     cluster = read_cluster_or_none(ctx)
     return [DEFAULT_ENDPOINT] if cluster is None else list(cluster.client.values())
 
@@ -108,18 +122,17 @@ def read_cluster_or_none(ctx: click.Context) -> ClusterFile | None:
     if ctx.obj["cluster"] is not None:
         path = Path(ctx.obj["cluster"])
         path = path / CLUSTER_FILE if path.is_dir() else path
-    elif not ctx.obj["endpoints"] and Path(CLUSTER_FILE).is_file():
+    elif not ctx.obj["endpoints"] and not _url_or_none(ctx) and Path(CLUSTER_FILE).is_file():
         path = Path(CLUSTER_FILE)
     else:
         return None
     try:
         document = json.loads(path.read_text())
-        nodes, keys = document["nodes"], document.get("keys") or {}
+        nodes = document["nodes"]
         found = ClusterFile(
             {int(node["node_id"]): str(node["client"]) for node in nodes},
             {int(node["node_id"]): str(node["status"]) for node in nodes},
-            str(keys.get("client_key_file", "")),
-            str(keys.get("server_key", "")),
+            str(document.get("secret_file", "")),
         )
     except OSError as error:
         raise click.UsageError(f"cannot read {path}: {error.strerror}", ctx) from None

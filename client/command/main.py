@@ -69,8 +69,8 @@ SUBCOMMANDS = {
     "recover": Entry(
         "offline.recover", "recover", "Continue with one node after a majority is lost."
     ),
+    "token": Entry("cluster.tokens", "token", "Create, list and revoke the tokens of programs."),
     "secret": Entry("cluster.secret", "secret", "Create or rotate the secret of a cluster."),
-    "keygen": Entry("keygen", "keygen", "Create a key pair for a node or a client."),
     "verify": Entry(
         "offline.verify", "verify", "Check the data directory of a stopped node, or a backup."
     ),
@@ -170,19 +170,12 @@ def _finite(_: click.Context, __: click.Parameter, value: float) -> float:
     help="Read the addresses from DIR/cluster.json, which the launcher of a local cluster writes.",
 )
 @click.option(
-    "--key-file",
-    envvar="METASTORE_CLIENT_KEY_FILE",
+    "--secret-file",
+    envvar="METASTORE_SECRET_FILE",
     metavar="PATH",
-    help="Key file of this client (`metastore keygen`), for nodes with keys. [env "
-    "METASTORE_CLIENT_KEY_FILE; default: the key in cluster.json]",
-)
-@click.option(
-    "--server-key",
-    "server_keys",
-    multiple=True,
-    envvar="METASTORE_CLIENT_SERVER_KEYS",
-    metavar="KEY[,KEY…]",
-    help="Public key of a node. Repeatable. [env METASTORE_CLIENT_SERVER_KEYS]",
+    help="The secret of the cluster, for the administrator. Other users set METASTORE_URL to their "
+    "URL, which also contains the addresses. [env METASTORE_SECRET_FILE; default: the file named "
+    "in cluster.json]",
 )
 @click.option(
     "--timeout",
@@ -199,16 +192,14 @@ def cli(
     ctx: click.Context,
     endpoints: tuple[str, ...],
     cluster: str | None,
-    key_file: str | None,
-    server_keys: tuple[str, ...],
+    secret_file: str | None,
     timeout_s: float,
 ) -> None:
     """A replicated metadata store: run nodes, and read and write keys."""
     ctx.obj = {
         "endpoints": endpoints,
         "cluster": cluster,
-        "key_file": key_file,
-        "server_keys": server_keys,
+        "secret_file": secret_file,
         "timeout_s": timeout_s,
     }
 

@@ -12,6 +12,7 @@ import zmq
 from metastore.client.cluster.status_client import ask_statuses
 from metastore.client.command.exit_codes import ExitCode
 from metastore.client.connections.client_keys import read_security
+from metastore.client.errors import InvalidRequest
 
 HANGS_S = 10.0  # an idle node publishes its status every second
 
@@ -38,17 +39,13 @@ def ready(ctx: click.Context, arguments: tuple[str, ...]) -> None:
     from metastore.node.settings.schema import SettingsInvalid
     from metastore.node.settings.sources import load
     from metastore.transport.addresses import parse_bind_address
-    from metastore.transport.encryption.curve_keys import read_key_file
-    from metastore.transport.errors import KeyFileInvalid
 
     try:
         settings = load(arguments, os.environ)
-        # A node accepts its own key.
-        public_key = read_key_file(settings.key_file).public if settings.key_file else ""
-    except (SettingsInvalid, KeyFileInvalid) as error:
+        security = read_security(settings.secret_file)
+    except (SettingsInvalid, InvalidRequest) as error:
         raise click.UsageError(str(error), ctx) from None
     address = str(parse_bind_address(settings.status_bind).seen_from_here)
-    security = read_security(settings.key_file, public_key)
     limit_s = ctx.obj["timeout_s"]
     answer = ask_statuses(zmq.Context.instance(), [address], limit_s, security)[address]
     name = f"node {settings.node_id}"

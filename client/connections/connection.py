@@ -153,12 +153,6 @@ class Connection:
         return self.is_broken
 
     @property
-    def is_other_key(self) -> bool:
-        """True if the connection broke because of the server key, and another server key may
-        work."""
-        return self.channel.is_other_key
-
-    @property
     def ending(self) -> str:
         """The reason why the connection is broken."""
         if self.refusal or self.is_ready:

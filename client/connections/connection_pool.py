@@ -8,11 +8,12 @@ import itertools
 from collections.abc import Callable, Sequence
 
 from metastore.client.connections import error_mapping
-from metastore.client.connections.client_keys import ClientSecurity
+from metastore.client.connections.client_keys import OTHER_KEY, ClientSecurity
 from metastore.client.connections.connection import Connection
 from metastore.client.connections.discovery import ELECTION_S, Discovery
 from metastore.client.connections.environment import CannotConnect, Environment
 from metastore.client.errors import MetastoreError, WrongCluster
+from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.protocol import envelope
 from metastore.transport.protocol.envelope import ErrorCode
 
@@ -41,6 +42,7 @@ class ConnectionPool:
         self.on_cluster_replaced: Callable[[], None] = lambda: None
         self._environment = environment
         self._security = security
+        self._with_old_key: set[str] = set()  # endpoints whose next connection uses the old secret
         self._request_ids = itertools.count(1)
         self._greeted_at: dict[str, float] = {}
         self._detour: Connection | None = None  # to the node that forwards to the leader
@@ -181,7 +183,7 @@ class ConnectionPool:
         the pause after a failure."""
         connection = self.connections.get(endpoint)
         if connection is None and self.discovery.may_connect(endpoint, now):
-            curve = None if self._security is None else self._security.curve(endpoint)
+            curve = self._next_curve_or_none(endpoint)
             try:
                 channel = self._environment.connect(endpoint, curve)
             except CannotConnect as error:
@@ -192,6 +194,19 @@ class ConnectionPool:
             self.connections[endpoint] = connection
             self.changes_count += 1
         return connection
+
+    def _next_curve_or_none(self, endpoint: str) -> CurveClient | None:
+        if self._security is None:
+            return None
+        curve = self._security.curves()[-1 if endpoint in self._with_old_key else 0]
+        self._with_old_key.discard(endpoint)
+        return curve
+
+    def _has_another_key(self, connection: Connection) -> bool:
+        """Returns whether the node has refused the handshake, and an older key is left to try."""
+        if self._security is None or connection.refusal != OTHER_KEY:
+            return False
+        return connection.curve in self._security.curves()[:-1]
 
     def on_welcome(self, connection: Connection, welcome: envelope.Welcome) -> None:
         connection.greeting_ids.discard(welcome.request_id)
@@ -208,8 +223,6 @@ class ConnectionPool:
             return
         connection.is_ready = True
         self.discovery.on_reached(connection.endpoint)
-        if self._security is not None and connection.curve is not None:
-            self._security.on_worked(connection.endpoint, connection.curve)
 
     def on_greeting_failed(self, connection: Connection, failure: envelope.Error) -> None:
         connection.greeting_ids.discard(failure.request_id)
@@ -219,8 +232,8 @@ class ConnectionPool:
         elif failure.code == ErrorCode.WRONG_VERSION:
             self.refusal = error_mapping.refusal(failure.code, text)
         elif not connection.is_ready:
-            # The handshake succeeded, but the node refuses this client. The client's key was
-            # removed, or there are too many clients.
+            # The handshake succeeded, but the node refuses this client. The client's token was
+            # revoked, or there are too many clients.
             connection.refusal = failure.message or failure.code
             connection.is_broken = True
 
@@ -254,12 +267,9 @@ class ConnectionPool:
         self.changes_count += 1
         if connection is self._detour:
             self._detour = None
-        has_another_key = (
-            self._security is not None
-            and connection.curve is not None
-            and connection.is_other_key
-            and self._security.on_failed(connection.endpoint, connection.curve)
-        )
+        has_another_key = self._has_another_key(connection)
+        if has_another_key:
+            self._with_old_key.add(connection.endpoint)
         self.discovery.on_lost(
             connection.endpoint,
             reason,

@@ -22,7 +22,6 @@ class Channel(Protocol):
 
     is_reached: bool  # a connection was established, perhaps with a program that is no node
     refusal: str  # why the node refused this client, if this broke the channel
-    is_other_key: bool  # the channel broke because of the server key, and another key may work
 
     @property
     def name_failure(self) -> str:

@@ -15,7 +15,6 @@ from zmq.utils.monitor import recv_monitor_message
 
 from metastore.client.connections.client_keys import (
     HANDSHAKE_FAILURES,
-    is_of_server_key,
     why_failed,
 )
 from metastore.client.connections.environment import CannotConnect, Channel
@@ -44,7 +43,6 @@ class SocketChannel:
         """Starts to connect. Raises CannotConnect if the endpoint is malformed, or if the process
         has too many ZeroMQ sockets."""
         self.refusal = ""
-        self.is_other_key = False
         self._is_broken = False
         self.is_reached = False  # whether the TCP connection was established
         self._created_at = clock.now()
@@ -97,8 +95,7 @@ class SocketChannel:
             # Only the first of these events contains the reason. A disconnect always follows it.
             self._is_broken = bool(event["event"] & ENDINGS)
             if event["event"] & HANDSHAKE_FAILURES:
-                self.refusal = why_failed(event["event"], event["value"], self._curve)
-                self.is_other_key = is_of_server_key(event["event"])
+                self.refusal = why_failed(event["event"], self._curve)
         return self._is_broken
 
     def close(self, linger_ms: int) -> None:

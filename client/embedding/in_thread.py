@@ -71,7 +71,7 @@ class ThreadRunner:
                 self._listening += metrics.addresses
             if settings.etcd:
                 self._gateway = opening.make_gateway(
-                    settings, security, loop, logger, on_line=logs.log_gateway_line
+                    settings, loop, logger, on_line=logs.log_gateway_line
                 )
                 stack.enter_context(self._gateway)
             opening.log_start(settings, directory, logger, is_new=is_new)

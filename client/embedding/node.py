@@ -184,8 +184,10 @@ class Node:
         return endpoint
 
     def client(self, **options: Any) -> Client:
-        """Returns a client of the cluster. The options are those of Client. For asyncio, use
-        `aio.Client([node.endpoint])`. Raises NodeStopped."""
+        """Returns a client of the cluster. The options are those of Client. If the node has a
+        `secret_file`, the client is the administrator. For asyncio, use
+        `aio.Client([node.endpoint])`, with the same `secret_file`. Raises NodeStopped."""
+        options.setdefault("secret_file", self._settings.secret_file)
         return Client([self.endpoint], **options)
 
     def status(self) -> "RaftStatus":

@@ -141,7 +141,6 @@ class FakeNode:
             "state": "leader" if leads else "follower",
             "applied": 12,
             "commit": 12,
-            "node_keys": [keys.public for keys in self.cluster.node_keys],
             "members": [member._asdict() for member in self.cluster.members()],
         }
 

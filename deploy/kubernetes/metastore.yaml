@@ -1,4 +1,4 @@
-# Three nodes with encryption. Needs Kubernetes 1.28 or newer, and the Secret metastore-keys
+# Three nodes with encryption. Needs Kubernetes 1.28 or newer, and the Secret metastore-secret
 # (docs/operations/containers.md).
 apiVersion: v1
 kind: Service
@@ -83,12 +83,8 @@ spec:
             - {name: METASTORE_STATUS_BIND, value: "tcp://*:7003"}
             - {name: METASTORE_SNAPSHOT_BIND, value: "tcp://*:7004"}
             - {name: METASTORE_LOG_FORMAT, value: json}
-            - {name: METASTORE_KEY_FILE, value: /etc/metastore/node.key}
-            - {name: METASTORE_ACCESS_FILE, value: /etc/metastore/access.toml}
-            # For commands in the container, such as: kubectl exec metastore-1 -- metastore status
-            - {name: METASTORE_CLIENT_KEY_FILE, value: /etc/metastore/node.key}
-            - name: METASTORE_CLIENT_SERVER_KEYS
-              valueFrom: {secretKeyRef: {name: metastore-keys, key: node.pub}}
+            # Also for commands in the container: kubectl exec metastore-1 -- metastore status
+            - {name: METASTORE_SECRET_FILE, value: /etc/metastore/secret}
           ports:
             - {name: peer, containerPort: 7001}
             - {name: client, containerPort: 7002}
@@ -110,10 +106,10 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /var/lib/metastore}
-            - {name: keys, mountPath: /etc/metastore, readOnly: true}
+            - {name: secret, mountPath: /etc/metastore, readOnly: true}
       volumes:
-        - name: keys
-          secret: {secretName: metastore-keys, defaultMode: 0400}
+        - name: secret
+          secret: {secretName: metastore-secret, defaultMode: 0400}
   volumeClaimTemplates:
     - metadata:
         name: data

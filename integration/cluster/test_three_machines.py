@@ -5,6 +5,7 @@ Three loopback addresses and three folders replace the machines.
 
 import os
 import re
+import shutil
 import subprocess
 import sys
 from collections.abc import Mapping
@@ -123,10 +124,9 @@ def wait_healthy(machine: Machine, page_text: str) -> None:
 def test_three_machines_are_set_up_by_the_commands_of_the_guide(tmp_path: Path) -> None:
     page = PAGE.read_text("utf-8")
     machines = [Machine(number, tmp_path / f"machine-{number}") for number in NODES]
-    for machine in machines:
-        public_key = machine.run(commands(page, "keygen /etc")).strip()
-        page = page.replace(f"<node {machine.number}>", public_key)
-    page = page.replace("<ops>", machines[0].run(commands(page, "keygen ops.key")).strip())
+    machines[0].run(commands(page, "secret create"))
+    for machine in machines[1:]:
+        shutil.copy(machines[0].folder / "etc/metastore/secret", machine.folder / "etc/metastore")
     (tmp_path / "metastore").symlink_to(ROOT)
     with ExitStack() as stack:
         services = []

@@ -22,6 +22,7 @@ from node_processes import LOOPBACK, START_S, eventually
 from metastore.api.protocol.messages import rpc
 from metastore.client.cluster.etcd_endpoints import DISTANCES, Place
 from metastore.testing.ports import PORT_HIGH, free_ports
+from metastore.transport.encryption.secret import begin_rotation, finish_rotation
 
 METASTORE = [sys.executable, "-m", "metastore.client.command.main"]
 READY = "ready to serve client requests"
@@ -233,7 +234,7 @@ def test_invalid_etcd_flags_are_refused_before_the_data_directory_is_created(
     etcds.place("a")
     for flags, message in (
         (["--no-such-flag"], "--no-such-flag is not a known flag of etcd"),
-        (["--peer-cert-file", "x"], "METASTORE_KEY_FILE"),
+        (["--peer-cert-file", "x"], "METASTORE_SECRET_FILE"),
         (["--initial-cluster-state", "existing"], "names no other member"),
     ):
         etcds.start("a", *flags)
@@ -274,8 +275,7 @@ def test_the_gateway_of_a_node_and_a_separate_gateway_both_work_with_a_node_that
     (port,) = free_ports(1)
     url = f"http://{LOOPBACK}:{port}"
     command = [*METASTORE, "gateway", "--node", cluster.address(1, "client"), "--listen", url]
-    command += ["--node-status", cluster.address(1, "status"), "--key-file"]
-    command += [str(keyring.path("admin")), f"--server-key={keyring.public('node')}"]
+    command += ["--node-status", cluster.address(1, "status"), "--secret-file", str(keyring.file)]
     notified, environment = service_manager(tmp_path)
     with (tmp_path / "alone.log").open("wb") as log:
         variables = os.environ | dict(environment)
@@ -285,6 +285,11 @@ def test_the_gateway_of_a_node_and_a_separate_gateway_both_work_with_a_node_that
         assert is_healthy(url)
         post(url, "/v3/kv/put", {"key": "YQ==", "value": "MQ=="})
         assert post(cluster.urls[1], "/v3/kv/range", {"key": "YQ=="})["kvs"][0]["value"] == "MQ=="
+        begin_rotation(keyring.file)
+        finish_rotation(keyring.file)
+        eventually("the node has the new secret", lambda: "secret replaced" in cluster.log(1))
+        for gateway in (url, cluster.urls[1]):
+            assert "header" in post(gateway, "/v3/kv/put", {"key": "YQ==", "value": "Mg=="})
         alone.send_signal(signal.SIGINT)
         assert notified.recv(1000) == b"STOPPING=1"
         assert alone.wait(20) == 0
@@ -292,41 +297,6 @@ def test_the_gateway_of_a_node_and_a_separate_gateway_both_work_with_a_node_that
         notified.close()
         alone.kill()
         alone.wait()
-
-
-@pytest.mark.long
-def test_every_gateway_works_if_each_node_has_its_own_key_and_after_one_key_changed(
-    make_gateways: Callable[..., GatewayCluster],
-) -> None:
-    """Follows docs/guide/keys.md: the first setup, and the change of a node's key."""
-    cluster = make_gateways(3)
-    ring = Keyring(cluster)
-    ring.node_names = [ring.make(f"node{node_id}") for node_id in cluster.node_ids]
-    ring.write()
-    ring.start_with("node1")
-    for node_id in cluster.node_ids:
-        cluster.give_gateway(node_id, "--key-file", str(ring.path(f"node{node_id}")))
-    cluster.start_with_gateways()
-    for url in cluster.etcd_endpoints:
-        assert "header" in post(url, "/v3/kv/put", {"key": "YQ==", "value": "MQ=="})
-    leader_id = cluster.leader()
-    ring.node_names.append(ring.make("changed"))
-    ring.write()
-    ring.settle()
-    ring.start_with("node1")
-    cluster.signal(leader_id, signal.SIGTERM)
-    cluster.wait_gone(leader_id)
-    cluster.give_gateway(leader_id, "--key-file", str(ring.path("changed")))
-    cluster.start(leader_id)
-    with ring.client("admin", timeout_s=20) as admin:
-        eventually(
-            "the new leader hears the node",
-            lambda: leader_id in admin.status().get(cluster.leader(), {}).get("alive", ()),
-        )
-        cluster.move_leader(admin, leader_id)
-    cluster.wait_for_gateways(leader_id)
-    for url in cluster.etcd_endpoints:
-        assert "header" in post(url, "/v3/kv/put", {"key": "YQ==", "value": "Mg=="})
 
 
 def test_ctrl_c_during_the_imports_of_a_gateway_ends_the_process_without_a_traceback() -> None:

@@ -6,7 +6,6 @@ from collections.abc import Sequence
 from typing import Any
 
 import msgpack
-import zmq
 from fuzzing.mutation import Parts
 from fuzzing.targets import Target, each, of_one
 
@@ -275,8 +274,3 @@ def targets() -> Sequence[Target]:
             _key_question,
         ),
     )
-
-
-def public_key() -> str:
-    """Returns a random public key that belongs to no client or node."""
-    return zmq.curve_keypair()[0].decode("ascii")

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, BinaryIO, cast
 
 import msgpack
-from fuzzing.client_targets import KV, REQUESTS, public_key
+from fuzzing.client_targets import KV, REQUESTS
 from fuzzing.mutation import Parts
 from fuzzing.targets import Target, each, of_one
 
@@ -35,12 +35,11 @@ from metastore.engines.rocksdb.log import (
 from metastore.engines.snapshots.snapshot_blocks import FORMAT_VERSION
 from metastore.engines.snapshots.snapshot_format import verify
 from metastore.engines.state import SCALARS_FACT
-from metastore.node.access.file import AccessInvalid, read_access_file
 from metastore.node.settings.schema import SettingsInvalid
 from metastore.node.settings.sources import load
 from metastore.node.storage.identity import DataDirectoryForeign, read_identity
-from metastore.transport.encryption import curve_keys
-from metastore.transport.errors import KeyFileInvalid
+from metastore.transport.encryption.secret import Secret, file_content, read_secret_file
+from metastore.transport.errors import SecretFileInvalid
 from metastore.transport.protocol import schema
 
 _PATH = Path("file")
@@ -231,18 +230,11 @@ def _flags(parts: Parts) -> Any:
         return None
 
 
-_KEY = curve_keys.new_keys()
+_SECRETS = file_content([Secret(bytes(range(32))), Secret(bytes(32))])
 _IDENTITY = (
     b'{"format": 2, "cluster_id": 7, "node_id": 1, "engine": "memory", "incarnation": 3, '
     b'"has_log": true, "directory_id": 99, "joined": false}'
 )
-_ACCESS = f"""[nodes]
-keys = ["{_KEY.public}"]
-[clients.web]
-keys = ["{public_key()}"]
-role = "read"
-prefixes = ["app/", "é"]
-""".encode()
 _SETTINGS = b"""node_id = 1
 data_dir = "/tmp/n"
 cluster_id = "name"
@@ -263,10 +255,6 @@ _FLAGS = (
 
 def _settings_file(path: Path) -> Any:
     return load(["--config", str(path)], {})
-
-
-def _key_text(keys: curve_keys.Keys) -> Parts:
-    return (f'public = "{keys.public}"\nsecret = "{keys.secret}"\n'.encode(),)
 
 
 def targets() -> Sequence[Target]:
@@ -302,14 +290,7 @@ def targets() -> Sequence[Target]:
             _from_file(wal_check.find_lost_record_or_none),
         ),
         Target("identity", each(_IDENTITY), _from_file(read_identity), (DataDirectoryForeign,)),
-        Target(
-            "key file",
-            (_key_text(_KEY),),
-            _from_file(curve_keys.read_key_file),
-            (KeyFileInvalid,),
-            _key_text,
-        ),
-        Target("access file", each(_ACCESS), _from_file(read_access_file), (AccessInvalid,)),
+        Target("secret file", each(_SECRETS), _from_file(read_secret_file), (SecretFileInvalid,)),
         Target("settings file", each(_SETTINGS), _from_file(_settings_file), (SettingsInvalid,)),
         Target("settings flags", (_FLAGS,), _flags, (SettingsInvalid,)),
     )

@@ -43,8 +43,8 @@ class Hostility:
     """Sends hostile traffic to one node.
 
     `addresses` maps socket names to addresses. `member` is a header that the node accepts as one of
-    a member. `curve` contains keys that only the client socket accepts; half of the connections use
-    them.
+    a member. `curve` contains keys that only the client and status sockets accept; half of the
+    connections use them.
     """
 
     def __init__(

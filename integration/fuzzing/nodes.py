@@ -14,14 +14,15 @@ from fuzzing.siege import NODE_OPTIONS, Target
 from metastore.client.command.local import layout as layouts
 from metastore.client.command.local import processes
 from metastore.node.settings.values import parse_cluster_id
-from metastore.transport.encryption.curve_keys import CurveClient, new_keys, write_key_file
+from metastore.transport.encryption.curve_keys import CurveClient, new_keys
+from metastore.transport.encryption.secret import create_secret_file
 
 SOCKETS = ("peer", "client", "status", "snapshot")
 
 
 class Access(NamedTuple):
     """The `options` of a node with keys, and the keys of two clients. `client` is an administrator,
-    and `stranger` has few permissions."""
+    and `stranger` knows only the cluster's public key."""
 
     options: Sequence[str] = ()
     client: CurveClient | None = None
@@ -29,17 +30,10 @@ class Access(NamedTuple):
 
 
 def access_with_keys(folder: Path) -> Access:
-    """Writes the node's key file and its access file."""
-    node, client, stranger = new_keys(), new_keys(), new_keys()
-    key_file, access_file = folder / "node.key", folder / "access.toml"
-    write_key_file(key_file, node)
-    access_file.write_text(
-        f'[nodes]\nkeys = ["{node.public}"]\n'
-        f'[clients.good]\nkeys = ["{client.public}"]\nrole = "admin"\n'
-        f'[clients.strange]\nkeys = ["{stranger.public}"]\nrole = "write"\nprefixes = ["a"]\n'
-    )
-    options = ("--key-file", str(key_file), "--access-file", str(access_file))
-    return Access(options, CurveClient(client, node.public), CurveClient(stranger, node.public))
+    """Writes the node's secret file."""
+    secret = create_secret_file(folder / "secret")
+    stranger = CurveClient(new_keys(), secret.server.public)
+    return Access(("--secret-file", str(folder / "secret")), secret.client, stranger)
 
 
 @contextmanager

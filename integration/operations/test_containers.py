@@ -27,7 +27,7 @@ PAGE = ROOT / "docs" / "operations" / "containers.md"
 OLDEST_KUBERNETES = "1.28"
 START_S_MAX = 60.0
 VARIABLES = {f"METASTORE_{entry.name.upper()}" for entry in schema()}
-CLIENT_VARIABLES = {"METASTORE_CLIENT_KEY_FILE", "METASTORE_CLIENT_SERVER_KEYS"}
+CLIENT_VARIABLES = {"METASTORE_URL"}
 
 
 @pytest.fixture(scope="module")
@@ -146,10 +146,12 @@ def test_the_nodes_of_the_compose_file_form_a_cluster(image: Image, tmp_path: Pa
 @pytest.fixture
 def secret(image: Image, tmp_path: Path) -> Iterator[Path]:
     """The files of the Secret, which the commands of the page create."""
-    (text,) = re.findall(r"```sh\n(metastore keygen.*?)```", PAGE.read_text("utf-8"), re.DOTALL)
+    (text,) = re.findall(
+        r"```sh\n(metastore secret create.*?)```", PAGE.read_text("utf-8"), re.DOTALL
+    )
     folder = tmp_path / "secret"
     folder.mkdir()
-    commands, _, creation = text.partition("kubectl create secret generic metastore-keys")
+    commands, _, creation = text.partition("kubectl create secret generic metastore-secret")
     path = f"{image.folder}/opt/metastore/bin"
     subprocess.run(
         ["sh", "-ec", f"PATH={path}:$PATH\n{commands}"],
@@ -159,7 +161,7 @@ def secret(image: Image, tmp_path: Path) -> Iterator[Path]:
     )
     names = re.findall(r"--from-file=(\S+)", creation)
     yield folder
-    assert {"node.key", "node.pub", "access.toml"} == set(names)
+    assert {"secret"} == set(names)
 
 
 @pytest.mark.long
@@ -179,9 +181,6 @@ def test_the_pods_of_kubernetes_form_a_cluster(image: Image, secret: Path, tmp_p
                 if "fieldRef" in source:
                     assert source["fieldRef"]["fieldPath"].endswith("/pod-index']")
                     environment[entry["name"]] = str(index)
-                elif "secretKeyRef" in source:
-                    key_name = source["secretKeyRef"]["key"]
-                    environment[entry["name"]] = (secret / key_name).read_text()
                 else:
                     environment[entry["name"]] = entry["value"]
             folder = tmp_path / f"{name}-{index}"

@@ -43,5 +43,5 @@ def test_only_the_owner_can_access_the_files_of_nodes_and_commands(
     run("backup", made / "backup")
     run("restore", made / "backup", "--data-dir", made / "new" / "data", "--cluster-id", "new",
         "--node-id", 1, "--engine", "rocksdb")  # fmt: skip
-    run("keygen", made / "key")
+    run("secret", "create", made / "secret")
     assert open_to_others(cluster.folder) == []

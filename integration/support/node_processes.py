@@ -19,7 +19,8 @@ import zmq
 
 from metastore.client import Client, RequestRefused
 from metastore.client.cluster.etcd_endpoints import DISTANCES
-from metastore.client.command.local.status import Keys, ask_all
+from metastore.client.command.local.status import ask_all
+from metastore.client.connections.client_keys import ClientSecurity
 from metastore.testing.node_process import NodeFailed, NodeProcess
 from metastore.testing.ports import LOOPBACK, free_ports
 from metastore.testing.waiting import eventually as eventually_or_late
@@ -57,7 +58,7 @@ def ask_status(
     method: str = "raft_status",
     timeout_ms: int = 500,
     context: "zmq.Context[zmq.Socket[bytes]] | None" = None,
-    keys: Keys | None = None,
+    keys: ClientSecurity | None = None,
 ) -> dict[str, Any]:
     """Returns a node's reply to a status request, or {} if no reply arrives in time.
 
@@ -103,8 +104,8 @@ class NodeProcesses:
         self.around: dict[int, Sequence[str]] = {}
         self.hosts: dict[int, str] = {}  # of nodes that are not on the loopback
         self.context: zmq.Context[zmq.Socket[bytes]] | None = None  # of clients; None: default
-        self.client_options: dict[str, Any] = {}  # key_file and server_keys, if nodes use keys
-        self.status_keys: Keys | None = None
+        self.client_options: dict[str, Any] = {}  # secret_file, if the nodes have one
+        self.status_keys: ClientSecurity | None = None
         self.data_dirs: dict[int, Path] = {}  # of nodes with a directory outside `folder`
         self.ports: dict[int, dict[str, int]] = {}
         self.give_ports(*self.founders)

@@ -12,6 +12,7 @@ import zmq
 
 from metastore.client import Client
 from metastore.client.cluster.status_client import ask_statuses
+from metastore.client.connections.client_keys import read_security
 from metastore.testing.node_command import address_of
 from metastore.testing.nodes import Nodes
 from metastore.testing.ports import LOOPBACK
@@ -56,6 +57,7 @@ class Asking(Nodes):
         """Returns a client that connects to the given nodes, or to all nodes if none are given.
         `options` are the arguments of metastore.client.Client. The cluster closes the client when
         the cluster is closed."""
+        options.setdefault("secret_file", self.secret_file)
         client = Client(self._places_of_clients(node_ids), **options)
         self._clients.append(client)
         return client
@@ -65,6 +67,7 @@ class Asking(Nodes):
         client`."""
         from metastore.client import aio
 
+        options.setdefault("secret_file", self.secret_file)
         return aio.Client(self._places_of_clients(node_ids), **options)
 
     def _places_of_clients(self, node_ids: Sequence[int]) -> list[str]:
@@ -79,7 +82,9 @@ class Asking(Nodes):
         that do not reply within `limit_s` seconds are left out."""
         self._check(node_ids)
         nodes = {self.address(n, "status"): n for n in node_ids or self.running}
-        answers = ask_statuses(zmq.Context.instance(), nodes, limit_s)
+        answers = ask_statuses(
+            zmq.Context.instance(), nodes, limit_s, read_security(self.secret_file)
+        )
         return {n: answers[place] for place, n in nodes.items() if "error" not in answers[place]}
 
     def status(self, node_id: int, limit_s: float = 2.0) -> Mapping[str, Any]:

@@ -34,6 +34,8 @@ class LocalCluster(Asking):
     - `partitions` states whether the links between nodes can be cut.
     - `etcd` states whether each node has a gateway for etcd clients. The gateway needs the extra
       `etcd`.
+    - `secret` states whether the cluster has a secret. Its path is `secret_file`, and the clients
+      of `client` are administrators.
     - `settings` are settings of every node, with the names of docs/guide/settings.md. Two defaults
       differ: `heartbeat_ms` is 30 instead of 100, and `election_timeout_ms` is 300 instead of 1000.
 
@@ -49,6 +51,7 @@ class LocalCluster(Asking):
         folder: str | os.PathLike[str] | None = None,
         partitions: bool = False,
         etcd: bool = False,
+        secret: bool = False,
         settings: Mapping[str, object] | None = None,
     ) -> None:
         super().__init__(
@@ -57,6 +60,7 @@ class LocalCluster(Asking):
             folder=folder,
             partitions=partitions,
             etcd=etcd,
+            secret=secret,
             settings=settings,
         )
         self._id_max = nodes
@@ -136,7 +140,7 @@ class LocalCluster(Asking):
         self.resume()
         self.start()
         self.leader()
-        with Client(self.endpoints, timeout_s=START_S_MAX) as client:
+        with Client(self.endpoints, timeout_s=START_S_MAX, secret_file=self.secret_file) as client:
             leases = client.leases()
             for at in range(0, len(leases), _REVOKED_AT_ONCE):
                 # A lease that has expired in the meantime is refused, which is fine.
@@ -173,7 +177,7 @@ class LocalCluster(Asking):
         """Removes a node from the cluster permanently. Returns when its process has exited. Raises
         the errors of metastore.client.Client.member_remove."""
         self._check([node_id])
-        with Client(self.endpoints) as client:
+        with Client(self.endpoints, secret_file=self.secret_file) as client:
             client.member_remove(node_id)
         if node_id in self.running:
             self.resume(node_id)

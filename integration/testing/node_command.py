@@ -28,8 +28,7 @@ _OURS = {
     "join": "add_node",
     "role": "add_node",
     "dial": "partitions",
-    "key_file": "a cluster without keys",
-    "access_file": "a cluster without keys",
+    "secret_file": "secret",
     **{
         f"{name}_{kind}": "the ports it finds" for name in SOCKETS for kind in ("bind", "advertise")
     },

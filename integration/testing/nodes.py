@@ -28,6 +28,7 @@ from metastore.testing.node_command import (
 from metastore.testing.node_process import NodeProcess
 from metastore.testing.waiting import eventually
 from metastore.testing.wiring import Wiring
+from metastore.transport.encryption.secret import create_secret_file
 from metastore.transport.files.private_files import DIRECTORY_MODE
 
 NODES_MAX = 9
@@ -48,6 +49,7 @@ class Nodes:
         folder: str | os.PathLike[str] | None = None,
         partitions: bool = False,
         etcd: bool = False,
+        secret: bool = False,
         settings: Mapping[str, object] | None = None,
     ) -> None:
         if isinstance(nodes, bool) or not isinstance(nodes, int) or not 1 <= nodes <= NODES_MAX:
@@ -65,10 +67,13 @@ class Nodes:
         self._wiring: Wiring | None = None
         self._clients: list[Client] = []
         self.folder = Path(folder or tempfile.mkdtemp(prefix="metastore-testing-")).absolute()
+        self.secret_file = self.folder / "secret" if secret else None
         if self._is_temporary:
             GUARDIAN.take_folder(str(self.folder))
         try:
             self._cluster_id = _cluster_id(self.folder)
+            if self.secret_file is not None and not self.secret_file.exists():
+                create_secret_file(self.secret_file)
             for node_id in range(1, nodes + 1):
                 self._take(new_place(node_id))
             if partitions:
@@ -162,6 +167,8 @@ class Nodes:
         )
         command += ["--cluster-id", self._cluster_id, "--engine", self.engine]
         command += ["--data-dir", str(self.data_dir(node_id))]
+        if self.secret_file is not None:
+            command += ["--secret-file", str(self.secret_file)]
         if self._has_etcd:
             command += ["--etcd", place.etcd_url]
         command += arguments_of({**self.settings, **place.settings})

@@ -11,17 +11,9 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any, Final, NamedTuple, TypeVar
 
-from metastore.node.access.file import AccessFile
-from metastore.node.access.permissions import (
-    KeysOfLease,
-    Reason,
-    why_not,
-    why_not_range,
-)
-from metastore.node.forwarding.forwarded import is_forwarded
+from metastore.node.access.permissions import Reason
 from metastore.transport.protocol.envelope import ClientFrame, encode_error
 from metastore.transport.protocol.framing import ErrorCode
-from metastore.transport.protocol.schema import MalformedRequest
 from metastore.transport.protocol.watch_frames import Cancel, Credit, ProgressRequest, Watch
 
 IDLE_MS_MAX: Final = 60_000  # a connection without frames for this long is no longer counted
@@ -72,13 +64,12 @@ class RequestAdmission:
     """Checks each frame and counts the answers. Only one thread may use an instance.
 
     The caller passes each frame to `refusal`, or to `refuses`, which also sends the error. The
-    caller reports each answer with `ended` or `answering`. Without `access`, all clients may do
+    caller reports each answer with `ended` or `answering`. Without `is_node`, all clients may do
     everything."""
 
     def __init__(
         self,
-        access: AccessFile | None,
-        keys_of_lease: KeysOfLease,
+        is_node: Callable[[str], bool] | None,
         limits: AdmissionLimits,
         *,
         answer: Callable[[bytes, bytes], None],
@@ -89,8 +80,7 @@ class RequestAdmission:
         """`answer(identity, frame)` adds a frame to the replies of the loop.
         `has_watches(identity)` returns whether a connection has watches. Such a connection is
         always in use."""
-        self._access = access
-        self._keys_of_lease = keys_of_lease
+        self._is_node = is_node
         self._limits = limits
         self._in_flight_max = limits.requests_in_flight_max
         self._idle_ticks_max = max(1, IDLE_MS_MAX // limits.tick_ms)
@@ -99,7 +89,7 @@ class RequestAdmission:
         self._answer = answer
         self._has_watches = has_watches
         # Names the node, because a follower forwards writes to the leader, which checks them again.
-        self._unknown_key = f"this key is not in the access file of node {node_id}"
+        self._unknown_key = f"this key is not known to node {node_id}"
         self._log = logger
         self._tick = 0
         self._connections: dict[bytes, _Connection] = {}  # in the order of the checks
@@ -127,9 +117,6 @@ class RequestAdmission:
         if is_answered:
             connection.in_flight += 1
         refusal = self._refusal(connection, user, frame)
-        if refusal is not None and refusal.text is self._unknown_key and is_forwarded(identity):
-            # The other node has accepted this key. One of the two will soon read a newer file.
-            refusal = Refusal(ErrorCode.UNAVAILABLE, f"{refusal.text}, which leads; try again")
         if refusal is not None and not is_answered:
             connection.in_flight += 1
         return refusal
@@ -140,7 +127,9 @@ class RequestAdmission:
         connection.last_tick = self._tick
         if connection.in_flight > self._in_flight_max:
             return self._too_much_in_flight(user)
-        return None if self._access is None else self._denial(self._access, user, frame)
+        if self._is_node is None or self._is_node(user):
+            return None
+        return self._refuse(self._name_of(user), Reason.KEY, self._unknown_key)
 
     def ended(self, identity: bytes, count: int = 1) -> None:
         """Records that `count` answers were sent to this connection, or that the connection no
@@ -170,21 +159,6 @@ class RequestAdmission:
             if not is_idle or connection.in_flight or self._has_watches(identity):
                 connections[identity] = connection  # to the end of the queue
 
-    def why_not_watch(self, identity: bytes, key: bytes, range_end: bytes) -> str:
-        """Returns why an existing watch is no longer allowed after a change of the access file.
-        Returns "" if the watch is still allowed."""
-        if self._access is None:
-            return ""
-        connection = self._connections.get(identity)
-        access, user = self._access.current, connection.user if connection else ""
-        if user in access.node_keys:
-            return ""
-        grants = access.clients.get(user)
-        if grants is None:
-            return self._unknown_key
-        denial = why_not_range(grants, key, range_end)
-        return denial.text if denial else ""
-
     def counters(self) -> dict[str, Any]:
         """Returns a copy of the counters, as {"connections": number in use, "refused": {name or
         key: {reason: count}}}."""
@@ -196,21 +170,7 @@ class RequestAdmission:
         nodes of the cluster."""
         if len(self._connections) < self._limits.connections_max:
             return False
-        return self._access is None or user not in self._access.current.node_keys
-
-    def _denial(self, access_file: AccessFile, user: str, frame: ClientFrame) -> Refusal | None:
-        access = access_file.current
-        if user in access.node_keys:
-            return None
-        grants = access.clients.get(user)
-        if grants is None:
-            return self._refuse(self._name_of(user), Reason.KEY, self._unknown_key)
-        try:
-            denial = why_not(grants, frame, self._keys_of_lease)
-        except MalformedRequest as error:
-            # The permissions of a request cannot be checked if the request cannot be decoded.
-            return self._refuse(grants.name, Reason.MALFORMED, str(error), ErrorCode.INVALID)
-        return denial and self._refuse(grants.name, denial.reason, denial.text)
+        return self._is_node is None or not self._is_node(user)
 
     def _too_many_connections(self, user: str) -> Refusal:
         count = self._limits.connections_max
@@ -224,13 +184,9 @@ class RequestAdmission:
         return self._refuse(self._name_of(user), Reason.IN_FLIGHT, text, ErrorCode.UNAVAILABLE)
 
     def _name_of(self, user: str) -> str:
-        if self._access is None:
+        if self._is_node is None:
             return ANYBODY
-        access = self._access.current
-        if user in access.node_keys:
-            return NODES
-        grants = access.clients.get(user)
-        return grants.name if grants else f"key {user}"
+        return NODES if self._is_node(user) else f"key {user}"
 
     def _refuse(
         self, name: str, reason: Reason, text: str, code: ErrorCode = ErrorCode.PERMISSION_DENIED

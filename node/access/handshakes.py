@@ -14,7 +14,6 @@ from metastore.node.access.node_keys import NodeSecurity
 from metastore.transport.encryption.curve_keys import CurveServer
 from metastore.transport.encryption.handshake_monitor import HandshakeMonitor
 from metastore.transport.encryption.zap import ZapHandler
-from metastore.transport.peers.peer_keys import PeerSecurity
 from metastore.transport.sockets import Watch
 
 
@@ -35,14 +34,9 @@ class HandshakeAuthenticator:
         self._monitor = HandshakeMonitor(context, died)
 
     def curve(self, domain: str) -> CurveServer | None:
-        """Returns the configuration of a socket that listens for clients, or None if nothing is
-        encrypted."""
+        """Returns the configuration of a listening socket, or None if nothing is encrypted."""
         security = self._security
-        return None if security is None else security.server(domain)
-
-    def for_peers(self) -> PeerSecurity | None:
-        security = self._security
-        return None if security is None else security.for_peers()
+        return None if security is None else security.secrets[0].as_server(domain)
 
     def watch(self, domain: str) -> Watch:
         """Returns the function that puts a listening socket under the limits for connections."""

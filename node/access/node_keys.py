@@ -1,76 +1,89 @@
-"""The key pair of a node, and the access file, which lists the accepted keys.
+"""The secret of a node: which keys it accepts, and how it follows a rotation.
 
-process.py reads both before the data directory is used. So an error in these files changes nothing.
-sockets.py uses the keys to encrypt all connections. Without the setting `key_file` there is no
-encryption. Then only loopback addresses can be bound, unless the setting `insecure` is true.
+A CURVE server has only one key. So a node listens with the old secret until the rotation is
+finished, and dials with both. A node with a finished file can no longer dial the others. Therefore
+a node also finishes when it finds a peer that listens with the next secret. The files can then
+arrive in any order.
+
+Without the setting `secret_file` there is no encryption. Then only loopback addresses can be bound,
+unless the setting `insecure` is true.
 """
 
-from dataclasses import dataclass
+from collections.abc import Sequence
+from typing import Protocol
 
-from metastore.node.access.file import AccessFile
+from metastore.node import logs
 from metastore.node.settings.schema import Settings
-from metastore.transport.encryption.curve_keys import (
-    PEER_DOMAIN,
-    SNAPSHOT_DOMAIN,
-    CurveClient,
-    CurveServer,
-    Keys,
-    read_key_file,
-)
-from metastore.transport.peers.peer_keys import PeerSecurity
+from metastore.transport.encryption.curve_keys import PEER_DOMAIN, SNAPSHOT_DOMAIN, CurveClient
+from metastore.transport.encryption.secret import Secret, SecretFile, curves_of
 
 _NODES_ONLY = frozenset((PEER_DOMAIN, SNAPSHOT_DOMAIN))
+NOT_A_NODE = "its key does not come from the secret of this cluster"
 
 
-@dataclass(frozen=True, slots=True)
+class KeyedSockets(Protocol):
+    """The sockets of a node; see runtime/sockets.py."""
+
+    def set_secrets(self, secrets: Sequence[Secret], *, is_replaced: bool) -> None: ...
+    def has_peer_with(self, secret: Secret) -> bool: ...
+
+
 class NodeSecurity:
-    """The keys of this node and the access file. Any thread may call `is_known` and `why_not`. Only
-    the loop's thread reads the access file again."""
+    """`secrets` contains the secret in force, and the next one during a rotation. Only the loop's
+    thread may call `reload` and `on_tick`. Any thread may call the other methods."""
 
-    keys: Keys
-    access: AccessFile
-
-    def server(self, domain: str) -> CurveServer:
-        return CurveServer(self.keys, domain)
-
-    def curves(self) -> list[CurveClient]:
-        """Returns one client configuration for each key that a node may have. The caller must try
-        them one after the other."""
-        return [CurveClient(self.keys, key) for key in self.server_keys()]
-
-    def for_peers(self) -> PeerSecurity:
-        return PeerSecurity(self.keys, self.server_keys(), self.is_node)
-
-    def server_keys(self) -> list[str]:
-        """Returns the public keys of all nodes. Every node has one of these keys."""
-        return sorted(self.access.current.node_keys)
+    def __init__(self, file: SecretFile) -> None:
+        self.file = file
+        self.secrets = file.secrets
+        self.sockets: KeyedSockets | None = None  # set when they are bound
+        self._log = logs.get_logger()
 
     def is_node(self, key: str) -> bool:
-        return key in self.access.current.node_keys
-
-    def is_known(self, key: str) -> bool:
-        """Returns whether the current access file lists the key, for a node or for a client."""
-        access = self.access.current
-        return key in access.node_keys or key in access.clients
+        """Returns whether the public key is that of the nodes and the administrator."""
+        return key == self.secrets[0].client.keys.public
 
     def why_not(self, domain: str, key: str) -> str:
-        """Returns why the owner of `key` may not connect to the socket of this domain. Returns ""
-        if the connection is allowed."""
-        access = self.access.current
-        if key in access.node_keys:
-            return ""
-        client = access.clients.get(key)
-        if client is None:
-            return "its key is not in the access file"
-        if domain in _NODES_ONLY:
-            return f"it is the key of client {client.name!r}, not of a node"
-        return ""
+        """Returns why the owner of `key` may not connect to the socket of this domain, or "".
+
+        The other sockets check the key of each request, because a token can be new or revoked."""
+        return NOT_A_NODE if domain in _NODES_ONLY and not self.is_node(key) else ""
+
+    def curves(self) -> list[CurveClient]:
+        """Returns the keys with which this node tries to connect to another one."""
+        return curves_of(self.secrets)
+
+    @property
+    def problem(self) -> str:
+        """What an operator must do about the secret file, or ""."""
+        return self.file.problem and f"{self.file.problem}; the previous secret stays in force"
+
+    def reload(self) -> None:
+        """Reads the file again, and uses its secrets. Raises BindFailed."""
+        problem = self.problem
+        self.file.reload()
+        if self.problem not in ("", problem):
+            self._log.error("secret file cannot be used", problem=self.problem)
+        secrets = self.file.secrets
+        # An outdated file must not bring back a secret that this node has left.
+        self._use(secrets[1:] if secrets[1:] == self.secrets else secrets)
+
+    def on_tick(self) -> None:
+        """Finishes the rotation if a peer has finished it. Raises BindFailed."""
+        if len(self.secrets) > 1 and self.sockets and self.sockets.has_peer_with(self.secrets[1]):
+            self._use(self.secrets[1:])
+
+    def _use(self, secrets: tuple[Secret, ...]) -> None:
+        if secrets == self.secrets:
+            return
+        is_replaced = secrets[0] != self.secrets[0]
+        self.secrets = secrets
+        if self.sockets is not None:
+            self.sockets.set_secrets(secrets, is_replaced=is_replaced)
+        event = "secret replaced" if is_replaced else "secret file read again"
+        self._log.info(event, fingerprints=[secret.fingerprint for secret in secrets])
 
 
 def read_security(settings: Settings) -> NodeSecurity | None:
-    """Reads the key file and the access file. Returns None if the settings do not name them. Raises
-    KeyFileInvalid or AccessInvalid."""
-    if settings.key_file is None or settings.access_file is None:
-        return None
-    keys = read_key_file(settings.key_file)
-    return NodeSecurity(keys, AccessFile(settings.access_file, keys.public))
+    """Reads the secret file, or returns None if the settings name none. Raises
+    SecretFileInvalid."""
+    return None if settings.secret_file is None else NodeSecurity(SecretFile(settings.secret_file))

@@ -11,7 +11,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 
-from metastore.node.access.file import AccessInvalid
 from metastore.node.access.node_keys import read_security
 from metastore.node.diagnosis.addresses import check_ports, check_reachable
 from metastore.node.diagnosis.concern import ERROR, NOTE, WARNING, Concern
@@ -24,7 +23,7 @@ from metastore.node.settings.schema import PackageMissing, Settings, SettingsInv
 from metastore.node.settings.sources import load, unknown_variables
 from metastore.node.storage.identity import DataDirectoryLocked, DataDirectoryUnusable
 from metastore.transport.encryption.certificates import can_read_certificates, end_of_certificate
-from metastore.transport.errors import KeyFileInvalid
+from metastore.transport.errors import SecretFileInvalid
 from metastore.transport.process.warning_levels import CERTIFICATE_DAYS_MIN
 
 # Descriptors for other nodes, files, and the threads of the node; RocksDB needs most of them.
@@ -71,13 +70,13 @@ def _is_running(data_dir: Path) -> bool:
 def _check_keys(settings: Settings) -> Iterator[Concern]:
     try:
         read_security(settings)
-    except (KeyFileInvalid, AccessInvalid) as error:
+    except SecretFileInvalid as error:
         yield Concern(ERROR, str(error), "correct the file; see docs/guide/keys.md")
-    if settings.insecure and settings.key_file is None:
+    if settings.insecure and settings.secret_file is None:
         text = "insecure is true, so everybody who reaches this node can read, write and vote"
-        yield Concern(NOTE, text, "set key_file and access_file, unless the network is closed")
+        yield Concern(NOTE, text, "set secret_file, unless the network is closed")
     if is_open_without_certificates(settings):
-        text = "the etcd API accepts clients without a certificate, although the nodes use keys"
+        text = "the etcd API accepts clients without a certificate, although the nodes use a secret"
         advice = "set etcd_client_cert_auth, or enable users with `etcdctl auth enable`"
         yield Concern(WARNING, text, advice)
 

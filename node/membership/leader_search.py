@@ -9,10 +9,11 @@ from metastore.node.codec import MalformedMessage, decode_messages
 from metastore.node.membership.address_book import AddressBook
 from metastore.node.raft.messages import AppendEntries, Heartbeat
 from metastore.node.raft.node import RaftCore
-from metastore.node.runtime.environment import KeyedPeers, Registering
+from metastore.node.runtime.environment import Registering
 from metastore.node.runtime.voting_rules import LoneVoter
 from metastore.node.storage.identity_errors import LostData, OtherFounding
 from metastore.node.storage.recovery import BOOTSTRAP_INDEX
+from metastore.transport.peers.contract import PeerCarrier
 from metastore.transport.peers.peer_handshake import Refusal
 
 FIRST_REVISION = 1  # of a store without any writes
@@ -28,7 +29,7 @@ class LeaderSearch:
         address_book: AddressBook,
         registrar: Registering,
         lone_voter: LoneVoter,
-        peers: KeyedPeers,
+        peers: PeerCarrier,
         store: Store,
         election_timeout_ticks: int,
     ) -> None:

@@ -51,9 +51,8 @@ KEY_REFUSED = "the key of this node is refused"
 _ADVICE = {
     # The most common causes. This node cannot distinguish them.
     NOBODY_ANSWERS: "check that the nodes run, that these are their client addresses, and that "
-    "this node has a key if they use keys",
-    KEY_REFUSED: "add the public key of this node below [nodes] in the access files of the other "
-    "nodes",
+    "all have the same secret_file",
+    KEY_REFUSED: "copy the secret file of a running node to this one",
 }
 NEW_DIRECTORY = (
     "this data_dir has not been registered yet, which is normal at the first start and after a "

@@ -138,8 +138,7 @@ class Details:
     watch_count: int = 0
     engine_limits: Sequence[str] = ()  # guarantees that the installed engine cannot give
     sync_latency: SyncLatency = SyncLatency()
-    node_keys: Sequence[str] = ()  # accepted public keys of nodes; empty without encryption
-    access_digest: str = ""  # of the access file's content; empty without encryption
+    secrets: Sequence[str] = ()  # the fingerprints of those in the secret file
     fenced: Sequence[int] = ()  # nodes whose replicas differ from the majority
     alarms: Sequence[str] = ()  # sentences, the most urgent one first
     # Empty if this node has caught up (readiness.py). The default is shown until the loop runs.
@@ -194,7 +193,7 @@ class StatusBoard:
             "incarnation": identity.incarnation,
             "engine": settings.engine,
             "durability": settings.sync,
-            "encrypted": settings.key_file is not None,
+            "encrypted": settings.secret_file is not None,
         }
 
     def publish(self, raft: RaftStatus, details: Details | None = None) -> None:
@@ -290,8 +289,7 @@ class StatusBoard:
             },
             "engine_limits": list(details.engine_limits),
             "sync_latency_ms": asdict(details.sync_latency),
-            "node_keys": list(details.node_keys),
-            "access_digest": details.access_digest,
+            "secrets": list(details.secrets),
             "fenced": list(details.fenced),
             "alarms": list(details.alarms),
             "counters": dict(details.counters),

@@ -89,8 +89,7 @@ def details_of(node: Node) -> Details:
         watch_count=node.watches.count,
         engine_limits=getattr(node.store, "limits", ()),  # only RocksDB stores have limits
         sync_latency=node.disk.latencies.summary(),
-        node_keys=() if security is None else security.server_keys(),
-        access_digest="" if security is None else security.access.current.digest,
+        secrets=() if security is None else [s.fingerprint for s in security.file.secrets],
         fenced=sorted({node_id for node_id, _ in node.store.fenced}),
         alarms=[*_alarms(node), *_unsent_snapshots(node, need_snapshot)],
         waits_for=node.readiness.waits_for(),
@@ -122,8 +121,8 @@ def _alarms(node: Node) -> list[str]:
         alarms.insert(0, store_alarm(alarm, node.space))
     if node.fence.is_fenced:
         alarms.insert(0, f"FENCED: {node.fence.reason}")
-    if node.security is not None and node.security.access.problem:
-        alarms.insert(0, node.security.access.problem)
+    if node.security is not None and node.security.problem:
+        alarms.insert(0, node.security.problem)
     if node.lost_tail.is_missing:
         alarms.insert(
             0,

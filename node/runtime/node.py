@@ -289,8 +289,7 @@ class Node:
             tick_ms=self._ticks_per_check * settings.tick_ms,
         )
         self.admission = RequestAdmission(
-            None if self.security is None else self.security.access,
-            self.store.lease_keys,
+            None if self.security is None else self.security.is_node,
             AdmissionLimits(
                 connections_max=settings.connections_max,
                 requests_in_flight_max=REQUESTS_IN_FLIGHT_MAX,
@@ -438,13 +437,16 @@ class Node:
         self.forwarder.on_tick()
         self.readiness.on_tick()
         self.health.look_at_leader()
+        if self.security is not None:
+            self.security.on_tick()
         self._ticks_since_check += 1
         if self._ticks_since_check >= self._ticks_per_check:
             self._ticks_since_check = 0
             self.health.on_tick()
             self.backups.tick()
             self.admission.tick()
-            self._reload_access()
+            if self.security is not None:
+                self.security.reload()
 
     def continue_work(self, *, is_idle: bool) -> bool:
         """Continues the work that may take several turns: slow watches, and the compaction of the
@@ -456,16 +458,6 @@ class Node:
             self.leader_tasks.compact_a_little(is_idle=is_idle)
             has_more = has_more or self.leader_tasks.has_more
         return has_more
-
-    def _reload_access(self) -> None:
-        """Reloads the file of keys if it has changed."""
-        security = self.security
-        if security is None or not security.access.reload_if_changed():
-            return
-        self.sockets.peers.set_server_keys(security.server_keys())
-        self.sockets.sender.set_server_keys(security.server_keys())
-        self.sockets.receiver.keys_changed()
-        self.watches.cancel_denied(self.admission.why_not_watch)
 
     def close(self, disk_close_s: float) -> None:
         """Closes all components. Waits at most `disk_close_s` seconds for the disk thread. If this

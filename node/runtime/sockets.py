@@ -26,6 +26,7 @@ from metastore.transport.encryption.curve_keys import (
     SNAPSHOT_DOMAIN,
     STATUS_DOMAIN,
 )
+from metastore.transport.encryption.secret import Secret
 from metastore.transport.peers.peer_transport import PeerTransport
 from metastore.transport.snapshots.snapshot_receiver import SnapshotReceiver, SnapshotSender
 from metastore.transport.status_socket import StatusServer, anybody
@@ -71,6 +72,18 @@ class Sockets:
         )
         return peer, client, status, snapshot
 
+    def set_secrets(self, secrets: Sequence[Secret], *, is_replaced: bool) -> None:
+        """Uses other secrets. If the first one `is_replaced`, all connections are closed, because
+        they belong to the previous one. Raises BindFailed."""
+        self.peers.set_secrets(secrets)
+        if is_replaced:
+            self.sender.change_key(secrets[0].client)
+            for listening in (self.clients, self.status_server, self.receiver):
+                listening.change_key(secrets[0].server)
+
+    def has_peer_with(self, secret: Secret) -> bool:
+        return self.peers.has_peer_with(secret)
+
     def close(self) -> None:
         for part in (self.status_server, self.sender, self.receiver, self.clients, self.peers):
             part.close()
@@ -98,7 +111,7 @@ def _receiver(
         prepare=prepare,
         on_received=lambda sender, facts, path: inbox.put(Received(sender, facts, path)),
         died=_failure_reporter(inbox, "snapshot receiver"),
-        security=handshakes.for_peers(),
+        curve=handshakes.curve(SNAPSHOT_DOMAIN),
         watch=handshakes.watch(SNAPSHOT_DOMAIN),
     )
 
@@ -117,7 +130,7 @@ def _status_server(
         context,
         _failure_reporter(inbox, "status"),
         handshakes.curve(STATUS_DOMAIN),
-        anybody if security is None else security.is_known,
+        anybody if security is None else security.is_node,
         handshakes.watch(STATUS_DOMAIN),
     )
 
@@ -136,7 +149,7 @@ def bind_sockets(
     Raises BindFailed or BadAddress. Then everything is closed again, including `context` and
     `inbox`."""
     ids = (identity.cluster_id, identity.node_id, identity.directory_id, identity.incarnation)
-
+    secrets = () if security is None else security.secrets
     with contextlib.ExitStack() as undo:
         undo.callback(inbox.close)  # closes after all threads that report through it
         undo.callback(context.term)
@@ -148,7 +161,7 @@ def bind_sockets(
             *ids,
             settings.peer_bind,
             context,
-            security=handshakes.for_peers(),
+            secrets=secrets,
             watch=handshakes.watch(PEER_DOMAIN),
         )
         undo.callback(peers.close)
@@ -163,7 +176,7 @@ def bind_sockets(
         undo.callback(status_server.close)
         receiver = _receiver(settings, ids, context, inbox, prepare, handshakes)
         undo.callback(receiver.close)
-        sender = SnapshotSender(*ids, context, security=handshakes.for_peers())
+        sender = SnapshotSender(*ids, context, curve=secrets[0].client if secrets else None)
         handshakes.start()
         undo.pop_all()
     return Sockets(peers, clients, status_server, sender, receiver, handshakes, context)

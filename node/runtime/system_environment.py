@@ -66,7 +66,10 @@ class SystemEnvironment:
         prepare: Prepare,
         security: NodeSecurity | None,
     ) -> Sockets:
-        return bind_sockets(settings, identity, self._context, inbox, board, prepare, security)
+        sockets = bind_sockets(settings, identity, self._context, inbox, board, prepare, security)
+        if security is not None:
+            security.sockets = sockets
+        return sockets
 
     def make_registrar(
         self,

@@ -35,7 +35,6 @@ def complete(settings: Settings, origins: Origins) -> Settings:
     _check_times(settings, origins)
     tick_ms = settings.tick_ms or min(TICK_MS, settings.heartbeat_ms)
     settings = replace(settings, tick_ms=tick_ms)
-    _check_keys(settings, origins)
     own_member = next((m for m in settings.members if m.node_id == settings.node_id), None)
     # A member that runs already may have the list of an earlier time, as a hint where others are.
     is_hint = bool(settings.join) and os.path.exists(settings.data_dir / IDENTITY_FILE)
@@ -93,15 +92,6 @@ def _check_times(settings: Settings, origins: Origins) -> None:
         raise _invalid(
             origins, "tick_ms", settings.tick_ms, f"at most heartbeat_ms = {settings.heartbeat_ms}"
         )
-
-
-def _check_keys(settings: Settings, origins: Origins) -> None:
-    """Requires both files or none. With a key file alone, the node could accept either no
-    connections or all of them."""
-    if settings.key_file is None and settings.access_file is not None:
-        raise _invalid(origins, "key_file", "", "a key file, since access_file is set")
-    if settings.access_file is None and settings.key_file is not None:
-        raise _invalid(origins, "access_file", "", "an access file, since key_file is set")
 
 
 def _with_role(settings: Settings, own_member: Member | None, origins: Origins) -> Settings:
@@ -172,7 +162,7 @@ def _with_host(url: str, host: str) -> str:
 
 def _check_binds(settings: Settings, origins: Origins) -> None:
     binds = {f"{name}_bind": getattr(settings, f"{name}_bind") for name in _PORTS}
-    allows_remote = settings.insecure or settings.key_file is not None
+    allows_remote = settings.insecure or settings.secret_file is not None
     for key, address in binds.items():
         any_port = parse_bind_address(address).port == 0
         if not any_port and list(binds.values()).count(address) > 1:
@@ -182,8 +172,8 @@ def _check_binds(settings: Settings, origins: Origins) -> None:
                 origins,
                 key,
                 address,
-                "a loopback address, or key_file and access_file, or insecure = true (nothing is "
-                "encrypted then)",
+                "a loopback address, or secret_file (`metastore secret create` makes one), or "
+                "insecure = true (nothing is encrypted then)",
             )
 
 

@@ -171,25 +171,19 @@ class Settings(CheckingSettings, MetricsSettings, EtcdSettings):
         (),
         item="ID=ADDRESS",
     )
-    key_file: Path | None = _setting(  # noqa: RUF009 - returns a field
+    secret_file: Path | None = _setting(  # noqa: RUF009 - returns a field
         parse_path_or_nothing,
-        "The file with the key pair of this node (`metastore keygen`). With a key, all connections"
-        " are encrypted, and `access_file` lists who may connect. Without one, nothing is "
-        "encrypted.",
-        "The node does not start if the file is no key pair or if other users can read it.",
-        None,
-    )
-    access_file: Path | None = _setting(  # noqa: RUF009 - returns a field
-        parse_path_or_nothing,
-        "The file with the public keys of nodes and clients and with the permissions of each "
-        "client. The node reads it again when it changes. It needs `key_file`.",
-        "Other nodes refuse a node whose key is missing in their file.",
+        "The file with the secret of the cluster (`metastore secret create`). With a secret, all "
+        "connections are encrypted, and clients need a token. The node reads the file again when "
+        "it changes.",
+        "The node does not start if other users can read the file. It cannot reach nodes that have "
+        "another secret.",
         None,
     )
     insecure: bool = _setting(
         parse_flag,
-        "Allows addresses that other machines can reach without a `key_file`, although nothing is "
-        "encrypted.",
+        "Allows addresses that other machines can reach without a `secret_file`, although nothing "
+        "is encrypted.",
         "On an open network, everybody can then read, write and vote.",
         False,
     )

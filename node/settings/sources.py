@@ -30,9 +30,8 @@ Examples:
 # Variables of the client and its commands, which have the same prefix and can be set in the same
 # shell.
 _WORDS = ("GATEWAY_", "ENDPOINTS", "TIMEOUT", "PYTHON", "CRASH_", "IMPORT_")
-_KEYS = ("CLIENT_KEY_FILE", "CLIENT_SERVER_KEYS")
 _LOCK_WORDS = ("LOCK_KEY", "FENCING_TOKEN")  # set for programs that `metastore lock` runs
-_CLIENT_VARIABLES = tuple(PREFIX + word for word in (*_WORDS, *_KEYS, *_LOCK_WORDS))
+_CLIENT_VARIABLES = tuple(PREFIX + word for word in (*_WORDS, "URL", *_LOCK_WORDS))
 
 FILE_TYPES = {"int": "number", "str": "text", "bool": "true/false", "Path": "path"}
 

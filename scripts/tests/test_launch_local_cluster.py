@@ -14,7 +14,7 @@ import pytest
 from metastore.client.command.exit_codes import ExitCode
 from metastore.client.command.local import layout, processes
 from metastore.client.command.local.layout import ClusterLayout
-from metastore.transport.encryption.curve_keys import read_key_file
+from metastore.transport.encryption.secret import read_secret_file
 
 SCRIPTS = Path(__file__).resolve().parent.parent
 # The scripts use the interpreter of the tests, so that no test installs packages.
@@ -158,23 +158,21 @@ def test_a_cluster_folder_that_cannot_be_created_is_reported_as_an_error(tmp_pat
 
 
 @pytest.mark.long
-def test_a_cluster_with_keys_uses_the_same_keys_after_a_restart(directory: Path) -> None:
+def test_a_cluster_with_a_secret_uses_the_same_one_after_a_restart(directory: Path) -> None:
     where = ("--data-dir", str(directory))
-    launched = run("launch_local_cluster.py", "--nodes", "1", "--keys", "--detach", *where)
+    launched = run("launch_local_cluster.py", "--nodes", "1", "--secret", "--detach", *where)
     assert launched.returncode == 0, launched.stderr
     laid = recorded(directory)
-    keys = json.loads((directory / "cluster.json").read_text())["keys"]
-    assert f"METASTORE_CLIENT_KEY_FILE={keys['client_key_file']}" in launched.stdout
-    assert keys["server_key"] in launched.stdout
-    secret = read_key_file(keys["client_key_file"]).secret
+    assert f"METASTORE_SECRET_FILE={laid.secret_file}" in launched.stdout
+    secret = read_secret_file(laid.secret_file)[0].value.hex()
     assert secret not in launched.stdout + (directory / "cluster.json").read_text()
     assert run("zmq_status.py", laid.node(1).status).returncode == 1
-    with_keys = ("--key-file", keys["client_key_file"], f"--server-key={keys['server_key']}")
+    with_keys = ("--secret-file", laid.secret_file)
     assert run("zmq_status.py", laid.node(1).status, *with_keys).returncode == 0
     assert run("launch_local_cluster.py", "--stop", *where).returncode == 0
-    started = run("launch_local_cluster.py", "--start", "1", *where)  # without the option --keys
+    started = run("launch_local_cluster.py", "--start", "1", *where)  # without the option --secret
     assert started.returncode == 0, started.stderr
-    assert recorded(directory).keys == laid.keys
+    assert recorded(directory).secret_file == laid.secret_file
 
 
 def test_a_cluster_with_gateways_prints_their_urls_and_serves_etcd_clients(directory: Path) -> None:
@@ -199,7 +197,7 @@ def test_a_cluster_with_gateways_prints_their_urls_and_serves_etcd_clients(direc
     assert run("launch_local_cluster.py", *place, "--stop").returncode == 0
 
 
-def test_a_key_file_without_a_server_key_is_refused(tmp_path: Path) -> None:
-    half = run("zmq_status.py", "tcp://127.0.0.1:1", "--key-file", str(tmp_path / "own.key"))
-    assert half.returncode == 2
-    assert "give both or neither" in half.stderr
+def test_a_missing_secret_file_is_refused(tmp_path: Path) -> None:
+    refused = run("zmq_status.py", "tcp://127.0.0.1:1", "--secret-file", str(tmp_path / "none"))
+    assert refused.returncode == 2
+    assert "No such file" in refused.stderr

@@ -1,6 +1,6 @@
 """Keys and encryption with CURVE, the check of the key of each new connection, and TLS.
 
-curve_keys         key files, and the encryption options of a socket
+curve_keys         key pairs, and the encryption options of a socket
 secret             the cluster secret: its file, the keys that it gives, and its rotation
 tokens             the text of a token, and the URL of a cluster
 zap                checks the key of each new connection

@@ -30,7 +30,7 @@ BROKEN_HANDSHAKE = "its handshake breaks the protocol"
 NOT_ZMTP = "it does not speak the protocol (or an old, plaintext version of it)"
 SILENT = "it did not finish its handshake in time"
 
-# Clients and nodes try several server keys in turn, so these two also occur in a healthy cluster.
+# Probes of the port and a rotation of the secret cause these two in a healthy cluster.
 _ORDINARY = (PLAINTEXT, OTHER_SERVER_KEY)
 
 _EVENTS = (

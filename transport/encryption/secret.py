@@ -16,7 +16,13 @@ from functools import cached_property
 from pathlib import Path
 from typing import TypeAlias
 
-from metastore.transport.encryption.curve_keys import KEY_BYTES, CurveClient, Keys, keys_of
+from metastore.transport.encryption.curve_keys import (
+    KEY_BYTES,
+    CurveClient,
+    CurveServer,
+    Keys,
+    keys_of,
+)
 from metastore.transport.errors import SecretFileInvalid
 from metastore.transport.files.atomic_files import sync_directory, written_aside
 from metastore.transport.files.private_files import opener
@@ -62,10 +68,19 @@ class Secret:
         """A short name for logs and the status, which reveals nothing about the secret."""
         return hkdf_sha256(self.value, _SALT, b"fingerprint", 4).hex()
 
+    def as_server(self, domain: str) -> CurveServer:
+        """Returns the encryption options of a listening socket. `domain` is its ZAP domain."""
+        return CurveServer(self.server, domain)
+
 
 def new_secret() -> Secret:
     """Returns a secret from the random numbers of the operating system."""
     return Secret(secrets.token_bytes(KEY_BYTES))
+
+
+def curves_of(content: Sequence[Secret]) -> list[CurveClient]:
+    """Returns the keys with which the owner of these secrets tries to connect, the newest first."""
+    return [secret.client for secret in reversed(content)]
 
 
 def read_secret_file(path: FilePath) -> tuple[Secret, ...]:

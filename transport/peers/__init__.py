@@ -3,7 +3,6 @@
 peer_transport    sends and receives the messages of one node
 peer_connection   the connection to one peer, which tries several addresses
 peer_handshake    the header of every message, and the check of the sender
-peer_keys         checks the key of the sender for every message
 contract          the interface of a transport
 memory_transport  a transport without sockets, for tests and the simulator
 """

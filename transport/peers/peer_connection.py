@@ -1,7 +1,7 @@
 """The connection to one peer: a DEALER socket to one of the peer's possible endpoints.
 
-peer_transport.py uses this module. An endpoint is an address and, with encryption, the public key
-that the peer must have there. If no node or the wrong node answers, the next endpoint is tried.
+peer_transport.py uses this module. An endpoint is an address and, with encryption, the keys of a
+secret. If no node or the wrong node answers, the next endpoint is tried.
 """
 
 import itertools
@@ -13,8 +13,8 @@ import zmq
 
 from metastore.transport import limits
 from metastore.transport.dialing import Dialing
+from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.peers.peer_handshake import MISPLACED, Refusal, decode_verdict
-from metastore.transport.peers.peer_keys import PeerSecurity
 from metastore.transport.sockets import (
     Context,
     Socket,
@@ -66,7 +66,7 @@ _dial_numbers = itertools.count(1)
 
 class PeerEndpoint(NamedTuple):
     address: str
-    server_key: str  # "" without encryption
+    curve: CurveClient | None  # None without encryption
 
 
 class PeerConnection:
@@ -86,7 +86,6 @@ class PeerConnection:
         "_is_reached",
         "_monitor",
         "_question_sent_at",
-        "_security",
         "_sends_until_check",
         "_socket",
         "is_connected",
@@ -98,7 +97,6 @@ class PeerConnection:
         context: Context,
         header: bytes,
         endpoints: Sequence[PeerEndpoint],
-        security: PeerSecurity | None,
         now: float,
     ) -> None:
         """Connects to the first endpoint in the background.
@@ -108,13 +106,11 @@ class PeerConnection:
         a monotonic clock. Raises zmq.ZMQError if the process has no free descriptors."""
         self._context = context
         self._header = header
-        self._security = security
         self._endpoints = tuple(endpoints)
         self._dial(self._endpoints[0], now)
 
     def _dial(self, endpoint: PeerEndpoint, now: float) -> None:
         """Opens new sockets and connects them in the background. Changes nothing if this fails."""
-        security = self._security
         socket = make_dealer(
             self._context,
             # The id contains the cluster, the incarnation and the dialled node. So neither a
@@ -124,7 +120,7 @@ class PeerConnection:
             frame_bytes_max=limits.PEER_PAYLOAD_BYTES_MAX,
             send_max=limits.PEER_SEND_QUEUE_MAX,
             receive_max=limits.VERDICT_QUEUE_MAX,
-            is_encrypted=security is not None,
+            is_encrypted=endpoint.curve is not None,
         )
         try:
             monitor = open_monitor(self._context, socket, _EVENTS)
@@ -132,8 +128,7 @@ class PeerConnection:
             socket.close(0)
             raise
         self._socket, self._monitor = socket, monitor
-        curve = None if security is None else security.as_client(endpoint.server_key)
-        self._dialing = Dialing(socket, endpoint.address, curve)
+        self._dialing = Dialing(socket, endpoint.address, endpoint.curve)
         self._endpoint = endpoint
         self._dialed_at = now
         self._connected_at = now  # last time with an open connection, or time of dialing
@@ -145,6 +140,11 @@ class PeerConnection:
         self.is_connected = False
         self.refusal: Refusal | None = None
         self._sends_until_check = _SENDS_PER_VERDICT_CHECK
+
+    def is_connected_with(self, curve: CurveClient) -> bool:
+        """Returns whether the peer has proved that it listens with this server key."""
+        self.check_state()
+        return self.is_connected and self._endpoint.curve == curve
 
     def set_header(self, header: bytes) -> None:
         """Sets the header of all later messages. The connection stays open."""
@@ -187,12 +187,16 @@ class PeerConnection:
             self._connected_at = now
             return
         patience_s = HANDSHAKE_PATIENCE_S if self._is_in_handshake else DIAL_PATIENCE_S
-        if not is_useless and now - self._connected_at < patience_s:
+        following = self._endpoints[
+            (self._endpoints.index(self._endpoint) + 1) % len(self._endpoints)
+        ]
+        # During a rotation, the other key is tried at once, so that no election timeout passes.
+        is_other_key = self._has_failed and following.curve != self._endpoint.curve
+        if not (is_useless or is_other_key) and now - self._connected_at < patience_s:
             return
         if is_misplaced or not self._is_reached:
             self._dialing.on_unreached()
-        following = (self._endpoints.index(self._endpoint) + 1) % len(self._endpoints)
-        self._move_to(self._endpoints[following], now)
+        self._move_to(following, now)
 
     def _is_answering(self, now: float) -> bool:
         """Returns False if the peer has not answered a QUESTION for ANSWER_PATIENCE_S seconds.

@@ -35,7 +35,6 @@ class Refusal(StrEnum):
     REMOVED = "removed"  # from the cluster, permanently
     LOST_DATA = "lost data"  # the sender's data directory is not the one in the member list
     WRONG_NODE = "wrong node"  # the message is for another member, which had this address before
-    UNKNOWN_KEY = "unknown key"  # the key of the connection is not a node's key
     OTHER_FOUNDING = "other founding"  # the sender's log begins in another founding of the cluster
 
 
@@ -202,16 +201,9 @@ class PeerVerifier:
         if founding != self._founding:
             self._founding = founding
             self.knows_founding = founding is not None
-            self.judge_again()
+            self.accepted.clear()  # every peer is checked again
         if founding is not None:
             self.speaks_for = founding
-
-    def judge_again(self) -> None:
-        """Makes `judge` check the next message of every peer again.
-
-        If a peer was refused for another reason than its header, such as an unknown key, the
-        refusal can then be withdrawn."""
-        self.accepted.clear()
 
     def judge(self, data: bytes) -> int | Refusal:
         """Returns the sender's node id, or the reason to refuse the message.

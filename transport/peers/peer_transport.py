@@ -17,6 +17,7 @@ from metastore.transport import limits
 from metastore.transport.addresses import parse_connect_address
 from metastore.transport.counters import ANYBODY, Counters
 from metastore.transport.encryption.curve_keys import PEER_DOMAIN
+from metastore.transport.encryption.secret import Secret, curves_of
 from metastore.transport.peers.peer_connection import QUESTION, PeerConnection, PeerEndpoint
 from metastore.transport.peers.peer_handshake import (
     ACCEPTED,
@@ -27,12 +28,11 @@ from metastore.transport.peers.peer_handshake import (
     encode_header,
     sender_of,
 )
-from metastore.transport.peers.peer_keys import KeyedReading, PeerSecurity
 from metastore.transport.poller import PolledSocket
 from metastore.transport.sockets import (
     Context,
-    Socket,
     Watch,
+    change_server_key,
     close_router,
     open_router,
     receive,
@@ -71,8 +71,8 @@ _NOBLOCK = int(zmq.NOBLOCK)
 class PeerTransport:
     """Implements contract.PeerCarrier with ZeroMQ sockets.
 
-    Starts without peers; `set_members` adds them. With `security`, all connections are encrypted,
-    and messages are accepted only if the sender has the key of a node. The constructor raises
+    Starts without peers; `set_members` adds them. With `secrets`, all connections are encrypted
+    (see `set_secrets`), and the ZAP handler must admit only nodes. The constructor raises
     BindFailed if the transport cannot listen on `bind`. `clock` returns seconds.
     """
 
@@ -85,7 +85,7 @@ class PeerTransport:
         bind: str,
         context: Context,
         *,
-        security: PeerSecurity | None = None,
+        secrets: Sequence[Secret] = (),
         watch: Watch = None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
@@ -94,8 +94,7 @@ class PeerTransport:
         self._header = Header(cluster_id, node_id, directory_id, incarnation)
         self._answer_header = encode_header(self._header)
         self._verifier = PeerVerifier(cluster_id, node_id, {})
-        self._security = security
-        self._server_keys = () if security is None else tuple(security.server_keys)
+        self._secrets = secrets
         self._clock = clock
         self._addresses: dict[int, tuple[str, ...]] = {}
         self._links: dict[int, PeerConnection] = {}
@@ -118,11 +117,10 @@ class PeerTransport:
             frame_bytes_max=limits.PEER_PAYLOAD_BYTES_MAX,
             send_max=limits.VERDICT_QUEUE_MAX,
             receive_max=limits.PEER_RECEIVE_QUEUE_MAX,
-            curve=None if security is None else security.as_server(PEER_DOMAIN),
+            curve=secrets[0].as_server(PEER_DOMAIN) if secrets else None,
             watch=watch,
             takes_over=True,  # a peer may reconnect with the routing id of its dead connection
         )
-        self._reading = KeyedReading(self._router, security)
         self._polled = PolledSocket(self._router)  # only `drain` uses the socket
 
     # Sending
@@ -161,11 +159,10 @@ class PeerTransport:
         loop.
         """
         arrived: list[tuple[int, bytes]] = []
-        receive_one = receive if self._security is None else self._receive_or_refuse
         accepted = self._verifier.accepted
         bytes_left = limits.PEER_DRAIN_BYTES_MAX
         # `range` is first, because zip would otherwise lose the message after the last one.
-        for _, parts in zip(range(budget), self._polled.receive_all(receive_one), strict=False):
+        for _, parts in zip(range(budget), self._polled.receive_all(receive), strict=False):
             sender = accepted.get(parts[1]) if len(parts) == 3 else None
             if sender is None:
                 sender = self._admit_or_none(parts)
@@ -182,24 +179,9 @@ class PeerTransport:
                 break
         return arrived
 
-    def _receive_or_refuse(self, _router: Socket) -> list[bytes]:
-        """Returns the next message, or [] if the sender's key does not belong to a node (any more).
-        Raises zmq.Again if no message is available."""
-        parts, key, is_allowed = self._reading.receive()
-        if is_allowed:
-            return parts
-        # Without a node's key the header proves nothing, so its node id is ignored.
-        self._count_refused(ANYBODY, Refusal.UNKNOWN_KEY, f"a sender with the key {key!r}")
-        if len(parts) == 3:
-            self._verifier.note_refused(parts[1])
-            self._send_verdict(parts[0], Refusal.UNKNOWN_KEY.encode())
-        return []
-
     def _admit_or_none(self, parts: list[bytes]) -> int | None:
         """Handles a header that is not the newest one of a known peer (the slow path).
         Returns the node id of the sender, or None if the message was refused."""
-        if not parts:
-            return None  # _receive_or_refuse has refused the message
         if len(parts) != 3:
             self._refused.count(ANYBODY, Refusal.MALFORMED.value)
             return None
@@ -295,14 +277,18 @@ class PeerTransport:
             for peer, link in self._links.items():
                 link.set_header(encode_header(self._header._replace(to=peer)))
 
-    def set_server_keys(self, server_keys: Sequence[str]) -> None:
-        """Replaces the public keys that are tried when this node connects to a peer. The key of
-        every open connection is checked again. Without `security`, this call has no effect."""
-        if self._security is not None:
-            self._server_keys = tuple(dict.fromkeys(server_keys))
-            self._reading.forget()
-            self._verifier.judge_again()
-            self._update_links()
+    def set_secrets(self, secrets: Sequence[Secret]) -> None:
+        """Listens with the first secret, and dials with each. If the first one has changed, all
+        connections of the previous one are closed. Raises BindFailed."""
+        if secrets[0] != self._secrets[0]:
+            self._polled.was_used = True
+            change_server_key(self._router, secrets[0].server)
+        self._secrets = secrets
+        self._update_links()
+
+    def has_peer_with(self, secret: Secret) -> bool:
+        """Returns whether a connected peer listens with this secret."""
+        return any(link.is_connected_with(secret.client) for link in self._links.values())
 
     def tick(self) -> None:
         """Tries the next address of each peer that does not answer at the current one. Logs
@@ -325,9 +311,9 @@ class PeerTransport:
         """Opens, moves and closes links, so that they fit the members. If the process has no free
         descriptors for a link, the next tick tries again."""
         self._must_update_links = False
-        keys = ("",) if self._security is None else self._server_keys
+        curves = curves_of(self._secrets) or (None,)
         endpoints_by_peer = {
-            peer: [PeerEndpoint(address, key) for address in addresses for key in keys]
+            peer: [PeerEndpoint(address, curve) for address in addresses for curve in curves]
             for peer, addresses in self._addresses.items()
         }
         for peer in [peer for peer in self._links if not endpoints_by_peer.get(peer)]:
@@ -346,7 +332,7 @@ class PeerTransport:
             self._links[peer].follow(endpoints, now)
             return
         header = encode_header(self._header._replace(to=peer))
-        self._links[peer] = PeerConnection(self._context, header, endpoints, self._security, now)
+        self._links[peer] = PeerConnection(self._context, header, endpoints, now)
         self._sent.setdefault(peer, 0)
 
     def _log_lack_of_sockets(self, error: zmq.ZMQError) -> None:

@@ -16,7 +16,7 @@ import zmq
 
 from metastore.transport import limits
 from metastore.transport.counters import ANYBODY, Counters
-from metastore.transport.encryption.curve_keys import SNAPSHOT_DOMAIN
+from metastore.transport.encryption.curve_keys import CurveServer, Keys
 from metastore.transport.errors import Malformed
 from metastore.transport.peers.peer_handshake import (
     UNNAMED,
@@ -26,7 +26,6 @@ from metastore.transport.peers.peer_handshake import (
     Refusal,
     encode_header,
 )
-from metastore.transport.peers.peer_keys import KeyedReading, PeerSecurity
 from metastore.transport.snapshots.partial_file import IncomingFile, clean_directory, partial_bytes
 from metastore.transport.snapshots.preparation import Preparation
 from metastore.transport.snapshots.snapshot_frames import (
@@ -39,7 +38,7 @@ from metastore.transport.snapshots.snapshot_frames import (
 from metastore.transport.snapshots.snapshot_sender import SnapshotSender
 from metastore.transport.snapshots.transfers import Active, Preparing
 from metastore.transport.socket_thread import Died, SocketThread
-from metastore.transport.sockets import Context, Watch, open_router
+from metastore.transport.sockets import Context, Watch, change_server_key, open_router, receive
 
 __all__ = ["SnapshotReceiver", "SnapshotSender"]
 
@@ -51,8 +50,8 @@ class SnapshotReceiver:
     """Listens for snapshots from other nodes and stores each file in `directory`.
 
     The socket listens as soon as the constructor returns. The receiver declines all offers until
-    the first call of `set_members`. With `security`, the receiver accepts only senders that have a
-    node's key. The caller passes these functions:
+    the first call of `set_members`. With `curve`, connections are encrypted, and the ZAP handler
+    must admit only nodes. The caller passes these functions:
 
     - `accept(sender, meta)` returns whether this node wants the sender's snapshot now.
     - `prepare(sender, meta, path)` prepares the complete, synced file for the store. This function
@@ -81,7 +80,7 @@ class SnapshotReceiver:
         prepare: Callable[[int, dict[str, Any], Path], None],
         on_received: Callable[[int, dict[str, Any], Path], None],
         died: Died,
-        security: PeerSecurity | None = None,
+        curve: CurveServer | None = None,
         watch: Watch = None,
     ) -> None:
         clean_directory(directory)
@@ -104,10 +103,9 @@ class SnapshotReceiver:
             frame_bytes_max=limits.SNAPSHOT_CHUNK_BYTES,
             send_max=limits.SNAPSHOT_WINDOW_CHUNKS * 2,
             receive_max=limits.SNAPSHOT_WINDOW_CHUNKS,
-            curve=None if security is None else security.as_server(SNAPSHOT_DOMAIN),
+            curve=curve,
             watch=watch,
         )
-        self._reading = KeyedReading(self._router, security)
         self._thread = self._make_thread(context, died)
         self._thread.start()
 
@@ -123,11 +121,9 @@ class SnapshotReceiver:
         Can be called from any thread. The new founding applies from the next offer on."""
         self._founding = founding
 
-    def keys_changed(self) -> None:
-        """Checks the key of every connection again with `is_allowed`, at its next message.
-
-        Can be called from any thread."""
-        self._reading.forget()
+    def change_key(self, keys: Keys) -> None:
+        """Listens with other keys in a moment, and closes all connections."""
+        self._thread.call(lambda: change_server_key(self._router, keys))
 
     def counters(self) -> dict[str, int]:
         """Returns a copy of the counters, as {event: count}.
@@ -164,16 +160,13 @@ class SnapshotReceiver:
 
     def _receive_one(self) -> None:
         try:
-            (identity, *parts), key, is_allowed = self._reading.receive()
+            identity, *parts = receive(self._router)
         except zmq.Again:
             return
         try:
             frame = decode_sender_frame(parts[1:])
         except Malformed:
             self._count(Refusal.MALFORMED.value)
-            return
-        if not is_allowed:
-            self._refuse_key(identity, frame.transfer_id, key)
             return
         try:
             if isinstance(frame, Offer):
@@ -184,13 +177,6 @@ class SnapshotReceiver:
             _log.exception("receiving a snapshot failed")
             self._drop_active()
             self._decline(identity, frame.transfer_id, f"{type(error).__name__}: {error}")
-
-    def _refuse_key(self, identity: bytes, transfer_id: int, key: str) -> None:
-        reason = Refusal.UNKNOWN_KEY.value
-        if not self._counters.get(ANYBODY, reason):  # only once: a flood must not fill the log
-            _log.warning("refused a snapshot from a sender with the key %r: %s", key, reason)
-        self._count(reason)
-        self._decline(identity, transfer_id, reason)
 
     def _on_offer(self, identity: bytes, header: bytes, offer: Offer) -> None:
         if self._completed_offer is not None and self._completed_offer == offer:

@@ -10,7 +10,7 @@ import secrets
 import threading
 import time
 import zlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any, BinaryIO
 
@@ -20,7 +20,6 @@ from metastore.transport import limits
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.errors import BadAddress, Malformed
 from metastore.transport.peers.peer_handshake import Founding, Header, encode_header
-from metastore.transport.peers.peer_keys import PeerSecurity, keys_in_turn
 from metastore.transport.snapshots.partial_file import digest_of
 from metastore.transport.snapshots.snapshot_frames import (
     Declined,
@@ -50,13 +49,11 @@ class SnapshotSender:
         incarnation: int,
         context: Context,
         *,
-        security: PeerSecurity | None = None,
+        curve: CurveClient | None = None,
     ) -> None:
         self._header = Header(cluster_id, node_id, directory_id, incarnation)
         self._context = context
-        self._security = security
-        self._server_keys = () if security is None else tuple(security.server_keys)
-        self._last_keys: dict[int, str] = {}  # {peer: the key of its last connection}
+        self._curve = curve
         self._stopping = threading.Event()
         self._active: dict[int, threading.Thread] = {}
 
@@ -64,9 +61,9 @@ class SnapshotSender:
         """Sets the founding of the cluster that later transfers name in their headers."""
         self._header = self._header._replace(founding=founding)
 
-    def set_server_keys(self, server_keys: Sequence[str]) -> None:
-        """Replaces the public keys of nodes that later transfers try."""
-        self._server_keys = tuple(dict.fromkeys(server_keys))
+    def change_key(self, curve: CurveClient) -> None:
+        """Uses other keys from now on. Running transfers end with the reason STOPPED."""
+        self._curve = curve
 
     def start(
         self,
@@ -123,8 +120,9 @@ class SnapshotSender:
         on_done(not reason, reason)
 
     def _transfer(self, peer_id: int, address: str, meta: dict[str, Any], path: Path) -> str:
+        curve = self._curve
         try:
-            socket = self._dial(peer_id, address)
+            socket = self._open(address, curve)
         except BadAddress as error:
             return str(error)
         try:
@@ -134,45 +132,9 @@ class SnapshotSender:
                 offer = encode_offer(transfer_id, size, digest, meta)
                 header = encode_header(self._header._replace(to=peer_id))
                 transfer = _Transfer(socket, header, file, transfer_id, offer, size)
-                return transfer.run(self._stopping)
+                return transfer.run(lambda: self._stopping.is_set() or curve != self._curve)
         finally:
             socket.close(0)
-
-    def _dial(self, peer_id: int, address: str) -> Socket:
-        """Returns a socket for the transfer.
-
-        Without `security`, libzmq connects the socket in the background. With `security`, the
-        socket is connected. The keys are tried in turn and then repeated, because the peer may
-        accept a refused connection a moment later.
-
-        Raises BadAddress if the address is malformed, TimeoutError if no key succeeds in time, and
-        InterruptedError if the sender stops.
-        """
-        security = self._security
-        if security is None:
-            return self._open(address, None)
-        deadline = time.monotonic() + limits.SNAPSHOT_STALL_MS / 1000
-        last_key = self._last_keys.get(peer_id, "")
-        for key in keys_in_turn(self._server_keys, last_key, lambda: time.monotonic() > deadline):
-            socket = self._open(address, security.as_client(key))
-            if self._is_connected_in_time(socket):
-                self._last_keys[peer_id] = key
-                return socket
-            socket.close(0)
-        raise TimeoutError(f"nobody at {address} answers with a key of the nodes")
-
-    def _is_connected_in_time(self, socket: Socket) -> bool:
-        """Returns whether the handshake succeeds within HANDSHAKE_TIMEOUT_MS.
-        Raises InterruptedError if the sender stops."""
-        deadline = time.monotonic() + limits.HANDSHAKE_TIMEOUT_MS / 1000
-        while time.monotonic() < deadline:
-            if self._stopping.is_set():
-                socket.close(0)
-                raise InterruptedError
-            # With the option IMMEDIATE, a socket accepts messages only after its handshake.
-            if socket.poll(_POLL_MS, zmq.POLLOUT):
-                return True
-        return False
 
     def _open(self, address: str, curve: CurveClient | None) -> Socket:
         return open_dealer(
@@ -215,11 +177,11 @@ class _Transfer:
         self._sent = 0
         self._confirmed = 0
 
-    def run(self, stopping: threading.Event) -> str:
+    def run(self, is_stopped: Callable[[], bool]) -> str:
         """Sends the file. Returns "" after a success, else the reason of the failure."""
         offered_at = answered_at = progressed_at = -float("inf")
         started_at = time.monotonic()
-        while not stopping.is_set():
+        while not is_stopped():
             now = time.monotonic()
             if (now - max(started_at, progressed_at)) * 1000 > limits.SNAPSHOT_STALL_MS:
                 return f"no progress at byte {self._confirmed} of {self._size}"

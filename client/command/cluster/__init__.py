@@ -8,4 +8,5 @@ check         `metastore check` compares the replicas
 history       `metastore compact` and `hash`
 backup        `metastore backup`
 secret        `metastore secret` creates and rotates the secret file
+tokens        `metastore token` creates, lists and revokes tokens
 """

@@ -79,7 +79,7 @@ def serve_line(member: Member, members: Sequence[Member], cluster_id: int, has_k
     for name in ("peer", "client", "status", "snapshot"):
         arguments += [f"--{name}-bind", getattr(member, name) or f"{name.upper()}_ADDRESS"]
     if has_keys:
-        arguments += ["--key-file", "KEY_FILE", "--access-file", "ACCESS_FILE"]
+        arguments += ["--secret-file", "SECRET_FILE"]
     return shlex.join(arguments)
 
 

@@ -1,6 +1,6 @@
 """`metastore secret create`, `rotate` and `finish` change a secret file.
 
-The secret is written only to this file. It never appears on the screen or on a connection.
+The secret never appears on the screen or on a connection.
 """
 
 import os
@@ -11,10 +11,13 @@ from pathlib import Path
 import click
 
 from metastore.client.command.exit_codes import ExitCode
+from metastore.client.command.terminal.outputs import output_argument, stream_or_none
 from metastore.transport.encryption.secret import (
     begin_rotation,
     create_secret_file,
+    file_content,
     finish_rotation,
+    new_secret,
 )
 from metastore.transport.errors import SecretFileInvalid
 
@@ -34,13 +37,19 @@ def secret() -> None:
 
 
 @secret.command()
-@_file_argument
+@click.argument("file", type=output_argument)
 def create(file: Path) -> None:
     """Write a new secret to FILE, which only you can read. An existing file is never overwritten.
+
+    With -, the secret is written to the standard output, for example for a secret manager.
 
     \b
     metastore secret create /etc/metastore/secret
     """
+    with stream_or_none(file) as stream:
+        if stream is not None:
+            stream.write(file_content([new_secret()]))
+            return
     with suppress(OSError):  # usually the folder exists; other reasons are reported below
         file.parent.mkdir()
         os.chmod(file.parent, _FOLDER_MODE)
@@ -63,7 +72,7 @@ def rotate(file: Path) -> None:
         begin_rotation(file)
     click.echo(
         f"Added the next secret to {file}. Now:\n"
-        "  1. Copy the file to each node.\n"
+        "  1. Copy the file to each node, and check them with: metastore status\n"
         "  2. Give each program a new URL: metastore token create NAME\n"
         f"  3. Run: metastore secret finish {file}"
     )

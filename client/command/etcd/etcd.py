@@ -22,7 +22,7 @@ from metastore.client.command.etcd.etcd_flags import (
     WITHOUT_EFFECT,
     read_flags,
 )
-from metastore.client.command.etcd.etcd_keys import PeerKeys, peer_keys_or_none
+from metastore.client.command.etcd.etcd_keys import secret_file_or_none
 from metastore.client.command.etcd.etcd_mapping import Plan, data_dir, node_arguments, plan_of
 from metastore.client.command.terminal.forwarding import (
     FORWARDED,
@@ -30,7 +30,6 @@ from metastore.client.command.terminal.forwarding import (
     forwarded_argument,
 )
 from metastore.client.errors import Unavailable
-from metastore.transport.errors import KeyFileInvalid
 
 ASK_S = 15.0
 
@@ -67,20 +66,19 @@ def etcd(ctx: click.Context, arguments: tuple[str, ...]) -> None:
 
         click.echo(f"etcd Version: {ETCD_VERSION}\nmetastore Version: {__version__}")
         return
-    from metastore.node.access.file import AccessInvalid
     from metastore.node.process import main
 
     flags = read_flags(arguments, os.environ)
     plan = plan_of(flags)
     directory = Path(data_dir(flags))
     try:
-        keys = peer_keys_or_none(flags, plan, directory, os.environ)
-    except (KeyFileInvalid, AccessInvalid, OSError) as error:
+        secret_file = secret_file_or_none(flags, plan, directory, os.environ)
+    except OSError as error:
         raise click.UsageError(str(error)) from None
-    command = [*node_arguments(flags, plan, *_numbers(plan, directory, keys))]
+    command = [*node_arguments(flags, plan, *_numbers(plan, directory, secret_file))]
     flags.remarks += _replaced_variables(command, os.environ)
-    if keys is not None:
-        command += ["--key-file", str(keys.key_file), "--access-file", str(keys.access_file)]
+    if secret_file is not None:
+        command += ["--secret-file", str(secret_file)]
     for remark in flags.remarks:
         click.echo(f"metastore etcd: {remark}", err=True)
     ctx.exit(main(command) or 0)
@@ -96,7 +94,7 @@ def _replaced_variables(command: Sequence[str], environ: Mapping[str, str]) -> I
             yield f"{variable} has no effect: the value follows from etcd's flags"
 
 
-def _numbers(plan: Plan, directory: Path, keys: PeerKeys | None) -> Numbers:
+def _numbers(plan: Plan, directory: Path, secret_file: Path | None) -> Numbers:
     """Returns the ids of the node and the cluster. If the node was started before, these are the
     ids of its last start. As in etcd, the flags about the cluster apply only at the first start."""
     from metastore.node.storage.identity import IDENTITY_FILE, DataDirectoryForeign, read_identity
@@ -110,20 +108,17 @@ def _numbers(plan: Plan, directory: Path, keys: PeerKeys | None) -> Numbers:
         return Numbers(identity.node_id, identity.cluster_id)
     if plan.is_new:
         return Numbers(plan.node_id(plan.name), plan.cluster_name)
-    return _ask_the_cluster(plan, keys)
+    return _ask_the_cluster(plan, secret_file)
 
 
-def _ask_the_cluster(plan: Plan, keys: PeerKeys | None) -> Numbers:
+def _ask_the_cluster(plan: Plan, secret_file: Path | None) -> Numbers:
     if not plan.others:
         raise click.UsageError(
             "--initial-cluster-state existing: --initial-cluster names no other member"
         )
     endpoints = [place.address("client") for place in plan.others]
-    key_file, _, server_keys = keys or (None, None, ())
     try:
-        with Client(
-            endpoints, timeout_s=ASK_S, key_file=key_file, server_keys=server_keys
-        ) as client:
+        with Client(endpoints, timeout_s=ASK_S, secret_file=secret_file) as client:
             members, cluster_id = client.members(), client.cluster_id
     except Unavailable as error:
         raise click.UsageError(f"no member of --initial-cluster answers: {error}") from None
@@ -145,7 +140,7 @@ def _described() -> Sequence[str]:
     lines = [f"  --{name} {default!r}" for name, default in USED.items()]
     lines += [f"  --{name} 'false'" for name in USED_SWITCHES]
     lines += ["", "Taken, without an effect here:", "  " + ", ".join(WITHOUT_EFFECT)]
-    lines += ["", "Refused, unless METASTORE_KEY_FILE encrypts the traffic between nodes:"]
+    lines += ["", "Refused, unless METASTORE_SECRET_FILE encrypts the traffic between nodes:"]
     lines += ["  " + ", ".join((*PEER_CERTIFICATES, *PEER_SWITCHES))]
     return [*lines, "", "Refused:", *(f"  --{name}: {reason}" for name, reason in REFUSED.items())]
 
@@ -164,4 +159,4 @@ Example:
 
 Flags, with their defaults:"""
 _AFTERWARDS = """The node's own settings that have no flag of etcd's are taken from METASTORE_*
-variables, as with `metastore serve`: METASTORE_ENGINE=rocksdb, METASTORE_KEY_FILE=…"""
+variables, as with `metastore serve`: METASTORE_ENGINE=rocksdb, METASTORE_SECRET_FILE=…"""

@@ -168,7 +168,7 @@ def read_flags(arguments: Sequence[str], environ: Mapping[str, str]) -> EtcdFlag
     """Reads the flags. Raises click.UsageError for a flag that etcd does not have, or that
     MetaStore does not support."""
     flags = EtcdFlags(dict(USED) | dict.fromkeys(USED_SWITCHES, "false"))
-    flags.has_keys = bool(environ.get("METASTORE_KEY_FILE"))
+    flags.has_keys = bool(environ.get("METASTORE_SECRET_FILE"))
     names = {f"{ENVIRONMENT}{name.upper().replace('-', '_')}": name for name in _all_names()}
     from_environment = {names[name]: value for name, value in environ.items() if name in names}
     options = _split(arguments)
@@ -264,9 +264,9 @@ def _take(flags: EtcdFlags, name: str, value: str, source: str) -> None:
         if value not in _OFF and not flags.has_keys:
             raise click.UsageError(
                 f"{source}: nodes do not use certificates between each other. Set "
-                "METASTORE_KEY_FILE and METASTORE_ACCESS_FILE (`metastore keygen` makes a key)"
+                "METASTORE_SECRET_FILE (`metastore secret create` makes one)"
             )
-        flags.remarks.append(f"{source} has no effect here; nodes use METASTORE_KEY_FILE")
+        flags.remarks.append(f"{source} has no effect here; nodes use METASTORE_SECRET_FILE")
     elif name != CONFIG_FILE:
         flags.remarks.append(f"{source} has no effect here")
 

@@ -3,7 +3,6 @@
 command    the command: start, stop, and restart one node
 folders    chooses the folder and the layout of a cluster
 layout     the nodes with their addresses and folders, and the file cluster.json
-keys       the keys of the nodes and of their client
 session    starts the nodes, waits until they serve clients, and stops them
 processes  the node processes
 status     requests the status of nodes over REQ sockets

@@ -1,5 +1,6 @@
 """The command `metastore local`, which also runs as scripts/launch_local_cluster.py."""
 
+import shlex
 import shutil
 from collections.abc import Sequence
 from pathlib import Path
@@ -19,7 +20,7 @@ from metastore.client.command.local.session import (
     tool,
 )
 from metastore.client.command.local.status import Answer
-from metastore.transport.errors import KeyFileInvalid
+from metastore.transport.errors import SecretFileInvalid
 
 
 @click.command()
@@ -45,7 +46,7 @@ from metastore.transport.errors import KeyFileInvalid
     metavar="P",
     help="The first port. Each node needs 4 ports.  [default: free ports]",
 )
-@click.option("--keys", is_flag=True, help="Encrypt all connections. Creates keys in DIR/keys.")
+@click.option("--secret", is_flag=True, help="Encrypt all connections. Creates DIR/secret.")
 @click.option("--etcd", is_flag=True, help="Give every node a gateway for clients of etcd.")
 @click.option("--detach", is_flag=True, help="Return when there is a leader; see --stop.")
 @click.option("--stop", is_flag=True, help="Stop a cluster that was started with --detach.")
@@ -61,7 +62,7 @@ def local(
     engine: str | None,
     data_dir: Path | None,
     base_port: int | None,
-    keys: bool,
+    secret: bool,
     etcd: bool,
     detach: bool,
     stop: bool,
@@ -86,10 +87,10 @@ def local(
         else:
             directory = data_dir or folders.temporary()
             layout = folders.prepare(
-                directory, nodes, engine, base_port, with_keys=keys, with_etcd=etcd
+                directory, nodes, engine, base_port, with_secret=secret, with_etcd=etcd
             )
             code = _launch(Session(directory, layout), keep=data_dir is not None, detach=detach)
-    except (LayoutFailed, KeyFileInvalid) as failure:
+    except (LayoutFailed, SecretFileInvalid) as failure:
         code = _failed(failure, ExitCode.USAGE)
     click.get_current_context().exit(code)
 
@@ -191,12 +192,13 @@ def _show(session: Session, answers: Sequence[Answer]) -> None:
 
 def _next_steps(directory: Path, layout: ClusterLayout) -> str:
     command = f"  {tool()} --cluster {directory}"
+    secret_file = shlex.quote(layout.secret_file)
     urls = ",".join(node.etcd for node in layout.nodes if node.etcd)
     return "\n".join(
         (
             "Try next, in another terminal:",
             f"  export METASTORE_ENDPOINTS={','.join(node.client for node in layout.nodes)}",
-            *([f"  {layout.keys.exports}"] if layout.keys is not None else []),
+            *([f"  export METASTORE_SECRET_FILE={secret_file}"] if layout.secret_file else []),
             f"{command} put greeting hello",
             f"{command} get greeting",
             f"{command} status",

@@ -9,10 +9,10 @@ from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from metastore.client.command.local import keys
 from metastore.client.command.local import layout as layouts
 from metastore.client.command.local.layout import PORTS_PER_NODE, ClusterLayout, LayoutFailed
 from metastore.client.command.local.processes import is_running
+from metastore.transport.encryption.secret import create_secret_file
 
 NODES_DEFAULT = 3
 ENGINE_DEFAULT = "memory"
@@ -25,14 +25,14 @@ def prepare(
     engine: str | None,
     base_port: int | None,
     *,
-    with_keys: bool = False,
+    with_secret: bool = False,
     with_etcd: bool = False,
 ) -> ClusterLayout:
     """Returns the layout to start in `directory` and writes it to cluster.json. Parameters that are
     None were not given by the user.
 
     Raises LayoutFailed if `directory` is a file, or if its cluster differs from the requested one
-    or is already running. Raises KeyFileInvalid if the keys cannot be created.
+    or is already running. Raises SecretFileInvalid if the secret cannot be created.
     """
     if directory.exists() and not directory.is_dir():
         raise LayoutFailed(f"{directory} is not a directory; choose another --data-dir")
@@ -41,12 +41,13 @@ def prepare(
     if kept is None:
         count = nodes or NODES_DEFAULT
         layout = layouts.plan(directory, count, engine or ENGINE_DEFAULT, _ports(count, base_port))
-        if with_keys:
-            layout = replace(layout, keys=keys.make(directory))
-    elif with_keys and kept.keys is None:
+        if with_secret:
+            layout = replace(layout, secret_file=str(directory / "secret"))
+            create_secret_file(layout.secret_file)
+    elif with_secret and not kept.secret_file:
         raise LayoutFailed(
-            f"{directory} holds a cluster without keys; choose another --data-dir, or delete this "
-            "one with its data"
+            f"{directory} holds a cluster without a secret; choose another --data-dir, or delete "
+            "this one with its data"
         )
     else:
         layout = _reuse(directory, kept, nodes, engine, base_port)

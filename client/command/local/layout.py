@@ -16,7 +16,6 @@ from contextlib import contextmanager
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
-from metastore.client.command.local.keys import KeysLayout
 from metastore.transport.files.private_files import keep_mode
 
 HOST = "127.0.0.1"
@@ -59,7 +58,7 @@ class ClusterLayout:
     cluster_id: str
     engine: str
     nodes: Sequence[NodeLayout]
-    keys: KeysLayout | None = None
+    secret_file: str = ""
 
     def node(self, node_id: int) -> NodeLayout:
         for node in self.nodes:
@@ -178,8 +177,8 @@ def read(directory: Path) -> ClusterLayout | None:
     try:
         document = json.loads(path.read_text())
         nodes = [NodeLayout(**node) for node in document["nodes"]]
-        keys = KeysLayout(**document["keys"]) if "keys" in document else None
-        return ClusterLayout(document["cluster_id"], document["engine"], nodes, keys)
+        secret_file = document.get("secret_file", "")
+        return ClusterLayout(document["cluster_id"], document["engine"], nodes, secret_file)
     except FileNotFoundError:
         return None
     except (OSError, ValueError, TypeError, KeyError) as error:
@@ -193,8 +192,8 @@ def write(directory: Path, layout: ClusterLayout) -> None:
     for node in document["nodes"]:
         if not node["etcd"]:
             del node["etcd"]
-    if layout.keys is None:
-        del document["keys"]
+    if not layout.secret_file:
+        del document["secret_file"]
     with temporary.open("w") as file:
         keep_mode(file.fileno(), path)
         json.dump(document, file, indent=2)

@@ -35,7 +35,7 @@ def command(layout: ClusterLayout, node: NodeLayout, extra: Sequence[str] = ()) 
         *("--snapshot-bind", node.snapshot),
         *(("--etcd", node.etcd, "--etcd-advertise", node.etcd) if node.etcd else ()),
         *members,
-        *(layout.keys.node_options if layout.keys is not None else ()),
+        *(("--secret-file", layout.secret_file) if layout.secret_file else ()),
         *extra,
     ]
 

@@ -22,6 +22,7 @@ import click
 from metastore.client.command.local import layout as layouts
 from metastore.client.command.local import processes, status
 from metastore.client.command.local.layout import ClusterLayout, NodeLayout
+from metastore.client.connections.client_keys import read_security
 
 LEADER_SECONDS_MAX = 30.0
 REMOVED = 7  # exit code of a node that was removed from the cluster
@@ -83,7 +84,7 @@ class Session:
         Raises LaunchFailed if a node of this session exits or no leader is found within `seconds`.
         """
         deadline = time.monotonic() + seconds
-        keys = self.laid.keys.read() if self.laid.keys is not None else None
+        security = read_security(self.laid.secret_file)
         while True:
             dead = self._leave_out_removed(self.buried())
             if dead:
@@ -95,7 +96,7 @@ class Session:
                 if node.node_id in self.children or processes.is_running(node)
             ]
             answers = status.ask_all(
-                [node.status for node in running], timeout=_ASK_SECONDS, keys=keys
+                [node.status for node in running], timeout=_ASK_SECONDS, security=security
             )
             if len(running) > len(self.laid.nodes) // 2 and status.agreed_leader(answers):
                 return answers

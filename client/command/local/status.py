@@ -9,13 +9,15 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 import msgpack
 import zmq
 
 if TYPE_CHECKING:
     from metastore.client.cluster.cluster_health import Verdict
+    from metastore.client.connections.client_keys import ClientSecurity
+    from metastore.transport.encryption.curve_keys import CurveClient
 
 TIMEOUT_SECONDS = 1.0
 COLUMNS = ("node_id", "state", "term", "leader_id", "commit", "applied")
@@ -30,37 +32,23 @@ class Answer:
     problem: str = ""
 
 
-class Keys(NamedTuple):
-    """Keys for nodes that use them, encoded as Z85: the client's key pair, and the public keys that
-    a node may have.
-    """
-
-    public: str
-    secret: str
-    server_keys: Sequence[str]
-
-    def __repr__(self) -> str:
-        return f"Keys(public={self.public!r}, secret=<hidden>, server_keys={self.server_keys!r})"
-
-
 def ask_all(
     endpoints: Sequence[str],
     method: str = "raft_status",
     timeout: float = TIMEOUT_SECONDS,
-    keys: Keys | None = None,
+    security: "ClientSecurity | None" = None,
 ) -> list[Answer]:
     """Asks all endpoints in parallel. Returns one Answer for each endpoint, in the same order,
     after at most `timeout` seconds.
 
     Problems of an endpoint are returned in its Answer and never raised.
     """
+    curves = (None,) if security is None else security.curves()
     context = zmq.Context()
     try:
-        polls = [_send_request(context, endpoint, method, keys) for endpoint in endpoints]
+        polls = [_send_request(context, endpoint, method, curves) for endpoint in endpoints]
         deadline = time.monotonic() + timeout
-        problem = "no answer (is our key in its access file, and one of the server keys its own?)"
-        if keys is None:
-            problem = "no answer"
+        problem = "no answer" if security is None else "no answer (does it have this secret?)"
         return [
             _answer(endpoint, poller, deadline, problem)
             for endpoint, poller in zip(endpoints, polls, strict=True)
@@ -70,25 +58,27 @@ def ask_all(
 
 
 def _send_request(
-    context: zmq.Context[zmq.Socket[bytes]], endpoint: str, method: str, keys: Keys | None
+    context: zmq.Context[zmq.Socket[bytes]],
+    endpoint: str,
+    method: str,
+    curves: "Sequence[CurveClient | None]",
 ) -> zmq.Poller | None:
     """Sends the request through one socket for each key that the node may have, and for each IP
     version. Returns the poller of these sockets, or None if the endpoint is malformed.
     """
     poller = zmq.Poller()
-    server_keys = keys.server_keys if keys is not None else ("",)
     # libzmq resolves a host name for only one IP version, but the node may listen on either
     # version.
-    for server_key, is_for_ipv6 in itertools.product(server_keys, (True, False)):
+    for curve, is_for_ipv6 in itertools.product(curves, (True, False)):
         socket = context.socket(zmq.REQ)
         socket.ipv6 = is_for_ipv6
         # Must be set before connecting. A refused connection closes with the linger value of that
         # moment. Unsent messages would then keep the connection open without limit.
         socket.linger = 0
-        if keys is not None:
-            socket.curve_serverkey = server_key.encode()
-            socket.curve_publickey = keys.public.encode()
-            socket.curve_secretkey = keys.secret.encode()
+        if curve is not None:
+            socket.curve_serverkey = curve.server_key.encode()
+            socket.curve_publickey = curve.keys.public.encode()
+            socket.curve_secretkey = curve.keys.secret.encode()
             socket.setsockopt(zmq.RECONNECT_IVL, -1)  # one attempt: a wrong key stays wrong
         try:
             socket.connect(endpoint)

@@ -11,9 +11,10 @@ import zmq
 from backup_node import DATA, WAIT_S, BackupNode
 
 from metastore.client.cluster.backups import BackupFacts, fetch_backup
-from metastore.client.connections.client_keys import OTHER_KEY, REFUSED_KEY, ClientSecurity
+from metastore.client.connections.client_keys import CANNOT_CHECK, OTHER_KEY, ClientSecurity
 from metastore.client.errors import PermissionDenied, Unavailable
 from metastore.transport.encryption.curve_keys import Keys, new_keys
+from metastore.transport.encryption.tokens import Token
 from metastore.transport.encryption.zap import ZapHandler
 from metastore.transport.limits import BACKUP_PIECE_BYTES_MAX
 from metastore.transport.protocol import envelope
@@ -237,23 +238,21 @@ def keyed() -> Iterator[BackupNode]:
         zap.close()
 
 
-def test_a_backup_client_finds_the_right_server_key_among_several(
-    keyed: BackupNode, target: Path
-) -> None:
-    security = ClientSecurity(OURS, [new_keys().public, SERVER.public])
+def test_a_backup_client_tries_both_keys_of_a_rotation(keyed: BackupNode, target: Path) -> None:
+    security = ClientSecurity(Token(OURS, (SERVER.public, new_keys().public)))
     assert fetch(keyed, target, security=security).revision == 7
     assert target.read_bytes() == DATA
 
 
 @pytest.mark.parametrize(
     ("ours", "server_key", "reason"),
-    [(new_keys(), SERVER, REFUSED_KEY), (OURS, new_keys(), OTHER_KEY)],
+    [(new_keys(), SERVER, CANNOT_CHECK), (OURS, new_keys(), OTHER_KEY)],
 )
 def test_a_backup_with_a_wrong_key_fails_with_the_reason(
     keyed: BackupNode, target: Path, ours: Keys, server_key: Keys, reason: str
 ) -> None:
     with pytest.raises(Unavailable) as refused:
-        fetch(keyed, target, security=ClientSecurity(ours, [server_key.public]))
+        fetch(keyed, target, security=ClientSecurity(Token(ours, (server_key.public,))))
     assert str(refused.value) == f"{keyed.address}: {reason}"
     assert nothing_has_changed(target)
 

@@ -101,9 +101,9 @@ def test_the_verdict_needs_only_the_six_basic_status_fields() -> None:
             "NOSPACE: 1 bytes",
         ),
         (
-            {"n2": {"alarms": ["the access file cannot be used; mend it"]}},
+            {"n2": {"alarms": ["the secret file cannot be used; mend it"]}},
             Health.DEGRADED,
-            "node 2: the access file cannot be used",
+            "node 2: the secret file cannot be used",
         ),
         (
             {
@@ -120,9 +120,9 @@ def test_the_verdict_needs_only_the_six_basic_status_fields() -> None:
             "the nodes run different versions: 1.2 (node 1, 3), 1.3 (node 2)",
         ),
         (
-            {f"n{n}": {"access_digest": digest} for n, digest in ((1, "a"), (2, "b"), (3, "a"))},
+            {f"n{n}": {"secrets": [digest]} for n, digest in ((1, "a"), (2, "b"), (3, "a"))},
             Health.DEGRADED,
-            "the access files differ between node 1, 3 and node 2",
+            "the secret files differ between node 1, 3 and node 2",
         ),
     ],
 )

@@ -16,8 +16,7 @@ from metastore.client.command.main import cli
 from metastore.client.target import (
     DEFAULT_ENDPOINT,
     ENDPOINTS_VARIABLE,
-    KEY_FILE_VARIABLE,
-    SERVER_KEYS_VARIABLE,
+    SECRET_FILE_VARIABLE,
     find_target,
 )
 
@@ -33,20 +32,19 @@ def test_a_client_without_endpoints_uses_the_environment_variable_or_the_default
     assert client_class("tcp://d:4, tcp://e:5")._discovery.given == ("tcp://d:4", "tcp://e:5")
 
 
-def test_the_key_variables_apply_only_if_the_endpoints_come_from_the_environment(
+def test_the_secret_variable_applies_only_if_the_endpoints_come_from_the_environment(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setenv(KEY_FILE_VARIABLE, "/nowhere.key")
-    monkeypatch.setenv(SERVER_KEYS_VARIABLE, "k" * 40)
-    assert find_target("tcp://a:1", None, ()).security is None
+    monkeypatch.setenv(SECRET_FILE_VARIABLE, "/nowhere.key")
+    assert find_target("tcp://a:1", None).security is None
     with pytest.raises(InvalidRequest, match="nowhere"):
-        find_target(None, None, ())
+        find_target(None, None)
 
 
 def test_the_client_and_the_command_use_the_same_environment_variables() -> None:
     options = [option for option in cli.params if isinstance(option, click.Option)]
     variables = {option.envvar for option in options}
-    assert {ENDPOINTS_VARIABLE, KEY_FILE_VARIABLE, SERVER_KEYS_VARIABLE} <= variables
+    assert {ENDPOINTS_VARIABLE, SECRET_FILE_VARIABLE} <= variables
 
 
 @pytest.mark.parametrize("endpoints", [5, b"tcp://a:1", [b"tcp://a:1"], ["tcp://a:1", None]])

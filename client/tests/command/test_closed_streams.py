@@ -36,8 +36,8 @@ def test_put_stores_nothing_if_the_standard_input_is_closed(cluster: Any) -> Non
     assert run(cluster, "2>&-", "get", "a").returncode == 1
 
 
-def test_keygen_to_a_closed_standard_output_is_refused(cluster: Any) -> None:
-    done = run(cluster, ">&-", "keygen", "-")
+def test_a_secret_to_a_closed_standard_output_is_refused(cluster: Any) -> None:
+    done = run(cluster, ">&-", "secret", "create", "-")
     assert done.returncode == 2
     assert "the standard output is closed" in done.stderr
 

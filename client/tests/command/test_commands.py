@@ -131,7 +131,7 @@ def test_commands_read_the_endpoints_from_a_cluster_file(
     assert run("put", "a", "1", env=environment).exit_code == 0
     assert run("--cluster", str(tmp_path), "get", "a", env=environment).stdout == "1\n"
     # --cluster has precedence over the variables that the shell exports.
-    other = {"METASTORE_ENDPOINTS": "tcp://127.0.0.1:1", "METASTORE_CLIENT_KEY_FILE": "/nowhere"}
+    other = {"METASTORE_ENDPOINTS": "tcp://127.0.0.1:1", "METASTORE_SECRET_FILE": "/nowhere"}
     assert run("--cluster", str(tmp_path), "get", "a", env=other).stdout == "1\n"
     (tmp_path / "cluster.json").write_text("{}")
     found = run("get", "a", env=environment)

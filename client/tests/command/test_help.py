@@ -43,7 +43,8 @@ CONFIRMING = {
     "gateway",
     "etcd",  # run nodes; `local` writes cluster.json
     "dump",  # always prints JSON lines, which `load` reads
-    "keygen",  # prints one key
+    "token create",  # prints one URL
+    "token revoke",
     "new",  # writes files
     "dashboard",  # serves a page
     "ready",  # prints one line

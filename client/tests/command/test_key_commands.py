@@ -1,133 +1,103 @@
-"""`metastore keygen`, and the options by which every command uses keys."""
+"""`metastore secret`, and the options and variables by which every command gets its keys."""
 
 import json
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 import pytest
 from click.testing import CliRunner, Result
 from fake_cluster import FakeCluster
 
 from metastore.client.command.main import cli
-from metastore.client.connections.client_keys import OTHER_KEY, REFUSED_KEY
-from metastore.transport.encryption.curve_keys import new_keys, read_key_file, write_key_file
+from metastore.client.connections.client_keys import OTHER_KEY
+from metastore.transport.encryption.curve_keys import new_keys
+from metastore.transport.encryption.secret import create_secret_file, read_secret_file
+from metastore.transport.encryption.tokens import Token, format_url
 
-NODE, OURS = new_keys(), new_keys()
-WITH_KEYS = ("--key-file", "own.key", "--server-key", NODE.public)
+OURS = new_keys()
 
 Run = Callable[..., Result]
 
 
 @pytest.fixture
-def cluster(make_cluster: Callable[..., FakeCluster]) -> FakeCluster:
-    """One node with a key."""
-    return make_cluster(node_keys=[NODE])
+def cluster(make_cluster: Callable[..., FakeCluster], tmp_path: Path) -> FakeCluster:
+    """One node with the secret in the file `secret`."""
+    return make_cluster(node_keys=[create_secret_file(tmp_path / "secret").server])
+
+
+@pytest.fixture
+def url(cluster: FakeCluster) -> str:
+    token = Token(OURS, (cluster.node_keys[0].public,))
+    return format_url(token, [cluster.leader.client_address])
 
 
 @pytest.fixture
 def run(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Run:
-    """Runs the command in a folder that contains own.key."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("METASTORE_ENDPOINTS", cluster.leader.client_address)
-    write_key_file("own.key", OURS)
-    return lambda *arguments, **options: CliRunner().invoke(cli, arguments, **options)
+    return lambda *arguments, **env: CliRunner().invoke(cli, arguments, env=env)
 
 
-def test_keygen_writes_a_private_file_and_prints_only_the_public_key(run: Run) -> None:
-    made = run("keygen", "web.key")
-    keys = read_key_file("web.key")
+def test_secret_create_makes_its_folder_and_prints_no_secret(run: Run) -> None:
+    made = run("secret", "create", "etc/secret")
     assert made.exit_code == 0
-    assert made.stdout == f"{keys.public}\n"
-    assert "start the node with --key-file web.key" in made.stderr
-    assert keys.secret not in made.output
-    assert Path("web.key").stat().st_mode & 0o777 == 0o600
+    assert read_secret_file("etc/secret")[0].value.hex() not in made.output
+    assert Path("etc").stat().st_mode & 0o777 == 0o755
 
 
-def test_keygen_does_not_overwrite_an_existing_file(run: Run) -> None:
-    again = run("keygen", "own.key")
-    assert again.exit_code == 1
-    assert (
-        again.output == "metastore: key file own.key: it exists already, and is not overwritten\n"
-    )
-    assert read_key_file("own.key") == OURS
+@pytest.mark.parametrize(
+    ("word", "advice"), [("create", "it exists already"), ("finish", "no rotation has begun")]
+)
+def test_a_refused_secret_command_changes_nothing(run: Run, word: str, advice: str) -> None:
+    before = Path("secret").read_bytes()
+    refused = run("secret", word, "secret")
+    assert (refused.exit_code, advice in refused.stderr) == (1, True)
+    assert Path("secret").read_bytes() == before
 
 
-def test_keygen_prints_the_public_key_of_a_file(run: Run) -> None:
-    shown = run("keygen", "--public", "own.key")
-    assert (shown.exit_code, shown.output) == (0, f"{OURS.public}\n")
-    missing = run("keygen", "--public", "none.key")
-    assert (missing.exit_code, missing.stdout) == (74, "")
-    assert not Path("none.key").exists()
-
-
-def test_commands_use_the_keys_given_as_options(run: Run) -> None:
-    assert run(*WITH_KEYS, "put", "a", "1").exit_code == 0
-    # Several server keys: repeated, or with commas.
-    several = ("--server-key", new_keys().public, "--server-key", f"{new_keys().public},")
-    assert run(*several, *WITH_KEYS, "get", "a").stdout == "1\n"
-    assert "leader" in run(*WITH_KEYS, "status").stdout
-
-
-def test_commands_use_the_keys_given_in_environment_variables(
-    run: Run, monkeypatch: pytest.MonkeyPatch
+def test_commands_take_the_secret_from_the_option_the_variable_or_the_cluster_file(
+    run: Run, cluster: FakeCluster
 ) -> None:
-    monkeypatch.setenv("METASTORE_CLIENT_KEY_FILE", "own.key")
-    monkeypatch.setenv("METASTORE_CLIENT_SERVER_KEYS", f"{new_keys().public},{NODE.public}")
-    assert run("put", "a", "1").exit_code == 0
-
-
-def cluster_file(cluster: FakeCluster, **keys: str) -> None:
+    assert run("--secret-file", "secret", "put", "a", "1").exit_code == 0
+    assert "leader" in run("status", METASTORE_SECRET_FILE="secret").stdout
     node = cluster.leader
     address = {"node_id": 1, "client": node.client_address, "status": node.status_address}
-    Path("cluster.json").write_text(json.dumps({"nodes": [address], "keys": keys}))
+    Path("cluster.json").write_text(json.dumps({"nodes": [address], "secret_file": "secret"}))
+    assert run("--cluster", ".", "get", "a", METASTORE_URL="of another cluster").stdout == "1\n"
+    create_secret_file("other")
+    refused = run("--cluster", ".", "--secret-file", "other", "status")
+    assert (refused.exit_code, f"no node answers; {OTHER_KEY}" in refused.stdout) == (3, True)
 
 
-def test_commands_use_the_keys_of_a_cluster_file_unless_options_give_others(
-    run: Run, cluster: FakeCluster
+def test_the_url_replaces_the_other_variables_but_not_the_options(
+    run: Run, cluster: FakeCluster, url: str
 ) -> None:
-    cluster_file(cluster, client_key_file="own.key", server_key=NODE.public)
-    assert run("--cluster", ".", "put", "a", "1").exit_code == 0
-    other = ("--key-file", "own.key", "--server-key", new_keys().public)
-    refused = run("--cluster", ".", "--timeout", "0.3", *other, "get", "a")
-    assert refused.exit_code == 3
-    assert OTHER_KEY in refused.stderr
+    others = {"METASTORE_ENDPOINTS": "tcp://127.0.0.1:1", "METASTORE_SECRET_FILE": "secret"}
+    assert "leader" in run("status", METASTORE_URL=url, **others).stdout
+    assert set(cluster.asked_keys) == {OURS.public}
+    assert run("--secret-file", "secret", "put", "a", "1", METASTORE_URL=url).exit_code == 0
+    assert cluster.asked_keys[-1] == read_secret_file("secret")[0].client.keys.public
 
 
-def test_the_cluster_file_supplies_the_key_setting_that_no_option_gives(
-    run: Run, cluster: FakeCluster
+def test_a_url_in_the_wrong_place_or_a_damaged_one_is_refused_and_not_quoted(
+    run: Run, url: str
 ) -> None:
-    cluster_file(cluster, client_key_file="lost.key", server_key=NODE.public)
-    assert run("--cluster", ".", "--key-file", "own.key", "put", "a", "1").exit_code == 0
-    cluster_file(cluster, client_key_file="own.key", server_key=new_keys().public)
-    assert run("--cluster", ".", "--server-key", NODE.public, "put", "a", "1").exit_code == 0
-
-
-def test_status_prints_the_reason_if_the_node_refuses_the_client_key(
-    run: Run, cluster: FakeCluster
-) -> None:
-    cluster.why_not = lambda key: "nobody"
-    cluster_file(cluster)
-    shown = run("--cluster", ".", "--timeout", "0.3", *WITH_KEYS, "status")
-    assert shown.exit_code == 3
-    assert "not_let_in" in shown.stdout
-    assert f"no node answers; {REFUSED_KEY}" in shown.stdout
+    for refused, advice in (
+        (run("--endpoints", url, "get", "a"), "put a URL into METASTORE_URL"),
+        (run("get", "a", METASTORE_URL=url.replace("@", "x@")), "incomplete or damaged"),
+    ):
+        assert (refused.exit_code, advice in refused.stderr) == (2, True)
+        assert url[20:40] not in refused.output
 
 
 @pytest.mark.parametrize("command", [("get", "a"), ("status",), ("backup", "--local", "file")])
-def test_a_key_file_without_server_keys_is_refused_with_exit_code_2(
-    run: Run, command: tuple[str, ...]
-) -> None:
-    half = run("--key-file", "own.key", *command)
-    assert half.exit_code == 2
-    assert "key_file without server_keys; give the public keys of the nodes" in half.stderr
+def test_a_secret_file_that_others_can_read_is_refused(run: Run, command: tuple[str, ...]) -> None:
+    Path("secret").chmod(0o644)
+    refused = run("--secret-file", "secret", *command)
+    assert (refused.exit_code, "chmod 600 secret" in refused.stderr) == (2, True)
 
 
-def test_error_messages_contain_no_secret_key(run: Run) -> None:
-    Path("own.key").chmod(0o644)
-    refused = run(*WITH_KEYS, "get", "a")
-    assert refused.exit_code == 2
-    assert "chmod 600 own.key" in refused.stderr
-    mistaken: Any = run("--key-file", "own.key", "--server-key", OURS.secret[:-1], "get", "a")
-    assert mistaken.exit_code == 2
-    assert OURS.secret[:-1] not in mistaken.output
+def test_a_token_cannot_be_created_without_the_secret(run: Run) -> None:
+    refused = run("token", "create", "web", "--read", "config/")
+    assert (refused.exit_code, refused.stdout) == (2, "")
+    assert "--secret-file" in refused.stderr

@@ -13,7 +13,7 @@ from click.testing import Result
 
 from metastore.client.command import addresses
 from metastore.client.command.cluster import member as member_module
-from metastore.transport.encryption.curve_keys import new_keys, write_key_file
+from metastore.transport.encryption.secret import create_secret_file
 from metastore.transport.protocol.member_ops import MEMBER_CHANGE, MOVE_LEADER, MemberInfo
 from metastore.transport.protocol.schema import Code
 
@@ -64,13 +64,12 @@ def test_member_list_shows_every_member_and_the_next_steps(cluster: Any, run: Ru
 def test_the_suggested_start_command_includes_key_options_if_the_cluster_uses_keys(
     make_cluster: Any, run: Run, tmp_path: Path
 ) -> None:
-    keys = new_keys()
-    write_key_file(tmp_path / "ops.key", keys)
+    keys = create_secret_file(tmp_path / "secret").server
     keyed = make_cluster(1, node_keys=[keys])
     keyed.infos = [info(1), info(4, state="awaited")]
-    options = ["--endpoints", keyed[1].client_address, "--key-file", str(tmp_path / "ops.key")]
-    shown = run(*options, f"--server-key={keys.public}", "member", "list")
-    assert shown.stderr.strip().endswith("--key-file KEY_FILE --access-file ACCESS_FILE")
+    options = ["--endpoints", keyed[1].client_address, "--secret-file", str(tmp_path / "secret")]
+    shown = run(*options, "member", "list")
+    assert shown.stderr.strip().endswith("--secret-file SECRET_FILE")
 
 
 def test_member_list_as_json_contains_every_field(cluster: Any, run: Run) -> None:

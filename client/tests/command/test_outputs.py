@@ -15,7 +15,7 @@ from click.testing import CliRunner, Result
 from stored_backups import write_backup
 
 from metastore.client.command.main import cli
-from metastore.transport.encryption.curve_keys import read_key_file
+from metastore.transport.encryption.secret import read_secret_file
 from metastore.transport.protocol.backup_frames import BackupRequest, encode_backup_ready
 
 
@@ -102,7 +102,7 @@ def test_output_to_a_symbolic_link_keeps_the_link_and_a_directory_is_refused(fol
     assert command("convert", "backup", "link").exit_code == 0
     assert (folder / "link").is_symlink()
     assert command("verify", "real").exit_code == 0
-    for words in (("backup",), ("convert", "backup"), ("keygen",)):
+    for words in (("backup",), ("convert", "backup"), ("secret", "create")):
         refused = command(*words, folder)
         assert (refused.exit_code, "is a directory" in refused.stderr) == (2, True)
 
@@ -110,18 +110,16 @@ def test_output_to_a_symbolic_link_keeps_the_link_and_a_directory_is_refused(fol
 def test_an_output_in_a_folder_that_does_not_exist_has_the_documented_exit_code(
     folder: Path,
 ) -> None:
-    assert command("keygen", "missing/key").exit_code == 74
     assert command("convert", "backup", "missing/snapshot").exit_code == 3
-    assert command("keygen", "backup").exit_code == 1  # it is not overwritten
 
 
-def test_keygen_to_the_standard_output_creates_no_file(folder: Path) -> None:
-    made = command("keygen", "-")
+def test_a_secret_to_the_standard_output_creates_no_file(folder: Path) -> None:
+    made = command("secret", "create", "-")
     assert (made.exit_code, made.stderr, os.listdir(folder)) == (0, "", ["backup"])
     path = folder / "key"
     path.write_text(made.stdout)
     path.chmod(0o600)
-    assert command("keygen", "--public", path).stdout.strip() == read_key_file(path).public
+    assert read_secret_file(path)
 
 
 def test_load_can_print_acknowledged_keys_to_the_standard_output(run: Any, tmp_path: Path) -> None:

@@ -8,9 +8,8 @@ import pytest
 
 from metastore.client.command.local import folders, layout
 from metastore.client.command.local.layout import LayoutFailed
-from metastore.node.access.file import read_access_file
 from metastore.testing.ports import PORT_LOW
-from metastore.transport.encryption.curve_keys import read_key_file
+from metastore.transport.encryption.secret import read_secret_file
 
 
 def test_a_new_cluster_has_three_nodes_with_addresses_of_their_own(tmp_path: Path) -> None:
@@ -108,18 +107,13 @@ def test_stopping_without_a_cluster_is_refused(tmp_path: Path) -> None:
         folders.find_detached(tmp_path)
 
 
-def test_keys_are_made_once_and_kept(tmp_path: Path) -> None:
-    laid = folders.prepare(tmp_path, 1, None, None, with_keys=True)
-    assert laid.keys is not None
-    node_key, access_file = laid.keys.node_options[1::2]
-    assert read_key_file(node_key).public == laid.keys.server_key
-    access = read_access_file(access_file)
-    assert access.node_keys == {laid.keys.server_key}
-    assert [grants.role for grants in access.clients.values()] == ["admin"]
-    assert set(access.clients) == {laid.keys.read().public}
-    for with_keys in (True, False):
-        again = folders.prepare(tmp_path, None, None, None, with_keys=with_keys)
-        assert again.keys == laid.keys
+def test_the_secret_is_made_once_and_kept(tmp_path: Path) -> None:
+    secret = read_secret_file(
+        folders.prepare(tmp_path, 1, None, None, with_secret=True).secret_file
+    )
+    for with_secret in (True, False):
+        again = folders.prepare(tmp_path, None, None, None, with_secret=with_secret)
+        assert read_secret_file(again.secret_file) == secret
 
 
 def test_a_file_in_place_of_the_folder_is_refused(tmp_path: Path) -> None:
@@ -128,8 +122,8 @@ def test_a_file_in_place_of_the_folder_is_refused(tmp_path: Path) -> None:
         folders.prepare(tmp_path / "file", 1, None, None)
 
 
-def test_keys_are_not_added_to_a_cluster_that_has_none(tmp_path: Path) -> None:
+def test_a_secret_is_not_added_to_a_cluster_that_has_none(tmp_path: Path) -> None:
     folders.prepare(tmp_path, 1, None, None)
-    assert "keys" not in json.loads((tmp_path / "cluster.json").read_text())
-    with pytest.raises(LayoutFailed, match="holds a cluster without keys"):
-        folders.prepare(tmp_path, None, None, None, with_keys=True)
+    assert "secret_file" not in json.loads((tmp_path / "cluster.json").read_text())
+    with pytest.raises(LayoutFailed, match="holds a cluster without a secret"):
+        folders.prepare(tmp_path, None, None, None, with_secret=True)

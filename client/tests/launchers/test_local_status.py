@@ -8,8 +8,10 @@ import pytest
 import zmq
 
 from metastore.client.command.local import status
-from metastore.client.command.local.status import Answer, Keys
+from metastore.client.command.local.status import Answer
+from metastore.client.connections.client_keys import ClientSecurity
 from metastore.transport.encryption.curve_keys import new_keys
+from metastore.transport.encryption.tokens import Token
 from metastore.transport.encryption.zap import ZapHandler
 
 Serve = Callable[[bytes], str]
@@ -124,13 +126,10 @@ def answer_one(socket: "zmq.Socket[bytes]") -> None:
         socket.send(msgpack.packb({"node_id": 4}))
 
 
-def test_a_status_request_tries_every_given_server_key(keyed: str) -> None:
-    wrong = Keys(*OURS, [new_keys().public])
-    (unheard,) = status.ask_all([keyed], timeout=0.3, keys=wrong)
-    assert "one of the server keys its own?" in unheard.problem
-    (unknown,) = status.ask_all([keyed], timeout=0.3, keys=Keys(*new_keys(), [NODE.public]))
-    assert "is our key in its access file" in unknown.problem
-    keys = Keys(*OURS, [new_keys().public, NODE.public])
-    assert OURS.secret not in repr(keys)
-    (answer,) = status.ask_all([keyed], keys=keys)
+def test_a_status_request_tries_both_keys_of_a_rotation(keyed: str) -> None:
+    wrong = ClientSecurity(Token(OURS, (new_keys().public,)))
+    (unheard,) = status.ask_all([keyed], timeout=0.3, security=wrong)
+    assert "does it have this secret?" in unheard.problem
+    both = ClientSecurity(Token(OURS, (NODE.public, new_keys().public)))
+    (answer,) = status.ask_all([keyed], security=both)
     assert answer.status == {"node_id": 4}

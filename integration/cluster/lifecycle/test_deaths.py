@@ -13,11 +13,12 @@ from typing import Any
 import pytest
 import zmq
 from node_changes import BROKEN
+from node_keys import Keyring
 from node_processes import SOCKETS, NodeProcesses, eventually
 
 from metastore.client import Client
 from metastore.node.exit_codes import ExitCode
-from metastore.transport.encryption.curve_keys import CurveClient, new_keys, write_key_file
+from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.protocol.envelope import encode_request_frame
 from metastore.transport.protocol.schema import Op, encode_request
 from metastore.transport.sockets import open_dealer
@@ -49,22 +50,12 @@ def poking(cluster: NodeProcesses, curve: CurveClient | None) -> Iterator[Callab
     context.destroy(linger=0)
 
 
-def with_keys(cluster: NodeProcesses, folder: Path) -> CurveClient:
-    """Configures one key for all nodes. Returns a client's settings with the same key."""
-    keys = new_keys()
-    write_key_file(folder / "node.key", keys)
-    (folder / "access.toml").write_text(f'[nodes]\nkeys = ["{keys.public}"]\n')
-    cluster.options += ("--key-file", str(folder / "node.key"))
-    cluster.options += ("--access-file", str(folder / "access.toml"))
-    return CurveClient(keys, keys.public)
-
-
 @pytest.mark.parametrize("place", BROKEN)
 def test_an_error_in_any_part_of_a_node_ends_the_node_with_an_exit_code_and_the_reason(
     make_cluster: Callable[..., NodeProcesses], tmp_path: Path, place: str
 ) -> None:
     cluster = make_cluster(1)
-    curve = with_keys(cluster, tmp_path) if place in WITH_KEYS else None
+    curve = Keyring(cluster).secret.client if place in WITH_KEYS else None
     cluster.faults[1] = ["--change", place]
     with (
         subprocess.Popen(cluster.command(1), stderr=subprocess.PIPE) as node,

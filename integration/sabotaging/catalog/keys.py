@@ -60,28 +60,58 @@ KEYS: tuple[Fault, ...] = (
         ),
     ),
     Fault(
-        name="the search for a peer's key can end before all keys were tried",
-        file="transport/peers/peer_keys.py",
-        before="yield from order",
-        breaks="In a large cluster with a key for each node, some nodes never receive a snapshot.",
-        caught_by=(
-            "transport/tests/encryption/test_key_search.py::"
-            "test_every_key_is_tried_once_even_after_the_time_limit"
-        ),
+        name="secret: a token can use the sockets between nodes",
+        file="node/access/node_keys.py",
+        before='return NOT_A_NODE if domain in _NODES_ONLY and not self.is_node(key) else ""',
+        after='return ""',
+        breaks="Every program can vote, and can replace the data with a snapshot.",
+        caught_by="integration/security/test_hostile_keys.py::"
+        "test_strangers_are_refused_and_counted_on_every_socket",
     ),
     Fault(
-        name="the sender of a snapshot does not store the key that worked",
-        file="transport/snapshots/snapshot_sender.py",
-        before="self._last_keys[peer_id] = key",
+        name="secret: a file that others can read is accepted",
+        file="transport/encryption/secret.py",
+        before="forbidden = 0o077",
+        after="forbidden = 0",
+        breaks="Every user of the machine is an administrator, and nothing reports it.",
+        caught_by="transport/tests/encryption/test_secret.py::"
+        "test_a_file_that_others_can_use_is_refused_with_the_remedy",
+    ),
+    Fault(
+        name="secret: a node finishes a rotation only by its own file",
+        file="node/access/node_keys.py",
+        before="self._use(self.secrets[1:])",
         after="pass",
-        breaks=(
-            "Each snapshot starts with a new search for the key, which takes two seconds per wrong "
-            "key."
-        ),
-        caught_by=(
-            "transport/tests/encryption/test_key_search.py::"
-            "test_the_next_snapshot_begins_with_the_key_that_the_receiver_had_last"
-        ),
+        breaks="Nodes with different files cannot talk, and the cluster can lose its majority.",
+        caught_by="integration/security/test_rotation.py::"
+        "test_a_rotation_needs_no_order_and_no_spare_node_and_ends_the_old_secret",
+    ),
+    Fault(
+        name="secret: the snapshot socket keeps the old secret",
+        file="node/runtime/sockets.py",
+        before="for listening in (self.clients, self.status_server, self.receiver):",
+        after="for listening in (self.clients, self.status_server):",
+        breaks="After a rotation, the old secret can still send a snapshot.",
+        caught_by="integration/security/test_rotation.py::"
+        "test_a_rotation_needs_no_order_and_no_spare_node_and_ends_the_old_secret",
+    ),
+    Fault(
+        name="secret: an outdated file brings back the old secret",
+        file="node/access/node_keys.py",
+        before="self._use(secrets[1:] if secrets[1:] == self.secrets else secrets)",
+        after="self._use(secrets)",
+        breaks="The old secret works again after the rotation was finished.",
+        caught_by="node/tests/starting/test_node_keys.py::"
+        "test_an_outdated_file_does_not_bring_back_the_old_secret",
+    ),
+    Fault(
+        name="secret: a snapshot transfer outlives its secret",
+        file="transport/snapshots/snapshot_sender.py",
+        before="return transfer.run(lambda: self._stopping.is_set() or curve != self._curve)",
+        after="return transfer.run(self._stopping.is_set)",
+        breaks="A machine with the old secret receives data after the rotation.",
+        caught_by="transport/tests/peers/test_peer_transport_keys.py::"
+        "test_a_snapshot_stops_when_the_secret_changes_and_is_sent_with_the_new_one",
     ),
     Fault(
         name="the status socket does not check whether a key was revoked",
@@ -109,38 +139,14 @@ KEYS: tuple[Fault, ...] = (
         ),
     ),
     Fault(
-        name="the gateway ignores the keys of the other nodes",
-        file="api/node_client.py",
-        before='self._security.learn(answer.get("node_keys", ()))',
-        after="pass",
-        breaks="With a key for each node, the gateway of a follower cannot reach the leader.",
-        caught_by=(
-            "api/tests/test_node_client.py::"
-            "test_the_leader_is_reached_with_the_key_that_the_own_node_reports"
-        ),
-    ),
-    Fault(
-        name="a round of key attempts has no end if the last working key was removed",
-        file="client/connections/client_keys.py",
-        before="return following != (self._working_key if self._working_key in keys else keys[0])",
-        after="return following != self._working_key",
-        breaks="The client tries the remaining keys again and again without a pause.",
-        caught_by=(
-            "client/tests/connections/test_keys.py::test_a_removed_server_key_is_not_tried_again"
-        ),
-    ),
-    Fault(
         name="the node does not give the status socket the list of valid keys",
         file="node/runtime/sockets.py",
-        before="anybody if security is None else security.is_known,",
+        before="anybody if security is None else security.is_node,",
         after="anybody,",
-        breaks=(
-            "A client removed from the access file can read the status over an open connection "
-            "(H8)."
-        ),
+        breaks="Everybody who knows the public key of the cluster can read the status (H8).",
         caught_by=(
             "integration/security/test_hostile_keys.py::"
-            "test_a_client_removed_from_the_access_file_gets_no_status_over_an_open_connection"
+            "test_the_public_key_of_the_cluster_gives_neither_the_members_nor_the_status"
         ),
     ),
     Fault(

@@ -39,7 +39,6 @@ class SimulatedChannel:
     def __init__(self, wire: Wire, on_news: Callable[[], None]) -> None:
         self.is_reached = False
         self.refusal = ""
-        self.is_other_key = False
         self.has_news = False
         self._wire = wire
         self._on_news = on_news

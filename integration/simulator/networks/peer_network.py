@@ -130,9 +130,6 @@ class SimulatedPeers(MemoryPeerTransport):
         super().arrive(source, header, payload)
         self.on_arrival()
 
-    def set_server_keys(self, server_keys: object) -> None:
-        """Does nothing, because the simulated network is not encrypted."""
-
 
 def _noop() -> None:
     """Does nothing. Used until the node has set `on_arrival`."""

@@ -84,9 +84,6 @@ class SimulatedReceiver:
     def set_founding(self, founding: Founding | None) -> None:
         self._admission.set_founding(founding)
 
-    def keys_changed(self) -> None:
-        """Does nothing, because the simulated network is not encrypted."""
-
     def counters(self) -> dict[str, int]:
         return dict(self._counts)
 
@@ -166,9 +163,6 @@ class SimulatedSender:
 
     def set_founding(self, founding: Founding) -> None:
         self._header = self._header._replace(founding=founding)
-
-    def set_server_keys(self, server_keys: object) -> None:
-        """Does nothing, because the simulated network is not encrypted."""
 
     def close(self) -> None:
         self._is_open = False

@@ -75,7 +75,7 @@ def test_settings_become_flags() -> None:
         ("engine", r"the cluster itself sees to it \(engine\)"),
         ("members", "the number of nodes"),
         ("peer_bind", "the ports it finds"),
-        ("key_file", "without keys"),
+        ("secret_file", "secret"),
         ("quota-bytes", "write 'quota_bytes'"),
     ],
 )

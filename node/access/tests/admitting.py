@@ -1,12 +1,10 @@
-"""A RequestAdmission for tests, a replacement for the loop around it, and an access file."""
+"""A RequestAdmission for tests, and a replacement for the loop around it."""
 
-from collections.abc import Sequence
 from typing import Any
 
 from metastore.node import logs
 from metastore.node.access import admission as gates
 from metastore.node.access.admission import AdmissionLimits, RequestAdmission
-from metastore.node.access.file import AccessFile
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ClientFrame, Error, Request, decode_node_frame
 from metastore.transport.protocol.framing import ErrorCode
@@ -14,7 +12,7 @@ from metastore.transport.protocol.framing import ErrorCode
 NODE, WEB, NEW_WEB, JOB, OPS, STRANGER = (letter * 40 for letter in "abcdef")
 A, B, C = b"A", b"B", b"C"
 TICK_MS = 1_000
-UNKNOWN_KEY = "this key is not in the access file of node 7"
+UNKNOWN_KEY = "this key is not known to node 7"
 IDLE_TICKS = gates.IDLE_MS_MAX // TICK_MS
 GET = Request(5, 0, schema.encode_request([schema.range_(b"app/k")]))
 PUT = Request(6, 0, schema.encode_request([schema.put(b"app/k", b"")]))
@@ -26,32 +24,16 @@ BUSY = (
     ErrorCode.UNAVAILABLE,
     "3 requests of this connection are pending; wait for some replies",
 )
-TEXT = f"""
-[nodes]
-keys = ["{NODE}"]
-[clients.web]
-keys = ["{WEB}"]
-role = "read"
-prefixes = ["app/"]
-[clients.job]
-keys = ["{JOB}"]
-role = "write"
-[clients.ops]
-keys = ["{OPS}"]
-role = "admin"
-"""
 
 
 class Admitter:
     """A RequestAdmission, and the parts of the loop that it needs."""
 
-    def __init__(self, access: AccessFile | None = None, connections_max: int = 2) -> None:
+    def __init__(self, *, has_secret: bool = False, connections_max: int = 2) -> None:
         self.answers: list[tuple[bytes, Error]] = []
         self.watching: set[bytes] = set()
-        self.keys: dict[int, Sequence[bytes]] = {}
         self.admission = RequestAdmission(
-            access,
-            lambda lease: self.keys.get(lease, ()),
+            NODE.__eq__ if has_secret else None,
             AdmissionLimits(
                 connections_max=connections_max, requests_in_flight_max=3, tick_ms=TICK_MS
             ),

@@ -3,10 +3,9 @@
 from collections.abc import Sequence
 
 import pytest
-from admitting import BUSY, FULL, GET, IDLE_TICKS, JOB, NODE, OPS, PUT, WEB, A, Admitter, B, C
+from admitting import BUSY, FULL, GET, IDLE_TICKS, NODE, OPS, WEB, A, Admitter, B, C
 
 from metastore.node.access import admission as gates
-from metastore.node.access.file import AccessFile
 from metastore.transport.protocol.backup_frames import BackupRequest, Fetch
 from metastore.transport.protocol.envelope import ClientFrame, Error, Hello, encode_results_frame
 from metastore.transport.protocol.watch_frames import Cancel, Credit, ProgressRequest, Watch
@@ -35,22 +34,8 @@ def test_watch_frames_do_not_count_as_pending_requests(
     assert admitter.comes(A) is None
 
 
-@pytest.mark.parametrize("frame", [PUT, Watch(1, b"other", b"", 0, 0, 1)])
-def test_the_reply_to_a_refused_frame_does_not_free_a_pending_request(
-    access: AccessFile, frame: ClientFrame
-) -> None:
-    """Otherwise, a client could raise its limit with forbidden requests."""
-    admitter = Admitter(access)
-    assert [admitter.comes(A, GET, WEB) for _ in range(3)] == [None] * 3
-    for _ in range(3):
-        assert admitter.comes(A, frame, WEB) is not None
-    assert admitter.comes(A, GET, WEB) == BUSY
-
-
-def test_the_reply_to_a_frame_with_a_foreign_key_does_not_free_a_pending_request(
-    access: AccessFile,
-) -> None:
-    admitter = Admitter(access)
+def test_the_reply_to_a_frame_with_a_foreign_key_does_not_free_a_pending_request() -> None:
+    admitter = Admitter()
     assert [admitter.comes(A, GET, WEB) for _ in range(3)] == [None] * 3
     assert admitter.comes(A, GET, OPS)[1] == gates.FOREIGN_KEY
     assert admitter.comes(A, GET, WEB) == BUSY
@@ -118,13 +103,13 @@ def test_a_connection_with_a_pending_request_or_a_watch_is_not_idle(admitter: Ad
     assert admitter.connections == 0
 
 
-def test_the_connection_limit_does_not_apply_to_nodes_of_the_cluster(access: AccessFile) -> None:
-    admitter = Admitter(access)
-    assert admitter.is_done(A, GET, WEB)
-    assert admitter.is_done(B, GET, JOB)
+def test_the_connection_limit_does_not_apply_to_nodes_of_the_cluster() -> None:
+    admitter = Admitter(has_secret=True)
+    assert admitter.is_done(A, GET, NODE)
+    assert admitter.is_done(B, GET, NODE)
     assert admitter.comes(C, Hello(1, 0), OPS) == FULL
     assert admitter.is_done(b"D", Hello(1, 0), NODE)
-    assert admitter.refused == {"ops": {"connections": 1}}
+    assert admitter.refused == {f"key {OPS}": {"connections": 1}}
 
 
 def test_each_tick_checks_some_connections_and_all_are_checked_within_the_idle_time(

@@ -17,7 +17,7 @@ from metastore.node.diagnosis.concern import ERROR, NOTE, WARNING, Concern
 from metastore.node.diagnosis.disk import check_disk, filesystem_of
 from metastore.node.settings.sources import load
 from metastore.node.storage.identity import open_data_directory
-from metastore.transport.encryption.curve_keys import new_keys, write_key_file
+from metastore.transport.encryption.secret import create_secret_file
 
 BINDS = [f"--{name}-bind=tcp://127.0.0.1:*" for name in ("peer", "client", "status", "snapshot")]
 NOTHING: Mapping[str, str] = {}
@@ -92,13 +92,13 @@ def test_a_directory_of_another_node_is_an_error(arguments: list[str]) -> None:
     )
 
 
-def test_a_key_file_that_others_can_read_is_an_error(arguments: list[str], tmp_path: Path) -> None:
-    keys = new_keys()
-    write_key_file(tmp_path / "node.key", keys)
-    (tmp_path / "access.toml").write_text(f'[nodes]\nkeys = ["{keys.public}"]\n')
-    secured = [f"--key-file={tmp_path}/node.key", f"--access-file={tmp_path}/access.toml"]
+def test_a_secret_file_that_others_can_read_is_an_error(
+    arguments: list[str], tmp_path: Path
+) -> None:
+    create_secret_file(tmp_path / "secret")
+    secured = [f"--secret-file={tmp_path}/secret"]
     assert [*check_start([*arguments, *secured], NOTHING)] == []
-    (tmp_path / "node.key").chmod(0o644)
+    (tmp_path / "secret").chmod(0o644)
     (found,) = check_start([*arguments, *secured], NOTHING)
     assert (found.severity, "run `chmod 600" in found.text) == (ERROR, True)
 

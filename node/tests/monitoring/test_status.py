@@ -40,8 +40,7 @@ DETAILS = Details(
     lease_count=2,
     watch_count=5,
     engine_limits=("no promise",),
-    node_keys=("k1", "k2"),
-    access_digest="d1",
+    secrets=("s1", "s2"),
     sync_latency=SyncLatency(1, 2.0, 2.0, 2.0),
     alarms=("no leader is known",),
     counters={"peers.dropped": 2},
@@ -138,8 +137,7 @@ def test_the_full_status_contains_the_raft_status_and_the_details_of_the_node(
     assert full["configuration"] == {"voters": [1, 2], "voters_outgoing": [], "learners": [3]}
     assert full["progress"] == [PEER.as_dict()]
     assert full["engine_limits"] == ["no promise"]
-    assert full["node_keys"] == ["k1", "k2"]
-    assert full["access_digest"] == "d1"
+    assert full["secrets"] == ["s1", "s2"]
     assert full["sync_latency_ms"] == {"count": 1, "p50": 2.0, "p99": 2.0, "max": 2.0}
     assert full["alarms"] == ["no leader is known"]
     assert full["counters"] == {"peers.dropped": 2}

@@ -21,7 +21,7 @@ from metastore.node.runtime.system_environment import SystemEnvironment
 from metastore.node.settings.schema import Settings
 from metastore.node.settings.sources import load
 from metastore.node.storage.identity import open_data_directory
-from metastore.transport.encryption.curve_keys import new_keys, write_key_file
+from metastore.transport.encryption.secret import create_secret_file
 from metastore.transport.errors import BindFailed
 
 SOCKETS = ("peer", "client", "status", "snapshot")
@@ -40,10 +40,8 @@ def settings_of(folder: Path, *, has_keys: bool) -> Settings:
     flags += ["--heartbeat-ms=5", *(f"--member={peer}={nowhere(peer)}" for peer in (1, 2, 3))]
     flags += [f"--{name}-bind=tcp://127.0.0.1:0" for name in SOCKETS]
     if has_keys:
-        keys = new_keys()
-        write_key_file(folder / "node.key", keys)
-        (folder / "access.toml").write_text(f'[nodes]\nkeys = ["{keys.public}"]\n')
-        flags += [f"--key-file={folder / 'node.key'}", f"--access-file={folder / 'access.toml'}"]
+        create_secret_file(folder / "secret")
+        flags += [f"--secret-file={folder / 'secret'}"]
     return load(flags, {})
 
 

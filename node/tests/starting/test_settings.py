@@ -212,7 +212,7 @@ def test_unknown_environment_variables_are_reported_and_do_not_prevent_the_start
 
 
 def test_a_node_ignores_the_environment_variables_of_the_client() -> None:
-    names = ("ENDPOINTS", "CLIENT_KEY_FILE", "CLIENT_SERVER_KEYS", "LOCK_KEY", "IMPORT_PASSWORD")
+    names = ("ENDPOINTS", "URL", "LOCK_KEY", "IMPORT_PASSWORD")
     variables = {f"METASTORE_{name}": "tcp://a:1" for name in names}
     assert load(REQUIRED, variables) == load(REQUIRED, {})
     assert unknown_variables(variables) == []
@@ -273,7 +273,7 @@ def test_the_help_lists_every_setting(capsys: pytest.CaptureFixture[str]) -> Non
     )
     assert "--member ID=ADDRESSES" in shown
     assert "--join ADDRESS" in shown
-    assert "--key-file PATH" in shown
+    assert "--secret-file PATH" in shown
 
 
 def test_every_setting_has_a_description_and_the_effect_of_wrong_values() -> None:

@@ -69,7 +69,7 @@ def test_the_settings_of_the_gateway_are_passed_as_command_line_options() -> Non
         *("--etcd", "https://127.0.0.1:1", "--etcd-metrics", "http://127.0.0.1:2", *TLS),
         *("--etcd-trusted-ca-file", "ca.pem", "--etcd-client-cert-auth", "--log-level", "debug"),
     )
-    command = command_of(settings, None, "tcp://[::]:5", "tcp://127.0.0.1:6")
+    command = command_of(settings, "tcp://[::]:5", "tcp://127.0.0.1:6")
     assert command[:4] == [sys.executable, "-P", "-m", "metastore.api"]
     assert {
         ("--node", "tcp://127.0.0.1:5"),
@@ -113,7 +113,7 @@ def test_the_settings_of_the_gateway_can_be_in_a_file(tmp_path: Path) -> None:
 
 
 def test_an_etcd_api_that_is_open_to_other_machines_without_certificates_is_detected() -> None:
-    keys = ["--key-file", "node.key", "--access-file", "access.toml"]
+    keys = ["--secret-file", "secret"]
     outside = ["--etcd", "https://0.0.0.0:1", *TLS]
     demanding = ["--etcd-client-cert-auth", "true", "--etcd-trusted-ca-file", "ca.pem"]
     assert is_open_without_certificates(flags(*outside, *keys))

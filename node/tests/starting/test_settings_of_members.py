@@ -12,7 +12,7 @@ from metastore.node.settings.sources import load
 
 REQUIRED = ["--node-id", "1", "--data-dir", "data"]
 JOIN = ["--join", "tcp://127.0.0.1:8002"]
-KEYS = ["--key-file", "node.key", "--access-file", "access.toml"]
+KEYS = ["--secret-file", "secret"]
 TLS = ("--insecure", "--etcd-cert-file", "c", "--etcd-key-file", "k")
 SOCKETS = ("peer", "client", "status", "snapshot")
 MEMBERS = [
@@ -99,9 +99,7 @@ def test_the_member_list_contains_the_role_of_each_member() -> None:
         (["--dial", "2=tcp://*:1"], "dial", "an address to connect to"),
         (["--dial", "two=tcp://a:1"], "dial", "from 1 to"),
         (["--connections-max", "0"], "connections_max", "from 1 to"),
-        (KEYS[:2], "access_file", "since key_file is set"),
-        (KEYS[2:], "key_file", "since access_file is set"),
-        (["--peer-bind", "tcp://*:7001"], "peer_bind", "or key_file and access_file, or insecure"),
+        (["--peer-bind", "tcp://*:7001"], "peer_bind", "or secret_file"),
     ],
 )
 def test_a_bad_value_is_refused_with_its_key_and_what_is_expected(
@@ -168,16 +166,13 @@ def test_a_single_node_must_also_advertise_an_address_that_other_nodes_can_reach
 
 def test_with_keys_any_address_may_be_bound() -> None:
     settings = flags(*KEYS, "--peer-bind", "tcp://*:7001", "--peer-advertise", "tcp://db:7001")
-    assert (settings.key_file, settings.access_file) == (
-        Path.cwd() / "node.key",
-        Path.cwd() / "access.toml",
-    )
+    assert settings.secret_file == Path.cwd() / "secret"
     assert settings.insecure is False
 
 
 def test_a_node_has_no_keys_by_default_or_with_empty_values() -> None:
-    assert flags().key_file is None
-    assert flags("--key-file", "", "--access-file", "").access_file is None
+    assert flags().secret_file is None
+    assert flags("--secret-file", "").secret_file is None
 
 
 def test_the_dial_setting_overrides_the_address_of_a_member(tmp_path: Path) -> None:

@@ -198,16 +198,6 @@ def test_a_sender_with_the_id_of_this_node_is_refused(admission: PeerVerifier) -
     assert admission.judge(header(node=ME)) is Refusal.DUPLICATE_NODE
 
 
-def test_all_senders_can_be_checked_again_without_a_reset_of_their_incarnation(
-    admission: PeerVerifier,
-) -> None:
-    admission.judge(header(incarnation=6))
-    admission.judge_again()
-    assert admission.accepted == {}
-    assert admission.judge(header(incarnation=5)) is Refusal.OLD_INCARNATION
-    assert admission.judge(header(incarnation=6)) == PEER
-
-
 def test_refusals_of_unknown_senders_are_counted_under_one_id(admission: PeerVerifier) -> None:
     assert admission.counted_as(header(incarnation=1)) == PEER
     assert admission.counted_as(header(node=GONE)) == GONE

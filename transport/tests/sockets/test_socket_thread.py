@@ -51,7 +51,7 @@ def test_a_thread_can_be_closed_while_it_reports_its_error(
     thread = SocketThread(context, router, "ill", serve, report, wait_ms=lambda: 0)
     thread.start()
     assert reports.wait(WAIT_S)
-    thread._stop_sender.setsockopt(zmq.SNDTIMEO, 0)  # an error instead of an endless wait
+    thread._task_sender.setsockopt(zmq.SNDTIMEO, 0)  # an error instead of an endless wait
     join = thread._thread.join
 
     def let_it_end() -> None:  # `close` calls this after `send`

@@ -30,7 +30,7 @@ def error_of(report: object) -> Exception:
         failed(ErrorCode.UNAVAILABLE, "another change is under way"),
         failed(ErrorCode.OUTCOME_UNKNOWN),
         failed(ErrorCode.NOT_LEADER),
-        failed("permission_denied", "its key is not in the access file"),
+        failed("permission_denied", "its key is not known"),
         refused(schema.Code.RESOURCE_EXHAUSTED, "metastore: too many members"),
         lambda id: envelope.encode_results_frame(id, b"\xc1"),
         refused(0, "a refusal without a code"),

@@ -1,0 +1,108 @@
+"""`metastore token create`, `list` and `revoke`.
+
+The command creates the key pair of a token, and sends only the public half to the cluster.
+"""
+
+import os
+from collections.abc import Iterable
+
+import click
+
+from metastore.client.command.addresses import find_security, open_client
+from metastore.client.command.terminal.formats import TABLE, output_option, write_document
+from metastore.client.command.terminal.printing import write_table
+from metastore.client.tokens import TokenInfo
+from metastore.transport.encryption.curve_keys import new_keys
+from metastore.transport.encryption.tokens import Token, format_url
+
+NO_SECRET = "tokens need a cluster with a secret; give its file: metastore --secret-file FILE token"
+_COLUMNS = ("name", "id", "read", "write")
+
+
+@click.group()
+def token() -> None:
+    """Create, list and revoke the tokens with which programs connect.
+
+    \b
+    metastore token create web --read config/ --write jobs/
+    """
+
+
+@token.command()
+@click.argument("name")
+@click.option(
+    "--read",
+    multiple=True,
+    metavar="PREFIX",
+    help='Allow reads of these keys; "" means all. Repeatable.',
+)
+@click.option(
+    "--write", multiple=True, metavar="PREFIX", help="Allow reads and writes. Repeatable."
+)
+@click.pass_context
+def create(ctx: click.Context, name: str, read: tuple[str, ...], write: tuple[str, ...]) -> None:
+    """Create a token for the user NAME, and print its URL. The URL cannot be shown again.
+
+    A program needs only this URL: Client(url), or the variable METASTORE_URL. The prefixes replace
+    the permissions of NAME. Without prefixes, an existing user gets one more token.
+
+    \b
+    metastore token create web --read config/ --write jobs/
+    """
+    security = find_security(ctx)
+    if security is None:
+        raise click.UsageError(NO_SECRET, ctx)
+    keys = new_keys()
+    with open_client(ctx) as client:
+        addresses = [node.client for node in client.known_nodes() if node.client]
+        client.token_add(
+            name, keys.public, read=map(os.fsencode, read), write=map(os.fsencode, write)
+        )
+    cluster_keys = tuple(curve.server_key for curve in reversed(security.curves()))
+    click.echo(format_url(Token(keys, cluster_keys), addresses))
+
+
+@token.command("list")
+@output_option
+@click.pass_context
+def list_(ctx: click.Context, output: str) -> None:
+    """Show the user, the id and the permissions of each token. A later token has a higher id.
+
+    \b
+    metastore token list
+    """
+    with open_client(ctx) as client:
+        found = client.tokens()
+    if output == TABLE:
+        _print_table(found)
+        return
+    rows = ((t.user, t.id, [*map(str, t.read)], [*map(str, t.write)]) for t in found)
+    write_document([dict(zip(_COLUMNS, row, strict=True)) for row in rows], output)
+
+
+@token.command()
+@click.argument("name")
+@click.argument("token_id", metavar="[ID]", type=click.IntRange(min=1), required=False)
+@click.pass_context
+def revoke(ctx: click.Context, name: str, token_id: int | None) -> None:
+    """Revoke all tokens of the user NAME, or the one with this ID.
+
+    Open connections and watches lose their access, too.
+
+    \b
+    metastore token revoke web
+    """
+    with open_client(ctx) as client:
+        for revoked in client.token_revoke(name, token_id):
+            click.echo(f"revoked token {revoked.id} of {revoked.user}")
+
+
+def _print_table(tokens: Iterable[TokenInfo]) -> None:
+    from rich.table import Table
+    from rich.text import Text
+
+    table = Table(*_COLUMNS, box=None, pad_edge=False)
+    for found in tokens:
+        allowed = (" ".join(map(str, keys)) or "-" for keys in (found.read, found.write))
+        table.add_row(*map(Text, (found.user, str(found.id), *allowed)))
+    write_table(table)
