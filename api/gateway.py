@@ -26,6 +26,7 @@ from metastore.api.snapshot.snapshot_files import SnapshotFiles
 from metastore.api.web.app import WebApp
 from metastore.api.web.browsers import BrowserRules
 from metastore.client.connections.client_keys import read_security
+from metastore.transport.addresses import parse_node_address
 from metastore.transport.encryption.tls import TlsFiles
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import range_
@@ -79,7 +80,8 @@ class Gateway:
         context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
         stack.callback(context.term)
         security = read_security(settings.secret_file)
-        link = NodeClient(settings.node, settings.node_status, context=context, security=security)
+        node = parse_node_address(settings.node)
+        link = NodeClient(node.client, node.status, context=context, security=security)
         stack.push_async_callback(link.close)
         authenticator = Authenticator(link, settings.auth_token)
         stack.callback(authenticator.passwords.close)

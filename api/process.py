@@ -64,7 +64,7 @@ def _command(**values: Any) -> GatewaySettings:
     """The etcd v3 API of one node, for clients of etcd: gRPC and JSON over HTTP on one port.
 
     \b
-    metastore gateway --node tcp://10.0.0.1:7002 --node-status tcp://10.0.0.1:7003
+    metastore gateway --node 10.0.0.1
     """
     return GatewaySettings(**values)
 

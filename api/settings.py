@@ -13,7 +13,8 @@ from urllib.parse import urlsplit
 import click
 
 from metastore.api import logs
-from metastore.transport.addresses import Address
+from metastore.transport.addresses import Address, parse_node_address
+from metastore.transport.errors import BadAddress
 
 DEFAULT_LISTEN = "http://127.0.0.1:2379"
 SIMPLE_TOKENS = "simple"
@@ -28,10 +29,9 @@ class GatewaySettingsInvalid(Exception):
 
 @dataclass(frozen=True, kw_only=True)
 class GatewaySettings:
-    """The settings of a gateway. `node` and `node_status` are the ZeroMQ addresses of its node."""
+    """The settings of a gateway. `node` is the address of its node, HOST or HOST:PORT."""
 
     node: str
-    node_status: str
     listen: Sequence[str] = (DEFAULT_LISTEN,)
     listen_metrics: Sequence[str] = ()
     secret_file: Path | None = None  # for the connections to its node
@@ -51,6 +51,10 @@ class GatewaySettings:
 
 def check(settings: GatewaySettings) -> GatewaySettings:
     """Returns the settings if they are valid. Raises GatewaySettingsInvalid otherwise."""
+    try:
+        parse_node_address(settings.node)
+    except BadAddress as error:
+        raise GatewaySettingsInvalid(f"--node: {error}") from None
     uses_tls = False
     for option in ("listen", "listen_metrics"):
         for url in getattr(settings, option):
@@ -84,10 +88,7 @@ def _parse(option: str, url: str) -> tuple[str, str]:
 
 _OPTIONS = (
     click.option(
-        "--node", required=True, metavar="ADDRESS", help="The client address of the node."
-    ),
-    click.option(
-        "--node-status", required=True, metavar="ADDRESS", help="The status address of the node."
+        "--node", required=True, metavar="ADDRESS", help="The node, as HOST or HOST:PORT."
     ),
     click.option(
         "--listen",

@@ -39,9 +39,9 @@ class Client(Coordination, MemberCalls, TokenCalls):
     """A client of one cluster. One address is enough, because the nodes report the addresses of the
     other nodes.
 
-    endpoints: client addresses of nodes ("tcp://host:port") in order of preference, as a sequence
-        or as one string with commas. If None, the client uses METASTORE_ENDPOINTS or, if this
-        variable is not set, tcp://127.0.0.1:7002.
+    endpoints: addresses of nodes (HOST or HOST:PORT, as in `members`) in order of preference, as a
+        sequence or as one string with commas. If None, the client uses METASTORE_ENDPOINTS or, if
+        this variable is not set, 127.0.0.1:7001.
     timeout_s: the time limit of a call in seconds, unless the call has its own. Default: 5.
     is_pinned: connects only to the given endpoints. Default: False.
     use_sessions: numbers the writes. The client can then send a write without a reply again until

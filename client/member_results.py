@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from metastore.client.errors import WrongVersion
+from metastore.transport.addresses import NodeAddress
 from metastore.transport.protocol.member_ops import MemberInfo, MemberState, Role
 
 _FIELDS = tuple(MemberInfo.__annotations__.values())
@@ -15,11 +16,12 @@ _FIELDS = tuple(MemberInfo.__annotations__.values())
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """One node of the cluster. Addresses have the format of ZeroMQ ("tcp://host:port").
+    """One node of the cluster. `address` names it in endpoints and settings.
 
     role: "voter", "learner" (receives all data, does not vote) or "witness" (votes, has no data).
     state: "member", "joining" (a learner that will vote when it has caught up), "awaited" (has not
         joined yet) or "leaving" (votes until the current change is complete).
+    peer, client, status, snapshot: its four sockets, in the format of ZeroMQ ("tcp://host:port").
     directory_id: the number of the data directory, or 0 if the node has not registered yet.
     priority: the leadership moves to the voter with the highest priority.
     name: a name for people, or "" if the node has none.
@@ -38,6 +40,11 @@ class Member:
     name: str
     client_urls: tuple[str, ...]
     is_leader: bool
+
+    @property
+    def address(self) -> str:
+        """The address of the node, or "" for a restored member that has not started yet."""
+        return str(NodeAddress(self.peer, self.client, self.status, self.snapshot))
 
 
 @dataclass(frozen=True, slots=True)

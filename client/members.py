@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from metastore.client.arguments import check_number
 from metastore.client.errors import InvalidRequest, RequestRefused
 from metastore.client.member_results import Member
-from metastore.transport.addresses import parse_connect_address
+from metastore.transport.addresses import NodeAddress, parse_node_address
 from metastore.transport.errors import BadAddress
 from metastore.transport.protocol import member_ops
 from metastore.transport.protocol.member_ops import (
@@ -27,22 +27,12 @@ from metastore.transport.protocol.schema import Code, Operation
 NODE_ID_MAX = DIRECTORY_ID_MAX = (1 << 64) - 1
 
 
-def add(
-    node_id: int,
-    *,
-    peer: str,
-    client: str,
-    status: str,
-    snapshot: str,
-    role: str = "voter",
-    priority: int = 0,
-) -> Change:
-    """Returns a change that adds a new node with these addresses. The node becomes a member when it
+def add(node_id: int, address: str, *, role: str = "voter", priority: int = 0) -> Change:
+    """Returns a change that adds a new node at this address. The node becomes a member when it
     joins. `role` is "voter", "learner" or "witness"."""
     if role not in tuple(Role):
         raise InvalidRequest(f"the role {role!r} is none of {', '.join(Role)}")
-    addresses = [_address(address) for address in (peer, client, status, snapshot)]
-    return (int(ChangeKind.ADD), _id(node_id), str(role), *addresses, _priority(priority))
+    return (int(ChangeKind.ADD), _id(node_id), str(role), *_address(address), _priority(priority))
 
 
 def promote(node_id: int) -> Change:
@@ -55,21 +45,12 @@ def remove(node_id: int) -> Change:
     return (int(ChangeKind.REMOVE), _id(node_id))
 
 
-def update(
-    node_id: int,
-    *,
-    peer: str | None = None,
-    client: str | None = None,
-    status: str | None = None,
-    snapshot: str | None = None,
-    priority: int | None = None,
-) -> Change:
-    """Returns a change of the addresses or the priority of a member. Arguments that are None change
+def update(node_id: int, *, address: str | None = None, priority: int | None = None) -> Change:
+    """Returns a change of the address or the priority of a member. Arguments that are None change
     nothing."""
-    arguments = (peer, client, status, snapshot)
-    if priority is None and arguments == (None,) * len(arguments):
+    if priority is None and address is None:
         raise InvalidRequest("nothing to update; give an address or a priority")
-    addresses = ["" if address is None else _address(address) for address in arguments]
+    addresses = ("",) * 4 if address is None else _address(address)
     chosen = None if priority is None else _priority(priority)
     return (int(ChangeKind.UPDATE), _id(node_id), *addresses, chosen)
 
@@ -119,8 +100,8 @@ def _priority(priority: int) -> int:
     return priority
 
 
-def _address(text: str) -> str:
+def _address(text: str) -> NodeAddress:
     try:
-        return str(parse_connect_address(text))
+        return parse_node_address(text)
     except BadAddress as error:
         raise InvalidRequest(str(error)) from None

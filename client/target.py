@@ -10,12 +10,11 @@ from typing import Any
 
 from metastore.client.connections.client_keys import ClientSecurity, read_security
 from metastore.client.errors import InvalidRequest
-from metastore.transport.addresses import parse_connect_address
+from metastore.transport.addresses import DEFAULT_ADDRESS, parse_node_address
 from metastore.transport.encryption.secret import FilePath
 from metastore.transport.encryption.tokens import Url, is_url, parse_url
 from metastore.transport.errors import BadAddress, UrlInvalid
 
-DEFAULT_ENDPOINT = "tcp://127.0.0.1:7002"
 # The variables of the `metastore` command, see command/main.py
 ENDPOINTS_VARIABLE = "METASTORE_ENDPOINTS"
 SECRET_FILE_VARIABLE = "METASTORE_SECRET_FILE"
@@ -24,7 +23,7 @@ URL_VARIABLE = "METASTORE_URL"
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    endpoints: Sequence[str]  # at least one
+    endpoints: Sequence[str]  # the client sockets of the nodes; at least one
     security: ClientSecurity | None  # None if nothing is encrypted
 
 
@@ -35,7 +34,7 @@ def find_target(endpoints: str | Sequence[str] | None, secret_file: FilePath | N
         return _target_of(url, secret_file)
     if endpoints is None:
         # Spaces separate as well as commas: the command takes both.
-        endpoints = os.environ.get(ENDPOINTS_VARIABLE, "").split() or DEFAULT_ENDPOINT
+        endpoints = os.environ.get(ENDPOINTS_VARIABLE, "").split() or DEFAULT_ADDRESS
         secret_file = secret_file or os.environ.get(SECRET_FILE_VARIABLE)
     if isinstance(endpoints, str) and is_url(endpoints):
         return _target_of(_parsed(endpoints, "endpoints"), secret_file)
@@ -50,8 +49,7 @@ def url_of_environment_or_none() -> Url | None:
 
 def _parsed(url: str, source: str) -> Url:
     try:
-        token, addresses = parse_url(url)
-        return Url(token, tuple(f"tcp://{at}" for at in addresses))
+        return parse_url(url)
     except UrlInvalid as error:
         raise InvalidRequest(f"{source}: {error}") from None
 
@@ -62,19 +60,20 @@ def _target_of(url: Url, secret_file: FilePath | None) -> Target:
 
 
 def parse_endpoints(endpoints: str | Sequence[str]) -> list[str]:
-    """Raises InvalidRequest if an endpoint is no address, and if there is none."""
+    """Returns the client sockets of the nodes at these addresses. Raises InvalidRequest if an
+    endpoint is no address, and if there is none."""
     is_several = hasattr(endpoints, "__iter__") and not isinstance(endpoints, str | bytes)
     texts: list[Any] = list(endpoints) if is_several else [endpoints]
     if any(is_url(text if isinstance(text, str) else ascii(text)) for text in texts):
         # The errors below would quote the token.
         raise InvalidRequest("endpoints: give a URL as one str, without other addresses")
     if not all(isinstance(text, str) for text in texts):
-        text = f"endpoints must be addresses such as {DEFAULT_ENDPOINT}, in a str or a list of str"
+        text = f"endpoints must be addresses such as {DEFAULT_ADDRESS}, in a str or a list of str"
         raise InvalidRequest(f"{text}, not {endpoints!r}")
     parts = [part.strip() for text in texts for part in text.split(",") if part.strip()]
     if not parts:
-        raise InvalidRequest(f"endpoints is empty; name at least one, such as {DEFAULT_ENDPOINT}")
+        raise InvalidRequest(f"endpoints is empty; name at least one, such as {DEFAULT_ADDRESS}")
     try:
-        return [str(parse_connect_address(part)) for part in parts]
+        return [parse_node_address(part).client for part in parts]
     except BadAddress as error:
         raise InvalidRequest(f"endpoints: {error}") from None

@@ -9,15 +9,9 @@ x-settings: &settings
   METASTORE_CLUSTER_ID: shop
   METASTORE_INSECURE: "true"
   # The names of the services below. They stay the same when a container gets another IP address.
-  METASTORE_MEMBERS: >-
-    1=tcp://node1:7001,tcp://node1:7002,tcp://node1:7003,tcp://node1:7004
-    2=tcp://node2:7001,tcp://node2:7002,tcp://node2:7003,tcp://node2:7004
-    3=tcp://node3:7001,tcp://node3:7002,tcp://node3:7003,tcp://node3:7004
-  # Listen on all interfaces. The others use the addresses above.
-  METASTORE_PEER_BIND: tcp://*:7001
-  METASTORE_CLIENT_BIND: tcp://*:7002
-  METASTORE_STATUS_BIND: tcp://*:7003
-  METASTORE_SNAPSHOT_BIND: tcp://*:7004
+  METASTORE_MEMBERS: node1,node2,node3
+  # Listen on all interfaces. The others use the names above.
+  METASTORE_LISTEN: "*"
 
 x-node: &node
   image: metastore

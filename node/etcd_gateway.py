@@ -22,7 +22,7 @@ from urllib.parse import urlsplit
 
 from metastore.node.settings.checks import is_loopback
 from metastore.node.settings.schema import PackageMissing, Settings
-from metastore.transport.addresses import parse_bind_address
+from metastore.transport.addresses import NodeAddress, parse_bind_address
 from metastore.transport.files.private_files import temporary_folder
 
 NEEDED_PACKAGES = ("google.protobuf", "aiohttp")
@@ -55,14 +55,13 @@ def is_open_without_certificates(settings: Settings) -> bool:
     return is_open and settings.secret_file is not None and not settings.etcd_client_cert_auth
 
 
-def command_of(settings: Settings, client: str, status: str) -> Sequence[str]:
+def command_of(settings: Settings, bound: Sequence[str]) -> Sequence[str]:
     """Returns the command that starts the gateway of this node, with the secret file of the node.
 
-    `client` and `status` are the addresses on which these sockets listen. The gateway does not use
-    the advertised addresses, because the node may be unable to reach them, for example behind a
-    port forwarding."""
-    client, status = (str(parse_bind_address(at).seen_from_here) for at in (client, status))
-    arguments: list[str] = ["--node", client, "--node-status", status]
+    `bound` contains the addresses on which the four sockets listen. The gateway does not use the
+    node's public address, which may be out of reach from here, for example behind NAT."""
+    node = NodeAddress(*(str(parse_bind_address(at).seen_from_here) for at in bound))
+    arguments: list[str] = ["--node", str(node)]
     for option, values in (
         ("--listen", settings.etcd),
         ("--listen-metrics", settings.etcd_metrics),

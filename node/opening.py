@@ -29,7 +29,6 @@ if TYPE_CHECKING:
     from metastore.node.runtime.node import Node
     from metastore.transport.encryption.tls import Tls
 
-ANY_PORT = "tcp://*:0"
 DIRECTORY_CHECK_TICKS = 10  # between two checks of the data directory and its free space
 INSTALL_HINT = "pip install metastore-raft[rocksdb]"
 
@@ -175,10 +174,9 @@ def make_gateway(
             "the etcd API accepts clients without a certificate",
             remedy="set etcd_client_cert_auth, or enable users with `etcdctl auth enable`",
         )
-    _, client, status, _ = loop.node.sockets.with_ports([ANY_PORT] * 4)
     if on_line is not None:
         settings = replace(settings, log_format="json")
-    command = command_of(settings, client, status)
+    command = command_of(settings, loop.node.sockets.with_ports(settings.binds))
     gateway = Gateway(
         command, logger, environment=environment_of(settings), on_ready=on_ready, on_line=on_line
     )
@@ -195,9 +193,8 @@ def log_start(settings: Settings, directory: DataDirectory, logger: Any, *, is_n
         engine=settings.engine,
         cluster_id=settings.cluster_id,
         incarnation=directory.identity.incarnation,
-        client=settings.client_bind,
-        peer=settings.peer_bind,
-        status=settings.status_bind,
+        address=settings.address,
+        listen=settings.listen,
         sync=settings.sync,
     )
 

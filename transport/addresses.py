@@ -1,4 +1,7 @@
-"""Addresses of the form "tcp://host:port", as they appear in the settings.
+"""The address of a node, and the addresses of single sockets.
+
+Users name a node by one address, HOST or HOST:PORT (NodeAddress). Its four sockets follow from it.
+Sockets and member records use the form of ZeroMQ, "tcp://host:port" (Address).
 
 To connect, dialing.py resolves a host name at every attempt. To listen, this module resolves the
 host name once: libzmq refuses to listen on a name, and the reason that it gives is unhelpful.
@@ -7,10 +10,15 @@ host name once: libzmq refuses to listen on a name, and the reason that it gives
 import ipaddress
 import os
 import socket
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from typing import NamedTuple
 
 from metastore.transport.errors import BadAddress, BindFailed
 
+DEFAULT_PORT = 7001
+DEFAULT_ADDRESS = f"127.0.0.1:{DEFAULT_PORT}"
+_PORT_MAX = 65_535
 _SCHEME = "tcp://"
 _HOST_CHARACTERS_MAX = 255
 
@@ -68,8 +76,98 @@ class Address:
         return f"{_SCHEME}{host}:{self.port or '*'}"
 
 
+class NodeAddress(NamedTuple):
+    """The four sockets of a node, each as "tcp://host:port". `str` returns the shortest text that
+    parse_node_address reads, or "" if the sockets are not known yet."""
+
+    peer: str
+    client: str
+    status: str
+    snapshot: str
+
+    @classmethod
+    def at(cls, host: str, ports: Sequence[int]) -> "NodeAddress":
+        return cls(*(str(Address(host, port)) for port in ports))
+
+    @property
+    def host(self) -> str:
+        """The host of the peer socket."""
+        return _parse(self.peer).host
+
+    @property
+    def ports(self) -> tuple[int, ...]:
+        return tuple(_parse(text).port for text in self)
+
+    def __str__(self) -> str:
+        try:
+            first, *others = map(_parse, self)
+        except BadAddress:
+            return ""
+        if others == [Address(first.host, port) for port in _ports_from(first.port)[1:]]:
+            return _short(first)
+        parts = (str(other.port) if other.host == first.host else _short(other) for other in others)
+        return "+".join((_short(first), *parts))
+
+
+def parse_node_address(text: str) -> NodeAddress:
+    """Returns the sockets of the node to connect to. Raises BadAddress.
+
+    The text is HOST or HOST:PORT, with or without "tcp://". The peer, client, status and snapshot
+    sockets are at PORT to PORT + 3. Other ports are spelled out in this order: HOST:P1+P2+P3+P4.
+    A socket on another host has HOST:PORT in place of its port."""
+    address = parse_listen_address(text)
+    if any(part.host == "*" or part.port == 0 for part in map(_parse, address)):
+        raise BadAddress(f"address {text!r}: needs a host and a port, not a wildcard")
+    return address
+
+
+def parse_listen_address(text: str, ports: Sequence[int] = ()) -> NodeAddress:
+    """Like parse_node_address, but port 0 means any free port, and host "*" every interface. A text
+    without a port gets the four `ports`, or else the default ones."""
+    if not isinstance(text, str):
+        raise BadAddress(f"address {text!r}: must be a text like HOST or HOST:PORT")
+    first, *others = text.removeprefix(_SCHEME).split("+")
+    if not others and (":" not in first or first.endswith("]")):
+        return NodeAddress.at(_parse_host(text, first), ports or _ports_from(DEFAULT_PORT))
+    if len(others) not in (0, 3) or ":" not in first:
+        raise BadAddress(f"address {text!r}: needs one port, or four as in HOST:P1+P2+P3+P4")
+    peer = _parse_host_and_port(text, first)
+    if others:
+        rest = (
+            _parse_host_and_port(text, part)
+            if ":" in part
+            else Address(peer.host, _parse_port(text, part))
+            for part in others
+        )
+        return NodeAddress(str(peer), *map(str, rest))
+    if peer.port > _PORT_MAX - 3:
+        raise BadAddress(f"address {text!r}: a node needs four ports, up to {_PORT_MAX} at most")
+    return NodeAddress.at(peer.host, _ports_from(peer.port))
+
+
+def address_for_client(client: str) -> str:
+    """Returns a node address with which a client connects to the socket `client`. Its other sockets
+    may be wrong, so it is only good for clients. Returns "" if `client` is malformed."""
+    try:
+        address = parse_connect_address(client)
+    except BadAddress:
+        return ""
+    if 1 < address.port <= _PORT_MAX - 2:
+        return _short(replace(address, port=address.port - 1)).removesuffix(f":{DEFAULT_PORT}")
+    return str(NodeAddress(client, client, client, client))
+
+
+def _ports_from(port: int) -> list[int]:
+    return [port and port + distance for distance in range(4)]
+
+
+def _short(address: Address) -> str:
+    host = f"[{address.host}]" if address.is_ipv6 else address.host
+    return f"{host}:{address.port}"
+
+
 def parse_connect_address(text: str) -> Address:
-    """Returns the address to connect to.
+    """Returns the address of a socket to connect to.
 
     Raises BadAddress if the text does not contain exactly one host and one port."""
     address = _parse(text)
@@ -79,18 +177,28 @@ def parse_connect_address(text: str) -> Address:
 
 
 def parse_bind_address(text: str) -> Address:
-    """Returns the address to listen on. Raises BadAddress if the text is malformed.
+    """Returns the address of a socket to listen on. Raises BadAddress if the text is malformed.
 
     Port "*" or 0 means any free port, and host "*" means every interface."""
     return _parse(text)
 
 
 def _parse(text: str) -> Address:
-    if not isinstance(text, str) or not text.startswith(_SCHEME):
+    if not isinstance(text, str) or not text.startswith(_SCHEME) or text.count(":") < 2:
         raise BadAddress(f"address {text!r}: must look like tcp://host:port")
-    host, colon, port = text[len(_SCHEME) :].rpartition(":")
-    if not colon or not host:
-        raise BadAddress(f"address {text!r}: must look like tcp://host:port")
+    return _parse_host_and_port(text, text.removeprefix(_SCHEME))
+
+
+def _parse_host_and_port(text: str, part: str) -> Address:
+    """`part` is the piece to parse. Errors show the whole `text`."""
+    if part.partition(":")[2].startswith("//"):  # another scheme
+        raise BadAddress(f"address {text!r}: must look like HOST or HOST:PORT")
+    host, _, port = part.rpartition(":")
+    # Without brackets, the last group of an IPv6 address looks like a port.
+    return Address(_parse_host(text, part if _is_ipv6(part) else host), _parse_port(text, port))
+
+
+def _parse_host(text: str, host: str) -> str:
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
         if not _is_ipv6(host):
@@ -99,23 +207,25 @@ def _parse(text: str) -> Address:
         if _is_ipv6(host.partition("%")[0]):
             raise BadAddress(f"address {text!r}: an IPv6 address belongs in [brackets]")
         raise BadAddress(f"address {text!r}: is not one address; separate several with commas")
-    if len(host) > _HOST_CHARACTERS_MAX or not all(c.isalnum() or c in "-._*:" for c in host):
+    is_legal = all(c.isalnum() or c in "-._*:" for c in host)
+    # The resolver would read a forgotten host, as in "7001", as the IP address 0.0.27.89.
+    if not 0 < len(host) <= _HOST_CHARACTERS_MAX or not is_legal or host.isdigit():
         raise BadAddress(f"address {text!r}: {host!r} is not a host name")
-    return Address(host, _parse_port(text, port))
+    return host
 
 
 def _parse_port(text: str, port: str) -> int:
     if port == "*":
         return 0
-    if not (port.isascii() and port.isdigit()) or int(port) > 65535:
-        raise BadAddress(f"address {text!r}: port {port!r} is not a number from 0 to 65535")
+    if not (port.isascii() and port.isdigit()) or len(port) > 5 or int(port) > _PORT_MAX:
+        raise BadAddress(f"address {text!r}: port {port!r} is not a number from 0 to {_PORT_MAX}")
     return int(port)
 
 
 def _is_ipv6(host: str) -> bool:
     try:
         socket.inet_pton(socket.AF_INET6, host)
-    except OSError:
+    except (OSError, ValueError):
         return False
     return True
 

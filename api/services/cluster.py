@@ -19,7 +19,13 @@ from metastore.client.cluster.etcd_endpoints import Place
 from metastore.transport.protocol import member_ops
 from metastore.transport.protocol.auth_ops import Need
 from metastore.transport.protocol.envelope import ReadLevel
-from metastore.transport.protocol.member_ops import Change, MemberInfo, MemberState, Role
+from metastore.transport.protocol.member_ops import (
+    Change,
+    ChangeKind,
+    MemberInfo,
+    MemberState,
+    Role,
+)
 from metastore.transport.protocol.schema import Operation
 from metastore.transport.urls import peer_url
 
@@ -64,14 +70,7 @@ class Cluster:
         place = Place(urls[0].host, urls[0].port)
         role = Role.LEARNER if request.isLearner else Role.VOTER
         node_id = self._draw_id()
-        change = members.add(
-            node_id,
-            role=role.value,
-            peer=place.address("peer"),
-            client=place.address("client"),
-            status=place.address("status"),
-            snapshot=place.address("snapshot"),
-        )
+        change = members.add(node_id, str(place.addresses), role=role.value)
         new_members = await self._change(change, peer=place.address("peer"))
         return rpc.MemberAddResponse(
             header=self._link.header(),
@@ -98,7 +97,9 @@ class Cluster:
         others = [member for member in reply.members if member.node_id != updated.node_id]
         rules.check_places(others, urls)
         peer = str(urls[0].address)
-        new_members = await self._change(members.update(updated.node_id, peer=peer), peer=peer)
+        # The other sockets stay, because the node may not have the port distances of etcd.
+        change = (int(ChangeKind.UPDATE), updated.node_id, peer, "", "", "", None)
+        new_members = await self._change(change, peer=peer)
         return rpc.MemberUpdateResponse(header=self._link.header(), members=_messages(new_members))
 
     async def member_promote(self, request: Any, caller: Caller) -> Any:

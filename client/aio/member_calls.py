@@ -43,25 +43,14 @@ class MemberCalls(ABC):
     async def member_add(
         self,
         node_id: int,
+        address: str,
         *,
-        peer: str,
-        client: str,
-        status: str,
-        snapshot: str,
         role: str = "voter",
         priority: int = 0,
         timeout_s: float | None = None,
     ) -> tuple[Member, ...]:
         """Adds a new node, which must then be started. See metastore.Client.member_add."""
-        change = members.add(
-            node_id,
-            peer=peer,
-            client=client,
-            status=status,
-            snapshot=snapshot,
-            role=role,
-            priority=priority,
-        )
+        change = members.add(node_id, address, role=role, priority=priority)
         return await self.member_change([change], timeout_s=timeout_s)
 
     async def member_promote(
@@ -82,17 +71,12 @@ class MemberCalls(ABC):
         self,
         node_id: int,
         *,
-        peer: str | None = None,
-        client: str | None = None,
-        status: str | None = None,
-        snapshot: str | None = None,
+        address: str | None = None,
         priority: int | None = None,
         timeout_s: float | None = None,
     ) -> tuple[Member, ...]:
-        """Changes the addresses or the priority of a member. See metastore.Client.member_update."""
-        change = members.update(
-            node_id, peer=peer, client=client, status=status, snapshot=snapshot, priority=priority
-        )
+        """Changes the address or the priority of a member. See metastore.Client.member_update."""
+        change = members.update(node_id, address=address, priority=priority)
         return await self.member_change([change], timeout_s=timeout_s)
 
     async def member_replace(

@@ -47,11 +47,8 @@ class MemberCalls(Caller):
     def member_add(
         self,
         node_id: int,
+        address: str,
         *,
-        peer: str,
-        client: str,
-        status: str,
-        snapshot: str,
         role: str = "voter",
         priority: int = 0,
         timeout_s: float | None = None,
@@ -59,19 +56,11 @@ class MemberCalls(Caller):
         """Adds a new node, which must then be started. A new voter receives all data before it
         votes.
 
-        peer, client, status, snapshot: the addresses of the node ("tcp://host:port").
+        address: the address of the node, HOST or HOST:PORT.
         role: "voter", "learner" or "witness".
         priority: the leadership moves to the voter with the highest priority. Default: 0.
         """
-        change = members.add(
-            node_id,
-            peer=peer,
-            client=client,
-            status=status,
-            snapshot=snapshot,
-            role=role,
-            priority=priority,
-        )
+        change = members.add(node_id, address, role=role, priority=priority)
         return self.member_change([change], timeout_s=timeout_s)
 
     def member_promote(
@@ -95,18 +84,13 @@ class MemberCalls(Caller):
         self,
         node_id: int,
         *,
-        peer: str | None = None,
-        client: str | None = None,
-        status: str | None = None,
-        snapshot: str | None = None,
+        address: str | None = None,
         priority: int | None = None,
         timeout_s: float | None = None,
     ) -> tuple[Member, ...]:
-        """Changes the addresses or the priority of a member. Arguments that are None change
-        nothing. A node also reports its own addresses at every start."""
-        change = members.update(
-            node_id, peer=peer, client=client, status=status, snapshot=snapshot, priority=priority
-        )
+        """Changes the address or the priority of a member. Arguments that are None change
+        nothing. A node also reports its own address at every start."""
+        change = members.update(node_id, address=address, priority=priority)
         return self.member_change([change], timeout_s=timeout_s)
 
     def member_replace(

@@ -156,7 +156,7 @@ def _connect(
     there is none."""
     if security is None:
         return _open(context, endpoint, None, timeout_s)
-    reason = "it does not answer; is it its client address?"
+    reason = "it does not answer; is the port of the node right?"
     for curve in security.curves():
         with ExitStack() as unless_accepted:
             client = unless_accepted.enter_context(_open(context, endpoint, curve, timeout_s))
@@ -213,7 +213,7 @@ class _BackupRequests:
         does not reply in time. Raises _NotNow if the request can be repeated later."""
         reply = self._receive(request_id, self._silence_s)
         if reply is None:
-            raise Unavailable(f"{self.endpoint} does not answer; is it its client address?")
+            raise Unavailable(f"{self.endpoint} does not answer; is the port of the node right?")
         return reply
 
     def wait_alive(self, request_id: int, deadline: float, look: Callable[[], None]) -> Reply:

@@ -6,10 +6,9 @@ clients can calculate them. If a node was started with other addresses, it sends
 registers.
 """
 
-from collections.abc import Sequence
 from typing import NamedTuple
 
-from metastore.transport.addresses import Address
+from metastore.transport.addresses import Address, NodeAddress
 
 # Distances to the port of the peer URL. Ports above the maximum continue at the lowest one, so that
 # all four ports always exist.
@@ -34,5 +33,5 @@ class Place(NamedTuple):
         return str(Address(self.host, port))
 
     @property
-    def addresses(self) -> Sequence[str]:
-        return [self.address(socket) for socket in DISTANCES]
+    def addresses(self) -> NodeAddress:
+        return NodeAddress(*map(self.address, DISTANCES))

@@ -16,7 +16,8 @@ from click.core import ParameterSource
 from metastore.client.client import Client
 from metastore.client.connections.client_keys import ClientSecurity, read_security
 from metastore.client.errors import InvalidRequest
-from metastore.client.target import DEFAULT_ENDPOINT, URL_VARIABLE, url_of_environment_or_none
+from metastore.client.target import URL_VARIABLE, url_of_environment_or_none
+from metastore.transport.addresses import DEFAULT_ADDRESS
 from metastore.transport.encryption.tokens import Token, Url, format_url, is_url
 
 CLUSTER_FILE = "cluster.json"
@@ -26,7 +27,7 @@ CLUSTER_FILE = "cluster.json"
 class ClusterFile:
     """The contents of a launcher's cluster.json: addresses by node id, and the secret file."""
 
-    client: dict[int, str]
+    addresses: dict[int, str]
     status: dict[int, str]
     secret_file: str  # "" if the cluster has no secret
 
@@ -113,7 +114,7 @@ def find_endpoints(ctx: click.Context) -> list[str]:
     if url := _url_or_none(ctx):
         return list(url.addresses)
     cluster = read_cluster_or_none(ctx)
-    return [DEFAULT_ENDPOINT] if cluster is None else list(cluster.client.values())
+    return [DEFAULT_ADDRESS] if cluster is None else list(cluster.addresses.values())
 
 
 def read_cluster_or_none(ctx: click.Context) -> ClusterFile | None:
@@ -130,7 +131,7 @@ def read_cluster_or_none(ctx: click.Context) -> ClusterFile | None:
         document = json.loads(path.read_text())
         nodes = document["nodes"]
         found = ClusterFile(
-            {int(node["node_id"]): str(node["client"]) for node in nodes},
+            {int(node["node_id"]): str(node["address"]) for node in nodes},
             {int(node["node_id"]): str(node["status"]) for node in nodes},
             str(document.get("secret_file", "")),
         )
@@ -138,6 +139,6 @@ def read_cluster_or_none(ctx: click.Context) -> ClusterFile | None:
         raise click.UsageError(f"cannot read {path}: {error.strerror}", ctx) from None
     except (ValueError, KeyError, TypeError, AttributeError):
         raise click.UsageError(f"{path} is not a cluster file; give --endpoints", ctx) from None
-    if not found.client:
+    if not found.addresses:
         raise click.UsageError(f"{path} names no nodes; give --endpoints", ctx)
     return found

@@ -159,9 +159,8 @@ def _finite(_: click.Context, __: click.Parameter, value: float) -> float:
     multiple=True,
     envvar="METASTORE_ENDPOINTS",
     metavar="ADDRESS[,ADDRESS…]",
-    help="Client addresses of some nodes, as tcp://HOST:PORT. Repeatable. [env "
-    "METASTORE_ENDPOINTS; default: the addresses in ./cluster.json, or "
-    "tcp://127.0.0.1:7002]",
+    help="Addresses of some nodes, as HOST or HOST:PORT. Repeatable. [env METASTORE_ENDPOINTS; "
+    "default: the addresses in ./cluster.json, or 127.0.0.1:7001]",
 )
 @click.option(
     "--cluster",

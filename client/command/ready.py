@@ -45,7 +45,7 @@ def ready(ctx: click.Context, arguments: tuple[str, ...]) -> None:
         security = read_security(settings.secret_file)
     except (SettingsInvalid, InvalidRequest) as error:
         raise click.UsageError(str(error), ctx) from None
-    address = str(parse_bind_address(settings.status_bind).seen_from_here)
+    address = str(parse_bind_address(settings.binds.status).seen_from_here)
     limit_s = ctx.obj["timeout_s"]
     answer = ask_statuses(zmq.Context.instance(), [address], limit_s, security)[address]
     name = f"node {settings.node_id}"

@@ -158,7 +158,7 @@ class Connection:
         if self.refusal or self.is_ready:
             return self.refusal or "the connection broke"
         if self.channel.is_reached:
-            return "it disconnected without an answer; is this its client port?"
+            return "it disconnected without an answer; is the port of the node right?"
         return "connection refused"
 
     def is_doubtful(self, now: float) -> bool:

@@ -34,12 +34,13 @@ from metastore.client.errors import (
     WrongVersion,
 )
 from metastore.client.watches.watch_manager import WatchManager
+from metastore.transport.addresses import address_for_client
 from metastore.transport.errors import Malformed
 from metastore.transport.limits import ANSWER_FRAME_BYTES_MAX
 from metastore.transport.protocol import envelope, schema, watch_frames
 from metastore.transport.protocol.envelope import ErrorCode, ReadLevel
 
-NO_ANSWER = "no answer; is it running, and is this its client port?"
+NO_ANSWER = "no answer; is it running, and is the port of the node right?"
 SILENT = "it does not answer"
 NO_REPLY = "no reply in time; is a majority of the nodes running?"
 _TRY_LATER = frozenset((ErrorCode.NOT_LEADER, ErrorCode.UNAVAILABLE))
@@ -199,7 +200,7 @@ class Router:
             return
         if error.code == ErrorCode.WRONG_VERSION:
             self.nodes.refusal = WrongVersion(f"{connection.endpoint}: {error}")
-        doubt = "" if connection.is_ready else "; is this its client port?"
+        doubt = "" if connection.is_ready else "; is the port of the node right?"
         self._drop(connection, f"sent an invalid reply ({error}){doubt}", now)
 
     def _finish(self, call: PendingRequest, reply: envelope.Results) -> None:
@@ -260,7 +261,7 @@ class Router:
             self._park(call)
             return
         member = self.discovery.members.get(leader_id)
-        address = member.client if member else ""
+        address = address_for_client(member.client) if member else ""
         hint = f"; the leader is node {leader_id}" + (f" at {address}" if address else "")
         self._refuse(call, NotLeader(text + hint, leader_id, address), is_answered=True)
 

@@ -1,14 +1,14 @@
 """Runs a node in a thread of the program, with the code that process.py runs as a process."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
-from metastore.client.command.local.layout import is_free, random_ports
+from metastore.client.command.local.layout import is_free, random_address
 from metastore.client.embedding import forks
 from metastore.client.errors import NodeStopped
-from metastore.transport.addresses import Address, parse_bind_address
+from metastore.transport.addresses import Address, parse_bind_address, parse_node_address
 from metastore.transport.dialing import dialed_addresses
 from metastore.transport.files.private_files import DIRECTORY_MODE
 
@@ -21,8 +21,7 @@ if TYPE_CHECKING:
     from metastore.transport.sockets import Context
 
 OTHERS_MAY_ENTER = 0o011  # without this permission for a directory, its files cannot be opened
-ADDRESSES_FILE = "addresses"  # in the data directory
-_BINDS = ("peer_bind", "client_bind", "status_bind", "snapshot_bind")
+ADDRESS_FILE = "address"  # in the data directory
 
 
 class ThreadRunner:
@@ -62,10 +61,10 @@ class ThreadRunner:
             undo.pop_all()
             undo.callback(loop.end)
             sockets = cast("Sockets", loop.node.sockets)
-            self._listening += map(parse_bind_address, sockets.with_ports([opening.ANY_PORT] * 4))
+            self._listening += map(parse_bind_address, sockets.bound)
             self._context = sockets.context
             directory.note_log()
-            _note_addresses(directory.path, [getattr(settings, name) for name in _BINDS])
+            _note_address(directory.path, settings.address)
             if settings.metrics:
                 metrics = stack.enter_context(opening.make_metrics_server(settings, loop, logger))
                 self._listening += metrics.addresses
@@ -79,7 +78,7 @@ class ThreadRunner:
             self._loop = loop
             if self._must_stop:
                 loop.request_stop()
-            on_open(sockets.with_ports(settings.own_member.addresses)[1])
+            on_open(str(sockets.with_ports(settings.own_member.addresses)))
             loop.run(opening.directory_check(directory))
             logger.info("node stopped")
 
@@ -105,20 +104,19 @@ class ThreadRunner:
         forks.disconnect([*forks.descriptors_of(files, self._listening, dialed), *pipes])
 
 
-def default_binds(data_dir: Path) -> dict[str, str]:
-    """Returns the addresses of the last start as settings, so that other nodes and clients find the
-    node again. At the first start, returns free ones."""
+def default_address(data_dir: Path) -> str:
+    """Returns the address of the last start, so that other nodes and clients find the node again.
+    At the first start, returns a free one on the loopback interface."""
     with suppress(OSError, ValueError):
-        addresses = (data_dir / ADDRESSES_FILE).read_text().split()
-        if all(is_free(int(address.rpartition(":")[2])) for address in addresses):
-            return dict(zip(_BINDS, addresses, strict=True))
-    ports = random_ports(len(_BINDS))
-    return {name: f"tcp://127.0.0.1:{port}" for name, port in zip(_BINDS, ports, strict=True)}
+        address = parse_node_address((data_dir / ADDRESS_FILE).read_text().strip())
+        if parse_bind_address(address.peer).is_loopback and all(map(is_free, address.ports)):
+            return str(address)
+    return random_address()
 
 
-def _note_addresses(data_dir: Path, addresses: Sequence[str]) -> None:
-    path = data_dir / ADDRESSES_FILE
-    text = "\n".join(addresses) + "\n"
+def _note_address(data_dir: Path, address: str) -> None:
+    path = data_dir / ADDRESS_FILE
+    text = f"{address}\n"
     if not path.exists() or path.read_text() != text:
         path.write_text(text)
 

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Self
 
 from metastore.client.client import Client
 from metastore.client.embedding.in_process import ProcessRunner
-from metastore.client.embedding.in_thread import ThreadRunner, default_binds
+from metastore.client.embedding.in_thread import ThreadRunner, default_address
 from metastore.client.embedding.runner import Runner, public_errors, settings_of
 from metastore.client.errors import MetastoreError, NodeStopped
 
@@ -42,7 +42,7 @@ class Node:
 
     The other arguments are the settings of docs/guide/settings.md, with the types of a TOML file.
     Environment variables and files are not read. For a cluster that runs for long, set `members`,
-    so that every node has fixed addresses.
+    so that every node has a fixed address.
 
     Relative paths refer to the working directory at the time of this call. The node stays with the
     process that started it. A forked child can use `endpoint` and `client`, and its `stop` does
@@ -55,14 +55,13 @@ class Node:
         self,
         data_dir: str | os.PathLike[str],
         *,
-        node_id: int = 1,
         on_failure: Callable[[MetastoreError], object] | None = None,
         **settings: Any,
     ) -> None:
         """Raises SettingsInvalid, which names the argument."""
-        if not settings.get("members"):
-            settings = default_binds(Path(data_dir)) | settings
-        given = {"data_dir": os.fspath(data_dir), "node_id": node_id, **settings}
+        given = {"data_dir": os.fspath(data_dir), **settings}
+        if not any(settings.get(name) for name in ("members", "address", "listen")):
+            given["address"] = default_address(Path(data_dir))
         self._settings = settings_of(given)
         self._arguments = given | _paths_of(self._settings)
         self._on_failure = on_failure

@@ -15,7 +15,7 @@ def run(
     """Runs the body with a new client in a new event loop. Returns the result of the body."""
 
     async def main() -> Any:
-        async with aio.Client(cluster.leader.client_address, **options) as client:
+        async with aio.Client(cluster.leader.address, **options) as client:
             return await body(client)
 
     return asyncio.run(main())

@@ -13,6 +13,7 @@ from click.testing import CliRunner, Result
 
 from metastore.client.command.main import cli
 from metastore.testing import SimulatedCluster
+from metastore.transport.addresses import address_for_client
 from metastore.transport.encryption.curve_keys import Keys
 
 _HERE = str(Path(__file__).resolve().parent)
@@ -50,8 +51,8 @@ def simulated() -> Iterator[SimulatedCluster]:
 
 
 @pytest.fixture
-def unused_address() -> str:
-    """Returns an address at which no process listens."""
+def unused_socket() -> str:
+    """Returns the address of a socket at which no process listens."""
     context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
     socket = context.socket(zmq.ROUTER)
     port = socket.bind_to_random_port("tcp://127.0.0.1")
@@ -61,8 +62,14 @@ def unused_address() -> str:
 
 
 @pytest.fixture
+def unused_address(unused_socket: str) -> str:
+    """Returns the address of a node whose client socket is `unused_socket`."""
+    return address_for_client(unused_socket)
+
+
+@pytest.fixture
 def run(cluster: Any, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Callable[..., Result]:
     """Runs the command in an empty directory, with the cluster's endpoint in the environment."""
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("METASTORE_ENDPOINTS", cluster.leader.client_address)
+    monkeypatch.setenv("METASTORE_ENDPOINTS", cluster.leader.address)
     return lambda *arguments, **options: CliRunner().invoke(cli, arguments, **options)

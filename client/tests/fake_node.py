@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 import msgpack
 import zmq
 
+from metastore.transport.addresses import address_for_client
 from metastore.transport.protocol import envelope, schema, watch_frames
 from metastore.transport.protocol.envelope import ErrorCode, ReadLevel
 
@@ -57,6 +58,7 @@ class FakeNode:
         self.client_address = (
             f"tcp://127.0.0.1:{self._router.bind_to_random_port('tcp://127.0.0.1')}"
         )
+        self.address = address_for_client(self.client_address)
         self._status = cluster.open(zmq.REP, node_id)
         self._status.linger = 0
         self.status_address = (

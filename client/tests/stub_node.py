@@ -16,7 +16,7 @@ import zmq
 def main() -> None:
     parser = argparse.ArgumentParser()
     parser.add_argument("module")  # "metastore.node", by which the launcher finds its nodes
-    for name in ("--node-id", "--engine", "--status-bind"):
+    for name in ("--node-id", "--engine", "--members"):
         parser.add_argument(name, required=True)
     options, _ = parser.parse_known_args()
     if options.engine == "dies":
@@ -35,7 +35,9 @@ def main() -> None:
         "commit": 6,
     }
     socket = zmq.Context().socket(zmq.REP)
-    socket.bind(options.status_bind)
+    addresses = dict(member.split("=") for member in options.members.split(","))
+    host, port = addresses[options.node_id].split(":")
+    socket.bind(f"tcp://{host}:{int(port) + 2}")
     while True:
         socket.recv()
         socket.send(msgpack.packb(status))

@@ -10,7 +10,7 @@ WAIT_S = 10.0  # for an event that must happen; a passing test never waits that 
 
 
 def client_of(node: Any, **options: Any) -> Client:
-    return Client(node.client_address, **options)
+    return Client(node.address, **options)
 
 
 def keys(watch: Watch, count: int) -> list[bytes]:

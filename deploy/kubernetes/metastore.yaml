@@ -73,15 +73,9 @@ spec:
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}
             - {name: METASTORE_CLUSTER_ID, value: shop}
             - name: METASTORE_MEMBERS
-              value: >-
-                1=tcp://metastore-1.metastore:7001,tcp://metastore-1.metastore:7002,tcp://metastore-1.metastore:7003,tcp://metastore-1.metastore:7004
-                2=tcp://metastore-2.metastore:7001,tcp://metastore-2.metastore:7002,tcp://metastore-2.metastore:7003,tcp://metastore-2.metastore:7004
-                3=tcp://metastore-3.metastore:7001,tcp://metastore-3.metastore:7002,tcp://metastore-3.metastore:7003,tcp://metastore-3.metastore:7004
+              value: metastore-1.metastore,metastore-2.metastore,metastore-3.metastore
             # The DNS name of a pod may not exist yet when its node starts.
-            - {name: METASTORE_PEER_BIND, value: "tcp://*:7001"}
-            - {name: METASTORE_CLIENT_BIND, value: "tcp://*:7002"}
-            - {name: METASTORE_STATUS_BIND, value: "tcp://*:7003"}
-            - {name: METASTORE_SNAPSHOT_BIND, value: "tcp://*:7004"}
+            - {name: METASTORE_LISTEN, value: "*"}
             - {name: METASTORE_LOG_FORMAT, value: json}
             # Also for commands in the container: kubectl exec metastore-1 -- metastore status
             - {name: METASTORE_SECRET_FILE, value: /etc/metastore/secret}

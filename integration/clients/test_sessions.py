@@ -137,7 +137,7 @@ def test_a_session_survives_an_installed_snapshot_and_a_restart_of_all_nodes(
         link.cut()  # the client must not reach the leader again yet
         by_node[third].cut()
         applied = cluster.status(leader)["applied"]
-        direct = Client(cluster.address(leader, "client"), is_pinned=True)
+        direct = Client(cluster.endpoint(leader), is_pinned=True)
         with direct:
             write_past_the_log(cluster, direct, applied, [leader, third])
         cluster.start(behind)
@@ -166,7 +166,7 @@ def test_blocking_and_asyncio_clients_work_if_only_one_follower_is_reachable(
         follower, third = cluster.others(leader)
         by_node[leader].cut()
         by_node[third].cut()
-        endpoint = f"tcp://127.0.0.1:{by_node[follower].port}"
+        endpoint = cluster.shown(follower)
         with Client(endpoint, timeout_s=20) as client:
             for _ in range(3):
                 client.put("counter", "1")

@@ -37,7 +37,7 @@ def watchers(cluster: NodeProcesses, seed: int) -> Iterator[list[Reader]]:
         clients = []
         for node_id in cluster.node_ids * CLIENTS_PER_NODE:
             order = [node_id, *cluster.others(node_id)]
-            endpoints = [cluster.address(each, "client") for each in order]
+            endpoints = [cluster.endpoint(each) for each in order]
             clients.append(stack.enter_context(Client(endpoints, timeout_s=20)))
         yield [
             Reader.drawn(clients[number % len(clients)], chance, is_slow=number % 10 == 0)

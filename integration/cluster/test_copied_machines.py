@@ -32,8 +32,8 @@ def test_the_status_reports_a_copied_node_until_the_copy_stops(
     eventually("the cluster is healthy", lambda: not problems())
     command = cluster.command(3)
     command[command.index("--data-dir") + 1] = str(copy)
-    for name, port in zip(SOCKETS, free_ports(len(SOCKETS)), strict=True):
-        command[command.index(f"--{name}-bind") + 1] = f"tcp://127.0.0.1:{port}"
+    address = "127.0.0.1:" + "+".join(map(str, free_ports(len(SOCKETS))))
+    command[command.index("--listen") + 1] = address
     process = NodeProcess(cluster.folder / "copy.log")
     process.start(command, cluster.environment(3))
     try:

@@ -28,7 +28,7 @@ def test_a_cluster_on_ipv6_addresses_accepts_a_new_member_commands_and_etcd_clie
     def run(*arguments: str) -> str:
         command = [sys.executable, "-m", "metastore.client.command.main", "--endpoints"]
         done = subprocess.run(
-            [*command, cluster.address(2, "client"), *arguments],
+            [*command, cluster.endpoint(2), *arguments],
             capture_output=True,
             text=True,
             timeout=60,

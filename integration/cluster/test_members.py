@@ -140,10 +140,7 @@ def test_a_removed_member_stays_removed(cluster: NodeProcesses) -> None:
         assert victim not in {m.node_id for m in client.members()}
         assert client.put("still", "here").revision
         with pytest.raises(MetastoreError, match="removed"):
-            client.member_add(
-                victim,
-                **{name: cluster.address(victim, name) for name in cluster.ports[victim]},
-            )
+            client.member_add(victim, cluster.endpoint(victim))
 
 
 @pytest.mark.long

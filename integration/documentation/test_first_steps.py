@@ -84,7 +84,7 @@ def watch_a_failover(shell: Shell, address: "re.Match[str] | None") -> None:
 
 def run_the_service(shell: Shell) -> None:
     endpoints = [
-        node["client"]
+        node["address"]
         for node in json.loads((shell.folder / "cluster" / "cluster.json").read_text())["nodes"]
     ]
     shell.environment["METASTORE_ENDPOINTS"] = ",".join(endpoints)

@@ -16,7 +16,7 @@ from node_processes import NodeProcesses, eventually
 from shared_cluster import SharedCluster
 
 GUIDE = Path(__file__).resolve().parents[2] / "docs" / "guide"
-ENDPOINTS = 'endpoints = ["tcp://127.0.0.1:7002"]'
+ENDPOINTS = 'endpoints = ["127.0.0.1:7001"]'
 
 
 @pytest.fixture(autouse=True)

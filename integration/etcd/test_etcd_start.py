@@ -136,7 +136,7 @@ def test_a_backup_is_restored_into_nodes_that_start_with_etcd_flags(etcds: EtcdL
     etcds.wait_healthy("old")
     body = {"key": "a2V5", "value": "dmFsdWU="}
     post(etcds.clients["old"], "/v3/kv/put", body)
-    address = Place(LOOPBACK, int(etcds.peers["old"].rpartition(":")[2])).address("client")
+    address = str(Place(LOOPBACK, int(etcds.peers["old"].rpartition(":")[2])).addresses)
     backup = etcds.folder / "backup"
     subprocess.run([*METASTORE, "--endpoints", address, "backup", str(backup)], check=True)
     etcds.stop("old")
@@ -274,8 +274,8 @@ def test_the_gateway_of_a_node_and_a_separate_gateway_both_work_with_a_node_that
     assert get_json(cluster.urls[1], "/version")["etcdcluster"].startswith("3.")
     (port,) = free_ports(1)
     url = f"http://{LOOPBACK}:{port}"
-    command = [*METASTORE, "gateway", "--node", cluster.address(1, "client"), "--listen", url]
-    command += ["--node-status", cluster.address(1, "status"), "--secret-file", str(keyring.file)]
+    command = [*METASTORE, "gateway", "--node", cluster.endpoint(1), "--listen", url]
+    command += ["--secret-file", str(keyring.file)]
     notified, environment = service_manager(tmp_path)
     with (tmp_path / "alone.log").open("wb") as log:
         variables = os.environ | dict(environment)

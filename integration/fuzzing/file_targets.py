@@ -238,7 +238,7 @@ _IDENTITY = (
 _SETTINGS = b"""node_id = 1
 data_dir = "/tmp/n"
 cluster_id = "name"
-members = ["1=tcp://127.0.0.1:1,tcp://127.0.0.1:2,tcp://127.0.0.1:3,tcp://127.0.0.1:4"]
+members = ["1=127.0.0.1:1+2+[::1]:3+4/voter"]
 join = ["tcp://localhost:1,tcp://h:2"]
 engine = "memory"
 """

@@ -14,10 +14,9 @@ from fuzzing.siege import NODE_OPTIONS, Target
 from metastore.client.command.local import layout as layouts
 from metastore.client.command.local import processes
 from metastore.node.settings.values import parse_cluster_id
+from metastore.transport.addresses import parse_node_address
 from metastore.transport.encryption.curve_keys import CurveClient, new_keys
 from metastore.transport.encryption.secret import create_secret_file
-
-SOCKETS = ("peer", "client", "status", "snapshot")
 
 
 class Access(NamedTuple):
@@ -69,7 +68,7 @@ def _start(home: Path, name: str, access: Access) -> "tuple[subprocess.Popen[byt
         name=name,
         pid=child.pid,
         cluster_id=parse_cluster_id(laid.cluster_id),
-        addresses={socket: getattr(place, socket) for socket in SOCKETS},
+        addresses=parse_node_address(place.address)._asdict(),
         client=access.client,
         stranger=access.stranger,
     )

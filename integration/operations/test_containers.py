@@ -93,7 +93,7 @@ def test_the_nodes_listen_on_all_interfaces_and_advertise_their_names() -> None:
     services = yaml.safe_load(COMPOSE.read_text())["services"]
     for name, service in services.items():
         settings = load([], {"METASTORE_DATA_DIR": "/data", **service["environment"]})
-        assert settings.client_bind == "tcp://*:7002"
+        assert settings.listen == "*:7001"
         assert settings.own_member.addresses == tuple(
             f"tcp://{name}:{port}" for port in exposed_ports()
         )

@@ -99,7 +99,7 @@ def test_a_node_that_hangs_or_cannot_tell_is_not_ready(
         options = ["--node-id", "1", "--data-dir", "unused"]
         command = [sys.executable, "-m", "metastore.client.command.main", "ready", *options]
         reported = subprocess.run(
-            [*command, "--status-bind", f"tcp://127.0.0.1:{port}"], capture_output=True, text=True
+            [*command, "--address", f"127.0.0.1:{port - 2}"], capture_output=True, text=True
         )
         node.join()
     assert (reported.returncode, reported.stderr) == (1, f"metastore: {expected}\n")

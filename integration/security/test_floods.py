@@ -42,7 +42,7 @@ def test_idle_clients_leave_descriptors_for_storage_and_the_other_sockets(
     cluster.options += ("--snapshot-bytes", "2000000")
     cluster.start()
     resource.prlimit(cluster.pids[1], resource.RLIMIT_NOFILE, (256, 256))
-    with Client([cluster.address(1, "client")]) as client, ExitStack() as stack:
+    with Client(cluster.endpoint(1)) as client, ExitStack() as stack:
         client.put("key", "value")
         idle = []
         for _ in range(300):

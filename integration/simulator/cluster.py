@@ -84,10 +84,7 @@ class SimulatedCluster:
             members=tuple(members),
             join=tuple(join),
             role=role,
-            peer_bind=member.peer,
-            client_bind=member.client,
-            status_bind=member.status,
-            snapshot_bind=member.snapshot,
+            address=str(member.addresses),
         )
         return complete(replace(settings, **self._options), {})
 

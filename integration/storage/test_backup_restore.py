@@ -53,7 +53,7 @@ def restore_everywhere(cluster: NodeProcesses, file: Path, engine: str) -> None:
         done = run(
             "restore", file, "--data-dir", cluster.data_dir(node_id),
             "--cluster-id", cluster.folder.name, "--node-id", node_id, "--engine", engine,
-            *(option for other in cluster.node_ids for option in ("--member", other)),
+            "--members", ",".join(map(str, cluster.node_ids)),
         )  # fmt: skip
         assert done.returncode == 0, done.stderr
 
@@ -175,7 +175,7 @@ def test_an_empty_node_in_a_restored_cluster_is_refused_until_replaced(
     new.join(3)
     eventually(
         "the empty member has everything",
-        lambda: contents(new.address(3, "client"), is_pinned=True) == expected,
+        lambda: contents(new.endpoint(3), is_pinned=True) == expected,
     )
 
 
@@ -189,7 +189,7 @@ def test_a_backup_is_not_taken_from_a_node_that_lacks_a_granted_lease(tmp_path: 
         cluster.wait_for("it has the key", lambda: cluster.status(behind)["applied"] >= commit)
         cluster.isolate(behind)
         client.lease(3600, lease_id=77)
-        endpoints = ",".join(cluster.address(node_id, "client") for node_id in (behind, leader))
+        endpoints = ",".join(cluster.endpoint(node_id) for node_id in (behind, leader))
         done = run("--endpoints", endpoints, "backup", tmp_path / "file", "--patience", 10)
         assert done.returncode == 0, done.stderr
         assert f"of {cluster.address(leader, 'client')}," in done.stdout

@@ -117,7 +117,7 @@ def check_the_fence(cluster: NodeProcesses, victim: int) -> None:
         with pytest.raises(ReplicaCorrupt):
             pinned.put(ALTERED, "more")
         assert pinned.members(), "what tells of the cluster is still told"
-    endpoints = [cluster.address(victim, "client"), *cluster.endpoints]
+    endpoints = [cluster.endpoint(victim), *cluster.endpoints]
     with Client(endpoints, timeout_s=20) as roaming:
         assert roaming.get(ALTERED, level="local").value == TRUE, "by another one"
         with roaming.watch("fence") as watch:

@@ -262,6 +262,6 @@ def all_hold_the_same(cluster: NodeProcesses) -> None:
         return
     hashes = set()
     for node_id in cluster.node_ids:
-        with Client(cluster.address(node_id, "client"), is_pinned=True, timeout_s=60.0) as client:
+        with Client(cluster.endpoint(node_id), is_pinned=True, timeout_s=60.0) as client:
             hashes.add(client.hash(revision, level="local").hash)
     assert len(hashes) == 1

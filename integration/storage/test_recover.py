@@ -51,7 +51,7 @@ def test_a_cluster_can_be_recovered_from_one_of_three_nodes_with_all_acknowledge
     assert "removed permanently: 2, 3" in done.stdout
 
     cluster.start(1)
-    with Client([cluster.address(1, "client")]) as client:
+    with Client([cluster.endpoint(1)]) as client:
         assert contents(client) == wanted
         client.put("after", b"yes")
     cluster.start(3)  # its disk still exists, but the node was removed
@@ -61,6 +61,6 @@ def test_a_cluster_can_be_recovered_from_one_of_three_nodes_with_all_acknowledge
         cluster.join(node_id)
         eventually(f"node {node_id} votes", partial(votes, cluster, node_id))
     cluster.kill(1)
-    with Client([cluster.address(node_id, "client") for node_id in (4, 5)]) as client:
+    with Client([cluster.endpoint(node_id) for node_id in (4, 5)]) as client:
         assert contents(client) == wanted
         assert client.get("after").value == b"yes"

@@ -34,7 +34,7 @@ def write_until_compacted_past(cluster: NodeProcesses, index: int, among: list[i
 
 def contents(cluster: NodeProcesses, node_id: int) -> list[tuple[bytes, bytes, int, int]]:
     """Returns the keys in the store of this node."""
-    with Client(cluster.address(node_id, "client"), is_pinned=True) as client:
+    with Client(cluster.endpoint(node_id), is_pinned=True) as client:
         found = client.scan(b"\0", b"\xff", level="local")
         return [(kv.key, kv.value, kv.mod_revision, kv.version) for kv in found]
 

@@ -24,6 +24,7 @@ from metastore.client.connections.client_keys import ClientSecurity
 from metastore.testing.node_process import NodeFailed, NodeProcess
 from metastore.testing.ports import LOOPBACK, free_ports
 from metastore.testing.waiting import eventually as eventually_or_late
+from metastore.transport.addresses import NodeAddress, parse_node_address
 from metastore.transport.dialing import connect_socket
 
 DEADLINE_S = 30.0
@@ -150,14 +151,19 @@ class NodeProcesses:
 
     @property
     def endpoints(self) -> list[str]:
-        return [self.shown(node_id, "client") for node_id in self.node_ids]
+        return [self.shown(node_id) for node_id in self.node_ids]
 
-    def shown(self, node_id: int, name: str) -> str:
-        """Returns the address at which clients and other nodes find this node's socket. For the
-        client socket this is the link's address if clients connect through a link.
+    def endpoint(self, node_id: int) -> str:
+        """Returns the address of the node itself, without a link."""
+        return str(NodeAddress(*(self.address(node_id, name) for name in SOCKETS)))
+
+    def shown(self, node_id: int) -> str:
+        """Returns the address at which clients and other nodes find this node. Its client socket is
+        that of the link if clients connect through a link.
         """
-        port = self.client_port_shown.get(node_id) if name == "client" else None
-        return f"tcp://{LOOPBACK}:{port}" if port else self.address(node_id, name)
+        address = parse_node_address(self.endpoint(node_id))
+        port = self.client_port_shown.get(node_id)
+        return str(address._replace(client=f"tcp://{LOOPBACK}:{port}") if port else address)
 
     def others(self, *node_ids: int) -> list[int]:
         return [node_id for node_id in self.node_ids if node_id not in node_ids]
@@ -176,21 +182,16 @@ class NodeProcesses:
             command += ["-m", "metastore.node"]
         command += ["--node-id", str(node_id), "--engine", self.engine]
         command += ["--data-dir", str(self.data_dir(node_id)), "--cluster-id", self.folder.name]
-        for name in SOCKETS:
-            command += [f"--{name}-bind", self.address(node_id, name)]
+        command += ["--address", self.shown(node_id), "--listen", self.endpoint(node_id)]
         for (here, other), port in self.peer_port_seen_by.items():
             if here == node_id:
                 command += ["--dial", f"{other}=tcp://{LOOPBACK}:{port}"]
-        if node_id in self.client_port_shown:
-            command += ["--client-advertise", self.shown(node_id, "client")]
         own = self.node_options.get(node_id, self.options)
         if node_id in self.joining:
-            command += ["--join", ",".join(self.shown(n, "client") for n in self.others(node_id))]
+            command += ["--join", ",".join(self.shown(n) for n in self.others(node_id))]
             return [*command, *self.joining[node_id], *own]
-        for other in self.founders:
-            places = [self.shown(other, name) for name in SOCKETS]
-            command += ["--member", f"{other}=" + ",".join(places)]
-        return [*command, *own]
+        members = ",".join(f"{other}={self.shown(other)}" for other in self.founders)
+        return [*command, "--members", members, *own]
 
     def start(self, *node_ids: int) -> None:
         """Starts the given nodes, or all nodes, and waits until each node has logged its start.

@@ -40,7 +40,7 @@ def snapshots_received(cluster: NodeProcesses, node_id: int) -> int:
 
 def at_node(cluster: NodeProcesses, node_id: int, **options: Any) -> Client:
     """Returns a client that connects only to this node."""
-    address = cluster.address(node_id, "client")
+    address = cluster.endpoint(node_id)
     options = cluster.client_options | options
     return Client(address, is_pinned=True, context=cluster.context, **options)
 

@@ -40,7 +40,7 @@ class SharedCluster:
 
     @property
     def endpoints(self) -> list[str]:
-        return [node.client for node in self.nodes]
+        return [node.address for node in self.nodes]
 
     def client(self, **options: Any) -> Client:
         return Client(self.endpoints, **options)

@@ -13,7 +13,6 @@ import zmq
 from metastore.client import Client
 from metastore.client.cluster.status_client import ask_statuses
 from metastore.client.connections.client_keys import read_security
-from metastore.testing.node_command import address_of
 from metastore.testing.nodes import Nodes
 from metastore.testing.ports import LOOPBACK
 from metastore.testing.waiting import LIMIT_S, eventually
@@ -34,16 +33,16 @@ class Asking(Nodes):
 
     @property
     def endpoints(self) -> list[str]:
-        """The client addresses of all nodes. With partitions=True these are the addresses of the
+        """The addresses of all nodes. With partitions=True these are the addresses of the
         links."""
         return self._places_of_clients(())
 
     def endpoint(self, node_id: int) -> str:
-        """Returns the client address of one node, or of its link. Raises ValueError if the cluster
+        """Returns the address of one node, or of its link. Raises ValueError if the cluster
         has no such node."""
         self._check([node_id])
         ports = {} if self._wiring is None else self._wiring.shown_ports(node_id)
-        return address_of(ports.get("client", self._places[node_id].ports["client"]))
+        return self._places[node_id].node_address(ports)
 
     @property
     def etcd_endpoints(self) -> list[str]:

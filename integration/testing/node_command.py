@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from metastore.testing.ports import LOOPBACK, HeldPorts
+from metastore.transport.addresses import NodeAddress
 
 SOCKETS = ("peer", "client", "status", "snapshot")
 ENGINES = ("memory", "rocksdb")
@@ -24,14 +25,12 @@ _OURS = {
     "etcd": "etcd",
     "cluster_id": "folder",
     "members": "the number of nodes",
-    "member": "the number of nodes",
     "join": "add_node",
     "role": "add_node",
     "dial": "partitions",
     "secret_file": "secret",
-    **{
-        f"{name}_{kind}": "the ports it finds" for name in SOCKETS for kind in ("bind", "advertise")
-    },
+    "address": "the ports it finds",
+    "listen": "the ports it finds",
 }
 
 
@@ -52,6 +51,11 @@ class Place:
 
     def address(self, name: str) -> str:
         return address_of(self.ports[name])
+
+    def node_address(self, shown: Mapping[str, int] | None = None) -> str:
+        """Returns the address of the node. `shown` replaces ports by those of links."""
+        ports = {**self.ports, **(shown or {})}
+        return str(NodeAddress.at(LOOPBACK, [ports[name] for name in SOCKETS]))
 
     @property
     def etcd_url(self) -> str:
@@ -86,21 +90,14 @@ def command_of(
     which this node reaches the peer sockets of other nodes through links."""
     command = [sys.executable, "-P", "-m", "metastore.node", "--node-id", str(place.node_id)]
 
-    def shown_address(node_id: int, name: str) -> str:
-        return address_of(shown.get(node_id, {}).get(name, places[node_id].ports[name]))
-
-    for name in SOCKETS:
-        command += [f"--{name}-bind", place.address(name)]
-        command += [f"--{name}-advertise", shown_address(place.node_id, name)]
+    addresses = {node_id: places[node_id].node_address(shown.get(node_id)) for node_id in places}
+    command += ["--address", addresses[place.node_id], "--listen", place.node_address()]
     if place.founds:
-        for founder in (p for p in places.values() if p.founds):
-            addresses = ",".join(shown_address(founder.node_id, name) for name in SOCKETS)
-            command += ["--member", f"{founder.node_id}={addresses}"]
+        founders = (f"{n}={address}" for n, address in addresses.items() if places[n].founds)
+        command += ["--members", ",".join(founders)]
     else:
-        endpoints = [
-            shown_address(node_id, "client") for node_id in places if node_id != place.node_id
-        ]
-        command += ["--join", ",".join(endpoints), "--role", place.role]
+        others = (address for n, address in addresses.items() if n != place.node_id)
+        command += ["--join", ",".join(others), "--role", place.role]
     for node_id, port in dials.items():
         command += ["--dial", f"{node_id}={address_of(port)}"]
     return command

@@ -2,10 +2,10 @@
 
 import errno
 import os
-import socket
 from collections.abc import Iterator
 
 from metastore.node.diagnosis.concern import ERROR, NOTE, WARNING, Concern
+from metastore.node.settings import this_machine
 from metastore.node.settings.checks import is_loopback
 from metastore.node.settings.schema import Settings
 from metastore.transport.addresses import check_listening, parse_bind_address
@@ -18,7 +18,7 @@ def check_ports(settings: Settings) -> Iterator[Concern]:
             check_listening(address)
         except BindFailed as error:
             is_in_use = os.strerror(errno.EADDRINUSE) in str(error)
-            advice = "choose an address of this machine, with a port that this user may use"
+            advice = "set listen to an address of this machine, with ports that this user may use"
             if is_in_use:
                 advice = "stop the program that uses the port, or choose another port"
             yield Concern(ERROR, str(error), advice)
@@ -42,9 +42,7 @@ def check_reachable(settings: Settings) -> Iterator[Concern]:
         if address and parse_bind_address(address).is_name
     }
     for host, node_id in hosts.items():
-        try:
-            socket.getaddrinfo(host, None)
-        except OSError:
+        if not this_machine.resolve(host):
             yield Concern(
                 WARNING,
                 f"this machine cannot resolve {host!r}, the host of node {node_id}",
@@ -52,26 +50,9 @@ def check_reachable(settings: Settings) -> Iterator[Concern]:
             )
     own = settings.own_member
     for host in dict.fromkeys(parse_bind_address(address).host for address in own.addresses):
-        if not _is_of_this_machine(host):
+        if this_machine.resolve(host) and not this_machine.has_address(host):
             yield Concern(
                 NOTE,
                 f"this node advertises {host}, which is no address of this machine",
                 "this is right only if that address is forwarded to this machine",
             )
-
-
-def _is_of_this_machine(host: str) -> bool:
-    """Returns whether a socket can listen at the host. Returns True if that is unknown."""
-    try:
-        results = socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM)
-    except OSError:
-        return True  # the name does not resolve, which is reported elsewhere
-    for family, kind, _, _, place in results:
-        try:
-            with socket.socket(family, kind) as probe:
-                probe.bind(place)
-                return True
-        except OSError as error:
-            if error.errno != errno.EADDRNOTAVAIL:
-                return True
-    return False

@@ -180,7 +180,7 @@ def _join_with_log(draft: Draft, node_id: int, role: str, *values: Any) -> None:
             f"that answers, run `metastore member replace {node_id}`, then start node {node_id} "
             f"with an empty data_dir and --join. To keep the data of node {node_id}, stop the "
             "other nodes first. If the nodes were restored with different members, restore all of "
-            "them again with the same --member options"
+            "them again with the same --members"
         )
     _join(draft, node_id, role, *values[:_JOIN_VALUES], *version_max)
 

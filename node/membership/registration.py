@@ -50,7 +50,7 @@ NOBODY_ANSWERS = "nobody answers"
 KEY_REFUSED = "the key of this node is refused"
 _ADVICE = {
     # The most common causes. This node cannot distinguish them.
-    NOBODY_ANSWERS: "check that the nodes run, that these are their client addresses, and that "
+    NOBODY_ANSWERS: "check that the nodes run, that these are their addresses, and that "
     "all have the same secret_file",
     KEY_REFUSED: "copy the secret file of a running node to this one",
 }

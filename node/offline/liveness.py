@@ -14,7 +14,7 @@ from typing import NamedTuple
 import zmq
 
 from metastore.node.membership.member_record import MemberRecord
-from metastore.transport.addresses import parse_connect_address
+from metastore.transport.addresses import NodeAddress, parse_connect_address
 from metastore.transport.errors import BadAddress
 from metastore.transport.protocol.envelope import Welcome
 from metastore.transport.request_client import connect_to_node
@@ -60,7 +60,11 @@ def ask(members: Sequence[MemberRecord], cluster_id: int, patience_s: float) -> 
         context.destroy(0)
     deadline += patience_s
     return [
-        Answer(member.node_id, member.client, sign or _try_connection(member.client, deadline))
+        Answer(
+            member.node_id,
+            str(NodeAddress(*member.addresses)) or member.client,
+            sign or _try_connection(member.client, deadline),
+        )
         for member, sign in zip(members, signs, strict=True)
     ]
 

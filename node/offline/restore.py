@@ -37,7 +37,7 @@ from metastore.node.offline.etcd.adoption import adopt_snapshot
 from metastore.node.offline.etcd.snapshot_file import check_hash, is_etcd_snapshot
 from metastore.node.offline.members import membership_of
 from metastore.node.raft.model import NO_NODE
-from metastore.node.settings.values import NODE_ID_MAX, number_from, parse_members
+from metastore.node.settings.values import NODE_ID_MAX, number_from, parse_member, split_list
 from metastore.node.storage.identity import Identity, new_data_directory
 from metastore.transport.protocol.member_ops import Role
 from metastore.transport.snapshots.partial_file import digest_of
@@ -66,14 +66,15 @@ def new_identity(cluster_id: int, node_id: int, engine: str) -> Identity:
     return Identity(cluster_id, node_id, engine, has_log=True)
 
 
-def founder(text: str) -> MemberRecord:
-    """Returns a member of the new cluster. `text` is either a member as in the settings or only a
-    node id. Raises ValueError if `text` is neither."""
-    if "=" not in text:
-        node_id = number_from(1, NODE_ID_MAX)(text)
-        return MemberRecord(node_id, Role.VOTER.value, "", "", "", "")
-    (member,) = parse_members([text])
-    return to_record(member)
+def founders_in(value: str | Sequence[str]) -> list[MemberRecord]:
+    """Returns the members of the new cluster. `value` is the setting `members`, in which a member
+    can also be only a node id. Raises ValueError."""
+    return [
+        MemberRecord(number_from(1, NODE_ID_MAX)(text), Role.VOTER.value, "", "", "", "")
+        if text.isdecimal()
+        else to_record(parse_member(text, place))
+        for place, text in enumerate(split_list(value), 1)
+    ]
 
 
 def restore(

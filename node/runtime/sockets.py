@@ -18,7 +18,7 @@ from metastore.node.runtime.environment import Inbox, Prepare
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.identity import Identity
 from metastore.node.storage.snapshots import Received
-from metastore.transport.addresses import parse_bind_address
+from metastore.transport.addresses import Address, NodeAddress, parse_bind_address
 from metastore.transport.client_socket import ClientSocket
 from metastore.transport.encryption.curve_keys import (
     CLIENT_DOMAIN,
@@ -61,16 +61,17 @@ class Sockets:
     handshakes: HandshakeAuthenticator
     context: zmq.Context[Any]
 
-    def with_ports(self, addresses: Sequence[str]) -> tuple[str, str, str, str]:
-        """Returns the peer, client, status and snapshot address that other nodes must use.
-        `addresses` are the configured ones. If the port is 0 there, the address is the one that was
-        bound."""
-        bound = [part.address for part in (self.peers, self.clients, self.status_server)]
-        pairs = zip(addresses, [*bound, self.receiver.address], strict=True)
-        peer, client, status, snapshot = (
-            at if parse_bind_address(address).port == 0 else address for address, at in pairs
-        )
-        return peer, client, status, snapshot
+    @property
+    def bound(self) -> NodeAddress:
+        """Where the four sockets listen."""
+        parts = (self.peers, self.clients, self.status_server, self.receiver)
+        return NodeAddress(*(part.address for part in parts))
+
+    def with_ports(self, addresses: Sequence[str]) -> NodeAddress:
+        """Returns the sockets that other nodes must use. `addresses` are the configured ones. Port
+        0 is replaced by the port that was bound."""
+        pairs = zip(map(parse_bind_address, addresses), self.bound.ports, strict=True)
+        return NodeAddress(*(str(Address(at.host, at.port or port)) for at, port in pairs))
 
     def set_secrets(self, secrets: Sequence[Secret], *, is_replaced: bool) -> None:
         """Uses other secrets. If the first one `is_replaced`, all connections are closed, because
@@ -104,7 +105,7 @@ def _receiver(
 ) -> SnapshotReceiver:
     return SnapshotReceiver(
         *ids,
-        settings.snapshot_bind,
+        settings.binds.snapshot,
         settings.data_dir / RECEIVED_FOLDER,
         context,
         accept=lambda sender, facts: True,  # the core checks the snapshot after it was received
@@ -125,7 +126,7 @@ def _status_server(
     security: NodeSecurity | None,
 ) -> StatusServer:
     return StatusServer(
-        settings.status_bind,
+        settings.binds.status,
         board.fresh_answer,
         context,
         _failure_reporter(inbox, "status"),
@@ -159,14 +160,14 @@ def bind_sockets(
         undo.callback(handshakes.close)
         peers = PeerTransport(
             *ids,
-            settings.peer_bind,
+            settings.binds.peer,
             context,
             secrets=secrets,
             watch=handshakes.watch(PEER_DOMAIN),
         )
         undo.callback(peers.close)
         clients = ClientSocket(
-            settings.client_bind,
+            settings.binds.client,
             context,
             handshakes.curve(CLIENT_DOMAIN),
             handshakes.watch(CLIENT_DOMAIN),

@@ -77,7 +77,7 @@ class EtcdSettings:
     etcd_advertise: tuple[str, ...] = setting(
         parse_urls,
         "The URLs that etcd clients receive in the member list. Default: `etcd`, with the host of "
-        "`client_advertise` if `etcd` listens on all interfaces.",
+        "the node's address if `etcd` listens on all interfaces.",
         "With wrong URLs, clients that use the member list cannot connect.",
         (),
         item="URL",

@@ -7,7 +7,7 @@ values. This module opens no files.
 
 from dataclasses import Field, dataclass, fields
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeAlias
 
 from metastore.node.settings.comparison import CheckingSettings
 from metastore.node.settings.declaration import setting as _setting
@@ -29,6 +29,7 @@ from metastore.node.settings.values import (
 )
 from metastore.node.settings.values import Member as Member
 from metastore.node.settings.values import parse_cluster_id as parse_cluster_id
+from metastore.transport.addresses import DEFAULT_ADDRESS, NodeAddress, parse_listen_address
 from metastore.transport.limits import CONNECTIONS_MAX
 from metastore.transport.protocol.member_ops import Role
 from metastore.transport.urls import parse_listen_url
@@ -62,16 +63,13 @@ class PackageMissing(SettingsInvalid):
         )
 
 
-_BIND = "Default: the address of this node in `members`, otherwise 127.0.0.1 and port "
-_BIND_WRONG = (
-    "If the port is in use, the node does not start and names the address. If others cannot reach "
-    "the address, the node looks stopped."
-)
-_ADVERTISE = (
-    "The address that others use for this socket. Default: the address in `members`, otherwise the "
-    "address that is bound."
-)
-_ADVERTISE_WRONG = "With a wrong address, nothing reaches the node, although it runs."
+Origins: TypeAlias = dict[str, str]
+"""Key -> the source of the value, for error messages. Keys that are missing here have their
+default."""
+
+
+def invalid(origins: Origins, key: str, value: object, expected: str) -> SettingsInvalid:
+    return SettingsInvalid(origins.get(key, "default"), key, value, expected)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -80,8 +78,10 @@ class Settings(CheckingSettings, MetricsSettings, EtcdSettings):
 
     node_id: int = _setting(
         number_from(1, NODE_ID_MAX),
-        "The id of this node, unique in the cluster. The id of a removed node is never used again.",
+        "The id of this node, unique in the cluster. The id of a removed node is never used again. "
+        "Without this setting, the id comes from `members`, and a sole node has the id 1.",
         "Two nodes with the same id would both vote. A data directory accepts only its own id.",
+        0,
     )
     name: str = _setting(
         parse_name,
@@ -113,25 +113,25 @@ class Settings(CheckingSettings, MetricsSettings, EtcdSettings):
     )
     members: tuple[Member, ...] = _setting(
         parse_members,
-        "The members at the first start, each as `ID=PEER,CLIENT,STATUS,SNAPSHOT` (four "
-        "addresses), followed by `,ROLE` unless the member is a voter. The list is the same on "
-        "every node. If it is empty, the node bootstraps a cluster of its own. After the first "
-        "start, the cluster stores the member list, and the node uses this setting only to find "
-        "other members. Repeat the flag `--member` for each member. In the variable, separate the "
-        "members by spaces.",
+        "The addresses of the first members, separated by commas: `a,b,c`. The list is the same on "
+        "every node, and each node finds itself in it by the name and the addresses of its "
+        "machine. The id of a member is its place in the list, unless it is written `ID=ADDRESS`. "
+        "`/learner` or `/witness` after an address gives the member that role. If the list is "
+        "empty, the node bootstraps a cluster of its own. After the first start, the cluster "
+        "stores the member list, and the node uses this setting to find itself and the others.",
         "If the lists differ, the nodes bootstrap different clusters, which refuse each other.",
         (),
-        item="ID=ADDRESSES",
+        item="ADDRESS,...",
     )
-    join: tuple[str, ...] = _setting(
+    join: tuple[str, ...] = _setting(  # the client sockets of these nodes
         parse_join,
-        "First start only: client addresses of the cluster to join, separated by commas or with "
-        "repeated `--join`. After the first start, the node uses them only to find the cluster. "
+        "First start only: addresses of nodes of the cluster to join, separated by commas. "
+        "After the first start, the node uses them only to find the cluster. "
         "Without this setting the node bootstraps a new cluster.",
         "If no address answers, the node retries and logs it. If the setting is missing, the node "
         "bootstraps a cluster of its own.",
         (),
-        item="ADDRESS",
+        item="ADDRESS,...",
     )
     role: str = _setting(
         Choice(*Role),
@@ -141,32 +141,29 @@ class Settings(CheckingSettings, MetricsSettings, EtcdSettings):
         "stops the cluster.",
         Role.VOTER.value,
     )
-    peer_bind: str = _setting(
+    address: str = _setting(
         parse_address_or_nothing,
-        f"The address for Raft messages from other nodes. {_BIND}7001.",
-        _BIND_WRONG,
+        "The address at which others reach this node. Set it if the node cannot find itself in "
+        "`members`, for example with several nodes on one machine. Without this setting, the "
+        "address comes from `members` or `listen`. With `join`, it is the address of this machine "
+        f"on the route to the cluster. A sole node has {DEFAULT_ADDRESS}.",
+        "With a wrong address, nothing reaches the node, although it runs.",
         "",
     )
-    client_bind: str = _setting(
-        parse_address_or_nothing, f"The address for clients. {_BIND}7002.", _BIND_WRONG, ""
-    )
-    status_bind: str = _setting(
-        parse_address_or_nothing, f"The address for status requests. {_BIND}7003.", _BIND_WRONG, ""
-    )
-    snapshot_bind: str = _setting(
+    listen: str = _setting(
         parse_address_or_nothing,
-        f"The address for snapshots from other nodes. {_BIND}7004.",
-        _BIND_WRONG,
+        "Where the node listens, if that differs from its address, as behind NAT or in a "
+        "container. `*` means all interfaces. Without a port, the ports are those of the address. "
+        "Without this setting, the node listens at its address. If that is a name which does not "
+        "resolve to one network interface of this machine, the node listens on all interfaces.",
+        "If a port is in use, the node does not start and names the address. If others cannot "
+        "reach the address, the node looks stopped.",
         "",
     )
-    peer_advertise: str = _setting(parse_address_or_nothing, _ADVERTISE, _ADVERTISE_WRONG, "")
-    client_advertise: str = _setting(parse_address_or_nothing, _ADVERTISE, _ADVERTISE_WRONG, "")
-    status_advertise: str = _setting(parse_address_or_nothing, _ADVERTISE, _ADVERTISE_WRONG, "")
-    snapshot_advertise: str = _setting(parse_address_or_nothing, _ADVERTISE, _ADVERTISE_WRONG, "")
     dial: tuple[tuple[int, str], ...] = _setting(
         parse_dial,
-        "The peer addresses of some members as this node reaches them, for example through a "
-        "tunnel, each as `ID=ADDRESS`. Repeat the flag `--dial` for each member.",
+        "Where this node reaches the peer sockets of some members, for example through a tunnel, "
+        "each as `ID=HOST:PORT`, separated by commas.",
         "With a wrong address, this node cannot reach the member, although others can.",
         (),
         item="ID=ADDRESS",
@@ -312,25 +309,23 @@ class Settings(CheckingSettings, MetricsSettings, EtcdSettings):
         return () if self.join else self.members
 
     @property
+    def binds(self) -> NodeAddress:
+        """Returns where the four sockets listen. Valid only after checks.complete."""
+        return parse_listen_address(self.listen)
+
+    @property
     def listening_addresses(self) -> tuple[str, ...]:
         """Returns the addresses at which the node and its gateway listen. Valid only after
         checks.complete."""
         urls = (*self.metrics, *self.etcd, *self.etcd_metrics)
-        addresses = [self.peer_bind, self.client_bind, self.status_bind, self.snapshot_bind]
-        addresses += [str(parse_listen_url(url).address) for url in urls]
+        addresses = [*self.binds, *(str(parse_listen_url(url).address) for url in urls)]
         return tuple(dict.fromkeys(addresses))
 
     @property
     def own_member(self) -> Member:
         """Returns this node with its advertised addresses. Valid only after
         checks.complete."""
-        addresses = (
-            self.peer_advertise,
-            self.client_advertise,
-            self.status_advertise,
-            self.snapshot_advertise,
-        )
-        return Member(self.node_id, *addresses, role=self.role)
+        return Member(self.node_id, *parse_listen_address(self.address), role=self.role)
 
     @property
     def heartbeat_ticks(self) -> int:

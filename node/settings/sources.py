@@ -14,8 +14,8 @@ from pathlib import Path
 from types import UnionType
 from typing import Any, NoReturn, get_args
 
-from metastore.node.settings.checks import Origins, complete
-from metastore.node.settings.schema import Settings, SettingsInvalid, schema
+from metastore.node.settings.checks import complete
+from metastore.node.settings.schema import Origins, Settings, SettingsInvalid, schema
 from metastore.node.settings.values import DEFAULT_CLUSTER, Choice
 
 PREFIX = "METASTORE_"
@@ -23,7 +23,7 @@ CONFIG_VARIABLE = PREFIX + "CONFIG"
 _CONFIG_HELP = f"A TOML file with settings ({CONFIG_VARIABLE})."
 _EXAMPLES = """\
 Examples:
-  metastore serve --node-id 1 --data-dir ./node-1
+  metastore serve --data-dir ./node-1
   metastore serve --config /etc/metastore.toml
   metastore doctor --config /etc/metastore.toml     # checks the settings before the start
 """
@@ -150,7 +150,7 @@ def _parse(source: str, key: str, raw: object) -> Any:
 
 
 def _flag_name(entry: Field[Any]) -> str:
-    return "--member" if entry.name == "members" else "--" + entry.name.replace("_", "-")
+    return "--" + entry.name.replace("_", "-")
 
 
 def _type_name(entry: Field[Any]) -> str:
@@ -164,6 +164,8 @@ def _default_text(entry: Field[Any]) -> str:
         return "required"
     if entry.name == "cluster_id":
         return DEFAULT_CLUSTER
+    if entry.name == "node_id":
+        return "empty"
     if isinstance(entry.default, bool):
         return str(entry.default).lower()
     return str(entry.default) if entry.default not in ("", (), None) else "empty"
@@ -190,9 +192,12 @@ def settings_page() -> str:
         "value. Two exceptions: an empty variable counts as unset, and a variable with an unknown "
         "name is logged and ignored, because Kubernetes sets some of them.",
         "",
-        "An address is `tcp://HOST:PORT`. HOST is a name, an IPv4 address, or an IPv6 address in "
-        "brackets: `tcp://[::1]:7002`. A node can also listen on `*`: all interfaces, with both IP "
-        "versions.",
+        "The address of a node is `HOST` or `HOST:PORT`, with or without `tcp://`. HOST is a name, "
+        "an IPv4 address, or an IPv6 address in brackets: `[::1]:7001`. The peer, client, status "
+        "and snapshot sockets of the node are at PORT to PORT + 3. The default PORT is 7001. If "
+        "the four ports do not follow each other, as behind NAT, write all of them in this order: "
+        "`HOST:7001+8002+8003+7004`. A socket on another network has a host of its own in that "
+        "list: `10.0.0.1:7001+db1.example:7002+7003+7004`.",
     ]
     for entry in schema():
         kind = "list" if entry.metadata["item"] else FILE_TYPES[_type_name(entry)]

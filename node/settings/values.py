@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from metastore.transport.addresses import parse_bind_address, parse_connect_address
+from metastore.transport.addresses import NodeAddress, parse_listen_address, parse_node_address
 from metastore.transport.errors import BadAddress
 from metastore.transport.protocol.member_ops import TEXT_CHARACTERS_MAX, Role
 
@@ -31,12 +31,12 @@ class Member:
     role: str = Role.VOTER.value
 
     @property
-    def addresses(self) -> tuple[str, str, str, str]:
-        return (self.peer, self.client, self.status, self.snapshot)
+    def addresses(self) -> NodeAddress:
+        return NodeAddress(self.peer, self.client, self.status, self.snapshot)
 
     def __str__(self) -> str:
-        role = "" if self.role == Role.VOTER else f",{self.role}"
-        return f"{self.node_id}={','.join(self.addresses)}{role}"
+        role = "" if self.role == Role.VOTER else f"/{self.role}"
+        return f"{self.node_id}={self.addresses}{role}"
 
 
 def number_from(low: int, high: int) -> Callable[[object], int]:
@@ -99,84 +99,74 @@ def parse_cluster_id(value: object) -> int:
     return number_from(1, (1 << 64) - 1)(value)
 
 
-def _address(value: object) -> str:
-    expected = "an address like tcp://HOST:PORT"
-    if not isinstance(value, str):
+def _address(text: object, parse: Callable[[str], NodeAddress]) -> NodeAddress:
+    expected = "an address like HOST or HOST:PORT"
+    if not isinstance(text, str):
         raise ValueError(expected)
     try:
-        parse_bind_address(value)
+        return parse(text)
     except BadAddress as error:
         raise ValueError(f"{expected} ({error})") from None
-    return value
 
 
 def parse_address_or_nothing(value: object) -> str:
-    return "" if value == "" else _address(value)
+    if value != "":
+        _address(value, parse_listen_address)
+    return str(value)
 
 
-def _connect_address(value: object) -> str:
-    """Checks an address to connect to. Unlike an address to bind, it must contain a host and a
-    port."""
-    address = _address(value)
-    try:
-        parse_connect_address(address)
-    except BadAddress as error:
-        raise ValueError(f"an address to connect to ({error})") from None
-    return address
+def split_list(value: object) -> list[str]:
+    """Returns the items of a text, or of a list of texts. Commas and spaces separate the items."""
+    texts = [value] if isinstance(value, str) else value
+    if not isinstance(texts, list | tuple) or not all(isinstance(text, str) for text in texts):
+        raise ValueError("addresses like HOST or HOST:PORT, separated by commas")
+    items = " ".join(texts).replace(",", " ").split()
+    if len(items) > MEMBERS_MAX:
+        raise ValueError(f"at most {MEMBERS_MAX} addresses")
+    return items
 
 
 def parse_join(value: object) -> tuple[str, ...]:
-    """Parses a text with commas, or a list of such texts. Returns each address once, in the given
-    order."""
-    texts = [value] if isinstance(value, str) else value
-    if not isinstance(texts, list | tuple) or not all(isinstance(text, str) for text in texts):
-        raise ValueError("addresses like tcp://HOST:PORT")
-    parts = [part.strip() for text in texts for part in text.split(",")]
-    found = tuple(dict.fromkeys(_connect_address(part) for part in parts if part))
-    if len(found) > MEMBERS_MAX:
-        raise ValueError(f"at most {MEMBERS_MAX} addresses")
-    return found
+    """Returns the client socket of each node once, in the given order."""
+    addresses = (_address(text, parse_node_address) for text in split_list(value))
+    return tuple(dict.fromkeys(address.client for address in addresses))
 
 
 def parse_dial(value: object) -> tuple[tuple[int, str], ...]:
-    texts = value.split() if isinstance(value, str) else value
-    if not isinstance(texts, list | tuple) or len(texts) > MEMBERS_MAX:
-        raise ValueError(f"a list of at most {MEMBERS_MAX} members and their addresses")
-    return tuple(map(_dial_entry, texts))
+    """Returns node ids with their peer sockets."""
+    return tuple(map(_dial_entry, split_list(value)))
 
 
-def _dial_entry(value: object) -> tuple[int, str]:
-    head, _, tail = value.partition("=") if isinstance(value, str) else ("", "", "")
+def _dial_entry(text: str) -> tuple[int, str]:
+    number, _, address = text.partition("=")
     try:
-        return number_from(1, NODE_ID_MAX)(head.strip()), _connect_address(tail.strip())
+        return number_from(1, NODE_ID_MAX)(number), _address(address, parse_node_address).peer
     except ValueError as error:
-        raise ValueError(f'members written "ID=ADDRESS"; in {value!r}: {error}') from None
+        raise ValueError(f'members written "ID=ADDRESS"; in {text!r}: {error}') from None
 
 
-def _member(value: object) -> Member:
-    expected = 'members written "ID=PEER,CLIENT,STATUS,SNAPSHOT" (four addresses), then ",ROLE"'
-    head, separator, tail = value.partition("=") if isinstance(value, str) else ("", "", "")
-    parts = [part.strip() for part in tail.split(",")]
-    if not separator or len(parts) not in (4, 5):
-        raise ValueError(expected)
+def parse_member(text: str, place: int) -> Member:
+    """Parses [ID=]ADDRESS[/ROLE]. The id is `place` unless the text has one."""
+    number, has_id, rest = text.rpartition("=")
+    address, has_role, role = rest.removeprefix("tcp://").partition("/")
     try:
-        number = number_from(1, NODE_ID_MAX)(head.strip())
-        role = Choice(*Role)(parts[4]) if len(parts) == 5 else Role.VOTER.value
-        peer, client, status, snapshot = map(_address, parts[:4])
-        return Member(number, peer, client, status, snapshot, role)
+        return Member(
+            number_from(1, NODE_ID_MAX)(number) if has_id else place,
+            *_address(rest if role.startswith("/") else address, parse_listen_address),
+            role=Choice(*Role)(role) if has_role else Role.VOTER.value,
+        )
     except ValueError as error:
-        raise ValueError(f"{expected}; in {value!r}: {error}") from None
+        raise ValueError(f'members written "[ID=]ADDRESS[/ROLE]"; in {text!r}: {error}') from None
 
 
 def parse_members(value: object) -> tuple[Member, ...]:
-    texts = value.replace(";", " ").split() if isinstance(value, str) else value
-    if not isinstance(texts, list | tuple) or len(texts) > MEMBERS_MAX:
-        raise ValueError(f"a list of at most {MEMBERS_MAX} members")
-    members = tuple(sorted(map(_member, texts), key=lambda member: member.node_id))
+    """Returns the members, sorted by their ids."""
+    listed = (parse_member(text, place) for place, text in enumerate(split_list(value), 1))
+    members = tuple(sorted(listed, key=lambda member: member.node_id))
     if len({member.node_id for member in members}) != len(members):
         raise ValueError("members with different ids")
-    used = [address for member in members for address in member.addresses]
-    twice = sorted({address for address in used if used.count(address) > 1})
+    used = [socket for member in members for socket in member.addresses if socket[-1] != "*"]
+    twice = sorted({socket for socket in used if used.count(socket) > 1})
     if twice:
-        raise ValueError(f"each address only once; {twice[0]} is there twice")
+        raise ValueError(f"four ports of its own for each member; {twice[0]} is used twice")
     return members

@@ -21,6 +21,7 @@ from benchmark import fan_out, h2, load
 from metastore.client import Client
 from metastore.client.cluster.status_client import ask_statuses
 from metastore.client.command.local.layout import random_ports
+from metastore.transport.addresses import NodeAddress, address_for_client
 
 STARTUP_S = 30.0
 RESTART_S = 120.0
@@ -154,17 +155,14 @@ class MetaStore:
 
     def start(self, folder: Path) -> None:
         ports = random_ports(12)
-        address = [f"tcp://{LOOPBACK}:{port}" for port in ports]
-        groups = [address[4 * n : 4 * n + 4] for n in range(3)]
-        members = [f"{n + 1}=" + ",".join(group) for n, group in enumerate(groups)]
-        self._endpoints = [group[1] for group in groups]
-        self._statuses = {group[1]: group[2] for group in groups}
+        nodes = [NodeAddress.at(LOOPBACK, ports[4 * n : 4 * n + 4]) for n in range(3)]
+        self._endpoints = [node.client for node in nodes]
+        self._statuses = {node.client: node.status for node in nodes}
         for node_id in (1, 2, 3):
             command = [sys.executable, "-m", "metastore.node", "--node-id", str(node_id)]
             command += ["--data-dir", str(folder / f"{self.name}-{node_id}")]
             command += ["--cluster-id", "bench", "--engine", self._engine, "--quota-bytes", "0"]
-            for member in members:
-                command += ["--member", member]
+            command += ["--members", ",".join(map(str, nodes))]
             command += self._more_options(node_id)
             self._commands.append((command, folder / f"{self.name}-{node_id}.log"))
         self._processes = start_all(self._commands)
@@ -233,7 +231,9 @@ class MetaStore:
         started = time.monotonic()
         self._processes = start_all(self._commands)
         leader = load.wait_for_leader(self._endpoints, RESTART_S)
-        with Client(leader) as client:  # repeats the read while the leader applies its log
+        with Client(
+            address_for_client(leader)
+        ) as client:  # repeats the read while the leader applies its log
             client.get(load.key_of(0), timeout_s=RESTART_S)
         return time.monotonic() - started
 

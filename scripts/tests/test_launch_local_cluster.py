@@ -72,7 +72,7 @@ def test_the_launcher_lists_its_nodes_reports_a_killed_node_and_stops_on_ctrl_c(
             assert message.count(" follower ") == 2
             assert message.count(" leader ") == 1
             laid = recorded(directory)
-            assert all(node.client in message and node.status in message for node in laid.nodes)
+            assert all(node.address in message for node in laid.nodes)
             os.kill(laid.node(2).pid, signal.SIGKILL)
             obituary = read_until(launcher, "Start it again")
             assert "node 2 was killed by SIGKILL; the end of" in obituary
@@ -99,13 +99,13 @@ def test_a_killed_node_of_a_detached_cluster_can_be_restarted_and_the_cluster_st
     again = recorded(directory)
     assert again.node(3).pid != laid.node(3).pid
     assert [node.pid for node in again.nodes[:2]] == [node.pid for node in laid.nodes[:2]]
-    asked = run("zmq_status.py", "--json", *(node.status for node in again.nodes))
+    asked = run("zmq_status.py", "--json", *(node.address for node in again.nodes))
     assert asked.returncode == 0, asked.stdout
     answers = [json.loads(line) for line in asked.stdout.splitlines()]
     assert len({answer["leader_id"] for answer in answers}) == 1
     assert run("launch_local_cluster.py", "--stop", *where).returncode == 0
     assert not any(processes.is_running(node) for node in again.nodes)
-    assert run("zmq_status.py", again.node(1).status).returncode == 1
+    assert run("zmq_status.py", again.node(1).address).returncode == 1
 
 
 def test_a_detached_cluster_keeps_running_if_nobody_reads_its_addresses(directory: Path) -> None:
@@ -166,9 +166,9 @@ def test_a_cluster_with_a_secret_uses_the_same_one_after_a_restart(directory: Pa
     assert f"METASTORE_SECRET_FILE={laid.secret_file}" in launched.stdout
     secret = read_secret_file(laid.secret_file)[0].value.hex()
     assert secret not in launched.stdout + (directory / "cluster.json").read_text()
-    assert run("zmq_status.py", laid.node(1).status).returncode == 1
+    assert run("zmq_status.py", laid.node(1).address).returncode == 1
     with_keys = ("--secret-file", laid.secret_file)
-    assert run("zmq_status.py", laid.node(1).status, *with_keys).returncode == 0
+    assert run("zmq_status.py", laid.node(1).address, *with_keys).returncode == 0
     assert run("launch_local_cluster.py", "--stop", *where).returncode == 0
     started = run("launch_local_cluster.py", "--start", "1", *where)  # without the option --secret
     assert started.returncode == 0, started.stderr

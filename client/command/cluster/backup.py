@@ -21,6 +21,7 @@ from metastore.client.command.terminal.outputs import (
 )
 from metastore.client.command.terminal.progress import progress_bar
 from metastore.client.errors import Unavailable
+from metastore.client.target import parse_endpoints
 
 
 @click.command()
@@ -86,7 +87,8 @@ def _from_the_first_that_can(
 ) -> BackupFacts:
     reasons = []
     security = find_security(ctx)
-    for endpoint in find_endpoints(ctx):
+    addresses = find_endpoints(ctx)
+    for address, endpoint in zip(addresses, parse_endpoints(addresses), strict=True):
         try:
             with progress_bar() as show:
                 return fetch_backup(
@@ -99,7 +101,7 @@ def _from_the_first_that_can(
                     patience_s=patience_s,
                     security=security,
                     progress=lambda done, total: show("fetching", done, total),
-                )
+                )._replace(endpoint=address)
         except Unavailable as error:
             reasons.append(str(error))
     raise Unavailable("; ".join(reasons))

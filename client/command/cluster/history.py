@@ -14,6 +14,7 @@ from metastore.client.command.terminal.formats import TABLE, output_option, writ
 from metastore.client.command.terminal.printing import write_line, write_table
 from metastore.client.errors import Compacted, RequestRefused, Unavailable
 from metastore.client.results import HashResult
+from metastore.transport.addresses import address_for_client
 from metastore.transport.protocol.envelope import MemberAddresses
 from metastore.transport.protocol.schema import Code
 
@@ -88,7 +89,7 @@ def hash_(ctx: click.Context, revision: int, output: str) -> None:
 def _ask(ctx: click.Context, node: MemberAddresses, revision: int) -> Answer:
     """Asks a single node for its hash. Waits until the node has reached the revision."""
     deadline = time.monotonic() + ctx.obj["timeout_s"]
-    with open_client(ctx, is_pinned=True, endpoint=node.client) as client:
+    with open_client(ctx, is_pinned=True, endpoint=address_for_client(node.client)) as client:
         while True:
             try:
                 return Answer(node, client.hash(revision, level="local"))
@@ -119,7 +120,7 @@ def _print_table(answers: list[Answer]) -> None:
     table = Table(box=None, pad_edge=False)
     for title in ("node", "hash", "compacted"):
         table.add_column(title, justify="right", no_wrap=True)
-    table.add_column("client address", no_wrap=True)
+    table.add_column("client socket", no_wrap=True)
     for answer in answers:
         found = answer.result
         cells = (f"{found.hash:08x}", str(max(0, found.compact_revision))) if found else ("-", "-")

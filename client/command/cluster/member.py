@@ -3,9 +3,8 @@
 All commands can be repeated safely. member_text.py creates the output.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import asdict
-from typing import Any
 
 import click
 
@@ -17,28 +16,11 @@ from metastore.client.errors import MetastoreError
 from metastore.client.member_results import Member
 from metastore.transport.protocol.member_ops import PRIORITY_MAX, MemberState, Role
 
-SOCKETS = {
-    "peer": "The address for the other nodes.",
-    "client": "The address for clients.",
-    "status": "The address for status requests.",
-    "snapshot": "The address for snapshots from other nodes.",
-}
-
 node_id_argument = click.argument("node_id", metavar="ID", type=click.IntRange(min=1))
 priority_type = click.IntRange(min=0, max=PRIORITY_MAX)
 force_option = click.option(
     "--force", is_flag=True, help="Make the change even if too few voters answer afterwards."
 )
-
-
-def address_options(*, required: bool) -> Callable[[Any], Any]:
-    def decorate(command: Any) -> Any:
-        for name, text in reversed(SOCKETS.items()):
-            option = click.option(f"--{name}", metavar="ADDRESS", required=required, help=text)
-            command = option(command)
-        return command
-
-    return decorate
 
 
 @click.group()
@@ -67,7 +49,7 @@ def list_(ctx: click.Context, level: str, output: str) -> None:
         found = client.members(level=level)
         cluster_id = client.cluster_id
     if output != TABLE:
-        write_document([asdict(member) for member in found], output)
+        write_document([asdict(member) | {"address": member.address} for member in found], output)
         return
     member_text.print_table(found)
     for line in member_text.remarks(found, cluster_id, uses_keys(ctx)):
@@ -76,7 +58,7 @@ def list_(ctx: click.Context, level: str, output: str) -> None:
 
 @member.command()
 @node_id_argument
-@address_options(required=True)
+@click.argument("address")
 @click.option(
     "--role",
     type=click.Choice([role.value for role in Role]),
@@ -93,34 +75,17 @@ def list_(ctx: click.Context, level: str, output: str) -> None:
     help="The voter with the highest priority becomes leader if possible.",
 )
 @click.pass_context
-def add(
-    ctx: click.Context,
-    node_id: int,
-    peer: str,
-    client: str,
-    status: str,
-    snapshot: str,
-    role: str,
-    priority: int,
-) -> None:
-    """Add the node ID, and print the command that starts it.
+def add(ctx: click.Context, node_id: int, address: str, role: str, priority: int) -> None:
+    """Add the node ID at ADDRESS (HOST or HOST:PORT), and print the command that starts it.
 
     \b
-    metastore member add 4 --peer tcp://h4:7001 --client tcp://h4:7002 \\
-        --status tcp://h4:7003 --snapshot tcp://h4:7004
+    metastore member add 4 h4
 
     The node receives all data before it votes. The id of a removed node is refused.
     """
     with open_client(ctx) as opened:
         members = opened.member_add(
-            node_id,
-            peer=peer,
-            client=client,
-            status=status,
-            snapshot=snapshot,
-            role=role,
-            priority=priority,
-            timeout_s=given_timeout(ctx),
+            node_id, address, role=role, priority=priority, timeout_s=given_timeout(ctx)
         )
         cluster_id = opened.cluster_id
     added = _find(members, node_id)
@@ -168,7 +133,7 @@ def remove(ctx: click.Context, node_ids: tuple[int, ...], force: bool) -> None:
 
 @member.command()
 @node_id_argument
-@address_options(required=False)
+@click.option("--address", metavar="ADDRESS", help="The new address, HOST or HOST:PORT.")
 @click.option(
     "--priority",
     type=priority_type,
@@ -176,33 +141,26 @@ def remove(ctx: click.Context, node_ids: tuple[int, ...], force: bool) -> None:
     help="The voter with the highest priority becomes leader if possible.",
 )
 @click.pass_context
-def update(
-    ctx: click.Context,
-    node_id: int,
-    peer: str | None,
-    client: str | None,
-    status: str | None,
-    snapshot: str | None,
-    priority: int | None,
-) -> None:
-    """Change the addresses or the priority of the node ID. Omitted values stay.
+def update(ctx: click.Context, node_id: int, address: str | None, priority: int | None) -> None:
+    """Change the address or the priority of the node ID. Omitted values stay.
 
     \b
     metastore member update 3 --priority 10
 
-    A node reports its addresses at every start. To move a node, restart it with new addresses.
+    A node reports its address at every start. To move a node, restart it with a new address.
     """
-    addresses = {"peer": peer, "client": client, "status": status, "snapshot": snapshot}
-    if priority is None and not any(addresses.values()):
-        raise click.UsageError("nothing to update; give an address or --priority", ctx)
+    if priority is None and address is None:
+        raise click.UsageError("nothing to update; give --address or --priority", ctx)
     with open_client(ctx) as opened:
         limit_s = given_timeout(ctx)
-        members = opened.member_update(node_id, priority=priority, timeout_s=limit_s, **addresses)
+        members = opened.member_update(
+            node_id, address=address, priority=priority, timeout_s=limit_s
+        )
     updated = _find(members, node_id)
     click.echo(member_text.place_of(updated))
-    if any(addresses.values()):
+    if address is not None:
         click.echo(
-            f"metastore: start node {node_id} with these addresses from now on; it tells its own "
+            f"metastore: start node {node_id} with this address from now on; it reports its own "
             "again at every start",
             err=True,
         )

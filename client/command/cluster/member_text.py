@@ -10,18 +10,7 @@ from metastore.client.command.terminal.printing import write_table
 from metastore.client.member_results import Member
 from metastore.transport.protocol.member_ops import MemberState, Role
 
-COLUMNS = (
-    "node",
-    "role",
-    "state",
-    "leads",
-    "priority",
-    "peer",
-    "client",
-    "status",
-    "snapshot",
-    "name",
-)
+COLUMNS = ("node", "role", "state", "leads", "priority", "address", "name")
 _NUMBERS = ("node", "priority")
 TABLE_WIDTH = 1500  # too wide for a terminal, which then wraps the lines; addresses must not be cut
 OTHER_OPTIONS = "with the options that your nodes need, such as --engine"
@@ -38,8 +27,7 @@ def print_table(members: Iterable[Member]) -> None:
     for member in members:
         leads = "leader" if member.is_leader else "-"
         kind = (str(member.node_id), member.role, member.state, leads, str(member.priority))
-        places = (member.peer, member.client, member.status, member.snapshot)
-        table.add_row(*kind, *places, Text(member.name or "-"))
+        table.add_row(*kind, Text(member.address or "-"), Text(member.name or "-"))
     write_table(table, TABLE_WIDTH)
 
 
@@ -64,7 +52,7 @@ def serve_line(member: Member, members: Sequence[Member], cluster_id: int, has_k
     """Returns the command that starts an expected node. `has_keys` means that the cluster uses
     encryption."""
     endpoints = [
-        other.client
+        other.address
         for other in members
         if other.node_id != member.node_id
         and other.role != Role.WITNESS
@@ -75,9 +63,8 @@ def serve_line(member: Member, members: Sequence[Member], cluster_id: int, has_k
     arguments += ["--join", ",".join(endpoints)]
     if member.role != Role.VOTER:
         arguments += ["--role", member.role]
-    # After a restore, the cluster does not know the addresses of a member that was never started.
-    for name in ("peer", "client", "status", "snapshot"):
-        arguments += [f"--{name}-bind", getattr(member, name) or f"{name.upper()}_ADDRESS"]
+    # After a restore, the cluster does not know the address of a member that was never started.
+    arguments += ["--address", member.address or "ADDRESS"]
     if has_keys:
         arguments += ["--secret-file", "SECRET_FILE"]
     return shlex.join(arguments)
@@ -114,7 +101,4 @@ def voters(members: Iterable[Member]) -> str:
 
 def place_of(member: Member) -> str:
     name = f" ({member.name})" if member.name else ""
-    return (
-        f"node {member.node_id}{name}: priority {member.priority}, peer {member.peer}, client "
-        f"{member.client}, status {member.status}, snapshot {member.snapshot}"
-    )
+    return f"node {member.node_id}{name}: priority {member.priority}, address {member.address}"

@@ -23,6 +23,7 @@ from metastore.client.command.terminal.formats import (
 )
 from metastore.client.command.terminal.interrupts import until_interrupted, while_read
 from metastore.client.command.terminal.printing import write_table
+from metastore.transport.addresses import NodeAddress
 
 if TYPE_CHECKING:
     from rich.table import Table
@@ -131,24 +132,28 @@ def _document(view: ClusterView) -> dict[str, Any]:
 
 def _table(view: ClusterView) -> "Table":
     from rich.table import Table
+    from rich.text import Text
 
     table = Table(box=None, pad_edge=False)
     for title, _ in COLUMNS:
         table.add_column(title, justify="left" if title == "state" else "right", no_wrap=True)
     table.add_column("role", no_wrap=True)
-    table.add_column("status address", no_wrap=True)
-    roles = _roles(view.answers.values())
-    for node_id, address in sorted(view.addresses.items()):
+    table.add_column("address", no_wrap=True)
+    members = _members(view.answers.values())
+    for node_id, socket in sorted(view.addresses.items()):
         answer = view.answers[node_id]
         if "error" in answer:
             answer = {"node_id": node_id, "state": str(answer["error"].get("code", "error"))}
         cells = (str(answer.get(field, "-")) for _, field in COLUMNS)
-        table.add_row(*cells, roles.get(node_id, "-"), address)
+        member = members.get(node_id, {})
+        # A restored member has no address until it registers. Its status socket may be known.
+        address = NodeAddress(*(str(member.get(name)) for name in NodeAddress._fields))
+        table.add_row(*cells, str(member.get("role", "-")), Text(str(address) or socket))
     return table
 
 
-def _roles(answers: Iterable[dict[str, Any]]) -> dict[int, str]:
-    """Returns the roles by node id, according to any of the nodes. This includes the roles of nodes
-    that do not reply."""
-    lists = (answer.get("members") or () for answer in answers)
-    return {int(m["node_id"]): str(m["role"]) for members in lists for m in members}
+def _members(answers: Iterable[dict[str, Any]]) -> dict[int, dict[str, Any]]:
+    """Returns the members by node id, including those that do not reply. If the lists differ, the
+    node with the highest applied index decides."""
+    ordered = sorted(answers, key=lambda answer: int(answer.get("applied", -1)))
+    return {int(m["node_id"]): m for answer in ordered for m in answer.get("members") or ()}

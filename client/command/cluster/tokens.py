@@ -12,6 +12,7 @@ from metastore.client.command.addresses import find_security, open_client
 from metastore.client.command.terminal.formats import TABLE, output_option, write_document
 from metastore.client.command.terminal.printing import write_table
 from metastore.client.tokens import TokenInfo
+from metastore.transport.addresses import address_for_client
 from metastore.transport.encryption.curve_keys import new_keys
 from metastore.transport.encryption.tokens import Token, format_url
 
@@ -54,7 +55,9 @@ def create(ctx: click.Context, name: str, read: tuple[str, ...], write: tuple[st
         raise click.UsageError(NO_SECRET, ctx)
     keys = new_keys()
     with open_client(ctx) as client:
-        addresses = [node.client for node in client.known_nodes() if node.client]
+        addresses = [
+            address_for_client(node.client) for node in client.known_nodes() if node.client
+        ]
         client.token_add(
             name, keys.public, read=map(os.fsencode, read), write=map(os.fsencode, write)
         )

@@ -88,8 +88,7 @@ def _replaced_variables(command: Sequence[str], environ: Mapping[str, str]) -> I
     """Yields a remark for each METASTORE_* variable without an effect, because a flag of etcd
     determines the same setting."""
     for option in dict.fromkeys(part for part in command if part.startswith("--")):
-        setting = "members" if option == "--member" else option[2:].replace("-", "_")
-        variable = f"METASTORE_{setting.upper()}"
+        variable = f"METASTORE_{option[2:].replace('-', '_').upper()}"
         if environ.get(variable):
             yield f"{variable} has no effect: the value follows from etcd's flags"
 
@@ -116,7 +115,7 @@ def _ask_the_cluster(plan: Plan, secret_file: Path | None) -> Numbers:
         raise click.UsageError(
             "--initial-cluster-state existing: --initial-cluster names no other member"
         )
-    endpoints = [place.address("client") for place in plan.others]
+    endpoints = [str(place.addresses) for place in plan.others]
     try:
         with Client(endpoints, timeout_s=ASK_S, secret_file=secret_file) as client:
             members, cluster_id = client.members(), client.cluster_id

@@ -13,7 +13,6 @@ from urllib.parse import urlsplit
 
 import click
 
-from metastore.client.cluster.etcd_endpoints import DISTANCES as DISTANCES
 from metastore.client.cluster.etcd_endpoints import Place as Place
 from metastore.client.command.etcd.etcd_flags import EtcdFlags, read_flags
 from metastore.transport.addresses import Address
@@ -55,10 +54,9 @@ class Plan:
 
     @property
     def founders(self) -> tuple[str, ...]:
-        """The values of `--member` for all founders."""
+        """The items of `--members`."""
         return tuple(
-            f"{self.node_id(name)}={','.join(place.addresses)}"
-            for name, place in self.members.items()
+            f"{self.node_id(name)}={place.addresses}" for name, place in self.members.items()
         )
 
 
@@ -98,7 +96,7 @@ def plan_of(flags: EtcdFlags) -> Plan:
 
 
 def founders_of(name: str, initial_cluster: str, token: str) -> tuple[int, str, tuple[str, ...]]:
-    """Returns the node id, the cluster id and the `--member` arguments that `metastore etcd` uses
+    """Returns the node id, the cluster id and the `--members` that `metastore etcd` uses
     for these flags. Raises click.UsageError if the flags are inconsistent."""
     flags = read_flags(["--initial-cluster", initial_cluster, "--name", name], {})
     members = _parse_cluster(initial_cluster, flags)
@@ -153,16 +151,13 @@ def node_arguments(
     number."""
     arguments = ["--node-id", str(node_id), "--name", plan.name, "--data-dir", data_dir(flags)]
     arguments += ["--cluster-id", str(cluster_id)]
-    for socket in DISTANCES:
-        bind = Place(_bindable(plan.listen.host), plan.listen.port)
-        arguments += [f"--{socket}-bind", bind.address(socket)]
-        if plan.own.port:  # otherwise the node advertises the port that the system assigns
-            arguments += [f"--{socket}-advertise", plan.own.address(socket)]
+    arguments += ["--listen", str(Place(_bindable(plan.listen.host), plan.listen.port).addresses)]
+    if plan.own.port:  # otherwise the node advertises the ports that the system assigns
+        arguments += ["--address", str(plan.own.addresses)]
     if plan.is_new and plan.own.port:
-        for founder in plan.founders:
-            arguments += ["--member", founder]
+        arguments += ["--members", ",".join(plan.founders)]
     elif not plan.is_new:
-        arguments += ["--join", ",".join(place.address("client") for place in plan.others)]
+        arguments += ["--join", ",".join(str(place.addresses) for place in plan.others)]
     return [*arguments, *_gateway_arguments(flags), *_limits(flags)]
 
 

@@ -44,7 +44,7 @@ def gateway(ctx: click.Context, arguments: tuple[str, ...]) -> None:
     """Serve the etcd API for one node.
 
     \b
-    metastore gateway --node tcp://10.0.0.1:7002 --node-status tcp://10.0.0.1:7003
+    metastore gateway --node 10.0.0.1
     """
     check_installed()
     from metastore.api.process import main

@@ -179,14 +179,10 @@ def _show(session: Session, answers: Sequence[Answer]) -> None:
     layout = session.laid
     by_status = {node.status: node for node in layout.nodes}
     nodes = [by_status[answer.endpoint] for answer in answers]
-    extra = {
-        "pid": [str(node.pid) for node in nodes],
-        "client endpoint": [node.client for node in nodes],
-        "peer endpoint": [node.peer for node in nodes],
-    }
+    extra = {"pid": [str(node.pid) for node in nodes]}
     if nodes and nodes[0].etcd:
         extra["etcd endpoint"] = [node.etcd for node in nodes]
-    click.echo(f"\n{status.status_table(answers, extra)}\n")
+    click.echo(f"\n{status.status_table(answers, [node.address for node in nodes], extra)}\n")
     click.echo(_next_steps(session.directory, layout))
 
 
@@ -197,7 +193,7 @@ def _next_steps(directory: Path, layout: ClusterLayout) -> str:
     return "\n".join(
         (
             "Try next, in another terminal:",
-            f"  export METASTORE_ENDPOINTS={','.join(node.client for node in layout.nodes)}",
+            f"  export METASTORE_ENDPOINTS={','.join(node.address for node in layout.nodes)}",
             *([f"  export METASTORE_SECRET_FILE={secret_file}"] if layout.secret_file else []),
             f"{command} put greeting hello",
             f"{command} get greeting",

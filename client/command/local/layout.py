@@ -16,6 +16,7 @@ from contextlib import contextmanager
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
+from metastore.transport.addresses import NodeAddress, parse_node_address
 from metastore.transport.files.private_files import keep_mode
 
 HOST = "127.0.0.1"
@@ -34,23 +35,17 @@ class LayoutFailed(Exception):
 
 @dataclass(frozen=True, slots=True)
 class NodeLayout:
-    """One node. The first seven fields are the contract of cluster.json. `etcd` is the URL of the
-    node's gateway, if it has one. `pid` is 0 if the node was not started.
+    """One node, as cluster.json lists it. `status` is its status socket, for any REQ socket. `etcd`
+    is the URL of the node's gateway, if it has one. `pid` is 0 if the node was not started.
     """
 
     node_id: int
     pid: int
-    peer: str
-    client: str
+    address: str
     status: str
     log: str
     data_dir: str
-    snapshot: str
     etcd: str = ""
-
-    @property
-    def member(self) -> str:
-        return f"{self.node_id}={self.peer},{self.client},{self.status},{self.snapshot}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,16 +84,14 @@ def plan(directory: Path, count: int, engine: str, ports: Sequence[int]) -> Clus
 
 
 def _plan_node(directory: Path, node_id: int, ports: Sequence[int]) -> NodeLayout:
-    peer, client, status, snapshot = (f"tcp://{HOST}:{port}" for port in ports)
+    address = NodeAddress.at(HOST, ports)
     return NodeLayout(
         node_id=node_id,
         pid=0,
-        peer=peer,
-        client=client,
-        status=status,
+        address=str(address),
+        status=address.status,
         log=str(directory / f"node-{node_id}.log"),
         data_dir=str(directory / f"node-{node_id}"),
-        snapshot=snapshot,
     )
 
 
@@ -121,12 +114,8 @@ def moved(layout: ClusterLayout, ports: Sequence[int]) -> ClusterLayout:
 
 
 def ports_of(layout: ClusterLayout) -> Sequence[int]:
-    return [
-        int(address.rpartition(":")[2])
-        for node in layout.nodes
-        for address in (node.peer, node.client, node.status, node.snapshot, node.etcd)
-        if address
-    ]
+    ports = [port for node in layout.nodes for port in parse_node_address(node.address).ports]
+    return ports + [int(node.etcd.rpartition(":")[2]) for node in layout.nodes if node.etcd]
 
 
 def is_free(port: int) -> bool:
@@ -154,14 +143,22 @@ def consecutive_ports(base: int, count: int, free: Callable[[int], bool] = is_fr
     return ports
 
 
+def random_address() -> str:
+    """Returns the address of a node with free ports."""
+    return str(NodeAddress.at(HOST, random_ports(PORTS_PER_NODE)))
+
+
 def random_ports(count: int, free: Callable[[int], bool] = is_free) -> list[int]:
-    chosen: set[int] = set()
+    """Returns free ports. Each four of them are consecutive, so that the address of a node is
+    short."""
+    chosen: list[int] = []
     for _ in range(_PICK_ATTEMPTS_MAX):
-        if len(chosen) == count:
-            return sorted(chosen)
-        port = _PORT_LOW + secrets.randbelow(_PORT_HIGH - _PORT_LOW)
-        if port not in chosen and free(port):
-            chosen.add(port)
+        if len(chosen) >= count:
+            return sorted(chosen)[:count]
+        first = _PORT_LOW + secrets.randbelow((_PORT_HIGH - _PORT_LOW) // 4) * 4
+        ports = range(first, first + PORTS_PER_NODE)
+        if first not in chosen and all(map(free, ports)):
+            chosen += ports
     raise LayoutFailed(f"found no {count} free ports between {_PORT_LOW} and {_PORT_HIGH}")
 
 

@@ -22,19 +22,15 @@ _LOG_TAIL_BYTES = 64 * 1024
 
 
 def command(layout: ClusterLayout, node: NodeLayout, extra: Sequence[str] = ()) -> list[str]:
-    members = [part for peer in layout.nodes for part in ("--member", peer.member)]
+    members = ",".join(f"{member.node_id}={member.address}" for member in layout.nodes)
     return [
         *(sys.executable, "-m", "metastore.node"),
         *("--node-id", str(node.node_id)),
         *("--cluster-id", layout.cluster_id),
         *("--data-dir", node.data_dir),
         *("--engine", layout.engine),
-        *("--peer-bind", node.peer),
-        *("--client-bind", node.client),
-        *("--status-bind", node.status),
-        *("--snapshot-bind", node.snapshot),
         *(("--etcd", node.etcd, "--etcd-advertise", node.etcd) if node.etcd else ()),
-        *members,
+        *("--members", members),
         *(("--secret-file", layout.secret_file) if layout.secret_file else ()),
         *extra,
     ]

@@ -125,7 +125,8 @@ class Session:
             for node in self.laid.nodes
             if node.node_id in self.children
         )
-        table = status.status_table(answers)
+        addresses = {node.status: node.address for node in self.laid.nodes}
+        table = status.status_table(answers, [addresses[answer.endpoint] for answer in answers])
         return f"the nodes agreed on no leader within {seconds:.0f} s\n{table}\n{logs}"
 
     def _leave_out_removed(

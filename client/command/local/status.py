@@ -38,8 +38,8 @@ def ask_all(
     timeout: float = TIMEOUT_SECONDS,
     security: "ClientSecurity | None" = None,
 ) -> list[Answer]:
-    """Asks all endpoints in parallel. Returns one Answer for each endpoint, in the same order,
-    after at most `timeout` seconds.
+    """Asks the status sockets ("tcp://host:port") in parallel. Returns one Answer for each, in the
+    same order, after at most `timeout` seconds.
 
     Problems of an endpoint are returned in its Answer and never raised.
     """
@@ -155,15 +155,17 @@ def table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
 
 
 def status_table(
-    answers: Sequence[Answer], extra: Mapping[str, Sequence[str]] | None = None
+    answers: Sequence[Answer],
+    addresses: Sequence[str],
+    extra: Mapping[str, Sequence[str]] | None = None,
 ) -> str:
-    """Formats the replies as a table. `extra` contains additional columns by heading, with one cell
-    for each reply.
+    """Formats the replies as a table. `addresses` contains the node of each reply. `extra`
+    contains additional columns by heading, with one cell for each reply.
     """
     extra = extra or {}
     rows = []
     for i, answer in enumerate(answers):
         cells = [str(answer.status.get(column, "-")) for column in COLUMNS]
         cells += [cell[i] for cell in extra.values()]
-        rows.append((*cells, answer.endpoint, answer.problem))
-    return table((*COLUMNS, *extra, "status endpoint", ""), rows)
+        rows.append((*cells, addresses[i], answer.problem))
+    return table((*COLUMNS, *extra, "address", ""), rows)

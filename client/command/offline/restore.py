@@ -28,13 +28,11 @@ from metastore.client.command.terminal.progress import progress_bar
 )
 @click.option("--node-id", type=click.IntRange(min=1), metavar="ID", help="The id of this member.")
 @click.option(
-    "--member",
-    "members",
+    "--members",
     multiple=True,
-    metavar="ID[=ADDRESSES[,ROLE]]",
-    help="A member of the new cluster, as for `serve`. The addresses are optional. "
-    "Repeatable. Ids of members that were removed from the old cluster are "
-    "refused. [default: only this node]",
+    metavar="ADDRESS,...",
+    help="The members of the new cluster, as for `serve`, or only their ids. Ids of members that "
+    "were removed from the old cluster are refused. [default: only this node]",
 )
 @click.option(
     "--name", metavar="NAME", help="For a node that `metastore etcd` will run: its --name."
@@ -42,7 +40,7 @@ from metastore.client.command.terminal.progress import progress_bar
 @click.option(
     "--initial-cluster",
     metavar="NAME=URL,...",
-    help="Use this with --name instead of --cluster-id, --node-id and --member, as with `etcdctl "
+    help="Use this with --name instead of --cluster-id, --node-id and --members, as with `etcdctl "
     "snapshot restore`.",
 )
 @click.option(
@@ -99,7 +97,7 @@ def restore(
     (`etcdctl snapshot save`). Then revision and history are kept.
     """
     from metastore.node.offline.failures import BAD, NOT_READ, is_damage, text_of
-    from metastore.node.offline.restore import Refused, founder, new_identity, restore
+    from metastore.node.offline.restore import Refused, founders_in, new_identity, restore
     from metastore.node.settings.schema import parse_cluster_id
 
     if (name is None) != (initial_cluster is None):
@@ -108,13 +106,13 @@ def restore(
         from metastore.client.command.etcd.etcd_mapping import founders_of
 
         if cluster_id is not None or node_id is not None or members:
-            ctx.fail("use --name and --initial-cluster, or --cluster-id, --node-id and --member")
+            ctx.fail("use --name and --initial-cluster, or --cluster-id, --node-id and --members")
         node_id, cluster_id, members = founders_of(name, initial_cluster, initial_cluster_token)
     if cluster_id is None or node_id is None:
         ctx.fail("--cluster-id and --node-id are needed, or --name and --initial-cluster")
     try:
         identity = new_identity(parse_cluster_id(cluster_id), node_id, engine)
-        founders = [founder(member) for member in members or (str(node_id),)]
+        founders = founders_in(members or str(node_id))
     except ValueError as error:
         raise click.UsageError(f"expected {error}", ctx) from None
     _check_bump(ctx, file, bump_revision)
@@ -140,7 +138,7 @@ def _members_line(node_ids: list[int]) -> str:
     if len(node_ids) == 1:
         return (
             f"node {node_ids[0]} is the only member; for a larger cluster, restore again with "
-            "--member for each node, or use `metastore member add` later"
+            "--members, or use `metastore member add` later"
         )
     listed = ", ".join(map(str, node_ids))
     return f"the members are {listed}; restore each with the same file and members"

@@ -17,7 +17,7 @@ WAIT_S = 10.0
 
 
 def client_of(cluster: Any, **options: Any) -> aio.Client:
-    return aio.Client(cluster.leader.client_address, **options)
+    return aio.Client(cluster.leader.address, **options)
 
 
 async def eventually(condition: Callable[[], bool]) -> None:
@@ -91,7 +91,7 @@ def test_a_cancelled_call_that_waits_for_a_leader_is_removed(
     cluster = make_cluster(1, leader_id=0)
 
     async def main() -> None:
-        async with aio.Client(cluster[1].client_address, timeout_s=100) as client:
+        async with aio.Client(cluster[1].address, timeout_s=100) as client:
             with pytest.raises(TimeoutError):
                 await asyncio.wait_for(client.put("a", "1"), 0.05)
             await eventually(lambda: is_empty(client._bridge) and not waiting_calls(client))

@@ -302,7 +302,7 @@ def test_a_garbage_collected_watch_is_cancelled_at_the_node(cluster: Any) -> Non
 
 
 def test_a_watch_cannot_be_used_in_another_event_loop(cluster: Any) -> None:
-    client = aio.Client(cluster.leader.client_address)
+    client = aio.Client(cluster.leader.address)
     watch = client.watch("a")
 
     async def look() -> None:

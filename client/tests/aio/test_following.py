@@ -27,7 +27,7 @@ def test_a_client_follows_a_cluster_whose_nodes_change_their_addresses_in_turn(
     cluster = make_cluster(2, leader_id=1)
     old = list(cluster.nodes)
     named = cluster[1 if is_leader_named else 2]
-    with Client(named.client_address) as client:
+    with Client(named.address) as client:
         client.put("a", "1")
         # The follower moves. The client receives the new address although none of its calls fails.
         cluster.nodes[1] = FakeNode(cluster, 2)
@@ -49,7 +49,7 @@ def test_reads_and_watches_avoid_a_witness_among_the_given_endpoints(make_cluste
     witness, holder = cluster.nodes
     cluster.witness_ids.add(1)
     witness.default_act = "not_leader"
-    with Client([witness.client_address, holder.client_address]) as client:
+    with Client([witness.address, holder.address]) as client:
         client.put("a", "1")
         for _ in range(3):
             item = client.get("a", level="local")
@@ -67,8 +67,8 @@ def test_a_client_pinned_to_a_witness_receives_the_address_of_the_leader(make_cl
     cluster.witness_ids.add(1)
     cluster[1].default_act = "not_leader"
     with (
-        Client(cluster[1].client_address, is_pinned=True) as client,
+        Client(cluster[1].address, is_pinned=True) as client,
         pytest.raises(NotLeader) as caught,
     ):
         client.get("a", level="local")
-    assert caught.value.leader_address == cluster[2].client_address
+    assert caught.value.leader_address == cluster[2].address

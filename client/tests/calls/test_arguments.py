@@ -98,13 +98,13 @@ def test_a_client_refuses_a_timeout_that_is_not_a_positive_number(
 
 
 def test_a_call_with_an_expired_time_limit_raises_an_operational_error(cluster: Any) -> None:
-    with Client(cluster.leader.client_address) as client, pytest.raises(OperationalError) as e:
+    with Client(cluster.leader.address) as client, pytest.raises(OperationalError) as e:
         client.get("a", timeout_s=-0.1)
     assert "its time limit ended before it could be sent" in str(e.value)
 
 
 def test_programming_errors_are_not_operational_errors(cluster: Any) -> None:
-    client = Client(cluster.leader.client_address)
+    client = Client(cluster.leader.address)
     client.close()
     for mistake in (lambda: client.get("a"), lambda: ops.put("a", 1)):  # type: ignore[arg-type]
         with pytest.raises(ProgrammingError) as caught:
@@ -125,13 +125,13 @@ def test_refusals_due_to_the_state_of_the_store_differ_from_invalid_requests(
     cluster: Any, code: Code, message: str, error: type[Exception]
 ) -> None:
     cluster.answers[int(schema.Op.PUT)] = [int(code), message]
-    with Client(cluster.leader.client_address) as client, pytest.raises(error) as caught:
+    with Client(cluster.leader.address) as client, pytest.raises(error) as caught:
         client.put("a", "1")
     assert not str(caught.value).startswith(("etcdserver", "mvcc"))
 
 
 def test_the_prefix_option_selects_the_same_keys_in_every_call(cluster: Any) -> None:
-    with Client(cluster.leader.client_address) as client:
+    with Client(cluster.leader.address) as client:
         client.batch([ops.put(key, "1") for key in ("a", "a/1", "a/2", "b")])
         found = [kv.key for kv in client.range("a/", prefix=True).items]
         cluster.revision = 1  # the fake cluster serves only the newest revision
@@ -144,7 +144,7 @@ def test_the_prefix_option_selects_the_same_keys_in_every_call(cluster: Any) -> 
 def test_a_watch_checks_the_timeout_of_each_call(cluster: Any) -> None:
     wrong: Any = "5"
     with (
-        Client(cluster.leader.client_address) as client,
+        Client(cluster.leader.address) as client,
         client.watch("a") as watch,
         pytest.raises(InvalidRequest, match="timeout_s must be a number of seconds"),
     ):
@@ -152,7 +152,7 @@ def test_a_watch_checks_the_timeout_of_each_call(cluster: Any) -> None:
 
 
 def test_a_value_is_read_as_text_or_as_json(cluster: Any) -> None:
-    with Client(cluster.leader.client_address) as client:
+    with Client(cluster.leader.address) as client:
         client.put("a", '{"größe": 3}')
         found = client.get("a")
     assert found is not None
@@ -171,8 +171,11 @@ def test_the_error_suggests_a_wrong_port_if_an_endpoint_sends_an_invalid_reply()
 
         node = threading.Thread(target=answer_once)
         node.start()
-        client = Client(f"tcp://127.0.0.1:{port}", timeout_s=0.5)
-        with client, pytest.raises(Unavailable, match=r"invalid reply .*; is this its client port"):
+        client = Client(f"127.0.0.1:{port - 1}", timeout_s=0.5)
+        with (
+            client,
+            pytest.raises(Unavailable, match=r"invalid reply .*; is the port of the node right"),
+        ):
             client.get("a")
         node.join()
 
@@ -187,7 +190,7 @@ def test_the_error_suggests_a_wrong_port_if_another_program_closes_the_connectio
 
         program = threading.Thread(target=hang_up_once)
         program.start()
-        client = Client(f"tcp://127.0.0.1:{listener.getsockname()[1]}", timeout_s=0.5)
+        client = Client(f"127.0.0.1:{listener.getsockname()[1] - 1}", timeout_s=0.5)
         with client, pytest.raises(Unavailable, match="is this the right port"):
             client.get("a")
         program.join()
@@ -200,15 +203,15 @@ def test_the_error_suggests_a_wrong_port_if_the_endpoint_never_answers(
     monkeypatch.setattr(connection, "DOUBT_S_MAX", 0.02)
     with zmq.Context() as context, context.socket(zmq.ROUTER) as peer:
         port = peer.bind_to_random_port("tcp://127.0.0.1")
-        client = Client(f"tcp://127.0.0.1:{port}", timeout_s=0.5)
-        with client, pytest.raises(Unavailable, match="is this its client port"):
+        client = Client(f"127.0.0.1:{port - 1}", timeout_s=0.5)
+        with client, pytest.raises(Unavailable, match="is the port of the node right"):
             client.get("a")
 
 
 def test_a_threaded_client_refuses_a_coroutine_function_as_a_callback(cluster: Any) -> None:
     async def on_lost() -> None: ...
 
-    with Client(cluster.leader.client_address) as client:
+    with Client(cluster.leader.address) as client:
         uses = [partial(client.lock, "a"), partial(client.election, "a"), partial(client.lease, 9)]
         for use in uses:
             with pytest.raises(InvalidRequest, match="on_lost must be a plain function"):

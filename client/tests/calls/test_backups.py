@@ -144,11 +144,11 @@ def test_the_download_fails_if_the_node_does_not_make_the_backup_in_time(
 
 
 def test_the_download_fails_if_no_node_listens_at_the_address(
-    target: Path, unused_address: str
+    target: Path, unused_socket: str
 ) -> None:
-    with pytest.raises(Unavailable, match=unused_address):
+    with pytest.raises(Unavailable, match=unused_socket):
         fetch_backup(
-            zmq.Context.instance(), unused_address, target, check=lambda path: None, silence_s=0.1
+            zmq.Context.instance(), unused_socket, target, check=lambda path: None, silence_s=0.1
         )
     assert nothing_has_changed(target)
 

@@ -23,7 +23,7 @@ from metastore.transport.protocol import schema
 
 
 def client_of(node: Any, **options: Any) -> Client:
-    return Client(node.client_address, **options)
+    return Client(node.address, **options)
 
 
 def test_get_returns_the_stored_value_with_its_revisions(cluster: Any) -> None:
@@ -90,7 +90,7 @@ def test_a_client_follows_the_leadership_when_it_moves(make_cluster: Any) -> Non
 
 
 def test_a_client_skips_an_unreachable_endpoint(cluster: Any, unused_address: str) -> None:
-    with Client([unused_address, cluster.leader.client_address]) as client:
+    with Client([unused_address, cluster.leader.address]) as client:
         client.put("a", "1")
         assert client.get("a", level="local") is not None
 
@@ -154,9 +154,10 @@ def test_without_a_session_a_batch_with_a_write_is_not_repeated(cluster: Any) ->
 
 def test_a_write_that_was_never_sent_ends_as_unavailable_and_names_the_endpoint(
     unused_address: str,
+    unused_socket: str,
 ) -> None:
     client = Client(unused_address, timeout_s=0.2)
-    with client, pytest.raises(Unavailable, match=unused_address):
+    with client, pytest.raises(Unavailable, match=unused_socket):
         client.put("a", "1")
 
 
@@ -203,14 +204,14 @@ def test_a_pinned_client_raises_not_leader_instead_of_following_the_redirect(
     with client_of(cluster[1], is_pinned=True) as client, pytest.raises(NotLeader) as caught:
         client.put("a", "1")
     assert caught.value.leader_id == 2
-    assert caught.value.leader_address == cluster[2].client_address
+    assert caught.value.leader_address == cluster[2].address
     assert cluster[2].hellos_count == 0
 
 
 def test_endpoints_of_two_clusters_are_refused(make_cluster: Any) -> None:
     first, second = make_cluster(1, leader_id=0), make_cluster(1, leader_id=0)
     second.cluster_id = 78
-    endpoints = [first[1].client_address, second[1].client_address]
+    endpoints = [first[1].address, second[1].address]
     with Client(endpoints) as client, pytest.raises(WrongCluster, match="another cluster"):
         client.put("a", "1")
 
@@ -249,7 +250,7 @@ def test_a_request_beyond_the_limits_is_refused_before_it_is_sent(
     assert cluster.leader.hellos_count == 0
 
 
-@pytest.mark.parametrize("endpoints", ["", "127.0.0.1:7002", "tcp://127.0.0.1", []])
+@pytest.mark.parametrize("endpoints", ["", "7001", "http://127.0.0.1", []])
 def test_endpoints_that_are_no_addresses_are_refused(endpoints: Any) -> None:
     with pytest.raises(InvalidRequest):
         Client(endpoints)

@@ -29,16 +29,11 @@ from metastore.transport.protocol.member_ops import (
 )
 from metastore.transport.protocol.schema import Code
 
-PLACES: dict[str, Any] = {
-    "peer": "tcp://h4:1",
-    "client": "tcp://h4:2",
-    "status": "tcp://h4:3",
-    "snapshot": "tcp://h4:4",
-}
+SOCKETS = ("tcp://h4:1", "tcp://h4:2", "tcp://h4:3", "tcp://h4:4")
 
 
 def client_of(node: Any, **options: Any) -> Client:
-    return Client(node.client_address, **options)
+    return Client(node.address, **options)
 
 
 def changes_of(cluster: Any) -> list[Any]:
@@ -77,23 +72,22 @@ def test_the_member_list_needs_a_leader_but_the_known_nodes_do_not(make_cluster:
 
 def test_every_member_change_is_encoded_as_the_protocol_requires(cluster: Any) -> None:
     with client_of(cluster.leader) as client:
-        after = client.member_add(4, **PLACES, role="witness", priority=3)
+        after = client.member_add(4, "h4:1", role="witness", priority=3)
         client.member_promote(4)
         client.member_remove(4, 5, force=True)
-        client.member_update(4, client="tcp://moved:2", priority=0)
-        client.member_update(4, peer="tcp://moved:1")
-        client.member_change([m.remove(1), m.add(4, **PLACES)])
+        client.member_update(4, priority=0)
+        client.member_update(4, address="h4:1")
+        client.member_change([m.remove(1), m.add(4, "h4:1")])
         assert after == client.members()
-    nothing = ["", "", ""]
     assert [
         ([list(change) for change in some], forced) for some, forced in changes_of(cluster)
     ] == [
-        ([[ChangeKind.ADD, 4, "witness", *PLACES.values(), 3]], False),
+        ([[ChangeKind.ADD, 4, "witness", *SOCKETS, 3]], False),
         ([[ChangeKind.PROMOTE, 4]], False),
         ([[ChangeKind.REMOVE, 4], [ChangeKind.REMOVE, 5]], True),
-        ([[ChangeKind.UPDATE, 4, "", "tcp://moved:2", "", "", 0]], False),
-        ([[ChangeKind.UPDATE, 4, "tcp://moved:1", *nothing, None]], False),
-        ([[ChangeKind.REMOVE, 1], [ChangeKind.ADD, 4, "voter", *PLACES.values(), 0]], False),
+        ([[ChangeKind.UPDATE, 4, "", "", "", "", 0]], False),
+        ([[ChangeKind.UPDATE, 4, *SOCKETS, None]], False),
+        ([[ChangeKind.REMOVE, 1], [ChangeKind.ADD, 4, "voter", *SOCKETS, 0]], False),
     ]
     assert cluster.leader.headers == []  # membership changes use no session
 
@@ -201,12 +195,12 @@ def test_a_malformed_reply_to_move_leader_is_refused(cluster: Any) -> None:
     [
         (lambda: m.remove(0), r"node_id must be a whole number, at least 1, not 0"),
         (lambda: m.promote(1 << 64), "node_id must be a whole number, at most"),
-        (lambda: m.add(4, **PLACES, role="king"), "'king' is none of voter, learner, witness"),
-        (lambda: m.add(4, **PLACES, priority=1001), "at most 1000, not 1001"),
-        (lambda: m.add(4, **PLACES | {"peer": "h4:1"}), "must look like tcp://host:port"),
-        (lambda: m.add(4, **PLACES | {"status": "tcp://*:1"}), "not a wildcard"),
+        (lambda: m.add(4, "h4:1", role="king"), "'king' is none of voter, learner, witness"),
+        (lambda: m.add(4, "h4:1", priority=1001), "at most 1000, not 1001"),
+        (lambda: m.add(4, "http://h4:1"), "must look like HOST or HOST:PORT"),
+        (lambda: m.add(4, "*:1"), "not a wildcard"),
         (lambda: m.update(4), "nothing to update"),
-        (lambda: m.update(4, client=""), "must look like tcp://host:port"),
+        (lambda: m.update(4, address=""), "not a host name"),
         (lambda: m.replace(4, -1), "directory_id must be a whole number, at least 0"),
         (lambda: m.change_of([], force=False), "0 changes at once"),
         (lambda: m.change_of([m.remove(1)] * (CHANGES_MAX + 1), force=False), "17 changes at once"),
@@ -248,10 +242,10 @@ def test_the_asyncio_client_supports_the_same_member_calls(make_cluster: Any) ->
     cluster = make_cluster(2, leader_id=1)
 
     async def body() -> None:
-        async with aio.Client(cluster[1].client_address) as client:
+        async with aio.Client(cluster[1].address) as client:
             assert [found.node_id for found in await client.members()] == [1, 2]
             assert client.cluster_id == cluster.cluster_id
-            await client.member_add(4, **PLACES)
+            await client.member_add(4, "h4:1")
             await client.member_promote(4)
             await client.member_remove(4, 5, force=True)
             await client.member_update(4, priority=9)

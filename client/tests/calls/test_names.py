@@ -20,7 +20,7 @@ def test_the_error_names_a_host_that_cannot_be_resolved(monkeypatch: pytest.Monk
 
     monkeypatch.setattr(socket, "getaddrinfo", fail)
     with (
-        Client("tcp://no-such-host.invalid:7002", timeout_s=CONNECT_S_MAX + 2) as client,
+        Client("no-such-host.invalid", timeout_s=CONNECT_S_MAX + 2) as client,
         pytest.raises(Unavailable, match=r"no-such-host\.invalid cannot be resolved: Name or"),
     ):
         client.get("a")

@@ -205,7 +205,7 @@ def test_a_client_supports_txn_compact_hash_and_alarms(cluster: Any) -> None:
             Op.ALARMS: [0, 3, [1]],
         }
     )
-    with Client(cluster.leader.client_address) as client:
+    with Client(cluster.leader.address) as client:
         assert client.txn(version("a") == 0, [ops.put("a", "1")]).succeeded
         with client.pipeline() as pipeline:
             future = pipeline.txn([version("a") == 0], [ops.put("a", "1")])

@@ -79,7 +79,7 @@ def test_every_public_name_can_be_pickled_or_refuses_pickling_explicitly(
 
 
 def test_copying_or_pickling_a_client_in_use_raises_a_clear_error(cluster: Any) -> None:
-    with Client(cluster.leader.client_address) as client:
+    with Client(cluster.leader.address) as client:
         client.put("a", "1")
         for bound in (client, client.lock("a"), client.pipeline().get("a")):
             for way in WAYS:

@@ -25,7 +25,7 @@ WAIT_S = 10.0
 
 
 def test_a_pipeline_keeps_order_and_gives_every_future_its_own_result(cluster: Any) -> None:
-    with Client(cluster.leader.client_address) as client:
+    with Client(cluster.leader.address) as client:
         with client.pipeline(window=16) as pipeline:
             futures = [pipeline.put(f"{number:03}", "v") for number in range(200)]
         assert all(future.is_done() for future in futures)
@@ -35,7 +35,7 @@ def test_a_pipeline_keeps_order_and_gives_every_future_its_own_result(cluster: A
 
 def test_a_pipeline_sends_requests_in_the_background(cluster: Any) -> None:
     node = cluster.leader
-    with Client(node.client_address) as client, client.pipeline() as pipeline:
+    with Client(node.address) as client, client.pipeline() as pipeline:
         pipeline.put("a", "1")  # before there is a connection or a session
         node.wait_for(lambda: len(node.requests) == 1)
         pipeline.put("b", "1")
@@ -43,7 +43,7 @@ def test_a_pipeline_sends_requests_in_the_background(cluster: Any) -> None:
 
 
 def test_a_later_call_of_the_client_does_not_overtake_a_pipeline(cluster: Any) -> None:
-    with Client(cluster.leader.client_address) as client:
+    with Client(cluster.leader.address) as client:
         with client.pipeline() as pipeline:
             pipeline.put("a", "older")
             client.put("a", "newer")
@@ -53,7 +53,7 @@ def test_a_later_call_of_the_client_does_not_overtake_a_pipeline(cluster: Any) -
 
 
 def test_queued_requests_are_sent_as_one_message(cluster: Any) -> None:
-    with Client(cluster.leader.client_address) as client:
+    with Client(cluster.leader.address) as client:
         client.put("a", "1")
         with client.pipeline(window=64) as pipeline:
             for number in range(16):
@@ -71,7 +71,7 @@ def test_a_full_pipeline_window_blocks_the_caller(cluster: Any) -> None:
             for number in range(9):
                 pipeline.put(str(number), "v")
 
-    with Client(node.client_address) as client:
+    with Client(node.address) as client:
         filler = threading.Thread(target=fill)
         filler.start()
         node.wait_for(lambda: len(node.requests) == 4)
@@ -87,7 +87,7 @@ def test_a_full_pipeline_window_blocks_the_caller(cluster: Any) -> None:
 def test_futures_of_one_pipeline_fail_independently(cluster: Any) -> None:
     cluster.leader.script.extend(["serve", "outcome_unknown", "invalid", "serve"])
     with (
-        Client(cluster.leader.client_address, use_sessions=False) as client,
+        Client(cluster.leader.address, use_sessions=False) as client,
         client.pipeline() as pipeline,
     ):
         futures = [pipeline.put(str(number), "v") for number in range(4)]
@@ -103,7 +103,7 @@ def put_all(client: Client, keys: Iterable[str], window: int = 128) -> None:
 
 def test_a_pipeline_block_raises_at_its_end_and_names_the_failed_requests(cluster: Any) -> None:
     cluster.leader.script.extend(["serve", "outcome_unknown", "invalid"])
-    with Client(cluster.leader.client_address, use_sessions=False) as client:
+    with Client(cluster.leader.address, use_sessions=False) as client:
         client.known_nodes()
         keys = ["jobs/0", "jobs/1", "jobs/2", "jobs/3", ""]  # the store refuses the last one
         with pytest.raises(RequestsFailed) as caught:
@@ -131,7 +131,7 @@ def test_a_pipeline_without_a_reachable_node_reports_a_failure_for_every_request
 
 def test_finish_does_not_raise_failures_that_the_program_has_already_read(cluster: Any) -> None:
     cluster.leader.script.extend(["invalid", "invalid"])
-    with Client(cluster.leader.client_address, use_sessions=False) as client:
+    with Client(cluster.leader.address, use_sessions=False) as client:
         pipeline = client.pipeline()
         first, _ = pipeline.put("a", "1"), pipeline.put("b", "1")
         assert isinstance(first.exception(), InvalidRequest)
@@ -149,13 +149,13 @@ def test_a_pipeline_does_not_replace_the_exception_of_its_block(cluster: Any) ->
             raise KeyError
 
     cluster.leader.default_act = "invalid"
-    with Client(cluster.leader.client_address) as client, pytest.raises(KeyError):
+    with Client(cluster.leader.address) as client, pytest.raises(KeyError):
         fail(client)
 
 
 def test_a_pipeline_raises_for_a_batch_with_a_refused_operation(cluster: Any) -> None:
     refused = schema.put(b"", b"2")
-    with Client(cluster.leader.client_address) as client:
+    with Client(cluster.leader.address) as client:
         with pytest.raises(RequestsFailed) as caught, client.pipeline() as pipeline:
             pipeline.batch([schema.put(b"a", b"1"), refused])
         (failure,) = caught.value.failures
@@ -195,7 +195,7 @@ def test_an_error_inside_a_failed_batch_of_a_pipeline_can_be_split_off() -> None
 
 def test_without_sessions_a_broken_connection_fails_writes_and_repeats_reads(cluster: Any) -> None:
     cluster.leader.script.extend(["ignore", "ignore", "hang_up"])
-    with Client(cluster.leader.client_address, use_sessions=False) as client:
+    with Client(cluster.leader.address, use_sessions=False) as client:
         client.known_nodes()
         pipeline = client.pipeline()
         write, read, last = pipeline.put("a", "1"), pipeline.get("a"), pipeline.delete("a")
@@ -207,7 +207,7 @@ def test_without_sessions_a_broken_connection_fails_writes_and_repeats_reads(clu
 def test_a_future_can_still_return_its_result_after_a_timed_out_wait(cluster: Any) -> None:
     node = cluster.leader
     node.script.append("hold")
-    with Client(node.client_address) as client:
+    with Client(node.address) as client:
         future = client.pipeline().batch([schema.put(b"a", b"1")])
         with pytest.raises(TimeoutError):
             future.result(timeout_s=0.01)
@@ -220,7 +220,7 @@ def test_a_future_can_still_return_its_result_after_a_timed_out_wait(cluster: An
 
 
 def test_a_pipeline_window_of_zero_is_refused(cluster: Any) -> None:
-    with Client(cluster.leader.client_address) as client, pytest.raises(InvalidRequest):
+    with Client(cluster.leader.address) as client, pytest.raises(InvalidRequest):
         client.pipeline(window=0)
 
 
@@ -233,7 +233,7 @@ def test_threads_share_a_client(cluster: Any) -> None:
             assert found is not None
             assert found.value == key.encode()
 
-    with Client(cluster.leader.client_address) as client, ThreadPoolExecutor(8) as pool:
+    with Client(cluster.leader.address) as client, ThreadPoolExecutor(8) as pool:
         list(pool.map(work, range(8)))
     assert len(cluster.applied) == 200
 
@@ -244,7 +244,7 @@ def test_a_call_without_a_reply_does_not_delay_calls_of_other_threads(
     monkeypatch.setattr(driver, "SWEEP_S", 60.0)  # so that only the wake can end its polling
     node = cluster.leader
     node.script.append("hold")
-    with Client(node.client_address, timeout_s=WAIT_S) as client, ThreadPoolExecutor(1) as pool:
+    with Client(node.address, timeout_s=WAIT_S) as client, ThreadPoolExecutor(1) as pool:
         slow = pool.submit(client.get, "slow")
         node.wait_for(lambda: len(node.held) == 1)
         client.put("a", "1")
@@ -256,7 +256,7 @@ def test_a_call_without_a_reply_does_not_delay_calls_of_other_threads(
 def test_closing_the_client_ends_the_calls_of_other_threads(cluster: Any) -> None:
     node = cluster.leader
     node.default_act = "hold"
-    client = Client(node.client_address, timeout_s=60)
+    client = Client(node.address, timeout_s=60)
     with ThreadPoolExecutor(2) as pool:
         write = pool.submit(client.put, "a", "1")
         read = pool.submit(client.get, "a")
@@ -270,7 +270,7 @@ def test_requests_that_a_failed_pipeline_block_has_not_sent_end_as_unavailable(
     cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(driver, "ATTEND_S", 1.0)  # or the background could send the request first
-    with Client(cluster.leader.client_address) as client:
+    with Client(cluster.leader.address) as client:
         client.put("a", "1")
         pipeline = client.pipeline()
         future = pipeline.put("b", "1")
@@ -280,7 +280,7 @@ def test_requests_that_a_failed_pipeline_block_has_not_sent_end_as_unavailable(
 
 
 def test_a_pipeline_refuses_requests_after_its_block(cluster: Any) -> None:
-    with Client(cluster.leader.client_address) as client:
+    with Client(cluster.leader.address) as client:
         with client.pipeline() as pipeline:
             pipeline.put("a", "1")
         with pytest.raises(ClientMisused, match="make a new pipeline"):
@@ -301,7 +301,7 @@ def test_closing_a_client_after_a_failed_pipeline_block_causes_no_warning(
     cluster: Any, recwarn: pytest.WarningsRecorder
 ) -> None:
     cluster.leader.default_act = "ignore"
-    with Client(cluster.leader.client_address) as client:
+    with Client(cluster.leader.address) as client:
         pipeline = client.pipeline()
         pipeline.put("a", "1")
         cluster.leader.wait_for(lambda: len(cluster.leader.requests) == 1)
@@ -316,7 +316,7 @@ def test_a_pipeline_limits_the_total_size_of_its_unanswered_requests(
     monkeypatch.setattr(futures, "PIPELINE_BYTES_MAX", 100_000)
     node = cluster.leader
     under_way: list[int] = []
-    with Client(node.client_address) as client, client.pipeline() as pipeline:
+    with Client(node.address) as client, client.pipeline() as pipeline:
         added = []
         for number in range(10):
             added.append(pipeline.put(str(number), bytes(40_000)))

@@ -10,7 +10,7 @@ from metastore.transport.protocol import envelope, schema
 
 
 def client_of(node: Any, **options: Any) -> Client:
-    return Client(node.client_address, **options)
+    return Client(node.address, **options)
 
 
 def test_known_nodes_and_their_statuses_are_available_without_a_leader(

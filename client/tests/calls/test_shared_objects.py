@@ -46,7 +46,7 @@ def test_threads_that_read_one_watch_get_the_events_in_order(
 
 def test_coroutines_that_read_one_watch_share_the_events_of_a_revision(cluster: Any) -> None:
     async def main() -> None:
-        async with aio.Client(cluster.leader.client_address) as client, client.watch("a") as watch:
+        async with aio.Client(cluster.leader.address) as client, client.watch("a") as watch:
             readers = asyncio.gather(watch.get(WAIT_S), watch.get(WAIT_S))
             await client.get("a")  # both readers wait now
             send_events(cluster.leader, 3, put(b"a", 3), put(b"b", 3))
@@ -89,7 +89,7 @@ def test_threads_that_read_one_scan_get_each_key_once(
 
 def test_a_scan_has_its_own_time_limit(cluster: Any) -> None:
     async def scan() -> None:
-        async with aio.Client(cluster.leader.client_address, timeout_s=1e5) as client:
+        async with aio.Client(cluster.leader.address, timeout_s=1e5) as client:
             await anext(client.scan("a", "z", timeout_s=0.05))
 
     cluster.leader.default_act = "ignore"

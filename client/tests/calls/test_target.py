@@ -14,7 +14,6 @@ import metastore.client
 from metastore.client import Client, InvalidRequest, aio
 from metastore.client.command.main import cli
 from metastore.client.target import (
-    DEFAULT_ENDPOINT,
     ENDPOINTS_VARIABLE,
     SECRET_FILE_VARIABLE,
     find_target,
@@ -26,10 +25,10 @@ def test_a_client_without_endpoints_uses_the_environment_variable_or_the_default
     client_class: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv(ENDPOINTS_VARIABLE, raising=False)
-    assert client_class()._discovery.given == (DEFAULT_ENDPOINT,)
-    monkeypatch.setenv(ENDPOINTS_VARIABLE, "tcp://a:1,tcp://b:2 tcp://c:3")
-    assert client_class()._discovery.given == ("tcp://a:1", "tcp://b:2", "tcp://c:3")
-    assert client_class("tcp://d:4, tcp://e:5")._discovery.given == ("tcp://d:4", "tcp://e:5")
+    assert client_class()._discovery.given == ("tcp://127.0.0.1:7002",)
+    monkeypatch.setenv(ENDPOINTS_VARIABLE, "a,tcp://b:2 [::1]")
+    assert client_class()._discovery.given == ("tcp://a:7002", "tcp://b:3", "tcp://[::1]:7002")
+    assert client_class("d:3, e:1+5+2+3")._discovery.given == ("tcp://d:4", "tcp://e:5")
 
 
 def test_the_secret_variable_applies_only_if_the_endpoints_come_from_the_environment(
@@ -49,7 +48,7 @@ def test_the_client_and_the_command_use_the_same_environment_variables() -> None
 
 @pytest.mark.parametrize("endpoints", [5, b"tcp://a:1", [b"tcp://a:1"], ["tcp://a:1", None]])
 def test_endpoints_that_are_not_text_are_refused(endpoints: Any) -> None:
-    with pytest.raises(InvalidRequest, match="endpoints must be addresses such as tcp://"):
+    with pytest.raises(InvalidRequest, match="endpoints must be addresses such as 127"):
         Client(endpoints)
 
 
@@ -121,7 +120,7 @@ def test_the_client_logs_a_failover(make_cluster: Any, caplog: pytest.LogCapture
     caplog.set_level(logging.INFO, "metastore.client")
     cluster = make_cluster(2, leader_id=1)
     old, new = cluster[1], cluster[2]
-    with Client(old.client_address) as client:
+    with Client(old.address) as client:
         client.put("a", "1")
         old.stop()
         cluster.leader_id = 2

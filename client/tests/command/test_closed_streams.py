@@ -12,7 +12,7 @@ import pytest
 def run(cluster: Any, redirection: str, *arguments: str) -> "subprocess.CompletedProcess[str]":
     """Runs the command in a shell that closes streams, for example with `>&-`."""
     command = [sys.executable, "-m", "metastore.client.command.main"]
-    command += ["--endpoints", cluster.leader.client_address, *arguments]
+    command += ["--endpoints", cluster.leader.address, *arguments]
     return subprocess.run(
         ["sh", "-c", f'exec "$@" {redirection}', "sh", *command],
         capture_output=True,
@@ -51,7 +51,7 @@ def test_a_command_exits_silently_with_141_if_its_output_pipe_is_closed(
     reading, writing = os.pipe()
     os.close(reading)
     command = [sys.executable, "-m", "metastore.client.command.main"]
-    command += ["--endpoints", cluster.leader.client_address, *arguments]
+    command += ["--endpoints", cluster.leader.address, *arguments]
     stderr = writing if arguments == ("no-such-command",) else subprocess.PIPE
     done = subprocess.run(command, stdout=writing, stderr=stderr, timeout=60, check=False)
     os.close(writing)

@@ -15,6 +15,7 @@ from metastore import __version__
 from metastore.client.command.bulk import loader as loader_module
 from metastore.client.command.cluster.cluster_view import ANSWER_S
 from metastore.client.command.terminal.json_lines import encode_line
+from metastore.transport.addresses import NodeAddress
 
 Run = Callable[..., Result]
 
@@ -69,7 +70,7 @@ def test_the_version_is_printed_without_a_cluster(run: Run) -> None:
         ("nonsense",),
         ("get", "a", "--prefix", "--range-end", "b"),
         ("get", "a", "--level", "fresh"),
-        ("--endpoints", "nowhere", "get", "a"),
+        ("--endpoints", "no where", "get", "a"),
         ("--timeout", "0", "get", "a"),
         ("load", "no-such-file"),
     ],
@@ -96,11 +97,13 @@ def test_a_write_error_on_the_standard_output_is_reported_in_one_line() -> None:
     ]
 
 
-def test_commands_exit_with_3_if_the_cluster_is_unavailable(run: Run, unused_address: str) -> None:
+def test_commands_exit_with_3_if_the_cluster_is_unavailable(
+    run: Run, unused_address: str, unused_socket: str
+) -> None:
     for arguments in (["get", "a"], ["put", "a", "1"]):
         found = run("--endpoints", unused_address, "--timeout", "0.2", *arguments)
         assert found.exit_code == 3
-        assert unused_address in found.stderr
+        assert unused_socket in found.stderr
         assert len(found.stderr.splitlines()) == 1
 
 
@@ -125,7 +128,7 @@ def test_put_exits_with_4_if_the_outcome_is_unknown(run: Run, cluster: Any) -> N
 def test_commands_read_the_endpoints_from_a_cluster_file(
     run: Run, cluster: Any, tmp_path: Path
 ) -> None:
-    node = {"node_id": 1, "client": cluster.leader.client_address, "status": "tcp://127.0.0.1:1"}
+    node = {"node_id": 1, "address": cluster.leader.address, "status": "tcp://127.0.0.1:1"}
     (tmp_path / "cluster.json").write_text(json.dumps({"cluster_id": "x", "nodes": [node]}))
     environment = {"METASTORE_ENDPOINTS": None}
     assert run("put", "a", "1", env=environment).exit_code == 0
@@ -146,7 +149,7 @@ def test_status_keeps_the_known_address_of_a_stopped_member_that_has_registered_
     cluster = make_cluster(2, leader_id=2)
     cluster.infos = [cluster.members()[0]._replace(status=""), cluster.members()[1]]
     cluster[1].stop()
-    shown = run("--endpoints", cluster[2].client_address, "--timeout", "0.4", "status")
+    shown = run("--endpoints", cluster[2].address, "--timeout", "0.4", "status")
     row = shown.stdout.splitlines()[1].split()
     assert (row[1], row[-1]) == ("no_answer", cluster[1].status_address)
 
@@ -155,15 +158,16 @@ def test_status_lists_every_node_and_reports_nodes_that_do_not_answer(
     make_cluster: Any, run: Run
 ) -> None:
     cluster = make_cluster(2, leader_id=2)
-    endpoints = ("--endpoints", cluster[2].client_address, "--timeout", "0.4")
+    endpoints = ("--endpoints", cluster[2].address, "--timeout", "0.4")
     cluster.infos = [cluster.members()[0]._replace(role="witness"), cluster.members()[1]]
     cluster[1].stop()
     shown = run(*endpoints, "status")
     assert shown.exit_code == 1
     rows = [line.split() for line in shown.stdout.splitlines()]
     assert rows[1][:2] == ["1", "no_answer"]
-    assert rows[2] == ["2", "leader", "7", "2", "12", "12", "voter", cluster[2].status_address]
-    assert rows[1][-2:] == ["witness", cluster[1].status_address]
+    first, second = (str(NodeAddress(*member[3:7])) for member in cluster.infos)
+    assert rows[2] == ["2", "leader", "7", "2", "12", "12", "voter", second]
+    assert rows[1][-2:] == ["witness", first]
     verdict = "needs attention: node 1 does not answer"
     assert shown.stdout.splitlines()[-1] == verdict
     reported = json.loads(run(*endpoints, "status", "-o", "json").stdout)
@@ -177,7 +181,7 @@ def test_status_lists_every_node_and_reports_nodes_that_do_not_answer(
 
 def test_status_reports_a_healthy_cluster(make_cluster: Any, run: Run) -> None:
     cluster = make_cluster(2, leader_id=2)
-    shown = run("--endpoints", cluster[1].client_address, "status")
+    shown = run("--endpoints", cluster[1].address, "status")
     assert shown.stdout.splitlines()[-1] == "healthy: node 2 leads, all 2 members answer"
     assert shown.exit_code == 0
 
@@ -186,8 +190,8 @@ def test_status_also_queries_members_that_are_missing_in_the_cluster_file(
     make_cluster: Any, run: Run, tmp_path: Path
 ) -> None:
     cluster = make_cluster(2)
-    known = {"node_id": 1, "client": "tcp://127.0.0.1:1", "status": cluster[1].status_address}
-    gone = {"node_id": 9, "client": "tcp://127.0.0.1:1", "status": "tcp://127.0.0.1:1"}
+    known = {"node_id": 1, "address": "127.0.0.1:1", "status": cluster[1].status_address}
+    gone = {"node_id": 9, "address": "127.0.0.1:1", "status": "tcp://127.0.0.1:1"}
     (tmp_path / "cluster.json").write_text(json.dumps({"nodes": [known, gone]}))
     shown = run("--cluster", str(tmp_path), "status")
     assert shown.stdout.splitlines()[-1] == "healthy: node 1 leads, all 2 members answer"
@@ -200,13 +204,13 @@ def test_status_does_not_wait_for_stopped_nodes_one_after_the_other(
     for node_id in (2, 3, 4, 5):
         cluster[node_id].stop()
     started = time.monotonic()
-    assert run("--endpoints", cluster[1].client_address, "status").exit_code == 1
+    assert run("--endpoints", cluster[1].address, "status").exit_code == 1
     assert time.monotonic() - started < 4 * ANSWER_S  # sequential requests would take longer
 
 
 def test_status_exits_with_3_if_the_cluster_has_no_leader(make_cluster: Any, run: Run) -> None:
     cluster = make_cluster(1, leader_id=0)
-    found = run("--endpoints", cluster[1].client_address, "status")
+    found = run("--endpoints", cluster[1].address, "status")
     assert found.exit_code == 3
     assert found.stdout.splitlines()[-1] == "unavailable: no node knows a leader"
 
@@ -282,11 +286,11 @@ def test_load_limits_the_size_of_a_batch_in_bytes() -> None:
 
 def test_dump_of_one_node_reads_only_from_that_node(make_cluster: Any, run: Run) -> None:
     cluster = make_cluster(2, leader_id=1)
-    run("--endpoints", cluster[1].client_address, "put", "a", "1")
-    dumped = run("dump", "--node", cluster[2].client_address)
+    run("--endpoints", cluster[1].address, "put", "a", "1")
+    dumped = run("dump", "--node", cluster[2].address)
     assert dumped.stdout == '{"key":"a","value":"1"}\n'
     assert [level for level, _ in cluster[2].requests] == [2]
-    refused = run("--endpoints", cluster[2].client_address, "dump", "--endpoint-only")
+    refused = run("--endpoints", cluster[2].address, "dump", "--endpoint-only")
     assert refused.exit_code == 3
     assert "the leader is node 1" in refused.stderr
 
@@ -326,7 +330,7 @@ def test_dump_exits_silently_with_141_if_its_output_pipe_is_closed(run: Run, clu
     value = b"v" * 1000
     run("load", "-", input=lines_of([(b"%04d" % number, value) for number in range(1000)]))
     command = [sys.executable, "-m", "metastore.client.command.main"]
-    command += ["--endpoints", cluster.leader.client_address, "dump"]
+    command += ["--endpoints", cluster.leader.address, "dump"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
         assert process.stdout is not None
         assert process.stderr is not None

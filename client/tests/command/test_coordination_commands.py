@@ -31,7 +31,7 @@ Run = Callable[..., Result]
 def running(cluster: Any, *arguments: str) -> Iterator["subprocess.Popen[bytes]"]:
     """Runs the command in a new process. Kills the process if the block fails or takes too long."""
     command = [sys.executable, "-m", "metastore.client.command.main"]
-    command += ["--endpoints", cluster.leader.client_address, *arguments]
+    command += ["--endpoints", cluster.leader.address, *arguments]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
         watchdog = threading.Timer(WAIT_S, process.kill)
         watchdog.start()

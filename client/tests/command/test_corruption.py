@@ -32,7 +32,7 @@ ONE, OTHER = b"\x01" * 16, b"\x02" * 16
 
 
 def both(cluster: Any, **options: Any) -> Client:
-    return Client([cluster[1].client_address, cluster[2].client_address], **options)
+    return Client([cluster[1].address, cluster[2].address], **options)
 
 
 def test_reads_avoid_a_replica_that_reported_corruption(make_cluster: Any) -> None:
@@ -65,7 +65,7 @@ def test_a_read_raises_replica_corrupt_if_no_other_replica_can_serve_the_read(
 ) -> None:
     cluster = make_cluster(1, leader_id=1)
     cluster[1].default_act = "corrupt"
-    with Client(cluster[1].client_address) as client:
+    with Client(cluster[1].address) as client:
         for level in ("local", "linearizable"):
             with pytest.raises(ReplicaCorrupt, match="so it says"):
                 client.get("k", level=level, timeout_s=ARRIVES_S)
@@ -77,7 +77,7 @@ def test_a_read_raises_replica_corrupt_if_no_other_replica_can_serve_the_read(
 def test_a_pinned_client_raises_replica_corrupt_for_reads_and_writes(make_cluster: Any) -> None:
     cluster = make_cluster(2, leader_id=1)
     cluster[1].default_act = "corrupt"
-    with Client(cluster[1].client_address, is_pinned=True, timeout_s=20) as client:
+    with Client(cluster[1].address, is_pinned=True, timeout_s=20) as client:
         with pytest.raises(ReplicaCorrupt, match="so it says"):
             client.get("k", level="local")
         with pytest.raises(ReplicaCorrupt, match="so it says"):
@@ -101,7 +101,7 @@ def test_a_write_to_a_corrupt_cluster_raises_cluster_corrupt(
 ) -> None:
     cluster.answers[int(Op.PUT)] = [int(Code.DATA_LOSS), schema.CORRUPT_CLUSTER]
     with (
-        Client(cluster.leader.client_address) as client,
+        Client(cluster.leader.address) as client,
         pytest.raises(ClusterCorrupt, match="corrupt cluster") as caught,
     ):
         client.put("k", "v")
@@ -123,7 +123,7 @@ def alarmed(cluster: Any, *alarms: int, fenced: Any = ()) -> list[Any]:
 
 def test_alarms_and_fenced_replicas_are_listed_and_cleared_together(cluster: Any) -> None:
     cleared = alarmed(cluster, 1, 2, fenced=((3, 33), (3, 34), (2, 22)))
-    with Client(cluster.leader.client_address) as client:
+    with Client(cluster.leader.address) as client:
         assert client.alarms() == (1, 2)
         assert client.alarm_list().fenced == ((3, 33), (3, 34), (2, 22))
         assert client.disarm().alarms == (1, 2)
@@ -131,7 +131,7 @@ def test_alarms_and_fenced_replicas_are_listed_and_cleared_together(cluster: Any
     assert cleared == expected
     alarmed(cluster)
     before = len(cluster.leader.requests)
-    with Client(cluster.leader.client_address) as client:
+    with Client(cluster.leader.address) as client:
         assert client.disarm().fenced == ()
     assert len(cluster.leader.requests) == before + 1, "there is nothing to clear"
 
@@ -159,7 +159,7 @@ def test_the_asyncio_client_supports_replica_checks_and_alarms(make_cluster: Any
     cleared = alarmed(cluster, fenced=((3, 33),))
 
     async def main() -> None:
-        async with aio.Client(cluster[1].client_address) as client:
+        async with aio.Client(cluster[1].address) as client:
             assert (await client.check_replicas()).is_alike
             assert (await client.alarm_list()).fenced == ((3, 33),)
             assert await client.alarms() == ()

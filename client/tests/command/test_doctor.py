@@ -156,7 +156,7 @@ def test_the_doctor_repeats_the_problems_of_status_and_exits_with_the_same_code(
 ) -> None:
     cluster = make_cluster(2)
     cluster[2].stop()
-    endpoints = ("--endpoints", cluster[1].client_address, "--timeout", "0.4")
+    endpoints = ("--endpoints", cluster[1].address, "--timeout", "0.4")
     status = json.loads(run(*endpoints, "status", "-o", "json").stdout)
     done = run(*endpoints, "doctor", "-o", "json")
     (finding,) = json.loads(done.stdout)["findings"]

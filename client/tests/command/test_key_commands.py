@@ -28,13 +28,13 @@ def cluster(make_cluster: Callable[..., FakeCluster], tmp_path: Path) -> FakeClu
 @pytest.fixture
 def url(cluster: FakeCluster) -> str:
     token = Token(OURS, (cluster.node_keys[0].public,))
-    return format_url(token, [cluster.leader.client_address])
+    return format_url(token, [cluster.leader.address])
 
 
 @pytest.fixture
 def run(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Run:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("METASTORE_ENDPOINTS", cluster.leader.client_address)
+    monkeypatch.setenv("METASTORE_ENDPOINTS", cluster.leader.address)
     return lambda *arguments, **env: CliRunner().invoke(cli, arguments, env=env)
 
 
@@ -61,7 +61,7 @@ def test_commands_take_the_secret_from_the_option_the_variable_or_the_cluster_fi
     assert run("--secret-file", "secret", "put", "a", "1").exit_code == 0
     assert "leader" in run("status", METASTORE_SECRET_FILE="secret").stdout
     node = cluster.leader
-    address = {"node_id": 1, "client": node.client_address, "status": node.status_address}
+    address = {"node_id": 1, "address": node.address, "status": node.status_address}
     Path("cluster.json").write_text(json.dumps({"nodes": [address], "secret_file": "secret"}))
     assert run("--cluster", ".", "get", "a", METASTORE_URL="of another cluster").stdout == "1\n"
     create_secret_file("other")

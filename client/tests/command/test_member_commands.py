@@ -18,10 +18,6 @@ from metastore.transport.protocol.member_ops import MEMBER_CHANGE, MOVE_LEADER, 
 from metastore.transport.protocol.schema import Code
 
 Run = Callable[..., Result]
-PLACES = (
-    *("--peer", "tcp://h4:1", "--client", "tcp://h4:2"),
-    *("--status", "tcp://h4:3", "--snapshot", "tcp://h4:4"),
-)
 
 
 def info(node_id: int, role: str = "voter", state: str = "member") -> MemberInfo:
@@ -41,7 +37,7 @@ def test_member_list_shows_every_member_and_the_next_steps(cluster: Any, run: Ru
     shown = run("member", "list")
     rows = [line.split() for line in shown.stdout.splitlines()]
     assert rows[0][:5] == ["node", "role", "state", "leads", "priority"]
-    assert rows[1] == ["1", "voter", "member", "leader", "0", *info(1)[3:7], "-"]
+    assert rows[1] == ["1", "voter", "member", "leader", "0", "h1:1", "-"]
     assert [row[:4] for row in rows[2:]] == [
         ["2", "witness", "member", "-"],
         ["3", "voter", "joining", "-"],
@@ -58,7 +54,7 @@ def test_member_list_shows_every_member_and_the_next_steps(cluster: Any, run: Ru
         "metastore: node 7 has not come",
     ]
     # The addresses to join do not include witnesses and absent nodes.
-    assert "--join tcp://h1:2,tcp://h3:2,tcp://h5:2,tcp://h6:2 --role witness" in notes[1]
+    assert "--join h1:1,h3:1,h5:1,h6:1 --role witness" in notes[1]
 
 
 def test_the_suggested_start_command_includes_key_options_if_the_cluster_uses_keys(
@@ -67,7 +63,7 @@ def test_the_suggested_start_command_includes_key_options_if_the_cluster_uses_ke
     keys = create_secret_file(tmp_path / "secret").server
     keyed = make_cluster(1, node_keys=[keys])
     keyed.infos = [info(1), info(4, state="awaited")]
-    options = ["--endpoints", keyed[1].client_address, "--secret-file", str(tmp_path / "secret")]
+    options = ["--endpoints", keyed[1].address, "--secret-file", str(tmp_path / "secret")]
     shown = run(*options, "member", "list")
     assert shown.stderr.strip().endswith("--secret-file SECRET_FILE")
 
@@ -78,8 +74,8 @@ def test_member_list_as_json_contains_every_field(cluster: Any, run: Run) -> Non
     reported = json.loads(run("member", "list", "-o", "json").stdout)
     urls = ["http://h1:2379", "https://h1:2380"]
     assert reported == [
-        named._asdict() | {"client_urls": urls, "is_leader": True},
-        info(2)._asdict() | {"client_urls": [], "is_leader": False},
+        named._asdict() | {"client_urls": urls, "is_leader": True, "address": "h1:1"},
+        info(2)._asdict() | {"client_urls": [], "is_leader": False, "address": "h2:1"},
     ]
 
 
@@ -92,7 +88,7 @@ def test_member_names_are_printed_without_interpreting_markup(cluster: Any, run:
 
 def test_member_list_with_a_local_read_works_without_a_leader(make_cluster: Any, run: Run) -> None:
     cluster = make_cluster(1, leader_id=0)
-    endpoints = ("--endpoints", cluster[1].client_address, "--timeout", "0.3")
+    endpoints = ("--endpoints", cluster[1].address, "--timeout", "0.3")
     assert run(*endpoints, "member", "list").exit_code == 3
     shown = run(*endpoints, "member", "list", "--level", "local")
     assert shown.exit_code == 0
@@ -101,20 +97,18 @@ def test_member_list_with_a_local_read_works_without_a_leader(make_cluster: Any,
 
 def test_member_add_prints_the_command_that_starts_the_node(cluster: Any, run: Run) -> None:
     cluster.infos = [info(1), info(4, "witness", "awaited")]
-    added = run("member", "add", "4", *PLACES, "--role", "witness", "--priority", "2")
+    added = run("member", "add", "4", "h4:1", "--role", "witness", "--priority", "2")
     assert added.exit_code == 0, added.output
     first, line = added.stdout.splitlines()
     assert first == "node 4 is awaited, as a witness; start it with an empty data_dir:"
     assert shlex.split(line) == [
         *("metastore", "serve", "--node-id", "4", "--cluster-id", "77", "--data-dir", "DATA_DIR"),
-        *("--join", "tcp://h1:2", "--role", "witness", "--peer-bind", "tcp://h4:1"),
-        *("--client-bind", "tcp://h4:2", "--status-bind", "tcp://h4:3"),
-        *("--snapshot-bind", "tcp://h4:4"),
+        *("--join", "h1:1", "--role", "witness", "--address", "h4:1"),
     ]
-    places = tuple(PLACES[1::2])
+    places = info(4)[3:7]
     assert changes_of(cluster) == [(((1, 4, "witness", *places, 2),), False)]
     cluster.infos = [info(1), info(4)]
-    again = run("member", "add", "4", *PLACES)
+    again = run("member", "add", "4", "h4:1")
     assert again.stdout == "node 4 is here already, as a voter\n"
 
 
@@ -135,13 +129,13 @@ def test_member_remove_removes_several_nodes_without_a_confirmation(cluster: Any
 def test_member_update_prints_the_new_settings(cluster: Any, run: Run) -> None:
     cluster.infos = [info(1)]
     done = run("member", "update", "1", "--priority", "0")
-    assert done.stdout.startswith("node 1: priority 0, peer tcp://h1:1, client tcp://h1:2")
+    assert done.stdout.startswith("node 1: priority 0, address h1:1")
     assert done.stderr == ""
-    moved = run("member", "update", "1", "--client", "tcp://h1:2")
-    assert "start node 1 with these addresses from now on" in moved.stderr
+    moved = run("member", "update", "1", "--address", "h9:1")
+    assert "start node 1 with this address from now on" in moved.stderr
     assert changes_of(cluster) == [
         (((5, 1, "", "", "", "", 0),), False),
-        (((5, 1, "", "tcp://h1:2", "", "", None),), False),
+        (((5, 1, *info(9)[3:7], None),), False),
     ]
 
 
@@ -160,7 +154,7 @@ def test_member_replace_prints_the_next_steps(cluster: Any, run: Run) -> None:
 
 def test_transfer_prints_the_new_leader(make_cluster: Any, run: Run) -> None:
     cluster = make_cluster(3, leader_id=1)
-    endpoints = ("--endpoints", cluster[1].client_address)
+    endpoints = ("--endpoints", cluster[1].address)
     assert run(*endpoints, "transfer", "3").stdout == "node 3 leads\n"
     assert run(*endpoints, "transfer").stdout == "node 1 leads\n"
     assert [op for op in cluster.applied if op[0] == MOVE_LEADER] == [(50, 3), (50, 0)]
@@ -187,9 +181,9 @@ def test_member_update_reports_that_the_node_is_no_longer_a_member(cluster: Any,
     "arguments",
     [
         ("add", "4"),
-        ("add", "0", *PLACES),
-        ("add", "4", *PLACES, "--role", "king"),
-        ("add", "4", *PLACES, "--priority", "1001"),
+        ("add", "0", "h4:1"),
+        ("add", "4", "h4:1", "--role", "king"),
+        ("add", "4", "h4:1", "--priority", "1001"),
         ("remove",),
         ("remove", "x"),
         ("update", "3"),

@@ -29,7 +29,7 @@ def restore(backup: Path, path: Path, *more: object) -> Result:
 
 
 def test_a_restored_backup_can_be_verified_and_inspected(backup: Path, tmp_path: Path) -> None:
-    made = restore(backup, tmp_path / "data", "--member", "1", "--member", "2")
+    made = restore(backup, tmp_path / "data", "--members", "1,2")
     assert made.exit_code == 0, made.output
     assert "node 1 of cluster new, 2 keys, revision 1000003" in made.stdout
     assert "start it with --cluster-id new --engine memory" in made.stdout
@@ -47,7 +47,7 @@ def test_a_restored_backup_can_be_verified_and_inspected(backup: Path, tmp_path:
 def test_restore_names_the_members_of_the_new_cluster(backup: Path, tmp_path: Path) -> None:
     alone = restore(backup, tmp_path / "alone")
     assert "node 1 is the only member; for a larger cluster, restore again" in alone.stdout
-    several = restore(backup, tmp_path / "several", "--member", "1", "--member", "2")
+    several = restore(backup, tmp_path / "several", "--members", "1,2")
     assert "the members are 1, 2; restore each with the same file and members" in several.stdout
 
 
@@ -60,9 +60,7 @@ def test_inspect_prints_one_json_object_per_line(backup: Path, tmp_path: Path) -
 
 
 def test_restore_accepts_members_with_addresses_and_roles(backup: Path, tmp_path: Path) -> None:
-    addresses = ",".join(f"tcp://127.0.0.1:{port}" for port in range(7001, 7005))
-    witness = ("--member", f"4={addresses.replace('700', '800')},witness")
-    made = restore(backup, tmp_path / "data", "--member", f"1={addresses}", *witness)
+    made = restore(backup, tmp_path / "data", "--members", "a,4=127.0.0.1:8001/witness")
     assert made.exit_code == 0, made.output
     shown = run("inspect", tmp_path / "data").stdout
     assert "voters [1, 4]" in shown
@@ -70,7 +68,7 @@ def test_restore_accepts_members_with_addresses_and_roles(backup: Path, tmp_path
 
 
 def test_restore_refuses_the_id_of_a_removed_node(backup: Path, tmp_path: Path) -> None:
-    refused = restore(backup, tmp_path / "data", "--member", "1", "--member", "7")
+    refused = restore(backup, tmp_path / "data", "--members", "1,7")
     assert refused.exit_code == 1
     assert "node 7 was removed" in refused.stderr
 
@@ -78,8 +76,8 @@ def test_restore_refuses_the_id_of_a_removed_node(backup: Path, tmp_path: Path) 
 @pytest.mark.parametrize(
     "more",
     [
-        ("--member", "nobody"),
-        ("--member", "1=tcp://127.0.0.1:1"),
+        ("--members", "a/boss"),
+        ("--members", "1=a:1+2"),
         ("--bump-revision", "0"),
         ("--engine", "sqlite"),
         ("--node-id", "0"),
@@ -156,7 +154,7 @@ def test_recover_reports_a_recovered_node_even_if_a_later_step_fails(
         raise StorageFailed("No space left on device")
 
     path = tmp_path / "data"
-    restore(backup, path, "--member", "1", "--member", "2")
+    restore(backup, path, "--members", "1,2")
     monkeypatch.setattr("metastore.engines.memory.wal.WriteAheadLog.append", fail)
     done = run("recover", path, "--node-id", 1, "--yes")
     assert done.exit_code == 1
@@ -170,7 +168,7 @@ def test_recover_needs_a_confirmation_and_makes_the_node_the_only_member(
     backup: Path, tmp_path: Path
 ) -> None:
     path = tmp_path / "data"
-    restore(backup, path, "--member", "1", "--member", "2", "--member", "3")
+    restore(backup, path, "--members", "1,2,3")
     asked = run("recover", path, "--node-id", 1)  # without any input
     assert asked.exit_code == 1
     assert "its log goes to index 1000009 of term 3" in asked.stdout
@@ -197,9 +195,7 @@ def test_recover_is_refused_while_a_process_listens_at_another_voters_address(
     monkeypatch.setattr(liveness, "PATIENCE_S", 0.2)
     path = tmp_path / "data"
     with socket.create_server(("127.0.0.1", 0)) as server:
-        address = f"tcp://127.0.0.1:{server.getsockname()[1]}"
-        places = ",".join(("tcp://127.0.0.1:1", address, "tcp://127.0.0.1:2", "tcp://127.0.0.1:3"))
-        restore(backup, path, "--member", "1", "--member", f"2={places}")
+        restore(backup, path, "--members", f"1,127.0.0.1:{server.getsockname()[1] - 1}")
         refused = run("recover", path, "--node-id", 1, "--yes")
         assert refused.exit_code == 1
         assert "still running: node 2;" in refused.stderr
@@ -212,7 +208,7 @@ def test_recover_refuses_the_directory_of_another_node_and_a_directory_in_use(
     import fcntl
 
     path = tmp_path / "data"
-    restore(backup, path, "--member", "1", "--member", "2")
+    restore(backup, path, "--members", "1,2")
     assert "directory of node 1" in run("recover", path, "--node-id", 2, "--yes").stderr
     with (path / "lock").open("rb") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
@@ -220,13 +216,15 @@ def test_recover_refuses_the_directory_of_another_node_and_a_directory_in_use(
     assert run("recover", path).exit_code == 2
 
 
-def test_backup_exits_with_3_if_no_node_is_reachable(tmp_path: Path, unused_address: str) -> None:
+def test_backup_exits_with_3_if_no_node_is_reachable(
+    tmp_path: Path, unused_address: str, unused_socket: str
+) -> None:
     for more in ((), ("--local",)):
         found = run(
             "--endpoints", unused_address, "--timeout", "0.2", "backup", tmp_path / "file", *more
         )
         assert found.exit_code == 3
-        assert unused_address in found.stderr
+        assert unused_socket in found.stderr
     assert list(tmp_path.iterdir()) == []
 
 

@@ -15,6 +15,7 @@ from click.testing import CliRunner, Result
 from stored_backups import write_backup
 
 from metastore.client.command.main import cli
+from metastore.transport.addresses import address_for_client
 from metastore.transport.encryption.secret import read_secret_file
 from metastore.transport.protocol.backup_frames import BackupRequest, encode_backup_ready
 
@@ -65,7 +66,7 @@ def read_from(fifo: Path) -> Callable[[], bytes]:
 def test_a_backup_to_the_standard_output_prints_its_messages_to_the_standard_error(
     folder: Path, node: BackupNode
 ) -> None:
-    done = command("--endpoints", node.address, "backup", "--local", "-")
+    done = command("--endpoints", address_for_client(node.address), "backup", "--local", "-")
     assert done.exit_code == 0, done.stderr
     assert done.stdout_bytes == (folder / "backup").read_bytes()
     assert done.stderr.startswith("standard output: revision 7 (index 3)")
@@ -76,7 +77,9 @@ def test_a_backup_can_be_written_to_a_fifo_without_replacing_the_fifo(
     folder: Path, node: BackupNode
 ) -> None:
     received = read_from(folder / "fifo")
-    done = command("--endpoints", node.address, "backup", "--local", folder / "fifo")
+    done = command(
+        "--endpoints", address_for_client(node.address), "backup", "--local", folder / "fifo"
+    )
     assert done.exit_code == 0, done.stderr
     assert stat.S_ISFIFO((folder / "fifo").stat().st_mode)
     assert received() == (folder / "backup").read_bytes()

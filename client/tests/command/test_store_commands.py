@@ -107,7 +107,7 @@ def answer_hashes(cluster: Any, hashes: list[Any]) -> None:
 
 def test_hash_compares_every_node_at_one_revision(make_cluster: Any, run: Run) -> None:
     cluster = make_cluster(2, leader_id=1)
-    endpoints = ("--endpoints", cluster[1].client_address)
+    endpoints = ("--endpoints", cluster[1].address)
     behind = [schema.Code.OUT_OF_RANGE, schema.FUTURE_REVISION]
     answer_hashes(cluster, [[0, 9, 0xAB, -1, 9], behind, [0, 9, 0xAB, -1, 9]])
     found = run(*endpoints, "hash")
@@ -121,7 +121,7 @@ def test_hash_exits_with_1_if_nodes_differ_and_with_3_if_a_node_was_not_compared
     make_cluster: Any, run: Run
 ) -> None:
     cluster = make_cluster(2, leader_id=1)
-    endpoints = ("--endpoints", cluster[1].client_address, "--timeout", "0.3")
+    endpoints = ("--endpoints", cluster[1].address, "--timeout", "0.3")
     answer_hashes(cluster, [[0, 9, 1, -1, 9], [0, 9, 2, -1, 9]])
     found = run(*endpoints, "hash", "--rev", "9")
     assert (found.exit_code, "the nodes differ at revision 9" in found.stderr) == (1, True)

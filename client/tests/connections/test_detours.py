@@ -27,7 +27,7 @@ def cut_off(make_cluster: Any) -> Any:
 
 
 def test_a_client_that_reaches_only_one_follower_can_write_and_read(cut_off: Any) -> None:
-    with Client(cut_off[1].client_address, timeout_s=10) as client:
+    with Client(cut_off[1].address, timeout_s=10) as client:
         client.put("a", "1")
         client.put("a", "2")
         item = client.get("a")
@@ -43,7 +43,7 @@ def test_a_client_that_reaches_only_one_follower_can_write_and_read(cut_off: Any
 def test_a_pinned_client_writes_through_a_follower(make_cluster: Any) -> None:
     cluster = make_cluster(2, leader_id=2)
     cluster[1].forwards = True
-    with Client(cluster[1].client_address, is_pinned=True, timeout_s=10) as client:
+    with Client(cluster[1].address, is_pinned=True, timeout_s=10) as client:
         client.put("a", "1")
     assert cluster[1].forwarded
     assert cluster[2].hellos_count == 0
@@ -54,7 +54,7 @@ def test_a_client_that_reaches_the_leader_sends_nothing_through_a_follower(
 ) -> None:
     cluster = make_cluster(2, leader_id=2)
     cluster[1].forwards = True
-    with Client(cluster[1].client_address, timeout_s=10) as client:
+    with Client(cluster[1].address, timeout_s=10) as client:
         client.put("a", "1")
     assert cluster[1].forwarded == []
 
@@ -66,7 +66,7 @@ def test_a_client_writes_directly_to_the_leader_again_once_the_leader_is_reachab
     cluster = make_cluster(2, leader_id=2)
     cluster[1].forwards = True
     address, cluster[2].client_address = cluster[2].client_address, NOBODY
-    with Client(cluster[1].client_address, timeout_s=10) as client:
+    with Client(cluster[1].address, timeout_s=10) as client:
         client.put("a", "1")
         assert cluster[2].requests == []
         cluster[2].client_address = address
@@ -89,7 +89,7 @@ def test_a_write_to_the_leader_does_not_overtake_a_forwarded_one(
     cluster[1].forwards = True
     address, cluster[2].client_address = cluster[2].client_address, NOBODY
     # The client sends a greeting only after the node has answered the previous one.
-    with Client(cluster[1].client_address, timeout_s=10) as client:
+    with Client(cluster[1].address, timeout_s=10) as client:
         client.put("a", "0")
         cluster[1].script.append("hold")
         first = threading.Thread(target=lambda: client.put("a", "1"))
@@ -120,7 +120,7 @@ def test_a_client_asks_a_follower_of_an_earlier_release_only_once_to_forward_a_w
         refuse(identity, request, code)
 
     monkeypatch.setattr(node, "_refuse", note)
-    with Client(node.client_address, timeout_s=2) as client:
+    with Client(node.address, timeout_s=2) as client:
         assert client.get("a") is None  # every node serves reads itself
         with pytest.raises(Unavailable, match="earlier release, which does not forward writes"):
             client.put("a", "1")

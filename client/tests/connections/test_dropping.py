@@ -53,7 +53,7 @@ def test_a_garbage_collected_client_releases_its_file_descriptors_and_threads(
         return sum(ops[0][0] == Op.LEASE_KEEP_ALIVE for _, ops in cluster.leader.requests)
 
     def use() -> None:
-        client = Client(cluster.leader.client_address)
+        client = Client(cluster.leader.address)
         renewed = keep_alives_count() + 1
         client.lease(60).keep_alive()
         wait_for(lambda: keep_alives_count() == renewed)
@@ -79,7 +79,7 @@ def test_the_garbage_collector_leaves_the_sockets_of_a_dropped_client_to_the_cli
     cluster: Any,
 ) -> None:
     """If the collector closed them, libzmq could block, and with it every client of the process."""
-    client = Client(cluster.leader.client_address)
+    client = Client(cluster.leader.address)
     client.put("a", "1")  # opens a session
     sockets = [
         socket
@@ -102,7 +102,7 @@ def test_the_garbage_collector_leaves_the_sockets_of_a_dropped_client_to_the_cli
 
 
 def test_a_dropped_client_closes_its_sockets_even_if_warnings_are_errors(cluster: Any) -> None:
-    client = Client(cluster.leader.client_address)
+    client = Client(cluster.leader.address)
     client.put("a", "1")
     with warnings.catch_warnings(action="error"), pytest.raises(ResourceWarning):
         client._driver.__del__()
@@ -113,7 +113,7 @@ def test_a_dropped_asyncio_client_ends_its_thread_even_if_warnings_are_errors(
     cluster: Any, threads: ThreadCount
 ) -> None:
     async def main() -> None:
-        client = aio.Client(cluster.leader.client_address)
+        client = aio.Client(cluster.leader.address)
         await client.watch("a").get(0.0)
         assert threads(THREAD_NAME)
         with warnings.catch_warnings(action="error"), pytest.raises(ResourceWarning):
@@ -127,7 +127,7 @@ def test_a_dropped_asyncio_client_refuses_calls(cluster: Any, threads: ThreadCou
     """The garbage collector can finalize a lock after its client. The lock then makes a call."""
 
     async def main() -> None:
-        client = aio.Client(cluster.leader.client_address)
+        client = aio.Client(cluster.leader.address)
         await client.watch("a").get(0.0)
         with pytest.warns(ResourceWarning):
             client._bridge.__del__()
@@ -140,7 +140,7 @@ def test_a_dropped_asyncio_client_refuses_calls(cluster: Any, threads: ThreadCou
 
 def test_a_client_can_be_closed_after_the_program_destroyed_its_context(cluster: Any) -> None:
     context: zmq.Context[Any] = zmq.Context()
-    client = Client(cluster.leader.client_address, context=context)
+    client = Client(cluster.leader.address, context=context)
     client.put("a", "1")  # opens a session, which the client would close in the cluster
     context.destroy(linger=0)
     client.close()
@@ -157,7 +157,7 @@ def test_status_requests_close_their_sockets_if_a_later_one_gets_no_socket(clust
 def test_the_pipeline_thread_ends_after_the_last_request_or_with_the_client(
     cluster: Any, threads: ThreadCount
 ) -> None:
-    with Client(cluster.leader.client_address) as client:
+    with Client(cluster.leader.address) as client:
         for _ in range(2):
             assert client.pipeline().put("a", "1").result()
             wait_for(lambda: not threads("metastore-pipeline"))
@@ -169,7 +169,7 @@ def test_the_pipeline_thread_ends_after_the_last_request_or_with_the_client(
 
 def test_all_pipelines_of_a_client_share_one_thread(cluster: Any, threads: ThreadCount) -> None:
     cluster.leader.default_act = "ignore"
-    with Client(cluster.leader.client_address) as client:
+    with Client(cluster.leader.address) as client:
         pipelines = [client.pipeline() for _ in range(3)]
         for pipeline in pipelines * 3:
             pipeline.put("a", "1")
@@ -177,7 +177,7 @@ def test_all_pipelines_of_a_client_share_one_thread(cluster: Any, threads: Threa
 
 
 def test_a_watch_works_without_another_reference_to_its_client(cluster: Any) -> None:
-    watch = Client(cluster.leader.client_address).watch("a")
+    watch = Client(cluster.leader.address).watch("a")
     gc.collect()
     assert watch.get(0.01) is None
     assert watch.trouble == ""
@@ -189,7 +189,7 @@ def test_a_garbage_collected_asyncio_client_with_a_lease_ends_its_thread(
     cluster.answers[Op.LEASE_GRANT] = [0, 3, 7, 3]
 
     async def use() -> None:
-        client = aio.Client(cluster.leader.client_address)
+        client = aio.Client(cluster.leader.address)
         await client.lease(3)
         await client.put("a", "1")
 
@@ -233,7 +233,7 @@ clients[1].put("a", "2", timeout_s=10)
 
 
 def test_a_shortage_of_file_descriptors_raises_unavailable(cluster: Any) -> None:
-    program = FEW_DESCRIPTORS.format(address=cluster.leader.client_address)
+    program = FEW_DESCRIPTORS.format(address=cluster.leader.address)
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
     assert (done.returncode, done.stderr) == (0, "")
     assert cluster.data[b"a"]

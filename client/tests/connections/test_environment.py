@@ -19,7 +19,7 @@ Wait: TypeAlias = Callable[[], None]
 def test_session_ids_come_from_the_random_source_of_the_environment(cluster: Any) -> None:
     machine = SystemEnvironment(cluster.context)
     machine.randbelow = lambda count: count - 1
-    with Client(cluster.leader.client_address, environment=machine) as client:
+    with Client(cluster.leader.address, environment=machine) as client:
         client.put("a", "1")
         assert list(cluster.sessions) == [sessions.SESSION_ID_MAX]
 
@@ -28,7 +28,7 @@ def test_call_deadlines_use_the_clock_of_the_environment(cluster: Any) -> None:
     machine = SystemEnvironment(cluster.context)
     machine.now = lambda: 1000 * time.monotonic()
     cluster.leader.default_act = "ignore"
-    client = Client(cluster.leader.client_address, environment=machine)
+    client = Client(cluster.leader.address, environment=machine)
     with client, pytest.raises(Unavailable):
         client.get("a", timeout_s=100)
 
@@ -68,7 +68,7 @@ def test_a_sent_write_ends_as_unknown_if_the_process_was_stopped_past_its_deadli
 
     machine.now = lambda: time.monotonic() + stopped_s
     cluster.leader.default_act = "ignore"
-    with Client(cluster.leader.client_address, environment=machine, use_sessions=False) as client:
+    with Client(cluster.leader.address, environment=machine, use_sessions=False) as client:
         # Another thread drives.
         driving = threading.Thread(target=outlast, args=(client,), daemon=True)
         driving.start()
@@ -101,9 +101,7 @@ def test_too_many_sockets_in_the_process_make_a_client_wait_and_do_not_end_it(cl
     context.max_sockets = 4
     others = [context.socket(zmq.DEALER) for _ in range(4)]
     try:
-        with Client(
-            cluster.leader.client_address, environment=SystemEnvironment(context)
-        ) as client:
+        with Client(cluster.leader.address, environment=SystemEnvironment(context)) as client:
             with pytest.raises(Unavailable, match="no more ZeroMQ sockets"):
                 client.get("a", timeout_s=0.2)
             for socket in others:

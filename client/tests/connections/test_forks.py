@@ -107,7 +107,7 @@ def test_an_asyncio_client_and_its_watch_work_in_the_loop_of_a_child(cluster: An
         send_events(node, 3, put(b"a", 3))
 
     async def main() -> None:
-        async with aio.Client(node.client_address) as client, client.watch("a") as watch:
+        async with aio.Client(node.address) as client, client.watch("a") as watch:
 
             async def use() -> None:
                 assert await watch.get() is not None

@@ -33,7 +33,7 @@ with Client({address!r}) as client, client.watch("a") as watch:
 @pytest.mark.parametrize("library", PATCHES)
 def test_a_call_that_waits_lets_other_greenlets_run(cluster: Any, library: str) -> None:
     cluster.answers[Op.LEASE_GRANT] = [0, 3, 7, 60]
-    program = PATCHES[library] + PROGRAM.format(address=cluster.leader.client_address)
+    program = PATCHES[library] + PROGRAM.format(address=cluster.leader.address)
     done = subprocess.run(
         [sys.executable, "-W", "ignore", "-c", program], capture_output=True, text=True, timeout=60
     )

@@ -47,7 +47,7 @@ def token(*servers: Keys) -> Token:
 
 
 def url(cluster: FakeCluster, *servers: Keys) -> str:
-    return format_url(token(*servers), [cluster[1].client_address])
+    return format_url(token(*servers), [cluster[1].address])
 
 
 def test_a_url_of_a_rotation_works_with_nodes_of_either_secret(
@@ -86,7 +86,7 @@ def test_a_client_reads_its_secret_file_again_for_a_new_connection(
     secret = new_secret()
     cluster = make_cluster(1, node_keys=[secret.server])
     create_secret_file(tmp_path / "secret")
-    with Client(cluster.leader.client_address, secret_file=tmp_path / "secret") as client:
+    with Client(cluster.leader.address, secret_file=tmp_path / "secret") as client:
         (tmp_path / "secret").write_bytes(file_content([secret]))
         assert client.put("a", "1").revision == 2
 
@@ -131,7 +131,7 @@ def test_the_error_gives_the_reason_for_a_failed_handshake(
     keyed: FakeCluster, server: Keys | None, reason: str
 ) -> None:
     keyed.why_not = lambda key: "nobody"
-    client = Client(keyed.leader.client_address if server is None else url(keyed, server))
+    client = Client(keyed.leader.address if server is None else url(keyed, server))
     with client, pytest.raises(Unavailable, match="not served in time") as failed:
         client.put("a", "1", timeout_s=ARRIVES_S)
     assert reason in str(failed.value)
@@ -147,14 +147,14 @@ def test_a_client_with_a_token_sends_nothing_to_a_node_without_encryption(cluste
 
 def test_the_error_includes_the_reason_for_a_refused_greeting(cluster: Any) -> None:
     cluster.greeting_error = "permission_denied"
-    with Client(cluster.leader.client_address) as client, pytest.raises(Unavailable) as failed:
+    with Client(cluster.leader.address) as client, pytest.raises(Unavailable) as failed:
         client.put("a", "1", timeout_s=ARRIVES_S)
     assert f"{cluster.leader.client_address}: no entry" in str(failed.value)
 
 
 def test_a_request_without_permission_is_not_repeated(cluster: Any) -> None:
     cluster.leader.script.append("permission_denied")
-    with Client(cluster.leader.client_address) as client, pytest.raises(PermissionDenied):
+    with Client(cluster.leader.address) as client, pytest.raises(PermissionDenied):
         client.put("a", "1")
     assert len(cluster.leader.requests) == 1
 

@@ -24,7 +24,7 @@ def read_until_found(client: Client, cluster: Any) -> None:
 
 
 def test_a_running_client_continues_with_a_restored_cluster(cluster: Any) -> None:
-    with Client(cluster.leader.client_address, timeout_s=10) as client:
+    with Client(cluster.leader.address, timeout_s=10) as client:
         client.put("a", "1")
         restore(cluster)
         read_until_found(client, cluster)
@@ -41,7 +41,7 @@ def test_a_write_unanswered_before_a_restore_is_not_repeated_in_the_restored_clu
     cluster: Any,
 ) -> None:
     node = cluster.leader
-    with Client(node.client_address, timeout_s=10) as client:
+    with Client(node.address, timeout_s=10) as client:
         client.put("a", "1")
         node.script.append("hold")
         with client.pipeline() as pipeline:
@@ -57,7 +57,7 @@ def test_a_write_unanswered_before_a_restore_is_not_repeated_in_the_restored_clu
 
 def test_a_watch_from_before_the_restore_ends_with_the_reason(cluster: Any) -> None:
     node = cluster.leader
-    with Client(node.client_address, timeout_s=10) as client, client.watch("a") as watch:
+    with Client(node.address, timeout_s=10) as client, client.watch("a") as watch:
         node.wait_for(lambda: len(watches(node)) == 1)
         restore(cluster)
         with pytest.raises(Compacted, match="restored from a backup"):
@@ -68,7 +68,7 @@ def test_a_watch_as_the_first_call_after_a_restore_receives_new_events(cluster: 
     """The restored cluster has lower revisions than the client has seen before."""
     node = cluster.leader
     cluster.revision = 1000
-    with Client(node.client_address, timeout_s=10) as client:
+    with Client(node.address, timeout_s=10) as client:
         client.get("a")
         cluster.revision = 500
         restore(cluster)
@@ -87,7 +87,7 @@ def test_a_client_does_not_write_to_another_cluster_at_an_advertised_address(
     other.cluster_id = ours.cluster_id + 1
     ours[1].forwards = True
     ours[2].client_address = other[1].client_address
-    with Client(ours[1].client_address, timeout_s=10) as client:
+    with Client(ours[1].address, timeout_s=10) as client:
         client.put("a", "1")
     assert other.applied == []
 
@@ -96,7 +96,7 @@ def test_a_client_with_several_endpoints_continues_after_repeated_restores(
     make_cluster: Any,
 ) -> None:
     cluster = make_cluster(3, leader_id=2)
-    endpoints = [node.client_address for node in cluster.nodes]
+    endpoints = [node.address for node in cluster.nodes]
     with Client(endpoints, timeout_s=10) as client:
         client.put("a", "1")
         for _ in range(5):

@@ -23,7 +23,7 @@ WAIT_S = 10.0
 
 
 def client_of(node: Any, **options: Any) -> Client:
-    return Client(node.client_address, **options)
+    return Client(node.address, **options)
 
 
 def numbers(node: Any) -> list[int]:

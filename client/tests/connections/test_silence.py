@@ -148,7 +148,7 @@ def test_a_slow_request_is_not_sent_again_while_the_node_answers_greetings(
     monkeypatch.setattr(connection, "DOUBT_S_MAX", WAIT_S)  # however slow the node's thread is
     node = cluster.leader
     node.script.append("hold")
-    with Client(node.client_address, timeout_s=WAIT_S) as client:
+    with Client(node.address, timeout_s=WAIT_S) as client:
         reader = in_background(lambda: client.get("a"))
         node.wait_for(lambda: len(node.held) == 1)
         wait_for_greetings(node, 3)
@@ -179,7 +179,7 @@ def test_reads_move_to_another_node_if_a_node_stops_answering(
     make_cluster: Any, level: str
 ) -> None:
     cluster = make_cluster(2, leader_id=1)
-    with Client(cluster[1].client_address) as client:
+    with Client(cluster[1].address) as client:
         fall_silent(cluster, client)
         assert client.get("a", level=level) is not None
 
@@ -187,7 +187,7 @@ def test_reads_move_to_another_node_if_a_node_stops_answering(
 @pytest.mark.usefixtures("short_patience")
 def test_a_session_write_moves_to_another_node_if_a_node_stops_answering(make_cluster: Any) -> None:
     cluster = make_cluster(2, leader_id=1)
-    with Client(cluster[1].client_address) as client:
+    with Client(cluster[1].address) as client:
         fall_silent(cluster, client)
         client.put("a", "2")
     assert cluster[2].headers == cluster[1].headers[-1:]
@@ -197,7 +197,7 @@ def test_a_session_write_moves_to_another_node_if_a_node_stops_answering(make_cl
 def test_a_late_reply_ends_a_call_that_was_sent_again(cluster: Any) -> None:
     """Otherwise, a node that always answers late would never serve the call."""
     node = cluster.leader
-    with Client(node.client_address) as client:
+    with Client(node.address) as client:
         client.put("a", "1")
         node.script.append("hold")
         node.default_act = "ignore"
@@ -218,7 +218,7 @@ def test_a_watch_moves_to_another_node_if_a_node_stops_answering(
 ) -> None:
     monkeypatch.setattr(connection_pool, "REFRESH_S", 0.05)
     cluster = make_cluster(2, leader_id=1)
-    with Client(cluster[1].client_address) as client, client.watch("a") as watch:
+    with Client(cluster[1].address) as client, client.watch("a") as watch:
         reader = in_background(lambda: watch.get(timeout_s=WAIT_S))
         fall_silent(cluster, client)
         cluster[2].wait_for(lambda: len(watches(cluster[2])) == 1)
@@ -229,7 +229,7 @@ def test_a_watch_moves_to_another_node_if_a_node_stops_answering(
 def test_a_doubtful_node_is_sent_a_greeting_while_no_caller_waits(cluster: Any) -> None:
     node = cluster.leader
     node.script.append("hold")
-    with Client(node.client_address) as client:
+    with Client(node.address) as client:
         driver = client._driver
         driver.submit([PendingRequest(READ, ReadLevel.LINEARIZABLE, driver.now() + 60)])
         assert driver.wait(lambda: len(node.held) == 1, driver.now() + WAIT_S)
@@ -244,7 +244,7 @@ def test_a_watch_created_on_a_doubtful_node_moves_to_another_node(
     monkeypatch.setattr(connection, "SILENCE_S_MAX", 0.05)
     cluster = make_cluster(2, leader_id=1)
     first = cluster[1]
-    with Client(first.client_address, timeout_s=WAIT_S) as client:
+    with Client(first.address, timeout_s=WAIT_S) as client:
         assert client.known_nodes()
         first.default_act, first.answers_greetings, first.answers_watches = "ignore", False, False
         reader = in_background(lambda: client.get("a"))

@@ -120,7 +120,7 @@ def test_a_key_with_a_ttl_outlives_its_client(simulated: SimulatedCluster) -> No
 def test_one_thread_keeps_all_leases_and_ends_with_the_client(cluster: Any) -> None:
     use_real_state(cluster)
     before = set(threading.enumerate())
-    with Client(cluster.leader.client_address) as client:
+    with Client(cluster.leader.address) as client:
         leases = [client.lease(60) for _ in range(5)]
         with client.lock("a", ttl_s=5), client.lock("b", ttl_s=7):
             (thread,) = set(threading.enumerate()) - before

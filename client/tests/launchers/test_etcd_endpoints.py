@@ -4,12 +4,7 @@ from metastore.client.cluster.etcd_endpoints import Place
 
 
 def test_the_other_three_ports_are_derived_from_the_peer_port() -> None:
-    assert Place("h", 2380).addresses == [
-        "tcp://h:2380",
-        "tcp://h:5380",
-        "tcp://h:8380",
-        "tcp://h:11380",
-    ]
+    assert str(Place("h", 2380).addresses) == "h:2380+5380+8380+11380"
 
 
 def test_derived_ports_above_65535_continue_at_1024() -> None:

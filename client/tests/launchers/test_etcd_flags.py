@@ -126,27 +126,12 @@ def test_all_members_derive_the_same_node_ids_and_cluster_name_from_their_flags(
     assert other.node_id("a") != ids[0][0]
 
 
-def test_the_addresses_of_the_four_sockets_are_derived_from_the_peer_url() -> None:
-    assert Place("h", 2380).addresses == [
-        "tcp://h:2380",
-        "tcp://h:5380",
-        "tcp://h:8380",
-        "tcp://h:11380",
-    ]
-    assert Place("::1", 65_000).addresses[1:] == [
-        "tcp://[::1]:3488",
-        "tcp://[::1]:6488",
-        "tcp://[::1]:9488",
-    ]
-
-
 def test_listen_urls_set_the_bind_addresses_and_advertise_urls_the_advertised_ones() -> None:
     reported = options(*of_three("b", "10.0.0.2"), "--listen-peer-urls", "http://0.0.0.0:2380")
-    assert reported["--peer-bind"] == ["tcp://0.0.0.0:2380"]
-    assert reported["--client-bind"] == ["tcp://0.0.0.0:5380"]
-    assert reported["--status-advertise"] == ["tcp://10.0.0.2:8380"]
-    assert [member.split("=")[1] for member in reported["--member"]] == [
-        ",".join(Place(f"10.0.0.{n}", 2380).addresses) for n in (1, 2, 3)
+    assert reported["--listen"] == ["0.0.0.0:2380+5380+8380+11380"]
+    assert reported["--address"] == ["10.0.0.2:2380+5380+8380+11380"]
+    assert [member.split("=")[1] for member in reported["--members"][0].split(",")] == [
+        str(Place(f"10.0.0.{n}", 2380).addresses) for n in (1, 2, 3)
     ]
     assert reported["--data-dir"] == ["b.etcd"]
     assert reported["--insecure"] == ["true"]
@@ -154,8 +139,8 @@ def test_listen_urls_set_the_bind_addresses_and_advertise_urls_the_advertised_on
 
 def test_a_node_for_an_existing_cluster_joins_and_does_not_bootstrap() -> None:
     reported = options(*of_three("b", "10.0.0.2"), "--initial-cluster-state", "existing")
-    assert reported["--join"] == ["tcp://10.0.0.1:5380,tcp://10.0.0.3:5380"]
-    assert "--member" not in reported
+    assert reported["--join"] == ["10.0.0.1:2380+5380+8380+11380,10.0.0.3:2380+5380+8380+11380"]
+    assert "--members" not in reported
 
 
 def test_flags_for_limits_times_and_urls_become_options_of_the_node() -> None:
@@ -246,10 +231,10 @@ def test_the_default_initial_cluster_is_valid_with_any_node_name() -> None:
 
 def test_a_node_advertises_its_listen_address_unless_it_is_a_wildcard() -> None:
     made = settings("--listen-peer-urls=http://127.0.0.1:12380")
-    assert made.peer_advertise == "tcp://127.0.0.1:12380"
-    assert made.client_advertise == "tcp://127.0.0.1:15380"
+    assert made.own_member.peer == "tcp://127.0.0.1:12380"
+    assert made.own_member.client == "tcp://127.0.0.1:15380"
     everywhere = settings("--listen-peer-urls=http://0.0.0.0:12380")
-    assert everywhere.peer_advertise == "tcp://localhost:2380"
+    assert everywhere.own_member.peer == "tcp://localhost:2380"
     assert settings("--listen-client-urls=http://127.0.0.1:9").etcd_advertise == (
         "http://127.0.0.1:9",
     )
@@ -258,7 +243,7 @@ def test_a_node_advertises_its_listen_address_unless_it_is_a_wildcard() -> None:
 def test_port_0_is_any_free_port() -> None:
     url = "http://127.0.0.1:0"
     made = settings("--listen-peer-urls", url, "--listen-client-urls", url)
-    assert (made.peer_bind, made.status_bind) == ("tcp://127.0.0.1:*", "tcp://127.0.0.1:*")
+    assert (made.binds.peer, made.binds.status) == ("tcp://127.0.0.1:*", "tcp://127.0.0.1:*")
     assert made.etcd == (url,)
     assert made.etcd_advertise == ()
 

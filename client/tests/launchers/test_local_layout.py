@@ -23,8 +23,9 @@ def test_cluster_json_contains_the_documented_fields(tmp_path: Path) -> None:
     folders.prepare(tmp_path, 1, "memory", None)
     document = json.loads((tmp_path / "cluster.json").read_text())
     (node,) = document["nodes"]
-    assert node.keys() >= {"node_id", "pid", "peer", "client", "status", "log", "data_dir"}
-    assert node["client"].startswith("tcp://127.0.0.1:")
+    assert node.keys() >= {"node_id", "pid", "address", "status", "log", "data_dir"}
+    host, port = node["address"].split(":")
+    assert (host, node["status"]) == ("127.0.0.1", f"tcp://127.0.0.1:{int(port) + 2}")
     assert not list(tmp_path.glob(".cluster.json*")), "the file written aside was renamed"
 
 

@@ -162,9 +162,7 @@ def test_the_command_line_of_a_node_contains_its_addresses_and_all_members(make:
     line = processes.command(laid, laid.node(2))
     assert line[line.index("--node-id") + 1] == "2"
     assert line[line.index("--cluster-id") + 1] == laid.cluster_id
-    assert line.count("--member") == 3
-    node = laid.node(2)
-    assert f"2={node.peer},{node.client},{node.status},{node.snapshot}" in line
+    assert line[line.index("--members") + 1].split(",")[1] == f"2={laid.node(2).address}"
 
 
 def test_the_scripts_own_variables_do_not_reach_a_node() -> None:

@@ -93,10 +93,10 @@ def test_without_agreement_there_is_no_leader(answers: list[Answer]) -> None:
 
 def test_the_table_is_aligned_and_shows_what_is_wrong() -> None:
     answers = [node(1, 12345, "leader"), Answer("tcp://x:1", problem="no answer")]
-    lines = status.status_table(answers, {"pid": ["7", "8"]}).splitlines()
+    lines = status.status_table(answers, ["a:1", "b:1"], {"pid": ["7", "8"]}).splitlines()
     assert lines[0].split()[:4] == ["node_id", "state", "term", "leader_id"]
     assert lines[0].index("leader_id") == lines[2].index("12345")
-    assert lines[3].endswith("tcp://x:1        no answer")
+    assert lines[3].endswith("b:1      no answer")
 
 
 NODE, OURS = new_keys(), new_keys()

@@ -10,6 +10,7 @@ from failed_starts import last_line
 from node_processes import NodeProcesses
 
 from metastore.node.exit_codes import ExitCode
+from metastore.transport.addresses import parse_listen_address
 from metastore.transport.encryption.secret import create_secret_file
 
 
@@ -25,26 +26,27 @@ def test_a_node_does_not_start_if_a_bind_address_belongs_to_another_machine(
     command: list[str], name: str
 ) -> None:
     """Uses `insecure`, so that only the operating system can refuse the address."""
-    command[command.index(f"--{name}-bind") + 1] = "tcp://192.0.2.1:7001"
+    binds = parse_listen_address("127.0.0.1:0")._replace(**{name: "tcp://192.0.2.1:7001"})
+    command[command.index("--listen") + 1] = str(binds)
     line = last_line([*command, "--insecure"], ExitCode.NETWORK)
     assert "cannot listen on tcp://192.0.2.1:7001" in line
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("address", ["7001", "tcp://127.0.0.1", "tcp://127.0.0.1:99999", "tcp://:"])
+@pytest.mark.parametrize("address", ["7001", "a:1+2", "tcp://127.0.0.1:99999", "tcp://:"])
 def test_an_invalid_bind_address_is_refused_with_the_name_of_the_setting(
     command: list[str], address: str
 ) -> None:
-    command[command.index("--peer-bind") + 1] = address
+    command[command.index("--listen") + 1] = address
     line = last_line(command, ExitCode.CONFIGURATION)
-    assert "peer_bind" in line
+    assert "listen = " in line
     assert repr(address) in line
 
 
 def test_listening_on_all_interfaces_without_keys_is_refused(command: list[str]) -> None:
-    command[command.index("--client-bind") + 1] = "tcp://0.0.0.0:7002"
+    command[command.index("--listen") + 1] = "0.0.0.0"
     line = last_line(command, ExitCode.CONFIGURATION)
-    assert "client_bind" in line
+    assert "listen = " in line
     assert "secret_file" in line
 
 

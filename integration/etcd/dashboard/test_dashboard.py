@@ -122,8 +122,7 @@ def test_with_tls_the_page_can_be_opened_by_any_name_of_the_gateway(
 
     async def serve() -> list[int]:
         settings = GatewaySettings(
-            node=cluster.address(1, "client"),
-            node_status=cluster.address(1, "status"),
+            node=cluster.endpoint(1),
             listen=("https://127.0.0.1:0", "http://127.0.0.1:0"),
             cert_file=cert_file,
             cert_key_file=key_file,

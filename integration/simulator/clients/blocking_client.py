@@ -12,6 +12,7 @@ from metastore.client.client import TIMEOUT_S
 from metastore.simulator.clients.channels import Network
 from metastore.simulator.clients.environment import ClientEnvironment
 from metastore.simulator.simulation import Simulation
+from metastore.transport.addresses import address_for_client
 
 
 def simulated_client(
@@ -25,9 +26,11 @@ def simulated_client(
     use_sessions: bool = True,
 ) -> Client:
     """Returns a client. `network` is `networks.clients` of a cluster. `name` must be unique in the
-    simulation. The other arguments and the errors are those of Client."""
+    simulation. `endpoints` are client sockets, as everywhere in the simulator. The other arguments
+    and the errors are those of Client."""
+    sockets = [endpoints] if isinstance(endpoints, str) else endpoints
     return Client(
-        endpoints,
+        [address_for_client(socket) for socket in sockets],
         timeout_s=timeout_s,
         is_pinned=is_pinned,
         use_sessions=use_sessions,

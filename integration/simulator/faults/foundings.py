@@ -47,10 +47,9 @@ class MistakenNode:
             ClientNetwork(simulation, conditions, links),
             SnapshotNetwork(simulation, conditions, links),
         )
-        unused = address_of(_BEYOND + node_id, "client")
-        settings = replace(
-            cluster.nodes[node_id].settings, client_bind=unused, client_advertise=unused, join=()
-        )
+        settings = cluster.nodes[node_id].settings
+        unused = str(settings.binds._replace(client=address_of(_BEYOND + node_id, "client")))
+        settings = replace(settings, address=unused, listen=unused, join=())
         self.node = SimulatedNode(
             simulation, settings, self._separate_networks, cluster.processor, MistakenNodeWatcher()
         )

@@ -245,12 +245,12 @@ class SimulatedEnvironment:
     ) -> SimulatedSockets:
         ids = (identity.cluster_id, identity.node_id, identity.directory_id, identity.incarnation)
         networks, process, disk = self._networks, self._process, self._disk
-        peers = SimulatedPeers(ids, settings.peer_bind, networks.peers)
-        clients = SimulatedClients(networks.clients, settings.client_bind)
+        peers = SimulatedPeers(ids, settings.binds.peer, networks.peers)
+        clients = SimulatedClients(networks.clients, settings.binds.client)
         peers.on_arrival = clients.on_arrival = self._on_arrival
         receiver = SimulatedReceiver(
             ids,
-            settings.snapshot_bind,
+            settings.binds.snapshot,
             settings.data_dir / RECEIVED_FOLDER,
             disk,
             networks.snapshots,

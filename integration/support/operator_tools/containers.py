@@ -108,13 +108,13 @@ class Container:
         }
         self._environment["PATH"] += f":{os.environ['PATH']}"
         # A real container has a loopback interface of its own, where the default address works.
-        self._environment["METASTORE_ENDPOINTS"] = f"tcp://{own_address}:7002"
+        self._environment["METASTORE_ENDPOINTS"] = own_address
         self._process: subprocess.Popen[bytes] | None = None
 
     def _text(self, text: str) -> str:
-        text = text.replace("tcp://*:", f"tcp://{self._own_address}:")
-        for host, address in self._hosts.items():
-            text = text.replace(f"//{host}:", f"//{address}:")
+        if text == "*":
+            return self._own_address
+        text = ",".join(self._hosts.get(item, item) for item in text.split(","))
         text = re.sub(r"(?<![\w./])/(var/lib|etc)/", rf"{self._folder}/\1/", text)
         return self._image.text(text.replace("$PATH", ""))
 

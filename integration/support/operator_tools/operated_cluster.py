@@ -81,7 +81,7 @@ class OperatedCluster:
 
     @property
     def endpoints(self) -> list[str]:
-        return [f"tcp://{self._hosts}{number}:7002" for number in NODES]
+        return [f"{self._hosts}{number}" for number in NODES]
 
     def machine(self, name: str) -> Path:
         return self.folder / name

@@ -34,12 +34,9 @@ def test_the_command_of_a_founder_contains_the_addresses_of_all_founders(
     places: dict[int, Place],
 ) -> None:
     command = command_of(places[1], places, {}, {})
-    members = values_of(command, "--member")
-    assert [member.partition("=")[0] for member in members] == ["1", "2"]
-    for place, member in zip((places[1], places[2]), members, strict=True):
-        names = ("peer", "client", "status", "snapshot")
-        assert member.partition("=")[2].split(",") == [place.address(name) for name in names]
-    assert values_of(command, "--peer-bind") == [places[1].address("peer")]
+    own, other = places[1].node_address(), places[2].node_address()
+    assert values_of(command, "--members") == [f"1={own},2={other}"]
+    assert values_of(command, "--listen") == values_of(command, "--address") == [own]
     assert values_of(command, "--join") == values_of(command, "--dial") == []
 
 
@@ -47,19 +44,19 @@ def test_the_command_of_a_joining_node_contains_the_other_nodes_and_its_role(
     places: dict[int, Place],
 ) -> None:
     command = command_of(places[3], places, {}, {})
-    asked = ",".join(places[n].address("client") for n in (1, 2))
+    asked = ",".join(places[n].node_address() for n in (1, 2))
     assert values_of(command, "--join") == [asked]
     assert values_of(command, "--role") == ["learner"]
-    assert values_of(command, "--member") == []
+    assert values_of(command, "--members") == []
 
 
 def test_the_command_of_a_node_behind_links_contains_the_ports_of_the_links(
     places: dict[int, Place],
 ) -> None:
     command = command_of(places[1], places, {1: {"client": 5, "snapshot": 6}}, {2: 7})
-    assert values_of(command, "--client-bind") == [places[1].address("client")]
-    assert values_of(command, "--client-advertise") == ["tcp://127.0.0.1:5"]
-    assert values_of(command, "--snapshot-advertise") == ["tcp://127.0.0.1:6"]
+    ports = places[1].ports
+    assert values_of(command, "--listen") == [places[1].node_address()]
+    assert values_of(command, "--address") == [f"127.0.0.1:{ports['peer']}+5+{ports['status']}+6"]
     assert values_of(command, "--dial") == ["2=tcp://127.0.0.1:7"]
 
 
@@ -74,7 +71,7 @@ def test_settings_become_flags() -> None:
     [
         ("engine", r"the cluster itself sees to it \(engine\)"),
         ("members", "the number of nodes"),
-        ("peer_bind", "the ports it finds"),
+        ("listen", "the ports it finds"),
         ("secret_file", "secret"),
         ("quota-bytes", "write 'quota_bytes'"),
     ],

@@ -19,7 +19,6 @@ from metastore.node.settings.sources import load
 from metastore.node.storage.identity import open_data_directory
 from metastore.transport.encryption.secret import create_secret_file
 
-BINDS = [f"--{name}-bind=tcp://127.0.0.1:*" for name in ("peer", "client", "status", "snapshot")]
 NOTHING: Mapping[str, str] = {}
 
 
@@ -34,7 +33,7 @@ def _quick_local_disk(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture
 def arguments(tmp_path: Path) -> list[str]:
     """Returns the settings of a node that starts without a problem."""
-    return ["--node-id=1", f"--data-dir={tmp_path / 'data'}", *BINDS]
+    return ["--node-id=1", f"--data-dir={tmp_path / 'data'}", "--listen=127.0.0.1:0"]
 
 
 @pytest.fixture
@@ -62,7 +61,7 @@ def test_a_variable_without_a_setting_is_a_warning(arguments: list[str]) -> None
 
 
 def test_every_port_in_use_is_an_error(arguments: list[str], used_address: str) -> None:
-    used = [f"--client-bind={used_address}", f"--etcd=http://{used_address[6:]}"]
+    used = [f"--listen={used_address}+0+0+0", f"--etcd=http://{used_address[6:]}"]
     found = [*check_start([*arguments, *used], NOTHING)]
     assert [concern.severity for concern in found] == [ERROR]
     assert used_address in found[0].text
@@ -72,10 +71,10 @@ def test_every_port_in_use_is_an_error(arguments: list[str], used_address: str) 
 def test_the_ports_of_a_running_node_are_not_reported(
     arguments: list[str], used_address: str, tmp_path: Path
 ) -> None:
-    settings = load([*arguments, f"--client-bind={used_address}"], NOTHING)
+    settings = load([*arguments, f"--listen={used_address}+0+0+0"], NOTHING)
     directory = open_data_directory(settings.data_dir, settings.cluster_id, 1, "memory")
     try:
-        (found,) = check_start([*arguments, f"--client-bind={used_address}"], NOTHING)
+        (found,) = check_start([*arguments, f"--listen={used_address}+0+0+0"], NOTHING)
     finally:
         directory.close()
     assert (found.severity, found.text.startswith("a node runs in")) == (NOTE, True)
@@ -147,16 +146,11 @@ def test_a_low_limit_of_open_files_is_a_warning(
 def test_members_that_only_this_machine_reaches_and_unknown_hosts_are_reported(
     tmp_path: Path,
 ) -> None:
-    def member(node_id: int, host: str) -> str:
-        places = ",".join(f"tcp://{host}:{port}" for port in range(7001, 7005))
-        return f"--member={node_id}={places}"
 
     settings = load(
         [
             *("--node-id=1", f"--data-dir={tmp_path}", "--insecure"),
-            member(1, "127.0.0.1"),
-            member(2, "192.0.2.1"),
-            member(3, "unknown.invalid"),
+            "--members=127.0.0.1,192.0.2.1,unknown.invalid",
         ],
         NOTHING,
     )
@@ -166,7 +160,7 @@ def test_members_that_only_this_machine_reaches_and_unknown_hosts_are_reported(
 
 
 def test_an_advertised_address_of_another_machine_is_a_note(arguments: list[str]) -> None:
-    advertised = ["--client-advertise=tcp://192.0.2.1:7002", "--insecure"]
+    advertised = ["--address=192.0.2.1", "--insecure"]
     insecure, address = check_start([*arguments, *advertised], NOTHING)
     assert (insecure.severity, address.severity) == (NOTE, NOTE)
     assert address.text == "this node advertises 192.0.2.1, which is no address of this machine"

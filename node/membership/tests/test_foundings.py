@@ -104,7 +104,7 @@ def test_a_log_of_another_founding_is_refused_with_the_command_that_repairs_it(
         "cannot be joined. To keep the data of the cluster that answers, run `metastore member "
         f"replace {node_id}`, then start node {node_id} with an empty data_dir and --join. To "
         f"keep the data of node {node_id}, stop the other nodes first. If the nodes were "
-        "restored with different members, restore all of them again with the same --member options"
+        "restored with different members, restore all of them again with the same --members"
     )
 
 

@@ -39,14 +39,12 @@ from metastore.node.storage.snapshots import Received, Saved, Sent, Unusable
 from metastore.transport.protocol import schema
 
 TICK_S = 0.1  # the default
-ANY_PORT = "tcp://127.0.0.1:0"
 
 
 @pytest.fixture
 def loop(tmp_path: Path) -> NodeLoop:
     """A single node that is open, on ports chosen by the system."""
-    binds = [f"--{name}-bind={ANY_PORT}" for name in ("peer", "client", "status", "snapshot")]
-    settings = load(["--node-id=1", f"--data-dir={tmp_path}", *binds], {})
+    settings = load(["--node-id=1", f"--data-dir={tmp_path}", "--address=127.0.0.1:0"], {})
     directory = open_data_directory(tmp_path, settings.cluster_id, 1, "memory")
     store = MemoryStore(tmp_path / "snapshots", node_id=1)
     log = WriteAheadLog(tmp_path / "wal")

@@ -24,7 +24,6 @@ from metastore.transport.protocol.backup_frames import BackupRequest
 from metastore.transport.protocol.watch_frames import Canceled, Events, Watch, Watched
 
 CLIENT, DIRECTORY = b"client", 101
-ANY_PORT = "tcp://127.0.0.1:0"
 TURNS_MAX = 100_000
 
 
@@ -52,8 +51,12 @@ class Bench:
     """A sole node that leads. The test runs its turns."""
 
     def __init__(self, folder: Path, *, is_started: bool = True) -> None:
-        binds = [f"--{name}-bind={ANY_PORT}" for name in ("peer", "client", "status", "snapshot")]
-        flags = ["--node-id=1", f"--data-dir={folder}", "--auto-compact-revisions=10", *binds]
+        flags = [
+            "--node-id=1",
+            f"--data-dir={folder}",
+            "--auto-compact-revisions=10",
+            "--address=127.0.0.1:0",
+        ]
         settings = load(flags, {})
         self.environment = Environment()
         identity = Identity(settings.cluster_id, 1, "memory", 1, directory_id=DIRECTORY)

@@ -28,17 +28,12 @@ SOCKETS = ("peer", "client", "status", "snapshot")
 TIMES = 10
 
 
-def nowhere(node_id: int) -> str:
-    """Returns addresses on which no process listens."""
-    return ",".join(f"tcp://127.0.0.1:{10 * node_id + place}" for place in range(len(SOCKETS)))
-
-
 def settings_of(folder: Path, *, has_keys: bool) -> Settings:
     """Returns the settings of a node whose peers do not run. The node sends vote requests to them,
     and tries to register with the cluster."""
     flags = ["--node-id=1", f"--data-dir={folder / 'data'}", "--election-timeout-ms=50"]
-    flags += ["--heartbeat-ms=5", *(f"--member={peer}={nowhere(peer)}" for peer in (1, 2, 3))]
-    flags += [f"--{name}-bind=tcp://127.0.0.1:0" for name in SOCKETS]
+    flags += ["--heartbeat-ms=5", "--members=127.0.0.1:10,127.0.0.1:20,127.0.0.1:30"]
+    flags += ["--listen=127.0.0.1:0"]
     if has_keys:
         create_secret_file(folder / "secret")
         flags += [f"--secret-file={folder / 'secret'}"]
@@ -107,7 +102,7 @@ def test_a_start_that_fails_at_a_used_port_leaks_no_descriptors_or_threads(
     descriptors, threads = open_descriptors(), set(threading.enumerate())
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"tcp://127.0.0.1:{taken.getsockname()[1]}"
-        blocked = replace(settings, **{f"{name}_bind": address})  # type: ignore[arg-type]
+        blocked = replace(settings, listen=str(settings.binds._replace(**{name: address})))
         with pytest.raises(BindFailed), loop_of(blocked):
             pytest.fail("the node started")
     assert open_descriptors() <= descriptors

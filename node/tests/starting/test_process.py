@@ -25,9 +25,7 @@ from metastore.node.settings.schema import SettingsInvalid, parse_cluster_id
 from metastore.node.storage.identity import open_data_directory
 from metastore.transport.errors import BindFailed, InvariantViolated
 
-ANY_PORTS = [
-    f"--{name}-bind=tcp://127.0.0.1:0" for name in ("peer", "client", "status", "snapshot")
-]
+ANY_PORTS = ["--address=127.0.0.1:0"]
 
 
 class StubLoop:
@@ -281,17 +279,13 @@ def test_the_help_is_exit_code_0() -> None:
 def test_a_taken_port_is_exit_code_5_of_the_real_process(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"tcp://127.0.0.1:{taken.getsockname()[1]}"
-        flags = ["--node-id", "1", "--data-dir", str(tmp_path / "data"), "--peer-bind", address]
-        done = node(*flags, *free_ports("client", "status", "snapshot"))
+        flags = ["--node-id", "1", "--data-dir", str(tmp_path / "data"), "--address"]
+        done = node(*flags, f"{address}+0+0+0")
         assert not (tmp_path / "data").exists()  # so the next start may join another cluster
     assert done.returncode == 5
     assert done.stderr.splitlines()[-1].startswith(
         f"metastore node stopped, exit code 5 (network): cannot listen on {address}"
     )
-
-
-def free_ports(*sockets: str) -> list[str]:
-    return [part for name in sockets for part in (f"--{name}-bind", "tcp://127.0.0.1:0")]
 
 
 def test_a_real_node_starts_stops_at_sigterm_and_never_starts_again_without_its_log(
@@ -301,11 +295,10 @@ def test_a_real_node_starts_stops_at_sigterm_and_never_starts_again_without_its_
     notified = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
     notified.settimeout(60)
     notified.bind(str(tmp_path / "notify"))
-    flags = free_ports("peer", "client", "status", "snapshot")
     command = [sys.executable, "-m", "metastore.node", "--node-id", "1", "--log-format", "json"]
     with (
         subprocess.Popen(
-            [*command, "--data-dir", str(tmp_path / "data"), *flags],
+            [*command, "--data-dir", str(tmp_path / "data"), *ANY_PORTS],
             stderr=subprocess.PIPE,
             text=True,
             env={**os.environ, "NOTIFY_SOCKET": str(tmp_path / "notify")},
@@ -323,7 +316,7 @@ def test_a_real_node_starts_stops_at_sigterm_and_never_starts_again_without_its_
     assert running.returncode == 0, shown
     assert '"event": "node stopped"' in shown
     shutil.rmtree(tmp_path / "data" / "wal")
-    wiped = node("--node-id", "1", "--data-dir", str(tmp_path / "data"), *flags)
+    wiped = node("--node-id", "1", "--data-dir", str(tmp_path / "data"), *ANY_PORTS)
     assert wiped.returncode == 3
     assert "has lost its log" in wiped.stderr.splitlines()[-1]
 

@@ -17,11 +17,8 @@ from metastore.node.settings.schema import (
 from metastore.node.settings.sources import load, parser, settings_page, unknown_variables
 
 REQUIRED = ["--node-id", "1", "--data-dir", "data"]
-MEMBERS = [
-    f"{n}=" + ",".join(f"tcp://127.0.0.1:70{n}{socket}" for socket in (1, 2, 3, 4))
-    for n in (1, 2, 3)
-]
-MEMBER_FLAGS = [part for member in MEMBERS for part in ("--member", member)]
+MEMBERS = [f"{n}=127.0.0.1:70{n}1" for n in (1, 2, 3)]
+MEMBER_FLAGS = ["--members", ",".join(MEMBERS)]
 
 
 def flags(*more: str) -> Settings:
@@ -40,8 +37,9 @@ def refusal(*more: str) -> SettingsInvalid:
     return caught.value
 
 
-def test_only_the_node_id_and_the_data_directory_are_required() -> None:
-    settings = flags()
+def test_only_the_data_directory_is_required() -> None:
+    settings = load(["--data-dir", "data"], {})
+    assert settings.address == settings.listen == "127.0.0.1:7001"
     assert (settings.node_id, settings.data_dir) == (1, Path.cwd() / "data")
     assert settings.sync == "always"
     assert (settings.tick_ms, settings.heartbeat_ticks, settings.election_timeout_ticks) == (
@@ -81,20 +79,6 @@ def test_the_member_list_is_the_same_from_every_source(tmp_path: Path) -> None:
     assert [str(member) for member in by_flag] == MEMBERS
 
 
-def test_a_node_binds_to_its_own_addresses_in_the_member_list() -> None:
-    settings = load(["--node-id", "2", "--data-dir", "x", *MEMBER_FLAGS], {})
-    assert (settings.peer_bind, settings.snapshot_bind) == (
-        "tcp://127.0.0.1:7021",
-        "tcp://127.0.0.1:7024",
-    )
-
-
-def test_an_advertised_address_replaces_the_bound_one_in_the_members() -> None:
-    settings = flags("--client-advertise", "tcp://db.example:9")
-    assert settings.members[0].client == "tcp://db.example:9"
-    assert settings.client_bind == "tcp://127.0.0.1:7002"
-
-
 def test_a_flag_without_a_value_means_true() -> None:
     assert flags("--insecure").insecure is True
     assert flags("--insecure", "false").insecure is False
@@ -122,22 +106,21 @@ def test_a_misspelt_setting_is_refused_with_the_name_that_was_probably_meant(
         (["--sync", "sometimes"], "sync", "one of always, interval, never"),
         (["--insecure", "maybe"], "insecure", "true or false"),
         (["--cluster-id", "0"], "cluster_id", "from 1 to"),
-        (["--peer-bind", "127.0.0.1:7001"], "peer_bind", "tcp://HOST:PORT"),
-        (["--peer-bind", "tcp://127.0.0.1"], "peer_bind", "tcp://HOST:PORT"),
-        (["--peer-bind", "tcp://127.0.0.1:99999"], "peer_bind", "tcp://HOST:PORT"),
-        (["--peer-bind", "tcp://127.0.0.1:1/x"], "peer_bind", "tcp://HOST:PORT"),
-        (["--peer-bind", "ipc:///tmp/x"], "peer_bind", "tcp://HOST:PORT"),
-        (["--peer-bind", "tcp://*:7001"], "peer_bind", "insecure = true"),
-        (["--peer-bind", "tcp://0.0.0.0:7001"], "peer_bind", "insecure = true"),
-        (["--peer-bind", "tcp://db.example:7001"], "peer_bind", "insecure = true"),
-        (["--peer-bind", "tcp://127.0.0.1:7002"], "peer_bind", "a different address"),
-        (["--member", "1=tcp://a:1"], "members", "ID=PEER,CLIENT,STATUS,SNAPSHOT"),
-        (["--member", MEMBERS[0], "--member", MEMBERS[0]], "members", "different ids"),
-        (["--member", MEMBERS[0].replace("7013", "7012")], "members", "is there twice"),
-        (["--member", MEMBERS[1]], "node_id", "one of the members (2)"),
+        (["--address", "7001"], "address", "HOST or HOST:PORT"),
+        (["--listen", "127.0.0.1:99999"], "listen", "HOST or HOST:PORT"),
+        (["--listen", "*"], "listen", "insecure = true"),
+        (["--listen", "0.0.0.0:7001"], "listen", "insecure = true"),
+        (["--listen", "127.0.0.1:1+0.0.0.0:2+3+4"], "listen", "insecure = true"),
+        (["--address", "192.0.2.1"], "address", "insecure = true"),
+        (["--members", "unknown.invalid"], "members", "insecure = true"),
+        (["--address", "127.0.0.1:1+2+2+4"], "address", "a different port"),
+        (["--members", "one=a"], "members", "[ID=]ADDRESS[/ROLE]"),
+        (["--members", "a,1=b"], "members", "different ids"),
+        (["--members", "a:7001,a:7002"], "members", "tcp://a:7002 is used twice"),
+        (["--members", MEMBERS[1]], "node_id", "one of the members (2)"),
         # Otherwise, the node would become a new voter of this cluster.
         (
-            ["--member", MEMBERS[1], "--join", "tcp://127.0.0.1:9"],
+            ["--members", MEMBERS[1], "--join", "tcp://127.0.0.1:9"],
             "node_id",
             "one of the members (2)",
         ),
@@ -162,20 +145,13 @@ def test_a_bad_value_is_refused_with_its_key_and_what_is_expected(
 
 
 def test_a_member_address_to_which_nodes_cannot_connect_is_refused() -> None:
-    unreachable = MEMBERS[1].replace("tcp://127.0.0.1:7021", "tcp://0.0.0.0:7021")
-    assert "to connect to" in refusal("--member", MEMBERS[0], "--member", unreachable).expected
-    portless = MEMBERS[1].replace("7021", "0")
-    assert "to connect to" in refusal("--member", MEMBERS[0], "--member", portless).expected
+    for unreachable in ("0.0.0.0:7021", "127.0.0.1:0"):
+        assert "to connect to" in refusal("--members", f"{MEMBERS[0]},{unreachable}").expected
 
 
 def test_localhost_counts_as_loopback_and_port_0_can_be_used_repeatedly() -> None:
-    settings = flags(
-        *("--peer-bind", "tcp://localhost:0"),
-        *("--client-bind", "tcp://127.0.0.1:0"),
-        *("--status-bind", "tcp://127.0.0.1:0"),
-        *("--snapshot-bind", "tcp://[::1]:0"),
-    )
-    assert settings.client_bind == settings.status_bind
+    binds = flags("--listen", "localhost:0+0+127.0.0.1:0+[::1]:0").binds
+    assert binds.peer == binds.client == "tcp://localhost:*"
 
 
 def test_the_source_of_a_bad_value_is_named(tmp_path: Path) -> None:
@@ -248,13 +224,10 @@ def test_a_missing_or_broken_file_is_refused(tmp_path: Path) -> None:
         flags("--config", str(tmp_path / "latin"))
 
 
-@pytest.mark.parametrize("missing", ["node_id", "data_dir"])
-def test_a_required_setting_that_is_missing_is_named(missing: str) -> None:
-    given = {"node_id": "1", "data_dir": "x"}
-    del given[missing]
+def test_a_required_setting_that_is_missing_is_named() -> None:
     with pytest.raises(SettingsInvalid) as caught:
-        load([], {f"METASTORE_{key.upper()}": value for key, value in given.items()})
-    assert caught.value.key == missing
+        load([], {"METASTORE_NODE_ID": "1"})
+    assert caught.value.key == "data_dir"
 
 
 def test_a_cluster_id_can_be_a_number_or_a_text() -> None:
@@ -267,11 +240,8 @@ def test_the_help_lists_every_setting(capsys: pytest.CaptureFixture[str]) -> Non
         load(["--help"], {})
     shown = capsys.readouterr().out
     assert caught.value.code == 0
-    assert all(
-        "--" + entry.name.replace("_", "-") in shown or entry.name == "members"
-        for entry in schema()
-    )
-    assert "--member ID=ADDRESSES" in shown
+    assert all("--" + entry.name.replace("_", "-") in shown for entry in schema())
+    assert "--members ADDRESS,..." in shown
     assert "--join ADDRESS" in shown
     assert "--secret-file PATH" in shown
 
@@ -292,7 +262,7 @@ def test_the_settings_page_of_the_documentation_is_current() -> None:
 
 def test_a_member_is_printed_in_the_format_of_the_settings() -> None:
     member = Member(1, "tcp://a:1", "tcp://a:2", "tcp://a:3", "tcp://a:4")
-    assert str(member) == "1=tcp://a:1,tcp://a:2,tcp://a:3,tcp://a:4"
+    assert str(member) == "1=a:1"
 
 
 def test_the_help_shows_the_name_of_the_command_and_the_accepted_values() -> None:

@@ -69,11 +69,10 @@ def test_the_settings_of_the_gateway_are_passed_as_command_line_options() -> Non
         *("--etcd", "https://127.0.0.1:1", "--etcd-metrics", "http://127.0.0.1:2", *TLS),
         *("--etcd-trusted-ca-file", "ca.pem", "--etcd-client-cert-auth", "--log-level", "debug"),
     )
-    command = command_of(settings, "tcp://[::]:5", "tcp://127.0.0.1:6")
+    command = command_of(settings, [f"tcp://[::]:{port}" for port in (5, 6, 7, 8)])
     assert command[:4] == [sys.executable, "-P", "-m", "metastore.api"]
     assert {
-        ("--node", "tcp://127.0.0.1:5"),
-        ("--node-status", "tcp://127.0.0.1:6"),
+        ("--node", "127.0.0.1:5"),
         ("--listen", "https://127.0.0.1:1"),
         ("--advertised", "https://127.0.0.1:1"),
         ("--listen-metrics", "http://127.0.0.1:2"),

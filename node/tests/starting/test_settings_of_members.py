@@ -14,11 +14,7 @@ REQUIRED = ["--node-id", "1", "--data-dir", "data"]
 JOIN = ["--join", "tcp://127.0.0.1:8002"]
 KEYS = ["--secret-file", "secret"]
 TLS = ("--insecure", "--etcd-cert-file", "c", "--etcd-key-file", "k")
-SOCKETS = ("peer", "client", "status", "snapshot")
-MEMBERS = [
-    f"{n}=" + ",".join(f"tcp://127.0.0.1:70{n}{socket}" for socket in (1, 2, 3, 4))
-    for n in (1, 2, 3)
-]
+MEMBERS = [f"{n}=127.0.0.1:70{n}1" for n in (1, 2, 3)]
 
 
 def flags(*more: str) -> Settings:
@@ -26,7 +22,7 @@ def flags(*more: str) -> Settings:
 
 
 def listed(*members: str) -> list[str]:
-    return [part for member in members for part in ("--member", member)]
+    return ["--members", ",".join(members)]
 
 
 def refusal(*more: str) -> SettingsInvalid:
@@ -36,7 +32,7 @@ def refusal(*more: str) -> SettingsInvalid:
 
 
 def test_the_addresses_to_join_are_the_same_from_every_source(tmp_path: Path) -> None:
-    expected = ("tcp://localhost:1", "tcp://127.0.0.1:2")
+    expected = ("tcp://localhost:2", "tcp://127.0.0.1:3")  # the client sockets
     file = tmp_path / "node.toml"
     file.write_text('join = ["tcp://localhost:1", "tcp://127.0.0.1:2"]\n')
     assert flags("--join", "tcp://localhost:1, tcp://127.0.0.1:2").join == expected
@@ -75,31 +71,31 @@ def test_a_node_that_does_not_join_founds_a_cluster_of_the_listed_members() -> N
 
 
 def test_the_member_list_contains_the_role_of_each_member() -> None:
-    settings = flags(*listed(MEMBERS[0] + ",learner", MEMBERS[1], MEMBERS[2] + ",witness"))
+    settings = flags(*listed(MEMBERS[0] + "/learner", MEMBERS[1], MEMBERS[2] + "/witness"))
     assert [member.role for member in settings.members] == ["learner", "voter", "witness"]
     assert settings.role == "learner"
-    assert str(settings.members[2]) == MEMBERS[2] + ",witness"
+    assert str(settings.members[2]) == MEMBERS[2] + "/witness"
     assert str(settings.members[1]) == MEMBERS[1]
 
 
 @pytest.mark.parametrize(
     ("more", "key", "expected"),
     [
-        (["--join", "tcp://*:7002"], "join", "an address to connect to"),
-        (["--join", "tcp://host:0"], "join", "an address to connect to"),
-        (["--join", "host:7002"], "join", "tcp://HOST:PORT"),
+        (["--join", "tcp://*:7002"], "join", "not a wildcard"),
+        (["--join", "tcp://host:0"], "join", "not a wildcard"),
+        (["--join", "http://host:7001"], "join", "HOST or HOST:PORT"),
         (["--role", "leader"], "role", "one of voter, learner, witness"),
         (["--role", "learner"], "role", "at least one voter in a new cluster, or join"),
         (["--role", "witness"], "role", "at least one voter in a new cluster, or join"),
-        (listed(MEMBERS[0] + ",learner", MEMBERS[1] + ",witness"), "members", "at least one voter"),
-        (listed(MEMBERS[0] + ",boss"), "members", "one of voter, learner, witness"),
-        (listed(MEMBERS[0] + ",voter,voter"), "members", "ID=PEER,CLIENT,STATUS,SNAPSHOT"),
+        (listed(MEMBERS[0] + "/learner", MEMBERS[1] + "/witness"), "members", "at least one voter"),
+        (listed(MEMBERS[0] + "/boss"), "members", "one of voter, learner, witness"),
+        (listed(MEMBERS[0] + "/voter/voter"), "members", "[ID=]ADDRESS[/ROLE]"),
         ([*listed(*MEMBERS), "--role", "learner"], "role", "voter, as in members"),
         (["--dial", "2"], "dial", "ID=ADDRESS"),
-        (["--dial", "2=tcp://*:1"], "dial", "an address to connect to"),
+        (["--dial", "2=tcp://*:1"], "dial", "not a wildcard"),
         (["--dial", "two=tcp://a:1"], "dial", "from 1 to"),
         (["--connections-max", "0"], "connections_max", "from 1 to"),
-        (["--peer-bind", "tcp://*:7001"], "peer_bind", "or secret_file"),
+        (["--listen", "*"], "listen", "or secret_file"),
     ],
 )
 def test_a_bad_value_is_refused_with_its_key_and_what_is_expected(
@@ -110,62 +106,41 @@ def test_a_bad_value_is_refused_with_its_key_and_what_is_expected(
     assert expected in error.expected
 
 
-@pytest.mark.parametrize("name", SOCKETS)
-@pytest.mark.parametrize("bind", ["tcp://*:7009", "tcp://0.0.0.0:7009", "tcp://127.0.0.1:0"])
-def test_a_joining_node_must_advertise_addresses_that_other_nodes_can_reach(
-    name: str, bind: str
+@pytest.mark.parametrize("address", ["*", "0.0.0.0:7009", "[::]", "127.0.0.1:0", "h:1+2+*:3+4"])
+@pytest.mark.parametrize("more", [JOIN, listed(*MEMBERS)])
+def test_a_node_with_others_needs_an_address_that_they_can_reach(
+    address: str, more: list[str]
 ) -> None:
-    bound = [*JOIN, "--insecure", f"--{name}-bind", bind]
-    assert refusal(*bound).key == f"{name}_advertise"
-    settings = flags(*bound, f"--{name}-advertise", "tcp://db.example:9")
-    assert getattr(settings.members[0], name) == "tcp://db.example:9"
-    assert getattr(settings, f"{name}_bind") == bind
+    error = refusal(*more, "--insecure", "--listen", "127.0.0.1", "--address", address)
+    assert (error.key, "that others can connect to" in error.expected) == ("address", True)
 
 
 def test_a_node_cannot_join_a_cluster_on_other_machines_with_a_loopback_address() -> None:
     """The address would replace the one that `metastore member add` has recorded for the node."""
-    remote = ["--join", "tcp://db1.example:7002"]
-    error = refusal(*remote)
-    assert error.key == "peer_bind"
-    assert "that the nodes at join can connect to" in error.expected
-    advertised = [part for name in SOCKETS for part in (f"--{name}-advertise", "tcp://db4:9")]
-    assert flags(*remote, *advertised).own_member.peer == "tcp://db4:9"
+    remote = ["--join", "db1.example", "--listen", "127.0.0.1"]
+    assert "that the nodes in join can connect to" in refusal(*remote).expected
+    assert flags(*remote, "--address", "db4:9").own_member.peer == "tcp://db4:9"
 
 
-@pytest.mark.parametrize("name", SOCKETS)
-def test_a_node_announces_its_advertised_or_else_its_listed_or_else_its_bound_address(
-    name: str,
-) -> None:
-    advertised = [f"--{name}-advertise", "tcp://db.example:9"]
-    assert getattr(flags(*advertised).own_member, name) == "tcp://db.example:9"
-    assert getattr(flags(*listed(*MEMBERS), *advertised).own_member, name) == "tcp://db.example:9"
-    of_list = flags(*listed(*MEMBERS), f"--{name}-bind", "tcp://127.0.0.1:9")
-    assert getattr(of_list.members[0], name) == getattr(of_list, f"{name}_advertise")
-    assert str(of_list.members[0]) == MEMBERS[0]
-    bound = flags(*JOIN, f"--{name}-bind", "tcp://127.0.0.1:9")
-    assert getattr(bound.members[0], name) == "tcp://127.0.0.1:9"
+def test_the_address_of_a_node_is_its_own_or_else_its_listed_or_else_its_bound_one() -> None:
+    listen = ("--listen", "127.0.0.1:9")
+    assert flags(*listed(*MEMBERS), *listen, "--address", "db.example").address == "db.example:7001"
+    assert flags(*listed(*MEMBERS), *listen).address == "127.0.0.1:7011"
+    assert flags(*JOIN, *listen).address == flags(*listen).address == "127.0.0.1:9"
 
 
-def test_an_advertised_address_does_not_change_the_shared_list_of_founders() -> None:
-    settings = flags(*listed(*MEMBERS), "--peer-advertise", "tcp://db.example:9")
+def test_another_address_does_not_change_the_shared_list_of_founders() -> None:
+    settings = flags(*listed(*MEMBERS), "--address", "127.0.0.1:9")
     assert [str(member) for member in settings.founders] == MEMBERS
 
 
-@pytest.mark.parametrize("name", SOCKETS)
-def test_a_founder_must_advertise_addresses_that_other_nodes_can_reach(name: str) -> None:
-    error = refusal(*listed(*MEMBERS), f"--{name}-advertise", "tcp://*:9")
-    assert error.key == f"{name}_advertise"
-
-
-@pytest.mark.parametrize("bind", ["tcp://*:7009", "tcp://0.0.0.0:7009", "tcp://[::]:0"])
-def test_a_single_node_must_also_advertise_an_address_that_other_nodes_can_reach(bind: str) -> None:
-    assert refusal("--insecure", "--peer-bind", bind).key == "peer_advertise"
-    assert flags("--insecure", "--peer-bind", bind, "--peer-advertise", "tcp://db.example:9")
-    assert refusal("--peer-advertise", "tcp://127.0.0.1:0").key == "peer_advertise"
+def test_a_single_node_that_listens_on_all_interfaces_needs_an_address() -> None:
+    assert "set --address" in refusal("--insecure", "--listen", "*").expected
 
 
 def test_with_keys_any_address_may_be_bound() -> None:
-    settings = flags(*KEYS, "--peer-bind", "tcp://*:7001", "--peer-advertise", "tcp://db:7001")
+    settings = flags(*KEYS, "--listen", "*", "--address", "db:1+5+6+7")
+    assert settings.listen == "*:1+5+6+7"
     assert settings.secret_file == Path.cwd() / "secret"
     assert settings.insecure is False
 
@@ -207,11 +182,11 @@ def test_the_gateway_advertises_the_urls_on_which_it_listens_by_default() -> Non
 
 def test_a_gateway_that_listens_on_all_interfaces_is_advertised_with_the_host_of_the_node() -> None:
     everywhere = ("--etcd", "http://0.0.0.0:2379", "--etcd", "https://[::]:2380", *TLS)
-    assert flags(*everywhere, "--client-advertise", "tcp://h1:7002").etcd_advertise == (
+    assert flags(*everywhere, "--address", "h1").etcd_advertise == (
         "http://h1:2379",
         "https://h1:2380",
     )
-    local = flags(*everywhere, "--client-advertise", "tcp://[fe80::1]:7002")
+    local = flags(*everywhere, "--address", "[fe80::1]")
     assert local.etcd_advertise[0] == "http://[fe80::1]:2379"
     # An explicitly advertised address is used unchanged.
     assert flags("--etcd-advertise", "http://0.0.0.0:1").etcd_advertise == ("http://0.0.0.0:1",)

@@ -231,4 +231,14 @@ OPERATOR: tuple[Fault, ...] = (
         caught_by="integration/simulator/tests/scenarios/test_health.py::"
         "test_the_status_of_a_new_leader_never_reports_that_there_is_no_leader",
     ),
+    Fault(
+        name="a node guesses which member it is",
+        file="node/settings/placement.py",
+        before="if len(found) == 1:",
+        after="if found:",
+        breaks="Two machines start with the same node id.",
+        caught_by=(
+            "node/tests/starting/test_placement.py::test_a_node_does_not_guess_which_member_it_is"
+        ),
+    ),
 )
