@@ -78,6 +78,9 @@ class ClientSocket:
         self, bind: str, context: Context, curve: CurveServer | None = None, watch: Watch = None
     ) -> None:
         self._has_keys = curve is not None
+        # The key of a replaced secret. Its connections are closed, and their clients repeat the
+        # requests that were still queued. An error reply would end these calls.
+        self.ignored_key: str | None = None
         self._dropped = Counters()
         self._received_count = 0
         self._replied_count = 0
@@ -109,7 +112,8 @@ class ClientSocket:
             # Count at least one frame, so that a flood of empty messages cannot block the loop.
             frames_left -= max(1, len(parts) - 1)
             bytes_left -= sum(map(len, parts))
-            self._decode(parts, user, arrived)
+            if user != self.ignored_key:
+                self._decode(parts, user, arrived)
             if frames_left <= 0 or bytes_left <= 0:
                 break
         self._received_count += len(arrived)

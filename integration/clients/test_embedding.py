@@ -19,6 +19,7 @@ from node_processes import eventually
 import metastore
 from metastore import BindFailed, DataDirectoryLocked, SettingsInvalid, aio
 from metastore.testing.ports import free_ports
+from metastore.transport.encryption.secret import create_secret_file
 
 FAST = {"heartbeat_ms": 30, "election_timeout_ms": 300}
 
@@ -317,3 +318,11 @@ except metastore.NodeStopped as error:
     print("done" if "partly patched" in str(error) else error)
 """
     run_program(program, tmp_path)
+
+
+def test_the_client_of_a_node_with_a_secret_is_its_administrator(tmp_path: Path) -> None:
+    create_secret_file(tmp_path / "secret")
+    node = metastore.Node(tmp_path / "data", secret_file=tmp_path / "secret", **FAST)
+    with node, node.client() as client:
+        assert client.tokens() == ()
+        assert client.status()[1]["encrypted"]

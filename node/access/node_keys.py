@@ -24,7 +24,7 @@ NOT_A_NODE = "its key does not come from the secret of this cluster"
 class KeyedSockets(Protocol):
     """The sockets of a node; see runtime/sockets.py."""
 
-    def set_secrets(self, secrets: Sequence[Secret], *, is_replaced: bool) -> None: ...
+    def set_secrets(self, secrets: Sequence[Secret], replaced: Secret | None) -> None: ...
     def has_peer_with(self, secret: Secret) -> bool: ...
 
 
@@ -75,11 +75,11 @@ class NodeSecurity:
     def _use(self, secrets: tuple[Secret, ...]) -> None:
         if secrets == self.secrets:
             return
-        is_replaced = secrets[0] != self.secrets[0]
+        replaced = None if secrets[0] == self.secrets[0] else self.secrets[0]
         self.secrets = secrets
         if self.sockets is not None:
-            self.sockets.set_secrets(secrets, is_replaced=is_replaced)
-        event = "secret replaced" if is_replaced else "secret file read again"
+            self.sockets.set_secrets(secrets, replaced)
+        event = "secret replaced" if replaced else "secret file read again"
         self._log.info(event, fingerprints=[secret.fingerprint for secret in secrets])
 
 

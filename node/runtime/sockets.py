@@ -73,11 +73,12 @@ class Sockets:
         pairs = zip(map(parse_bind_address, addresses), self.bound.ports, strict=True)
         return NodeAddress(*(str(Address(at.host, at.port or port)) for at, port in pairs))
 
-    def set_secrets(self, secrets: Sequence[Secret], *, is_replaced: bool) -> None:
-        """Uses other secrets. If the first one `is_replaced`, all connections are closed, because
-        they belong to the previous one. Raises BindFailed."""
+    def set_secrets(self, secrets: Sequence[Secret], replaced: Secret | None) -> None:
+        """Uses other secrets. If the one in force is `replaced`, all connections are closed,
+        because they belong to it. Raises BindFailed."""
         self.peers.set_secrets(secrets)
-        if is_replaced:
+        if replaced is not None:
+            self.clients.ignored_key = replaced.client.keys.public
             self.sender.change_key(secrets[0].client)
             for listening in (self.clients, self.status_server, self.receiver):
                 listening.change_key(secrets[0].server)

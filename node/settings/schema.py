@@ -30,6 +30,7 @@ from metastore.node.settings.values import (
 from metastore.node.settings.values import Member as Member
 from metastore.node.settings.values import parse_cluster_id as parse_cluster_id
 from metastore.transport.addresses import DEFAULT_ADDRESS, NodeAddress, parse_listen_address
+from metastore.transport.encryption.tokens import without_tokens
 from metastore.transport.limits import CONNECTIONS_MAX
 from metastore.transport.protocol.member_ops import Role
 from metastore.transport.urls import parse_listen_url
@@ -44,7 +45,7 @@ class SettingsInvalid(Exception):
     expected value."""
 
     def __init__(self, source: str, key: str, value: object, expected: str) -> None:
-        super().__init__(f"{source}: {key} = {value!r}: expected {expected}")
+        super().__init__(without_tokens(f"{source}: {key} = {value!r}: expected {expected}"))
         self.source = source
         self.key = key
         self.value = value

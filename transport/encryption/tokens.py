@@ -53,6 +53,11 @@ def is_url(text: str) -> bool:
     return "@" in text or SCHEME in text or _TOO_LONG_FOR_A_HOST.search(text) is not None
 
 
+def without_tokens(message: str) -> str:
+    """Returns the message with a placeholder for each token, for errors that quote their input."""
+    return re.sub(rf"(?<={SCHEME}){_TOO_LONG_FOR_A_HOST.pattern}[^@]*", "<token>", message)
+
+
 def parse_url(url: str) -> Url:
     """Returns the parts of a URL, without checking the addresses. Raises UrlInvalid."""
     url = url.strip()

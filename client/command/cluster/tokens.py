@@ -8,7 +8,7 @@ from collections.abc import Iterable
 
 import click
 
-from metastore.client.command.addresses import find_security, open_client
+from metastore.client.command.addresses import find_endpoints, find_security, open_client
 from metastore.client.command.terminal.formats import TABLE, output_option, write_document
 from metastore.client.command.terminal.printing import write_table
 from metastore.client.tokens import TokenInfo
@@ -62,7 +62,7 @@ def create(ctx: click.Context, name: str, read: tuple[str, ...], write: tuple[st
             name, keys.public, read=map(os.fsencode, read), write=map(os.fsencode, write)
         )
     cluster_keys = tuple(curve.server_key for curve in reversed(security.curves()))
-    click.echo(format_url(Token(keys, cluster_keys), addresses))
+    click.echo(format_url(Token(keys, cluster_keys), addresses or find_endpoints(ctx)))
 
 
 @token.command("list")

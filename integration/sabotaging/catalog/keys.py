@@ -96,6 +96,15 @@ KEYS: tuple[Fault, ...] = (
         "test_a_rotation_needs_no_order_and_no_spare_node_and_ends_the_old_secret",
     ),
     Fault(
+        name="secret: queued requests of the old secret are answered",
+        file="transport/client_socket.py",
+        before="if user != self.ignored_key:",
+        after="if True:",
+        breaks="At the end of a rotation, a call of the administrator or of a gateway is denied.",
+        caught_by="transport/tests/sockets/test_client_socket.py::"
+        "test_requests_that_were_queued_under_a_replaced_secret_are_dropped",
+    ),
+    Fault(
         name="secret: an outdated file brings back the old secret",
         file="node/access/node_keys.py",
         before="self._use(secrets[1:] if secrets[1:] == self.secrets else secrets)",

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from metastore.client import ALL_KEYS, OutcomeUnknown
+from metastore.client import ALL_KEYS, OutcomeUnknown, Unavailable
 from metastore.testing import LocalCluster, NodeFailed
 from metastore.testing.waiting import eventually
 
@@ -304,3 +304,12 @@ def test_each_node_has_an_etcd_gateway_if_requested() -> None:
             return str(cluster.status(1)["members"][0]["client_urls"])
 
         cluster.wait_for("etcd's clients are told of it", lambda: reported() == url)
+
+
+def test_a_cluster_with_a_secret_serves_only_its_own_clients() -> None:
+    with LocalCluster(1, secret=True) as cluster:
+        cluster.client().put("key", "value")
+        with pytest.raises(Unavailable, match="needs a URL with a token"):
+            cluster.client(secret_file=None).get("key", timeout_s=1)
+        cluster.reset()
+        assert cluster.client().get("key") is None

@@ -187,6 +187,12 @@ def test_unknown_environment_variables_are_reported_and_do_not_prevent_the_start
     assert unknown_variables(variables) == ["METASTORE_PORT"]
 
 
+def test_the_error_for_a_url_in_a_setting_does_not_contain_the_token() -> None:
+    with pytest.raises(SettingsInvalid, match="metastore://<token>@a") as refused:
+        load(REQUIRED, {"METASTORE_JOIN": f"metastore://{'t' * 91}@a,b"})
+    assert "ttt" not in repr(refused.value)
+
+
 def test_a_node_ignores_the_environment_variables_of_the_client() -> None:
     names = ("ENDPOINTS", "URL", "LOCK_KEY", "IMPORT_PASSWORD")
     variables = {f"METASTORE_{name}": "tcp://a:1" for name in names}

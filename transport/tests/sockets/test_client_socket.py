@@ -197,6 +197,23 @@ def test_without_keys_a_message_names_no_user(
     assert receive(server, eventually)[0].user == ""
 
 
+def test_requests_that_were_queued_under_a_replaced_secret_are_dropped(
+    context: zmq.Context[Any], zap: ZapHandler, collect: Any, eventually: Eventually
+) -> None:
+    server, following = with_keys(context), new_keys()
+    old = keyed.connect(context, server.address)
+    old.send(encode_hello(1))
+    eventually(server.pollable.has_message)
+    server.ignored_key = keyed.KNOWN.public
+    server.change_key(following)
+    new = keyed.connect(context, server.address, new_keys(), following.public)
+    new.send(encode_hello(2))
+    assert [message.frame.request_id for message in collect(lambda: server.drain(9), 1)] == [2]
+    for socket in (old, new):
+        socket.close(0)
+    server.close()
+
+
 def test_with_keys_every_frame_names_the_key_of_its_own_connection(
     context: zmq.Context[Any], zap: ZapHandler, collect: Any
 ) -> None:
