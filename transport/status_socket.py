@@ -104,7 +104,7 @@ class StatusServer:
         envelope = parts[:2] if len(parts) > 1 and parts[1] == b"" else parts[:1]
         if self._is_known(key):
             reply = self._reply_to(parts[len(envelope) :])
-        else:  # the key was removed from the access file after the connection was accepted
+        else:  # the handshake accepts any key, because a token can be new or revoked
             reply = self._error(PERMISSION_DENIED, NO_LONGER_KNOWN)
         try:
             self._router.send_multipart([*envelope, reply], zmq.NOBLOCK)

@@ -237,7 +237,7 @@ class _Examination:
             return Problem(f"the address of node {node_id} is not known", ADD_ADDRESS)
         if error.get("code") == NOT_LET_IN:
             text = f"node {node_id} refuses this client, or has another key than expected"
-            return Problem(text, str(error.get("message", "check the access files and the keys")))
+            return Problem(text, str(error.get("message", "check the secret file or the token")))
         if node_id in self._silent_s:
             replacement = f"; only if its disk is lost: `metastore member replace {node_id}`"
             possible = replacement if self._has_leader else ""  # it is a membership change

@@ -229,11 +229,11 @@ class ConnectionPool:
         text = f"{connection.endpoint}: {failure.message or failure.code}"
         if failure.code == ErrorCode.WRONG_CLUSTER:
             self._on_other_cluster(connection, error_mapping.refusal(failure.code, text))
-        elif failure.code == ErrorCode.WRONG_VERSION:
+        elif failure.code in (ErrorCode.WRONG_VERSION, ErrorCode.PERMISSION_DENIED):
             self.refusal = error_mapping.refusal(failure.code, text)
         elif not connection.is_ready:
-            # The handshake succeeded, but the node refuses this client. The client's token was
-            # revoked, or there are too many clients.
+            # The handshake succeeded, but the node refuses this client for now. It has too many
+            # clients, or cannot confirm the client's token.
             connection.refusal = failure.message or failure.code
             connection.is_broken = True
 

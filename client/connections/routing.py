@@ -212,7 +212,11 @@ class Router:
             text = "the node's answer cannot be read; is it of another version?"
             call.fail(WrongVersion(text) if call.is_read else error_mapping.unknown_of(call, text))
             return
-        if refusal is None:
+        is_denied = call.is_lost and results[0][0] == schema.Code.PERMISSION_DENIED
+        if is_denied and not call.is_harmless:
+            # The earlier attempt may have been applied before the permission was taken away.
+            call.fail(error_mapping.unknown(str(results[0][1])))
+        elif refusal is None:
             call.finish(results, reply.term)
         elif call.is_lost or refusal == schema.REPLY_TOO_LARGE:
             call.fail(error_mapping.unknown(why_unknown(refusal)))

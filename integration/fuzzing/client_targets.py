@@ -11,7 +11,7 @@ from fuzzing.targets import Target, each, of_one
 
 from metastore.engines.contract import EntryUnreadable, LogRecord
 from metastore.engines.memory.loading import empty_state
-from metastore.node.access.permissions import AccessRole, Grants, why_not
+from metastore.node.access.token_frames import translate
 from metastore.transport import status_socket
 from metastore.transport.encryption import zap
 from metastore.transport.errors import Malformed
@@ -26,6 +26,8 @@ KV = (b"a", b"value", 3, 4, 2, 0)
 _MEMBER = (2, "tcp://127.0.0.1:12001", "tcp://127.0.0.1:12002")
 _PLACES = ("tcp://a:1", "tcp://a:2", "tcp://a:3", "tcp://a:4")
 
+_TOKEN = "k" * auth_ops.KEY_CHARACTERS
+_TOKEN_ADD = auth(AuthAction.TOKEN_ADD, "web", _TOKEN, ((2, b"a", b"b"),))
 _ROOT = (auth_ops.as_user("root", 99),)
 AUTH_OPERATIONS: tuple[tuple[schema.Operation, ...], ...] = (
     (
@@ -40,6 +42,8 @@ AUTH_OPERATIONS: tuple[tuple[schema.Operation, ...], ...] = (
     (*_ROOT, auth(AuthAction.CHECK, 1, b"a", b"\0")),
     (*_ROOT, (schema.Op.HASH, 0)),
     ((schema.Op.SESSION, 5, 2, 1), auth_ops.as_user("", 1), schema.put(b"s", b"1", lease=7)),
+    (_TOKEN_ADD, auth(AuthAction.TOKEN_LIST), auth(AuthAction.TOKEN_REVOKE, "web", 0)),
+    (auth_ops.as_token(_TOKEN), (schema.Op.SESSION, 5, 3, 1), schema.put(b"a", b"1")),
     (auth(AuthAction.CREDENTIALS, "root"), auth(AuthAction.STATUS)),
     (auth(AuthAction.USER_CHANGE_PASSWORD, "root", b""), auth(AuthAction.USER_DELETE, "root")),
 )
@@ -162,12 +166,13 @@ def _member_request(request: MemberRequest) -> Parts:
 
 
 def _permission(parts: Parts) -> Any:
-    """Checks the permission for a decoded frame. The lease has two keys, one of them outside the
-    client's prefixes.
-    """
-    frame = envelope.decode_client_frame(b"".join(parts))
-    grants = Grants("web", AccessRole.WRITE, (b"a", b"b/"))
-    return why_not(grants, frame, lambda _: (b"a/1", b"c"))
+    """Checks whether a token may send a decoded frame."""
+    operations, _ = translate(_TOKEN, envelope.decode_client_frame(b"".join(parts)))
+    state = empty_state().state
+    state.apply(LogRecord(3, 1, 0, schema.encode_batch([schema.encode_request([_TOKEN_ADD])])))
+    refusal = state.authorizer.refusal_or_none(auth_ops.as_token(_TOKEN), operations)
+    state.let_go()
+    return refusal
 
 
 def _applied(parts: Parts) -> Any:

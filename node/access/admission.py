@@ -9,22 +9,39 @@ with a fixed limit for its memory.
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from itertools import islice
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, TypeVar
 
-from metastore.node.access.permissions import Reason
+from metastore.engines.contract import Store
+from metastore.node.access import token_frames
+from metastore.node.access.held_frames import HeldFrames
+from metastore.node.forwarding.forwarded import is_forwarded
+from metastore.transport.client_socket import ClientMessage
+from metastore.transport.protocol.auth_ops import UNKNOWN_TOKEN, as_token
 from metastore.transport.protocol.envelope import ClientFrame, encode_error
 from metastore.transport.protocol.framing import ErrorCode
+from metastore.transport.protocol.schema import MalformedRequest, Operation
 from metastore.transport.protocol.watch_frames import Cancel, Credit, ProgressRequest, Watch
 
 IDLE_MS_MAX: Final = 60_000  # a connection without frames for this long is no longer counted
 LOOKED_AT: Final = 256  # minimum number of connections that one tick checks for idleness
-REFUSED_MAX: Final = 256  # names and keys with their own counters; the rest count as OTHERS
-ANYBODY: Final = "(anybody)"  # without encryption, clients have no names
+REFUSED_MAX: Final = 256  # users with their own counters; the rest count as OTHERS
+ANYBODY: Final = "(anybody)"  # without a secret, clients have no names
+ADMINISTRATOR: Final = "(administrator)"
+UNKNOWN: Final = "(unknown token)"
 OTHERS: Final = "(others)"
-NODES: Final = "(nodes)"
 
 FOREIGN_KEY: Final = "the id of this connection is that of another key's"
+UNCONFIRMED: Final = "this node cannot confirm that its users and tokens are current; try again"
 
+# The reason of a refusal, as a short word for the counters, and the code of its error.
+_CODES = {
+    "permission": ErrorCode.PERMISSION_DENIED,
+    "key": ErrorCode.PERMISSION_DENIED,
+    "malformed": ErrorCode.INVALID,
+    "unconfirmed": ErrorCode.UNAVAILABLE,
+    "connections": ErrorCode.UNAVAILABLE,
+    "in_flight": ErrorCode.UNAVAILABLE,
+}
 # The watch service answers these frames directly. All other frames get exactly one answer through
 # the replies of the loop.
 _WATCH_FRAMES = frozenset((Watch, Credit, Cancel, ProgressRequest))
@@ -42,94 +59,112 @@ class AdmissionLimits:
     tick_ms: int
 
 
-class Refusal(NamedTuple):
-    """The error that the client receives."""
-
-    code: ErrorCode
-    text: str
-
-
+@dataclass(slots=True)
 class _Connection:
-    """A connection in use. `user` is the public key of the client, or "" without encryption."""
+    """A connection in use. `key` is the public key of the client, or "" without a secret."""
 
-    __slots__ = ("in_flight", "last_tick", "user")
-
-    def __init__(self, user: str, tick: int) -> None:
-        self.user = user
-        self.last_tick = tick
-        self.in_flight = 0
+    key: str
+    last_tick: int = 0
+    in_flight: int = 0
 
 
 class RequestAdmission:
     """Checks each frame and counts the answers. Only one thread may use an instance.
 
-    The caller passes each frame to `refusal`, or to `refuses`, which also sends the error. The
-    caller reports each answer with `ended` or `answering`. Without `is_node`, all clients may do
-    everything."""
+    The caller passes each frame to `admit`, and again when `held` returns it. The caller reports
+    each answer with `ended` or `answering`."""
 
     def __init__(
         self,
         is_node: Callable[[str], bool] | None,
+        store: Store,
+        held: HeldFrames,
         limits: AdmissionLimits,
         *,
         answer: Callable[[bytes, bytes], None],
         has_watches: Callable[[bytes], bool],
-        node_id: int,
         logger: Any,
     ) -> None:
-        """`answer(identity, frame)` adds a frame to the replies of the loop.
+        """`is_node(key)` returns whether a key comes from the secret. Without a secret, all clients
+        may do everything. `answer(identity, frame)` adds a frame to the replies of the loop.
         `has_watches(identity)` returns whether a connection has watches. Such a connection is
         always in use."""
         self._is_node = is_node
+        self._store = store
+        self.held = held
         self._limits = limits
-        self._in_flight_max = limits.requests_in_flight_max
         self._idle_ticks_max = max(1, IDLE_MS_MAX // limits.tick_ms)
         # Enough to check all connections within the idle time.
         self._checks_per_tick = max(LOOKED_AT, limits.connections_max // self._idle_ticks_max + 1)
         self._answer = answer
         self._has_watches = has_watches
-        # Names the node, because a follower forwards writes to the leader, which checks them again.
-        self._unknown_key = f"this key is not known to node {node_id}"
         self._log = logger
         self._tick = 0
         self._connections: dict[bytes, _Connection] = {}  # in the order of the checks
-        self._refused: dict[str, dict[str, int]] = {}  # by client name and by reason
+        self._refused: dict[str, dict[str, int]] = {}  # by user and by reason
 
-    def refuses(self, identity: bytes, frame: ClientFrame, user: str) -> bool:
-        """Returns whether the frame is refused. In this case, the client also gets the error."""
-        refusal = self.refusal(identity, user, frame)
-        if refusal is None:
-            return False
-        self._answer(identity, encode_error(frame.request_id, refusal.code, refusal.text))
-        return True
+    def admit(self, message: ClientMessage, is_confirmed: bool | None = None) -> ClientFrame | None:
+        """Returns the frame that the node must carry out. Returns None if the frame is held, or if
+        the client gets an error. `is_confirmed` is None unless HeldFrames.take has returned it.
 
-    def refusal(self, identity: bytes, user: str, frame: ClientFrame) -> Refusal | None:
-        """Returns the error for the client, or None if the frame may pass.
-
-        A request counts as in flight until its answer is reported with `ended`. The error for a
-        refused frame is also such an answer."""
-        connection = self._connections.get(identity)
+        A request counts as in flight until its answer is reported with `ended`."""
+        identity, frame, key = message
+        is_token = self._is_node is not None and not self._is_node(key)
+        admitted = self._permitted(message, is_confirmed) if is_token else frame
+        if admitted is None:
+            return None  # before the count, so that unknown tokens cannot use up the connections
+        connection, limits = self._connections.get(identity), self._limits
         if connection is None:
-            if self._is_full(user):
-                return self._too_many_connections(user)
-            connection = self._connections[identity] = _Connection(user, self._tick)
-        is_answered = type(frame) not in _WATCH_FRAMES
-        if is_answered:
-            connection.in_flight += 1
-        refusal = self._refusal(connection, user, frame)
-        if refusal is not None and not is_answered:
-            connection.in_flight += 1
-        return refusal
-
-    def _refusal(self, connection: _Connection, user: str, frame: ClientFrame) -> Refusal | None:
-        if connection.user != user:
-            return self._refuse(self._name_of(user), Reason.KEY, FOREIGN_KEY)
-        connection.last_tick = self._tick
-        if connection.in_flight > self._in_flight_max:
-            return self._too_much_in_flight(user)
-        if self._is_node is None or self._is_node(user):
+            is_limited = is_token or self._is_node is None
+            if is_limited and len(self._connections) >= limits.connections_max:
+                text = f"this node serves {limits.connections_max} connections at most"
+                self._refuse(message, "connections", f"{text} (setting connections_max)")
+                return None
+            connection = self._connections[identity] = _Connection(key)
+        if connection.key != key:
+            self._refuse(message, "key", FOREIGN_KEY)
             return None
-        return self._refuse(self._name_of(user), Reason.KEY, self._unknown_key)
+        connection.last_tick = self._tick
+        if type(frame) not in _WATCH_FRAMES:
+            if connection.in_flight >= limits.requests_in_flight_max:
+                text = f"{limits.requests_in_flight_max} requests of this connection are pending"
+                self._refuse(message, "in_flight", f"{text}; wait for some replies")
+                return None
+            connection.in_flight += 1
+        return admitted
+
+    def _permitted(self, message: ClientMessage, is_confirmed: bool | None) -> ClientFrame | None:
+        """Checks the permissions of a token. Returns the same as `admit`."""
+        identity, frame, key = message
+        denial = UNKNOWN_TOKEN
+        if is_confirmed is None and identity in self.held.identities:
+            denial = "an earlier request waits"  # the frames of a connection must stay in order
+        elif self._store.user_of_token(key) is not None:
+            try:
+                operations, admitted = token_frames.translate(key, frame)
+            except MalformedRequest as error:
+                self._refuse(message, "malformed", str(error))
+                return None
+            if not (denial := self._denial(key, operations)):
+                return admitted
+        # The other node has accepted a forwarded key, which can be that of the next secret.
+        if is_confirmed and not (denial == UNKNOWN_TOKEN and is_forwarded(identity)):
+            self._refuse(message, "permission", denial)
+        elif is_confirmed is not None or not self.held.hold(message):
+            self._refuse(message, "unconfirmed", f"{UNCONFIRMED} ({denial})")
+        return None
+
+    def _denial(self, key: str, operations: Sequence[Operation]) -> str:
+        refusal = self._store.refusal_or_none(as_token(key), operations)
+        return "" if refusal is None else str(refusal[1])
+
+    def why_not_watch(self, identity: bytes, key: bytes, range_end: bytes) -> str:
+        """Returns why an existing watch is no longer allowed, or "" if it is still allowed."""
+        connection = self._connections.get(identity)
+        token = "" if connection is None else connection.key
+        if self._is_node is None or self._is_node(token):
+            return ""
+        return self._denial(token, token_frames.reading(key, range_end))
 
     def ended(self, identity: bytes, count: int = 1) -> None:
         """Records that `count` answers were sent to this connection, or that the connection no
@@ -160,41 +195,22 @@ class RequestAdmission:
                 connections[identity] = connection  # to the end of the queue
 
     def counters(self) -> dict[str, Any]:
-        """Returns a copy of the counters, as {"connections": number in use, "refused": {name or
-        key: {reason: count}}}."""
+        """Returns a copy of the counters, as {"connections": number in use, "refused": {user:
+        {reason: count}}}."""
         refused = {name: dict(reasons) for name, reasons in self._refused.items()}
         return {"connections": len(self._connections), "refused": refused}
 
-    def _is_full(self, user: str) -> bool:
-        """Returns whether the limit of connections is reached. The limit does not apply to the
-        nodes of the cluster."""
-        if len(self._connections) < self._limits.connections_max:
-            return False
-        return self._is_node is None or not self._is_node(user)
-
-    def _too_many_connections(self, user: str) -> Refusal:
-        count = self._limits.connections_max
-        text = f"this node serves {count} connections at most (setting connections_max)"
-        return self._refuse(self._name_of(user), Reason.CONNECTIONS, text, ErrorCode.UNAVAILABLE)
-
-    def _too_much_in_flight(self, user: str) -> Refusal:
-        text = (
-            f"{self._in_flight_max} requests of this connection are pending; wait for some replies"
-        )
-        return self._refuse(self._name_of(user), Reason.IN_FLIGHT, text, ErrorCode.UNAVAILABLE)
-
-    def _name_of(self, user: str) -> str:
-        if self._is_node is None:
-            return ANYBODY
-        return NODES if self._is_node(user) else f"key {user}"
-
-    def _refuse(
-        self, name: str, reason: Reason, text: str, code: ErrorCode = ErrorCode.PERMISSION_DENIED
-    ) -> Refusal:
+    def _refuse(self, message: ClientMessage, reason: str, text: str) -> None:
+        identity, frame, key = message
+        if (connection := self._connections.get(identity)) is not None:
+            connection.in_flight += 1  # the error will be reported like any other answer
+        self._answer(identity, encode_error(frame.request_id, _CODES[reason], text))
+        name = ANYBODY if self._is_node is None else ADMINISTRATOR
+        if self._is_node is not None and not self._is_node(key):
+            name = self._store.user_of_token(key) or UNKNOWN
         if name not in self._refused and len(self._refused) >= REFUSED_MAX:
             name = OTHERS
         counts = self._refused.setdefault(name, {})
         if reason not in counts:
-            self._log.warning("client refused", who=name, reason=reason.value, why=text)
-        counts[reason.value] = counts.get(reason.value, 0) + 1
-        return Refusal(code, text)
+            self._log.warning("client refused", who=name, reason=reason, why=text)
+        counts[reason] = counts.get(reason, 0) + 1

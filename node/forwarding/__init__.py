@@ -5,6 +5,6 @@
     forwarded  on the leader: handles clients of other nodes as if they were connected here
 
 The leader receives the public key of each forwarded client. So the leader also checks the client's
-role, prefixes and limits. Each request is accepted at most once, and the requests of a client stay
+permissions and limits. Each request is accepted at most once, and the requests of a client stay
 in order, even if the network loses or repeats messages. See docs/decisions/0020.
 """

@@ -9,7 +9,7 @@ thread uses the core or changes the store.
 
 import time
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, cast
 
 from metastore.engines.contract import StorageDamaged
 from metastore.engines.snapshots.digests import Digest
@@ -160,6 +160,8 @@ class NodeLoop:
             input_count += self._take_peers()
         if self._has_clients:
             input_count += self._take_clients()
+        if node.admission.held.identities:
+            self._serve_held()
         if node.requests.are_waiting:
             node.requests.flush()
         # This call follows the client requests. So a lease renewal that has already arrived
@@ -366,19 +368,22 @@ class NodeLoop:
             self._serve_clients(messages)
         return len(messages)
 
-    def _serve_clients(self, messages: Sequence[ClientMessage]) -> None:
+    def _serve_clients(
+        self, messages: Sequence[ClientMessage], is_confirmed: bool | None = None
+    ) -> None:
         node = self.node
         self._had_requests = True
         node.replies.times.arrival_s = node.replies.times.clock()
-        refuses, fence, raft = node.admission.refuses, node.fence, node.core.raft
-        for identity, frame, user in messages:
-            if refuses(identity, frame, user) or (
-                fence.is_fenced and fence.refuses(identity, frame)
-            ):
+        admit, fence, raft = node.admission.admit, node.fence, node.core.raft
+        for message in messages:
+            identity, received, key = message
+            frame = admit(message, is_confirmed)
+            if frame is None or (fence.is_fenced and fence.refuses(identity, frame)):
                 continue
             if isinstance(frame, Request):
                 if frame.may_be_forwarded and raft.role is not Role.LEADER:
-                    node.forwarder.add(identity, frame, user)
+                    # The leader checks the request again, and adds the header of a token itself.
+                    node.forwarder.add(identity, cast(Request, received), key)
                 else:
                     node.requests.request(identity, frame)
             elif isinstance(frame, Hello):
@@ -387,6 +392,14 @@ class NodeLoop:
                 node.on_backup_frame(identity, frame)
             else:
                 node.watches.on_frame(identity, frame)
+
+    def _serve_held(self) -> None:
+        held = self.node.admission.held
+        if held.is_due:
+            covered, is_confirmed, later = held.take()
+            self._serve_clients(covered, is_confirmed)
+            self._serve_clients(later)
+        held.flush()
 
     def _on_leadership_changed(self) -> None:
         """Handles the gain or the loss of leadership.

@@ -9,6 +9,7 @@ from typing import Any
 
 from metastore.engines.contract import DurableLog, Store
 from metastore.node.access.admission import AdmissionLimits, RequestAdmission
+from metastore.node.access.held_frames import HeldFrames
 from metastore.node.access.node_keys import NodeSecurity
 from metastore.node.consistency.checker import ConsistencyChecker
 from metastore.node.consistency.fence import Fence
@@ -239,6 +240,7 @@ class Node:
             self.follower_reports.on_watch,
             progress_ticks=max(1, PROGRESS_MS // settings.tick_ms),
         )
+        self._auth_revision = store.auth_revision  # for which the watches were checked
         self.checker = ConsistencyChecker(
             settings,
             core,
@@ -288,8 +290,12 @@ class Node:
             self.inbox.put,
             tick_ms=self._ticks_per_check * settings.tick_ms,
         )
+        if self.security is not None:
+            self.security.user_of_token = self.store.user_of_token
         self.admission = RequestAdmission(
             None if self.security is None else self.security.is_node,
+            self.store,
+            HeldFrames(core, self.store, asker + b"held/", self._has_data),
             AdmissionLimits(
                 connections_max=settings.connections_max,
                 requests_in_flight_max=REQUESTS_IN_FLIGHT_MAX,
@@ -297,7 +303,6 @@ class Node:
             ),
             answer=self.replies.add,
             has_watches=self.watches.has_watches,
-            node_id=settings.node_id,
             logger=self.log,
         )
         instance_id = frames.instance_id_of(identity.directory_id, identity.incarnation)
@@ -367,6 +372,9 @@ class Node:
     def is_witness(self) -> bool:
         return self.address_book.is_witness
 
+    def _has_data(self) -> bool:
+        return not (self.is_witness or self.fence.is_fenced)
+
     def on_configuration(self, entry: Entry) -> bytes:
         record = self.members.on_entry(entry)
         self._update_watches()
@@ -375,7 +383,7 @@ class Node:
     def on_applied(self) -> None:
         self.leases.take_changes()
         if self.watches.table.count:
-            self.watches.publish()
+            self._publish()
         self.update_fence()
 
     def on_paused(self) -> None:
@@ -389,12 +397,20 @@ class Node:
         self.leases.restart()
         self.leader_tasks.on_installed()
         self._update_watches()
-        self.watches.publish()
+        self._publish()
         self.update_fence()
+
+    def _publish(self) -> None:
+        """Sends the new events, but first ends the watches that have lost their permission."""
+        if self._auth_revision != self.store.auth_revision:
+            self._auth_revision = self.store.auth_revision
+            self.watches.cancel_denied(self.admission.why_not_watch)
+        self.watches.publish()
 
     def on_read_index(self, context: bytes, read_index: int) -> None:
         self.readiness.confirm(context, read_index)
         self.staleness.confirm(context, read_index)
+        self.admission.held.confirm(context, read_index)
 
     def send_messages(self) -> None:
         if self.round_trips.is_due:
@@ -431,6 +447,7 @@ class Node:
             self.snapshots.hurry()  # the store deletes no old versions during a snapshot
         self.checker.on_tick(is_stopping=is_stopping)
         self.staleness.on_tick()
+        self.admission.held.on_tick()
         self.watches.tick()
         self.follower_reports.on_tick()
         self.members.on_tick()
@@ -452,6 +469,8 @@ class Node:
         """Continues the work that may take several turns: slow watches, and the compaction of the
         store. Returns whether the next turn must begin at once."""
         has_more = self.watches.table.count > 0 and self.watches.flush()
+        if self.admission.held.identities and self.admission.held.is_due:
+            has_more = True
         if self.writes.waiting_bytes:
             has_more = has_more or self.writes.has_more
         if self.leader_tasks.is_behind:

@@ -132,7 +132,7 @@ def _status_server(
         context,
         _failure_reporter(inbox, "status"),
         handshakes.curve(STATUS_DOMAIN),
-        anybody if security is None else security.is_node,
+        anybody if security is None else security.is_known,
         handshakes.watch(STATUS_DOMAIN),
     )
 

@@ -143,13 +143,15 @@ def _is_usual_header(operation: Any) -> bool:
     """Returns whether this is a valid header."""
     if type(operation) is not tuple:
         return False
-    types = tuple(map(type, operation))
-    if types == SHAPES[SESSION]:
-        return operation[0] == SESSION and max(operation) in NUMBERS
-    if types == SHAPES[AS_TOKEN]:
-        return operation[0] == AS_TOKEN and is_key(operation[1])
+    if len(operation) == 4:  # almost every write has a SESSION header, so no tuple of types is made
+        code, session, sequence, below = operation
+        is_numbers = type(code) is type(session) is type(sequence) is type(below) is int
+        return is_numbers and code == SESSION and max(operation) in NUMBERS
+    if len(operation) == 2:
+        code, key = operation
+        return code == AS_TOKEN and type(code) is int and type(key) is str and is_key(key)
     return (
-        types == SHAPES[AS]
+        tuple(map(type, operation)) == SHAPES[AS]
         and operation[0] == AS
         and len(operation[1]) <= NAME_CHARACTERS_MAX
         and 0 <= operation[2] < 1 << 63

@@ -145,9 +145,14 @@ def test_a_client_with_a_token_sends_nothing_to_a_node_without_encryption(cluste
     assert not cluster.leader.hellos_count
 
 
-def test_the_error_includes_the_reason_for_a_refused_greeting(cluster: Any) -> None:
-    cluster.greeting_error = "permission_denied"
-    with Client(cluster.leader.address) as client, pytest.raises(Unavailable) as failed:
+@pytest.mark.parametrize(
+    ("code", "error"), [("unavailable", Unavailable), ("permission_denied", PermissionDenied)]
+)
+def test_the_error_includes_the_reason_for_a_refused_greeting(
+    cluster: Any, code: str, error: type[Exception]
+) -> None:
+    cluster.greeting_error = code
+    with Client(cluster.leader.address) as client, pytest.raises(error) as failed:
         client.put("a", "1", timeout_s=ARRIVES_S)
     assert f"{cluster.leader.client_address}: no entry" in str(failed.value)
 

@@ -116,6 +116,17 @@ def test_the_outcome_is_unknown_if_the_session_expired_and_the_reply_was_lost(
     assert len(cluster.applied) == 2
 
 
+def test_the_outcome_is_unknown_if_the_reply_was_lost_and_the_store_then_denies_the_write(
+    cluster: Any,
+) -> None:
+    with client_of(cluster.leader) as client:
+        client.put("a", "1")
+        cluster.apply = lambda _: schema.encode_results([(7, "this token was revoked")])
+        cluster.leader.script.append("hang_up")
+        with pytest.raises(OutcomeUnknown, match="revoked"):
+            client.put("a", "2")
+
+
 def test_a_write_whose_reply_was_too_large_to_keep_is_reported_as_applied(cluster: Any) -> None:
     with client_of(cluster.leader) as client:
         client.put("a", "1")

@@ -150,21 +150,12 @@ KEYS: tuple[Fault, ...] = (
     Fault(
         name="the node does not give the status socket the list of valid keys",
         file="node/runtime/sockets.py",
-        before="anybody if security is None else security.is_node,",
+        before="anybody if security is None else security.is_known,",
         after="anybody,",
         breaks="Everybody who knows the public key of the cluster can read the status (H8).",
         caught_by=(
             "integration/security/test_hostile_keys.py::"
             "test_the_public_key_of_the_cluster_gives_neither_the_members_nor_the_status"
         ),
-    ),
-    Fault(
-        name="access: atomic operations ignore the prefixes of a client",
-        file="node/access/permissions.py",
-        before="return next(filter(None, denials), None)",
-        after="return None",
-        breaks="A client changes the counters and takes the jobs of other programs.",
-        caught_by="node/access/tests/test_permissions.py::"
-        "test_a_client_may_not_touch_a_key_outside_of_its_prefix",
     ),
 )

@@ -7,6 +7,13 @@ TOKENS = "engines/tests/state/test_tokens.py::"
 OWNERS = "engines/tests/state/test_owners.py::"
 ONLY_THE_OWNER = OWNERS + "test_only_the_owner_and_the_administrator_may_use_a_lease_or_a_session"
 SMUGGLING = OWNERS + "test_not_even_a_token_of_root_can_name_another_user_or_read_credentials"
+ADMISSION = "node/access/tests/test_admission.py::"
+EVERY = "integration/security/test_every_operation.py::"
+CLUSTER = "integration/security/test_tokens.py::"
+DENIED_AGAIN = (
+    "client/tests/connections/test_sessions.py::"
+    "test_the_outcome_is_unknown_if_the_reply_was_lost_and_the_store_then_denies_the_write"
+)
 EARLY = (
     "node/tests/loop/test_large_deletes.py::"
     "test_only_the_keep_alive_of_a_token_that_will_be_allowed_gets_an_early_reply"
@@ -150,5 +157,87 @@ USERS: tuple[Fault, ...] = (
         after="if self._store.refusal_or_none(header, operations):",
         breaks="A program relies on a lease that was not renewed.",
         caught_by=EARLY,
+    ),
+    Fault(
+        name="users: the node passes on every frame of a known token",
+        file="node/access/admission.py",
+        before="if not (denial := self._denial(key, operations)):",
+        after="if True:",
+        breaks="Every token can watch all keys, make backups and remove members.",
+        caught_by=EVERY + "test_a_frame_is_allowed_only_by_its_rule",
+    ),
+    Fault(
+        name="users: the request of a token gets no header",
+        file="node/access/token_frames.py",
+        before="request = schema.encode_request((as_token(key), *operations))",
+        after="request = frame.request",
+        breaks="The store takes the request for the administrator's.",
+        caught_by=ADMISSION + "test_only_the_request_of_a_token_gets_a_header",
+    ),
+    Fault(
+        name="users: a token can change the members",
+        file="node/access/token_frames.py",
+        before="return () if is_member_list(frame.request) else _AS_ROOT, frame",
+        after="return (), frame",
+        breaks="A tenant removes nodes from the cluster.",
+        caught_by=EVERY + "test_an_operation_is_allowed_only_by_its_rule",
+    ),
+    Fault(
+        name="users: the keys of a watch are not checked",
+        file="node/access/token_frames.py",
+        before="return reading(frame.key, frame.range_end), frame",
+        after="return (), frame",
+        breaks="A tenant receives the changes of other tenants.",
+        caught_by=EVERY + "test_a_frame_is_allowed_only_by_its_rule",
+    ),
+    Fault(
+        name="users: open watches are not checked again",
+        file="node/runtime/node.py",
+        before="self.watches.cancel_denied(self.admission.why_not_watch)",
+        after="pass",
+        breaks="A revoked token continues to receive all changes.",
+        caught_by=CLUSTER
+        + "test_a_change_reaches_open_connections_and_watches_before_any_later_event",
+    ),
+    Fault(
+        name="users: a token is refused before the read index is applied",
+        file="node/access/held_frames.py",
+        before="return index is not None and index <= self._store.last_applied",
+        after="return index is not None",
+        breaks="A new token is refused finally by a node that lags.",
+        caught_by=ADMISSION + "test_a_new_token_waits_until_the_node_has_applied_its_read_index",
+    ),
+    Fault(
+        name="users: an earlier read index confirms a refusal",
+        file="node/access/held_frames.py",
+        before='if context == self._asker + b"%d" % self._round:',
+        after="if True:",
+        breaks="A new token is refused finally by a node that lags.",
+        caught_by=ADMISSION
+        + "test_a_read_index_confirms_only_the_frames_that_arrived_before_its_request",
+    ),
+    Fault(
+        name="users: frames overtake a held frame",
+        file="node/access/admission.py",
+        before="if is_confirmed is None and identity in self.held.identities:",
+        after="if False:",
+        breaks="The writes of a pipeline are applied in another order.",
+        caught_by=ADMISSION + "test_later_frames_of_a_connection_do_not_overtake_a_held_one",
+    ),
+    Fault(
+        name="users: held frames have no limit",
+        file="node/access/held_frames.py",
+        before="if size_bytes > HELD_BYTES_MAX or not can_confirm:",
+        after="if not can_confirm:",
+        breaks="A stranger fills the memory of a node.",
+        caught_by=ADMISSION + "test_the_memory_for_held_frames_is_limited",
+    ),
+    Fault(
+        name="users: a denied repetition counts as not applied",
+        file="client/connections/routing.py",
+        before="if is_denied and not call.is_harmless:",
+        after="if False:",
+        breaks="A program takes an applied write for a refused one.",
+        caught_by=DENIED_AGAIN,
     ),
 )

@@ -1,18 +1,25 @@
-"""A RequestAdmission for tests, and a replacement for the loop around it."""
+"""A RequestAdmission for tests with a real store, and a replacement for the loop around it."""
 
+from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
+from metastore.engines.contract import LogRecord
+from metastore.engines.memory.store import MemoryStore
 from metastore.node import logs
 from metastore.node.access import admission as gates
 from metastore.node.access.admission import AdmissionLimits, RequestAdmission
+from metastore.node.access.held_frames import HeldFrames
+from metastore.transport.client_socket import ClientMessage
 from metastore.transport.protocol import schema
+from metastore.transport.protocol.auth_ops import AuthAction, auth
 from metastore.transport.protocol.envelope import ClientFrame, Error, Request, decode_node_frame
 from metastore.transport.protocol.framing import ErrorCode
 
-NODE, WEB, NEW_WEB, JOB, OPS, STRANGER = (letter * 40 for letter in "abcdef")
+NODE, WEB, JOB, STRANGER = (letter * 40 for letter in "abcd")
 A, B, C = b"A", b"B", b"C"
 TICK_MS = 1_000
-UNKNOWN_KEY = "this key is not known to node 7"
+ELECTION_TICKS = 10
 IDLE_TICKS = gates.IDLE_MS_MAX // TICK_MS
 GET = Request(5, 0, schema.encode_request([schema.range_(b"app/k")]))
 PUT = Request(6, 0, schema.encode_request([schema.put(b"app/k", b"")]))
@@ -26,22 +33,39 @@ BUSY = (
 )
 
 
-class Admitter:
-    """A RequestAdmission, and the parts of the loop that it needs."""
+def token_add(user: str, key: str, permission: int) -> schema.Operation:
+    return auth(AuthAction.TOKEN_ADD, user, key, ((permission, b"app/", b"app0"),))
 
-    def __init__(self, *, has_secret: bool = False, connections_max: int = 2) -> None:
+
+class Admitter:
+    """A RequestAdmission, and the parts of the loop that it needs. With a secret, the token WEB may
+    read app/, and JOB may write it. `asked` contains the requests for a read index."""
+
+    def __init__(self, folder: Path, *, has_secret: bool = False, connections_max: int = 2) -> None:
         self.answers: list[tuple[bytes, Error]] = []
         self.watching: set[bytes] = set()
+        self.asked: list[bytes] = []
+        self.has_data = True
+        self.store = MemoryStore(folder, node_id=1)
+        self.apply(token_add("web", WEB, 0), token_add("job", JOB, 2))
+        raft = SimpleNamespace(config=SimpleNamespace(election_timeout_ticks=ELECTION_TICKS))
+        self.core: Any = SimpleNamespace(hears_leader=True, read_index=self.asked.append, raft=raft)
+        self.held = HeldFrames(self.core, self.store, b"held/", lambda: self.has_data)
         self.admission = RequestAdmission(
             NODE.__eq__ if has_secret else None,
+            self.store,
+            self.held,
             AdmissionLimits(
                 connections_max=connections_max, requests_in_flight_max=3, tick_ms=TICK_MS
             ),
             answer=self._answer,
             has_watches=self.watching.__contains__,
-            node_id=7,
             logger=logs.get_logger(),
         )
+
+    def apply(self, *operations: schema.Operation) -> None:
+        data = schema.encode_batch([schema.encode_request(operations)])
+        self.store.apply([LogRecord(1, self.store.last_applied + 1, 0, data)])
 
     def _answer(self, identity: bytes, frame: bytes) -> None:
         decoded = decode_node_frame(frame)
@@ -49,18 +73,35 @@ class Admitter:
         self.answers.append((identity, decoded))
         self.admission.ended(identity)
 
-    def comes(self, identity: bytes, frame: ClientFrame = GET, user: str = "") -> Any:
-        """Passes a frame to the admission, and returns the refusal or None. The error reply counts
-        as sent."""
-        refusal = self.admission.refusal(identity, user, frame)
-        if refusal is not None:
-            self.admission.ended(identity)
-        return refusal
+    def admit(self, identity: bytes, frame: ClientFrame, key: str) -> ClientFrame | None:
+        admitted = self.admission.admit(ClientMessage(identity, frame, key))
+        self.held.flush()
+        return admitted
 
-    def is_done(self, identity: bytes, frame: ClientFrame = GET, user: str = "") -> bool:
+    def release(self) -> list[int]:
+        """Decides about the held frames if they are due. Returns the ids of the admitted ones."""
+        if not self.held.is_due:
+            return []
+        covered, is_confirmed, later = self.held.take()
+        frames = [self.admission.admit(message, is_confirmed) for message in covered]
+        frames += map(self.admission.admit, later)
+        self.held.flush()
+        return [frame.request_id for frame in frames if frame is not None]
+
+    def comes(self, identity: bytes, frame: ClientFrame = GET, key: str = "") -> Any:
+        """Passes a frame to a node that does not lag. Returns the error's code and text, or None.
+        The error reply counts as sent."""
+        if self.admit(identity, frame, key) is not None:
+            return None
+        if self.held.identities:
+            self.held.confirm(self.asked[-1], self.store.last_applied)
+            self.release()
+        return self.answers[-1][1][1:3]
+
+    def is_done(self, identity: bytes, frame: ClientFrame = GET, key: str = "") -> bool:
         """Passes a frame to the admission, and returns whether it was accepted. The reply counts as
         sent."""
-        refusal = self.comes(identity, frame, user)
+        refusal = self.comes(identity, frame, key)
         if refusal is None:
             self.admission.ended(identity)
         return refusal is None

@@ -18,7 +18,15 @@ if _HERE not in sys.path:
 
 
 @pytest.fixture
-def admitter() -> Admitter:
+def admitter(tmp_path: Path) -> Admitter:
     from admitting import Admitter
 
-    return Admitter()
+    return Admitter(tmp_path / "open")
+
+
+@pytest.fixture
+def keyed(tmp_path: Path) -> Admitter:
+    """The admission of a node with a secret."""
+    from admitting import Admitter
+
+    return Admitter(tmp_path / "keyed", has_secret=True)

@@ -1,9 +1,10 @@
 """The limits of RequestAdmission for connections and for the pending requests of a connection."""
 
 from collections.abc import Sequence
+from pathlib import Path
 
 import pytest
-from admitting import BUSY, FULL, GET, IDLE_TICKS, NODE, OPS, WEB, A, Admitter, B, C
+from admitting import BUSY, FULL, GET, IDLE_TICKS, JOB, NODE, PUT, WEB, A, Admitter, B, C
 
 from metastore.node.access import admission as gates
 from metastore.transport.protocol.backup_frames import BackupRequest, Fetch
@@ -34,11 +35,23 @@ def test_watch_frames_do_not_count_as_pending_requests(
     assert admitter.comes(A) is None
 
 
-def test_the_reply_to_a_frame_with_a_foreign_key_does_not_free_a_pending_request() -> None:
-    admitter = Admitter()
-    assert [admitter.comes(A, GET, WEB) for _ in range(3)] == [None] * 3
-    assert admitter.comes(A, GET, OPS)[1] == gates.FOREIGN_KEY
-    assert admitter.comes(A, GET, WEB) == BUSY
+@pytest.mark.parametrize("frame", [PUT, Watch(1, b"other", b"", 0, 0, 1)])
+def test_the_reply_to_a_refused_frame_does_not_free_a_pending_request(
+    keyed: Admitter, frame: ClientFrame
+) -> None:
+    """Otherwise, a client could raise its limit with forbidden requests."""
+    assert [keyed.comes(A, GET, WEB) for _ in range(3)] == [None] * 3
+    for _ in range(3):
+        assert keyed.comes(A, frame, WEB) is not None
+    assert keyed.comes(A, GET, WEB) == BUSY
+
+
+def test_the_reply_to_a_frame_with_a_foreign_key_does_not_free_a_pending_request(
+    keyed: Admitter,
+) -> None:
+    assert [keyed.comes(A, GET, WEB) for _ in range(3)] == [None] * 3
+    assert keyed.comes(A, GET, JOB)[1] == gates.FOREIGN_KEY
+    assert keyed.comes(A, GET, WEB) == BUSY
 
 
 def test_surplus_replies_do_not_raise_the_limit_of_pending_requests(admitter: Admitter) -> None:
@@ -62,7 +75,7 @@ def test_sent_replies_free_pending_requests(admitter: Admitter) -> None:
 
 
 def test_a_refused_frame_gets_an_error_reply_with_its_request_id(admitter: Admitter) -> None:
-    assert [admitter.admission.refuses(A, GET, "") for _ in range(4)] == [False, False, False, True]
+    assert [admitter.admit(A, GET, "") for _ in range(4)] == [GET, GET, GET, None]
     assert admitter.answers == [(A, Error(GET.request_id, BUSY[0], BUSY[1], 0))]
 
 
@@ -103,20 +116,19 @@ def test_a_connection_with_a_pending_request_or_a_watch_is_not_idle(admitter: Ad
     assert admitter.connections == 0
 
 
-def test_the_connection_limit_does_not_apply_to_nodes_of_the_cluster() -> None:
-    admitter = Admitter(has_secret=True)
-    assert admitter.is_done(A, GET, NODE)
-    assert admitter.is_done(B, GET, NODE)
-    assert admitter.comes(C, Hello(1, 0), OPS) == FULL
-    assert admitter.is_done(b"D", Hello(1, 0), NODE)
-    assert admitter.refused == {f"key {OPS}": {"connections": 1}}
+def test_the_connection_limit_does_not_apply_to_nodes_of_the_cluster(keyed: Admitter) -> None:
+    assert keyed.is_done(A, GET, WEB)
+    assert keyed.is_done(B, GET, JOB)
+    assert keyed.comes(C, Hello(1, 0), JOB) == FULL
+    assert keyed.is_done(b"D", Hello(1, 0), NODE)
+    assert keyed.refused == {"job": {"connections": 1}}
 
 
 def test_each_tick_checks_some_connections_and_all_are_checked_within_the_idle_time(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setattr(gates, "LOOKED_AT", 1)
-    admitter = Admitter(connections_max=200)
+    admitter = Admitter(tmp_path, connections_max=200)
     for number in range(200):
         assert admitter.is_done(b"%d" % number)
     admitter.ticks(IDLE_TICKS)
@@ -128,10 +140,10 @@ def test_each_tick_checks_some_connections_and_all_are_checked_within_the_idle_t
 
 
 def test_a_connection_in_use_does_not_prevent_the_idle_check_of_others(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setattr(gates, "LOOKED_AT", 1)
-    admitter = Admitter()
+    admitter = Admitter(tmp_path)
     assert admitter.is_done(A)
     assert admitter.is_done(B)
     admitter.watching.add(A)

@@ -6,15 +6,16 @@ from data_directories import make_backup, quiet
 from founding import founders
 
 from metastore.engines.auth.authorizer import DENIED
-from metastore.engines.auth.tables import AuthTables, User
+from metastore.engines.auth.tables import TOKEN_FACT, AuthTables, Token, User
 from metastore.engines.files import Files
 from metastore.engines.snapshots.snapshot_format import SnapshotReader, write_snapshot
 from metastore.node.offline.restore import new_identity, opened_engine, restore
 from metastore.node.storage.identity import open_data_directory
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.auth_ops import AuthAction, as_user, auth
+from metastore.transport.protocol.auth_ops import AuthAction, as_token, as_user, auth
 
 NEW_CLUSTER = 99
+KEY = "k" * 40
 
 
 def with_users(backup: Path, path: Path) -> Path:
@@ -22,6 +23,7 @@ def with_users(backup: Path, path: Path) -> Path:
     tables = AuthTables()
     tables.put_user("root", User(b"hash", 1, ("root",)))
     tables.put_user("u", User(b"hash", 2))
+    tables.change((TOKEN_FACT, KEY, Token("u", 2)))
     tables.enable(b"s" * 32)
     with SnapshotReader(backup, Files()) as reader:
         versions, order = list(reader.versions()), list(reader.order())
@@ -44,4 +46,6 @@ def test_users_and_roles_come_from_the_backup(tmp_path: Path) -> None:
             assert result[2] == expected
         denied = schema.encode_request([as_user("u", 1), schema.range_(b"a")])
         assert schema.decode_results(store.read(denied)) == (DENIED,)
+        refusal = store.refusal_or_none(as_token(KEY), [schema.range_(b"a")])
+        assert refusal == (DENIED[0], "the user 'u' may not read 'a'")
     directory.close()

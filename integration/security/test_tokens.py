@@ -1,0 +1,268 @@
+"""Tokens in a running cluster: recipes, leases, nodes that lag, and changes of permissions."""
+
+import asyncio
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from tenants import RawConnection, add_token, client_of
+
+from metastore.client import Client, PermissionDenied, RequestRefused, Unavailable, ops
+from metastore.testing import LocalCluster
+from metastore.testing.waiting import eventually
+from metastore.transport.encryption.curve_keys import new_keys
+from metastore.transport.protocol import schema
+from metastore.transport.protocol.auth_ops import AuthAction, auth
+from metastore.transport.protocol.envelope import ErrorCode, encode_hello
+from metastore.transport.protocol.framing import Kind
+
+WAIT_S = 10
+
+
+@pytest.fixture(scope="module")
+def shared() -> Iterator[LocalCluster]:
+    with LocalCluster(3, secret=True, partitions=True) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def cluster(shared: LocalCluster) -> Iterator[LocalCluster]:
+    yield shared
+    shared.heal()
+
+
+@pytest.fixture
+def admin(cluster: LocalCluster) -> Iterator[Client]:
+    with cluster.client(timeout_s=WAIT_S) as client:
+        yield client
+
+
+def follower_of(cluster: LocalCluster) -> int:
+    return min(set(cluster.node_ids) - {cluster.leader()})
+
+
+def test_tokens_can_be_added_listed_and_revoked_with_both_clients(
+    cluster: LocalCluster, admin: Client
+) -> None:
+    first = admin.token_add("both", new_keys().public, read=["", "x/"], write="x/")
+    assert [list(map(str, keys)) for keys in (first.read, first.write)] == [["*", "x/*"], ["x/*"]]
+
+    async def rotate() -> None:
+        async with cluster.aio_client() as client:
+            second = await client.token_add("both", new_keys().public)
+            assert await client.token_revoke("both", first.id) == (first,)
+            assert second in await client.tokens()
+
+    asyncio.run(rotate())
+    assert first not in admin.tokens()
+    assert [token.write for token in admin.token_revoke("both")] == [first.write]
+    with pytest.raises(RequestRefused, match="the user 'both' has no token"):
+        admin.token_revoke("both")
+
+
+def _lock(client: Client, name: str) -> None:
+    with client.lock(name, timeout_s=WAIT_S):
+        pass
+
+
+def _semaphore(client: Client, name: str) -> None:
+    with client.semaphore(name, 2, timeout_s=WAIT_S):
+        pass
+
+
+def _job(client: Client, name: str) -> None:
+    client.queue(name).put("work")
+    taken = client.queue(name).take(timeout_s=WAIT_S)
+    assert taken is not None
+    taken.done()
+
+
+def _mirror(client: Client, name: str) -> None:
+    with client.mirror(name) as mirror:
+        client.put(f"{name}k", "v")
+        eventually("the mirror has the key", lambda: len(mirror) == 1)
+
+
+class Total:
+    """A state machine that adds numbers."""
+
+    total = 0
+
+    def apply(self, command: int) -> int:
+        self.total += command
+        return self.total
+
+    def snapshot(self) -> int:
+        return self.total
+
+    def restore(self, state: int) -> None:
+        self.total = state
+
+
+def _replica(client: Client, name: str) -> None:
+    with client.replica(name, Total()) as replica:
+        assert replica.apply(2) == 2
+
+
+RECIPES: dict[str, Callable[[Client, str], object]] = {
+    "lock": _lock,
+    "semaphore": _semaphore,
+    "queue": _job,
+    "mirror": _mirror,
+    "replica": _replica,
+    "counter": lambda client, name: client.counter(name).add(1),
+    "ttl": lambda client, name: client.put(name, "v", ttl_s=60, if_absent=True),
+    "election": lambda client, name: client.lead(name, lambda _: None, timeout_s=WAIT_S),
+    "barrier": lambda client, name: client.barrier(name, 1).wait(timeout_s=WAIT_S),
+    "registry": lambda client, name: client.registry(name).register("one", "v").close(),
+}
+
+
+@pytest.mark.parametrize("recipe", RECIPES)
+def test_a_recipe_needs_the_permission_to_write_its_own_prefix_and_no_other(
+    cluster: LocalCluster, admin: Client, recipe: str
+) -> None:
+    use, name = RECIPES[recipe], f"own/{recipe}/"
+    with client_of(cluster, add_token(admin, "worker", write=name)) as worker:
+        with pytest.raises(PermissionDenied, match=r"the user 'worker' may not .*'foreign/"):
+            use(worker, "foreign/")
+        use(worker, name)
+    viewer = client_of(cluster, add_token(admin, "viewer", read=name))
+    with viewer, pytest.raises(PermissionDenied, match="the user 'viewer' may not write"):
+        use(viewer, name)
+    assert not admin.range("foreign/", prefix=True).items
+
+
+def test_two_users_of_one_prefix_take_turns_at_a_lock_and_share_a_queue(
+    cluster: LocalCluster, admin: Client
+) -> None:
+    one, two = (client_of(cluster, add_token(admin, user, write="turns/")) for user in "12")
+    with one, two, ThreadPoolExecutor(1) as threads:
+        with one.lock("turns/lock"):
+            waiting = threads.submit(_lock, two, "turns/lock")
+            eventually("both are in the queue", lambda: one.range("turns/", prefix=True).count == 2)
+        waiting.result()
+        one.queue("turns/jobs").put("work")
+        _job(two, "turns/jobs")
+
+
+def test_a_tenant_can_neither_keep_alive_nor_block_the_lease_of_another_tenant(
+    cluster: LocalCluster, admin: Client
+) -> None:
+    a, b = (client_of(cluster, add_token(admin, user, write=f"{user}/")) for user in "ab")
+    with a, b:
+        lease = a.lease(60, keep_alive=False)
+        a.put("a/lock", "held", lease=lease)
+        for attempt in (
+            ops.put("b/x", "", lease=lease.id),
+            ops.lease_keep_alive(lease.id),
+            ops.lease_revoke(lease.id),
+        ):
+            with pytest.raises(PermissionDenied, match="the user 'b' may not use the lease"):
+                b.batch([attempt])
+        a.revoke(lease)
+        assert a.get("a/lock") is None
+
+
+def test_a_new_token_works_at_a_node_that_has_not_applied_it_yet(
+    cluster: LocalCluster, admin: Client
+) -> None:
+    leader, lagging = cluster.leader(), follower_of(cluster)
+    admin.put("new/k", "v")
+    cluster.cut(leader, lagging)
+    keys = add_token(admin, "new", read="new/")
+    with RawConnection(cluster, keys, lagging) as connection:
+        connection.send(encode_hello(1))
+        assert connection.receive()[:3] == (Kind.ERROR, 1, ErrorCode.UNAVAILABLE)
+    with client_of(cluster, keys, lagging, is_pinned=True, timeout_s=WAIT_S) as client:
+        cluster.heal()
+        assert client.get("new/k", level="local") is not None
+
+
+def test_a_node_that_is_cut_off_serves_local_reads_by_what_it_knows(
+    cluster: LocalCluster, admin: Client
+) -> None:
+    node = follower_of(cluster)
+    admin.put("cut/k", "v")
+    with client_of(cluster, add_token(admin, "cut", read="cut/"), node, is_pinned=True) as client:
+        assert client.get("cut/k") is not None
+        cluster.isolate(node)
+        admin.token_revoke("cut")
+        eventually("it has no leader", lambda: not cluster.status(node)["leader_id"])
+        assert client.get("cut/k", level="local") is not None
+        with pytest.raises(Unavailable, match="may not read 'other'"):
+            client.get("other", level="local", timeout_s=0.3)
+        cluster.heal()
+        with pytest.raises(PermissionDenied, match="revoked"):
+            client.get("cut/k", timeout_s=WAIT_S)
+
+
+def test_a_forwarded_request_has_the_permissions_and_the_user_of_its_token(
+    cluster: LocalCluster, admin: Client
+) -> None:
+    keys = add_token(admin, "far", write="far/")
+    with RawConnection(cluster, keys, follower_of(cluster)) as connection:
+        ((_, _, lease, _),) = connection.ask(ops.lease_grant(60), forward=True)
+        assert connection.ask(schema.put(b"far/k", b"", lease=lease), forward=True)[0][0] == 0
+        assert connection.ask(schema.put(b"k", b""), forward=True) == ErrorCode.PERMISSION_DENIED
+
+
+@pytest.mark.parametrize("change", ["revocation", "permission"])
+def test_a_change_reaches_open_connections_and_watches_before_any_later_event(
+    cluster: LocalCluster, admin: Client, change: str
+) -> None:
+    client = client_of(cluster, add_token(admin, change, write=["w/", "x/"]), timeout_s=WAIT_S)
+    taking = {
+        "revocation": auth(AuthAction.TOKEN_REVOKE, change, 0),
+        "permission": auth(AuthAction.ROLE_REVOKE, change, b"w/", b"w0"),
+    }
+    with client, client.watch("w/", prefix=True) as watch, admin.watch("w/k") as of_admin:
+        client.put("w/k", "before")
+        assert watch.get(timeout_s=WAIT_S) is not None
+        admin.batch([taking[change], ops.put("w/k", "after")])
+        with pytest.raises(PermissionDenied):
+            client.put("w/k", "again")
+        with pytest.raises(PermissionDenied):
+            watch.get(timeout_s=WAIT_S)
+        assert None not in (of_admin.get(timeout_s=WAIT_S), of_admin.get(timeout_s=WAIT_S))
+
+
+def test_the_holder_of_a_lock_notices_the_revocation_of_its_token(
+    cluster: LocalCluster, admin: Client
+) -> None:
+    with client_of(cluster, add_token(admin, "holder", write="held/")) as client:
+        lock = client.lock("held/lock", ttl_s=2)
+        lock.acquire()
+        admin.token_revoke("holder")
+        eventually("the lock is lost", lambda: not lock.is_held)
+        _lock(admin, "held/lock")
+
+
+def test_a_token_reads_the_status_until_it_is_revoked_and_appears_in_no_log(
+    cluster: LocalCluster, admin: Client
+) -> None:
+    keys = add_token(admin, "monitor", read="none/")
+    with client_of(cluster, keys) as client:
+
+        def errors() -> int:
+            return sum("error" in status for status in client.status().values())
+
+        eventually("all nodes answer", lambda: errors() == 0)
+        admin.token_revoke("monitor")
+        eventually("no node answers", lambda: errors() == 3)
+    with client_of(cluster, keys) as client, pytest.raises(PermissionDenied) as refused:
+        client.get("none/k", timeout_s=WAIT_S)
+    assert keys.secret not in str(refused.value) + cluster.last_words()
+
+
+def test_only_a_token_of_root_may_administer_the_cluster(
+    cluster: LocalCluster, admin: Client
+) -> None:
+    with client_of(cluster, add_token(admin, "all", write="")) as client:
+        assert client.leases() is not None
+        with pytest.raises(PermissionDenied, match="needs the cluster secret or the role root"):
+            client.tokens()
+        admin.batch([auth(AuthAction.USER_GRANT, "all", "root")])
+        assert client.tokens() == admin.tokens()
+        assert client.check_replicas().is_alike
+        assert client.batch([(int(schema.Op.HASH), 0)])[0].hash
