@@ -39,7 +39,7 @@ def test_a_cluster_on_ipv6_addresses_accepts_a_new_member_commands_and_etcd_clie
     run("put", "a", "1")
     eventually("both vote", lambda: run("member", "list").count("voter") == 2)
     assert "1" in run("get", "a")
-    assert cluster.address(1, "status") in run("status")
+    assert cluster.endpoint(1) in run("status")
     assert get_json(cluster.urls[1], "/version")["etcdcluster"].startswith("3.")
     with grpc.insecure_channel(f"{HOST}:{port}") as channel:
         ask = channel.unary_unary(

@@ -10,11 +10,12 @@ import shlex
 import shutil
 import subprocess
 import sys
-import sysconfig
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from fnmatch import fnmatch
 from pathlib import Path
+
+import zmq
 
 ROOT = Path(__file__).resolve().parents[3]
 CONTAINERFILE = ROOT / "deploy" / "Containerfile"
@@ -47,7 +48,7 @@ def build(folder: Path) -> Image:
     environment = dict(part.split("=", 1) for part in settings)
     (entrypoint,) = (value for name, value in steps if name == "ENTRYPOINT")
     (arguments,) = (value for name, value in steps if name == "CMD")
-    environment["PYTHONPATH"] = sysconfig.get_path("purelib")
+    environment["PYTHONPATH"] = str(Path(zmq.__file__).parents[1])
     image = Image(folder, environment, _words(entrypoint), _words(arguments))
     _copy_context(folder / "src")
     for name, value in steps:

@@ -98,7 +98,7 @@ class OperatedCluster:
         for path in ("etc/metastore", "etc/systemd/system", "var/lib/metastore", "bin"):
             (folder / path).mkdir(parents=True)
         (text,) = re.findall(r"```toml\n(node_id = .*?)```", GUIDE.read_text("utf-8"), re.DOTALL)
-        text = re.sub("^(key|access)_file = .*\n", "", text, flags=re.MULTILINE)
+        text = re.sub("^secret_file = .*\n", "", text, flags=re.MULTILINE)
         text = text.replace("node_id = 1\n", f"node_id = {number}\n")
         if number in NODES:
             (folder / "etc/metastore/metastore.toml").write_text(self.text(text, name))
