@@ -61,7 +61,7 @@ class Node:
         """Raises SettingsInvalid, which names the argument."""
         given = {"data_dir": os.fspath(data_dir), **settings}
         if not any(settings.get(name) for name in ("members", "address", "listen")):
-            given["address"] = default_address(Path(data_dir))
+            given["listen"] = default_address(Path(data_dir))
         self._settings = settings_of(given)
         self._arguments = given | _paths_of(self._settings)
         self._on_failure = on_failure

@@ -326,3 +326,10 @@ def test_the_client_of_a_node_with_a_secret_is_its_administrator(tmp_path: Path)
     with node, node.client() as client:
         assert client.tokens() == ()
         assert client.status()[1]["encrypted"]
+
+
+def test_a_node_on_the_loopback_interface_cannot_join_a_cluster_on_other_machines(
+    tmp_path: Path,
+) -> None:
+    with pytest.raises(metastore.SettingsInvalid, match="that the nodes in join can connect to"):
+        metastore.Node(tmp_path, node_id=4, join=["192.0.2.1"])

@@ -192,7 +192,7 @@ def test_a_backup_is_not_taken_from_a_node_that_lacks_a_granted_lease(tmp_path: 
         endpoints = ",".join(cluster.endpoint(node_id) for node_id in (behind, leader))
         done = run("--endpoints", endpoints, "backup", tmp_path / "file", "--patience", 10)
         assert done.returncode == 0, done.stderr
-        assert f"of {cluster.address(leader, 'client')}," in done.stdout
+        assert f"of {cluster.endpoint(leader)}," in done.stdout
     new = ("--cluster-id", "new", "--node-id", 1)
     assert run("restore", tmp_path / "file", "--data-dir", tmp_path / "new", *new).returncode == 0
     assert "lease 4d" in run("inspect", tmp_path / "new").stdout
