@@ -10,8 +10,7 @@ checks everything that depends on the cluster.
 from collections.abc import Sequence
 
 from metastore.client.arguments import check_number
-from metastore.client.errors import InvalidRequest, RequestRefused
-from metastore.client.member_results import Member
+from metastore.client.errors import InvalidRequest
 from metastore.transport.addresses import NodeAddress, parse_node_address
 from metastore.transport.errors import BadAddress
 from metastore.transport.protocol import member_ops
@@ -22,9 +21,9 @@ from metastore.transport.protocol.member_ops import (
     ChangeKind,
     Role,
 )
-from metastore.transport.protocol.schema import Code, Operation
+from metastore.transport.protocol.schema import Operation
 
-NODE_ID_MAX = DIRECTORY_ID_MAX = (1 << 64) - 1
+NODE_ID_MAX = (1 << 64) - 1
 
 
 def add(node_id: int, address: str, *, role: str = "voter", priority: int = 0) -> Change:
@@ -55,14 +54,6 @@ def update(node_id: int, *, address: str | None = None, priority: int | None = N
     return (int(ChangeKind.UPDATE), _id(node_id), *addresses, chosen)
 
 
-def replace(node_id: int, directory_id: int) -> Change:
-    """Returns a change that replaces the data directory with the number `directory_id`. The cluster
-    then expects the node to return with another directory. `Client.member_replace` finds the
-    number."""
-    check_number("directory_id", directory_id, maximum=DIRECTORY_ID_MAX)
-    return (int(ChangeKind.REPLACE), _id(node_id), directory_id)
-
-
 def change_of(changes: Sequence[Change], *, force: bool) -> Operation:
     """Returns an operation that applies all changes or none. Raises InvalidRequest unless there are
     1 to 16 changes."""
@@ -76,18 +67,6 @@ def move_of(node_id: int) -> Operation:
     leader chooses the most suitable member."""
     check_number("node_id", node_id, maximum=NODE_ID_MAX)
     return member_ops.move_leader(node_id)
-
-
-def replacement_of(known: Sequence[Member], node_id: int) -> Change:
-    """Returns a change that replaces the directory that the node has now. If the change is
-    repeated, it does not affect the next directory. Raises RequestRefused if there is no such
-    member."""
-    for member in known:
-        if member.node_id == node_id:
-            return replace(node_id, member.directory_id)
-    # The leader sends the same text.
-    message = f"{member_ops.NO_SUCH_MEMBER}: {node_id}; see `member list`"
-    raise RequestRefused(message, int(Code.NOT_FOUND))
 
 
 def _id(node_id: int) -> int:

@@ -3,14 +3,15 @@
 process.py runs a node as a process, and client/embedding runs one inside another program.
 """
 
-from collections.abc import Callable
-from contextlib import closing
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, closing
 from dataclasses import replace
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
 from metastore import __version__
 from metastore.engines.contract import DurableLog, Store
+from metastore.node import gc_tuning, logs
 from metastore.node.access.node_keys import NodeSecurity, read_security
 from metastore.node.etcd_gateway import (
     Gateway,
@@ -19,6 +20,9 @@ from metastore.node.etcd_gateway import (
     environment_of,
     is_open_without_certificates,
 )
+from metastore.node.membership.enrollment import alone_or_none
+from metastore.node.membership.member_record import MemberRecord
+from metastore.node.settings.placement import with_node_id
 from metastore.node.settings.schema import PackageMissing, Settings, SettingsInvalid
 from metastore.node.storage.identity import IDENTITY_FILE, DataDirectory, open_data_directory
 from metastore.transport.addresses import check_listening
@@ -48,11 +52,7 @@ def check_start(settings: Settings) -> NodeSecurity | None:
 def open_directory(settings: Settings) -> "closing[DataDirectory]":
     return closing(
         open_data_directory(
-            settings.data_dir,
-            settings.cluster_id,
-            settings.node_id,
-            settings.engine,
-            joins=bool(settings.join),
+            settings.data_dir, settings.cluster_id, settings.demanded_id, settings.engine
         )
     )
 
@@ -61,8 +61,8 @@ def _check_ports(settings: Settings) -> None:
     """Checks that the node can listen at its addresses, before the first start creates a data
     directory.
 
-    Otherwise, the failed start would leave the data directory of a new cluster. After the operator
-    has corrected the settings, a node with this directory could not join another cluster."""
+    Otherwise, the failed start of a single node would leave the data directory of a new cluster.
+    With this directory, the node could not join another cluster."""
     for address in settings.listening_addresses:
         check_listening(address)
 
@@ -119,24 +119,61 @@ def _open_rocksdb(settings: Settings, directory: DataDirectory) -> tuple[Store, 
     return store, store.raft_log
 
 
-def make_loop(
+def open_loops(
     settings: Settings,
     directory: DataDirectory,
-    store: Store,
-    raft_log: DurableLog,
     security: NodeSecurity | None,
-    logger: Any,
     *,
     tunes_garbage_collection: bool = True,
+) -> Iterator["NodeLoop"]:
+    """Opens the node and yields its loop, which the caller must run or end.
+
+    The first loop of a node without data only asks for its place in a cluster. Its id and the
+    beginning of its log follow from the answer, so the node is then opened a second time."""
+    enrolled = alone_or_none(settings, directory.identity)
+    while True:
+        if enrolled is not None:
+            directory.note_place(enrolled.node_id, joins=not enrolled.founders)
+        own_settings = with_node_id(settings, directory.identity.node_id)
+        founders = () if enrolled is None else enrolled.founders
+        loop = _open_loop(own_settings, directory, security, founders, tunes_garbage_collection)
+        yield loop
+        if (enrolled := loop.enrolled) is None:
+            return
+        event = "bootstraps a new cluster" if enrolled.founders else "joins the cluster"
+        logs.get_logger(node_id=enrolled.node_id).info(event)
+
+
+def _open_loop(
+    settings: Settings,
+    directory: DataDirectory,
+    security: NodeSecurity | None,
+    founders: Sequence[MemberRecord],
+    tunes_garbage_collection: bool,
 ) -> "NodeLoop":
-    """Binds the sockets, and returns the loop of the node."""
     from metastore.node.runtime.loop import NodeLoop
     from metastore.node.runtime.node import Node
     from metastore.node.runtime.system_environment import SystemEnvironment
 
-    environment = SystemEnvironment(tunes_garbage_collection=tunes_garbage_collection)
-    node = Node(settings, directory.identity, store, raft_log, security, logger, environment)
-    return NodeLoop(node)
+    logger = logs.get_logger(node_id=settings.node_id)
+    if tunes_garbage_collection:
+        gc_tuning.disable_while_loading()
+    store, raft_log = open_engine(settings, directory)
+    with ExitStack() as undo:
+        undo.callback(store.close)
+        undo.callback(raft_log.close)
+        environment = SystemEnvironment(tunes_garbage_collection=tunes_garbage_collection)
+        identity = directory.identity
+        node = Node(settings, identity, store, raft_log, security, logger, environment, founders)
+        loop = NodeLoop(node)
+        undo.pop_all()
+        undo.callback(loop.end)
+        if not node.is_enrolling:
+            directory.note_log()
+        undo.pop_all()
+    if tunes_garbage_collection:
+        gc_tuning.freeze_and_enable()
+    return loop
 
 
 def _metrics_tls_or_none(settings: Settings) -> "Tls | None":
@@ -184,8 +221,8 @@ def make_gateway(
     return gateway
 
 
-def log_start(settings: Settings, directory: DataDirectory, logger: Any, *, is_new: bool) -> None:
-    if is_new:
+def log_start(settings: Settings, directory: DataDirectory, logger: Any) -> None:
+    if directory.identity.incarnation == 1:
         logger.info("data directory created", path=str(settings.data_dir))
     logger.info(
         "node started",

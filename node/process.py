@@ -14,10 +14,11 @@ import sys
 import traceback
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
+from functools import partial
 from types import FrameType
 from typing import TYPE_CHECKING, Any
 
-from metastore.node import gc_tuning, logs, opening
+from metastore.node import logs, opening
 from metastore.node.exit_codes import ExitCode
 from metastore.node.failures import describe
 from metastore.node.monitoring.service_state import ServiceState
@@ -62,31 +63,28 @@ def _run(settings: Settings, manager: ServiceManager) -> ExitCode:
         logger.warning("variables ignored, no setting has their names", names=list(ignored))
     security = opening.check_start(settings)
     _allow_many_connections()
-    with ExitStack() as stack:
-        directory = stack.enter_context(opening.open_directory(settings))
-        is_new = not directory.identity.has_log
-        gc_tuning.disable_while_loading()
-        store, raft_log = opening.open_engine(settings, directory)
-        signals = stack.enter_context(StopSignals())
-        loop = opening.make_loop(settings, directory, store, raft_log, security, logger)
-        directory.note_log()
-        gc_tuning.freeze_and_enable()
-        signals.forward_to(loop.request_stop)
-        if settings.metrics:
-            stack.enter_context(opening.make_metrics_server(settings, loop, logger))
-        if settings.etcd:
-            gateway = opening.make_gateway(settings, loop, logger, service.on_gateway)
-            signals.forward_to(stack.enter_context(gateway).request_stop)
-        opening.log_start(settings, directory, logger, is_new=is_new)
-        check_directory = opening.directory_check(directory)
-
-        def on_turn(node: "Node") -> None:
-            service.on_turn(node)
-            check_directory(node)
-
-        code = loop.run(on_turn)
+    with opening.open_directory(settings) as directory, StopSignals() as signals:
+        for number, loop in enumerate(opening.open_loops(settings, directory, security)):
+            own_settings, logger = loop.node.settings, loop.node.log
+            with ExitStack() as stack:
+                signals.forward_to(loop.request_stop)
+                if settings.metrics:
+                    stack.enter_context(opening.make_metrics_server(own_settings, loop, logger))
+                if settings.etcd and not loop.node.is_enrolling:
+                    gateway = opening.make_gateway(own_settings, loop, logger, service.on_gateway)
+                    signals.forward_to(stack.enter_context(gateway).request_stop)
+                if not number:
+                    opening.log_start(own_settings, directory, logger)
+                code = loop.run(partial(_on_turn, service, opening.directory_check(directory)))
         logger.info("node stopped", code=code.name.lower())
     return code
+
+
+def _on_turn(
+    service: ServiceState, check_directory: Callable[["Node"], None], node: "Node"
+) -> None:
+    service.on_turn(node)
+    check_directory(node)
 
 
 def _allow_many_connections() -> None:

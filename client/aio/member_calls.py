@@ -12,7 +12,6 @@ from metastore.client.calls.member_calls import change_limit, check_limit
 from metastore.client.connections.pending_request import to_level
 from metastore.client.member_results import LeaderMoved, Member, MemberList, ReplicaCheck
 from metastore.client.results import BatchResult, decode_only
-from metastore.transport import clock
 from metastore.transport.protocol import member_ops
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.member_ops import Change
@@ -78,17 +77,6 @@ class MemberCalls(ABC):
         """Changes the address or the priority of a member. See metastore.Client.member_update."""
         change = members.update(node_id, address=address, priority=priority)
         return await self.member_change([change], timeout_s=timeout_s)
-
-    async def member_replace(
-        self, node_id: int, *, force: bool = False, timeout_s: float | None = None
-    ) -> tuple[Member, ...]:
-        """Replaces the data directory of a member that has lost its disk. See
-        metastore.Client.member_replace."""
-        deadline = clock.now() + self._change_limit(timeout_s)
-        current = await self.members(timeout_s=deadline - clock.now())
-        change = members.replacement_of(current, node_id)
-        left_s = deadline - clock.now()
-        return await self.member_change([change], force=force, timeout_s=left_s)
 
     async def member_change(
         self, changes: Sequence[Change], *, force: bool = False, timeout_s: float | None = None

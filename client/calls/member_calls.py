@@ -93,17 +93,6 @@ class MemberCalls(Caller):
         change = members.update(node_id, address=address, priority=priority)
         return self.member_change([change], timeout_s=timeout_s)
 
-    def member_replace(
-        self, node_id: int, *, force: bool = False, timeout_s: float | None = None
-    ) -> tuple[Member, ...]:
-        """Replaces the data directory of a member that has lost its disk. The member loses its
-        vote, and the cluster expects the node to return with an empty directory."""
-        deadline = self._driver.now() + self._change_limit(timeout_s)
-        current = self.members(timeout_s=deadline - self._driver.now())
-        change = members.replacement_of(current, node_id)
-        left_s = deadline - self._driver.now()
-        return self.member_change([change], force=force, timeout_s=left_s)
-
     def member_change(
         self, changes: Sequence[Change], *, force: bool = False, timeout_s: float | None = None
     ) -> tuple[Member, ...]:

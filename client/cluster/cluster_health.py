@@ -188,9 +188,7 @@ class _Examination:
         for node_id, common in self._foreign_nodes.items():
             yield Problem(
                 f"node {node_id} belongs to another founding of this cluster than node {common}",
-                f"to keep the data of node {common}, run `metastore member replace {node_id}` with "
-                f"the --endpoints of node {common}, then start node {node_id} with an empty "
-                "data_dir and --join",
+                f"to keep the data of node {common}, start node {node_id} with an empty data_dir",
             )
         if len(self._leading) > 1:
             yield Problem(
@@ -239,11 +237,9 @@ class _Examination:
             text = f"node {node_id} refuses this client, or has another key than expected"
             return Problem(text, str(error.get("message", "check the secret file or the token")))
         if node_id in self._silent_s:
-            replacement = f"; only if its disk is lost: `metastore member replace {node_id}`"
-            possible = replacement if self._has_leader else ""  # it is a membership change
             return Problem(
                 f"node {node_id} is missing {self._since(node_id)}",
-                f"start it{possible}; if it stops by itself, follow the "
+                "start it, also if its disk is lost; if it stops by itself, follow the "
                 "advice in the last line of its log",
             )
         advice = str(error.get("message", ""))

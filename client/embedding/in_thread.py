@@ -43,44 +43,43 @@ class ThreadRunner:
         logger = logs.get_logger(node_id=settings.node_id)
         security = opening.check_start(settings)
         _make_private(settings.data_dir, logger)
-        with ExitStack() as stack, ExitStack() as undo:  # `loop.run` closes the node itself
-            directory = stack.enter_context(opening.open_directory(settings))
-            is_new = not directory.identity.has_log
-            store, raft_log = opening.open_engine(settings, directory)
-            undo.callback(store.close)
-            undo.callback(raft_log.close)
-            loop = opening.make_loop(
-                settings,
-                directory,
-                store,
-                raft_log,
-                security,
-                logger,
-                tunes_garbage_collection=False,
-            )
-            undo.pop_all()
-            undo.callback(loop.end)
-            sockets = cast("Sockets", loop.node.sockets)
-            self._listening += map(parse_bind_address, sockets.bound)
-            self._context = sockets.context
-            directory.note_log()
+        with opening.open_directory(settings) as directory:
             _note_address(directory.path, settings.address)
-            if settings.metrics:
-                metrics = stack.enter_context(opening.make_metrics_server(settings, loop, logger))
-                self._listening += metrics.addresses
-            if settings.etcd:
-                self._gateway = opening.make_gateway(
-                    settings, loop, logger, on_line=logs.log_gateway_line
-                )
-                stack.enter_context(self._gateway)
-            opening.log_start(settings, directory, logger, is_new=is_new)
-            undo.pop_all()
-            self._loop = loop
-            if self._must_stop:
-                loop.request_stop()
-            on_open(str(sockets.with_ports(settings.own_member.addresses)))
-            loop.run(opening.directory_check(directory))
-            logger.info("node stopped")
+            loops = opening.open_loops(
+                settings, directory, security, tunes_garbage_collection=False
+            )
+            for loop in loops:
+                with ExitStack() as stack:
+                    with ExitStack() as undo:  # `loop.run` closes the node itself
+                        undo.callback(loop.end)
+                        endpoint = self._serve_beside(loop, stack)
+                        undo.pop_all()
+                    is_first, self._loop = self._loop is None, loop
+                    if self._must_stop:
+                        loop.request_stop()
+                    if is_first:
+                        opening.log_start(loop.node.settings, directory, loop.node.log)
+                        on_open(endpoint)
+                    loop.run(opening.directory_check(directory))
+            loop.node.log.info("node stopped")
+
+    def _serve_beside(self, loop: "NodeLoop", stack: ExitStack) -> str:
+        """Starts the metrics and the gateway. Returns the endpoint of the node."""
+        from metastore.node import logs, opening
+
+        settings, logger = loop.node.settings, loop.node.log
+        sockets = cast("Sockets", loop.node.sockets)
+        self._listening += map(parse_bind_address, sockets.bound)
+        self._context = sockets.context
+        if settings.metrics:
+            metrics = stack.enter_context(opening.make_metrics_server(settings, loop, logger))
+            self._listening += metrics.addresses
+        if settings.etcd and not loop.node.is_enrolling:
+            self._gateway = opening.make_gateway(
+                settings, loop, logger, on_line=logs.log_gateway_line
+            )
+            stack.enter_context(self._gateway)
+        return str(sockets.with_ports(settings.own_member.addresses))
 
     def request_stop(self) -> None:
         self._must_stop = True

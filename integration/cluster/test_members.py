@@ -66,7 +66,7 @@ def test_a_cluster_grows_from_one_node_to_five_and_back_without_failed_or_lost_w
     assert not failed, failed[:3]
 
 
-def test_a_node_that_lost_its_disk_is_refused_until_it_is_replaced(
+def test_a_node_that_lost_its_disk_comes_back_with_the_same_command(
     cluster: NodeProcesses,
 ) -> None:
     with cluster.client(timeout_s=20) as client:
@@ -78,20 +78,13 @@ def test_a_node_that_lost_its_disk_is_refused_until_it_is_replaced(
         cluster.kill(victim)
         shutil.rmtree(cluster.data_dir(victim))
         cluster.start(victim)
-        assert cluster.wait_gone(victim) == IDENTITY
-        log = cluster.log(victim)
-        # The advice comes from the member list or from the leader's log, whichever the node
-        # receives first.
-        assert "run `metastore member replace" in log, log[-2000:]
         client.put("meanwhile", "written")
 
-        client.member_replace(victim)
-        wait_for_state(client, victim, "awaited")
-        shutil.rmtree(cluster.data_dir(victim))
-        cluster.join(victim)
-        wait_for_state(client, victim, "member")
-        new = next(m for m in client.members() if m.node_id == victim)
-        assert new.directory_id not in (0, old.directory_id)
+        def is_back() -> bool:
+            new = next(m for m in client.members() if m.node_id == victim)
+            return new.state == "member" and new.directory_id != old.directory_id
+
+        eventually("the node votes with its new directory", is_back)
         wait_for_same_hash(cluster, client.put("last", "one").revision)
 
 

@@ -3,7 +3,7 @@ Then the node is replaced as described in docs/guide/members.md.
 """
 
 import shutil
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 from fault_runs.machines import Machines, NodeFailed
 from hardware.lost_power import log_files
@@ -40,23 +40,16 @@ class Damage:
         misbehaves.
         """
         machines, victim = self._machines, self.victim
-        self._wait_for("member", with_directory=True)
+        lost_directory = self._wait_until_it_votes(0)
         machines.kill(victim)
         place = self._flip()
         if not place:
             machines.start(victim)
             return "logs too short to damage"
-        self._refuses((STORAGE,), "")
+        self._refuses_to_start()
         self._wipe()
-        # The node can exit for two reasons, whichever comes first. Either the cluster reports the
-        # new directory, or a leader relies on entries that the node has lost.
-        self._refuses((IDENTITY, STORAGE), "metastore member replace")
-        self._client.member_replace(victim, timeout_s=WAIT_S)
-        self._wait_for("awaited")
-        self._wipe()
-        machines.joining[victim] = ()
         machines.start(victim)
-        self._wait_for("member")
+        self._wait_until_it_votes(lost_directory)
         return "damaged logs"
 
     def _wipe(self) -> None:
@@ -83,16 +76,18 @@ class Damage:
         path.write_bytes(data)
         return f"{path.name}, byte {at}"
 
-    def _refuses(self, codes: Sequence[int], words: str) -> None:
+    def _refuses_to_start(self) -> None:
         found, message = self._machines.refusal(self.victim)
-        text = self._machines.log_of_this_start(self.victim)
-        if found not in codes or words not in text:
-            raise NodeFailed(f"node {self.victim}: code {found}, not one of {codes}: {message}")
+        if found != STORAGE:
+            raise NodeFailed(f"node {self.victim}: code {found}, not {STORAGE}: {message}")
 
-    def _wait_for(self, state: str, *, with_directory: bool = False) -> None:
-        def is_so() -> bool:
+    def _wait_until_it_votes(self, lost_directory: int) -> int:
+        """Waits until the node votes with another directory, and returns that directory."""
+
+        def directory() -> int | None:
             members = {one.node_id: one for one in self._client.members(timeout_s=WAIT_S)}
             own = members[self.victim]
-            return own.state == state and (bool(own.directory_id) or not with_directory)
+            is_back = own.state == "member" and own.directory_id != lost_directory
+            return own.directory_id if is_back else None
 
-        eventually(f"node {self.victim} is {state}", is_so, WAIT_S)
+        return eventually(f"node {self.victim} votes", directory, WAIT_S)

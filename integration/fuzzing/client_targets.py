@@ -90,7 +90,7 @@ MEMBER_REQUESTS = tuple(
         member_ops.move_leader(2),
         member_ops.member_change(_CHANGES),
         member_ops.member_change(((ChangeKind.PROMOTE, 4), (ChangeKind.REMOVE, 5)), is_forced=True),
-        member_ops.member_change(((ChangeKind.REPLACE, 4, 0),)),
+        member_ops.member_change(((ChangeKind.ENROLL, 0, "voter", "a", "b", "c", "d", 7, 4, 9),)),
     )
 )
 

@@ -167,14 +167,14 @@ class SimulatedCluster:
         del self.nodes[node.node_id]
 
     def give_new_disk(self, node_id: int) -> SimulatedNode:
-        """Replaces the disk of a machine with an empty one. At its next start, the node joins the
-        cluster, as required after `member replace`."""
+        """Replaces the disk of a machine with an empty one. Its settings change only if they
+        do not name the present members."""
         node = self.nodes[node_id]
+        if list(self.nodes) != self.founders:
+            places = [address_of(other, "client") for other in self.nodes if other != node_id]
+            node.settings = self._settings(node_id, (), places, node.settings.role)
         node.wipe()
         self.checkers.forget_disk(node_id)
-        places = [address_of(other, "client") for other in self.nodes if other != node_id]
-        node.settings = self._settings(node_id, (), places, node.settings.role)
-        node.forget_identity()
         return node
 
     # Looking

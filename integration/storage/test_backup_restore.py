@@ -15,7 +15,6 @@ from node_processes import NodeProcesses, eventually
 from replicas import wait_applied
 
 from metastore.client import Client, Compacted, aio
-from metastore.node.exit_codes import ExitCode
 from metastore.testing import LocalCluster
 
 ENGINES = ("memory", "rocksdb")
@@ -150,7 +149,7 @@ def test_running_clients_can_use_a_cluster_that_was_restored_at_the_same_address
 
 
 @pytest.mark.long
-def test_an_empty_node_in_a_restored_cluster_is_refused_until_replaced(
+def test_an_empty_node_in_a_restored_cluster_gets_the_data_from_the_others(
     make_cluster: Callable[..., NodeProcesses], tmp_path: Path
 ) -> None:
     old = make(make_cluster, "memory")
@@ -167,12 +166,6 @@ def test_an_empty_node_in_a_restored_cluster_is_refused_until_replaced(
     new.start(1, 2)
     new.leader([1, 2])
     new.start(3)
-    assert new.wait_gone(3) == ExitCode.IDENTITY
-    assert "run `metastore member replace 3`" in new.log(3)
-    with new.client() as client:
-        client.member_replace(3)
-    shutil.rmtree(new.data_dir(3))
-    new.join(3)
     eventually(
         "the empty member has everything",
         lambda: contents(new.endpoint(3), is_pinned=True) == expected,

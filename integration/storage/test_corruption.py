@@ -112,7 +112,7 @@ def test_a_replica_whose_data_was_changed_on_disk_is_fenced_until_replaced(
 def check_the_fence(cluster: NodeProcesses, victim: int) -> None:
     with at_node(cluster, victim) as pinned:
         for level in ("local", "linearizable"):
-            with pytest.raises(ReplicaCorrupt, match=f"metastore member replace {victim}"):
+            with pytest.raises(ReplicaCorrupt, match="an empty data_dir"):
                 pinned.get(ALTERED, level=level)
         with pytest.raises(ReplicaCorrupt):
             pinned.put(ALTERED, "more")
@@ -138,13 +138,14 @@ def post(url: str, path: str, body: dict[str, Any]) -> dict[str, Any]:
 
 
 def replace(cluster: NodeProcesses, client: Client, victim: int) -> None:
-    client.member_replace(victim)
+    old = next(m.directory_id for m in client.members() if m.node_id == victim)
     cluster.kill(victim)
     shutil.rmtree(cluster.data_dir(victim))
-    cluster.join(victim, *OPTIONS)
+    cluster.start(victim)
 
     def is_back() -> bool:
-        return any(m.node_id == victim and m.state == "member" for m in client.members())
+        own = next(m for m in client.members() if m.node_id == victim)
+        return own.state == "member" and own.directory_id != old
 
     eventually("it is a member again", is_back)
     eventually("nobody is fenced", lambda: is_known_to_all(cluster))

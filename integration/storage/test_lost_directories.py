@@ -1,7 +1,6 @@
 """A data directory was emptied or replaced by an older copy (A14, E3).
 
-The node must refuse to start, or stop as soon as it learns that it has lost acknowledged entries.
-The node must never continue without them.
+The node must never vote without the entries that it has acknowledged.
 """
 
 import shutil
@@ -46,7 +45,7 @@ def test_a_data_directory_without_its_log_is_refused_with_advice(alone: NodeProc
     shutil.rmtree(alone.data_dir(1) / LOG_FOLDER[alone.engine])
     line = last_line(alone.command(1), ExitCode.STORAGE)
     assert str(alone.data_dir(1)) in line
-    assert "run `metastore member replace 1`" in line
+    assert "with an empty data_dir" in line
 
 
 @pytest.mark.long
@@ -64,10 +63,9 @@ def test_old_snapshots_that_do_not_reach_the_start_of_the_log_are_refused(
     assert "a snapshot file is missing" in last_line(alone.command(1), ExitCode.STORAGE)
 
 
-def replace_directory(data_dir: Path, older: Path | None) -> None:
+def replace_directory(data_dir: Path, older: Path) -> None:
     shutil.rmtree(data_dir)
-    if older is not None:
-        shutil.copytree(older, data_dir)
+    shutil.copytree(older, data_dir)
 
 
 def has_registered(cluster: NodeProcesses, node_id: int) -> bool:
@@ -77,9 +75,8 @@ def has_registered(cluster: NodeProcesses, node_id: int) -> bool:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("is_copy", [False, True], ids=["wiped", "older copy"])
 def test_a_node_that_lost_acknowledged_entries_stops_when_the_leader_relies_on_them(
-    cluster: NodeProcesses, tmp_path: Path, is_copy: bool
+    cluster: NodeProcesses, tmp_path: Path
 ) -> None:
     follower = a_follower(cluster)
     eventually("the follower is known", lambda: has_registered(cluster, follower))
@@ -95,28 +92,25 @@ def test_a_node_that_lost_acknowledged_entries_stops_when_the_leader_relies_on_t
             lambda: cluster.status(follower).get("applied", 0) >= target,
         )
         cluster.kill(follower)
-        replace_directory(cluster.data_dir(follower), older if is_copy else None)
+        replace_directory(cluster.data_dir(follower), older)
         cluster.launch(follower)
 
         def is_reported() -> bool:
             alarms = details(cluster, cluster.leader(cluster.others(follower))).get("alarms", ())
-            return any(f"`metastore member replace {follower}`" in alarm for alarm in alarms)
+            return any(f"node {follower} has restarted without" in alarm for alarm in alarms)
 
         eventually(
             "the loss is detected",
-            lambda: cluster.has_ended(follower) or (is_copy and is_reported()),
+            lambda: cluster.has_ended(follower) or is_reported(),
         )
-        if is_copy and is_reported():
+        if is_reported():
             # The leader has noticed the restart before its next heartbeat. So it has compared the
             # logs, sends the lost entries again, and reports the loss itself.
             return
         assert cluster.wait_gone(follower) == ExitCode.IDENTITY
         last = cluster.log(follower).strip().splitlines()[-1]
         # An older copy has the recorded directory id, so only the leader's log reveals the loss.
-        # For an empty directory, the member list may reveal it first.
-        reasons = ["lost entries that it had acknowledged", "has lost its data"]
-        assert any(reason in last for reason in reasons[: 1 if is_copy else 2])
-        assert "metastore member replace" in last
+        assert "lost entries that it had acknowledged" in last
         client.put("k/after", "the others go on")
 
 
@@ -131,13 +125,13 @@ def test_two_nodes_with_empty_directories_do_not_replace_the_last_node_with_data
     with cluster.client() as client:
         write(client, "k", 10)
     cluster.kill(*emptied)
-    # Otherwise, a heartbeat could stop an emptied node before it asks for its registration.
-    eventually("the holder steps down", lambda: cluster.status(holder).get("leader_id") == 0)
     for node_id in emptied:
         shutil.rmtree(cluster.data_dir(node_id))
-        cluster.launch(node_id)
+    cluster.start(*emptied)
     for node_id in emptied:
-        assert cluster.wait_gone(node_id) == ExitCode.IDENTITY
-        assert "this node has lost its data" in cluster.log(node_id)
+        eventually(
+            "it says why it waits", lambda n=node_id: "waiting to register" in cluster.log(n)
+        )
+        assert not details(cluster, node_id)["founding"]
+        assert "this node has no data" in details(cluster, node_id)["alarms"][0]
     assert not cluster.has_ended(holder)
-    assert details(cluster, holder)["store"]["key_count"] >= 10

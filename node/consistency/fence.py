@@ -65,8 +65,7 @@ class Fence:
         node_id = self._own_replica[0]
         return (
             f"the data of node {node_id} differ from those of the other replicas; it serves no "
-            f"clients until it is replaced: `metastore member replace {node_id}`, then start it "
-            "with an empty data directory"
+            "clients until it is started with an empty data_dir"
         )
 
     def refuses(self, identity: bytes, frame: ClientFrame) -> bool:

@@ -16,8 +16,7 @@ _ADVICE = {
     Verdict.UNREAD: "check the permissions and the disk, then run `metastore verify {path}`",
     Verdict.DAMAGED: (
         "keep the directory, and run `metastore verify {path}`; if the other nodes have a "
-        "majority, run `metastore member replace ID` there, then start the node with an empty "
-        "data_dir and --join"
+        "majority, start the node with an empty data_dir"
     ),
 }
 _NO_NODE = "check the path; for a folder with backups, use `metastore doctor --backups DIR`"

@@ -7,6 +7,7 @@
     leadership_transfer   transfers the leadership
     follower_reports      reports which nodes must not lead yet, and which have watches
     address_book          the addresses of all members; member_connections.py connects to them
+    enrollment            gives a node without data its place, in a new cluster or in one that runs
     registration          registers this node with the leader, in its own thread
     leader_search         registers again if the node has had no leader for a long time
 

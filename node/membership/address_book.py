@@ -75,8 +75,8 @@ class AddressBook:
 
     @property
     def membership(self) -> Membership:
-        """The member list of this node. Each request needs `own` and `is_witness`, so they are set
-        together with the list."""
+        """The member list of this node. Each request needs `has_data`, so it is set together
+        with the list."""
         return self._membership
 
     @membership.setter
@@ -84,6 +84,7 @@ class AddressBook:
         self._membership = membership
         self.own = membership.get(self._own_id)
         self.is_witness = self.own is not None and self.own.role == Role.WITNESS
+        self.has_data = bool(membership.index) and not self.is_witness
 
     @property
     def _members(self) -> Sequence[MemberRecord | MemberInfo]:

@@ -3,7 +3,7 @@
 planning.py fills in a draft, and validation.py checks it. This module has no side effects.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 
 from metastore.node.membership.member_record import MemberRecord, Membership, encode_edits
@@ -53,15 +53,19 @@ class Draft:
     """A change in preparation. `voters`, `put` and `removed` describe the members after the
     change."""
 
-    def __init__(self, membership: Membership, is_caught_up: Callable[[int], bool]) -> None:
+    def __init__(
+        self, membership: Membership, is_caught_up: Callable[[int], bool], gone: Collection[int]
+    ) -> None:
         self.membership = membership
         self.is_caught_up = is_caught_up
+        self.gone = gone
         self.voters = set(membership.configuration.voters)
         self.put: dict[int, MemberRecord] = {}
         self.removed: list[int] = []
         # Members whose addresses are accepted, even if the member list contains the same address
         # for another member.
         self.believed: set[int] = set()
+        self.is_replacement = False  # the removed voter has no data any more, and comes back
         self._active = membership.active_ids
         self._raft_changes: list[Change] = []
 

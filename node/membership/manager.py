@@ -15,6 +15,7 @@ from typing import Any, Protocol
 
 from metastore.node import logs
 from metastore.node.membership.drafts import Refusal
+from metastore.node.membership.enrollment import HAS_NO_DATA, Applicant, id_for
 from metastore.node.membership.leadership_transfer import (
     LeadershipTransfer,
     moved_reply,
@@ -51,6 +52,7 @@ from metastore.transport.protocol.validation import MalformedRequest
 
 BUSY = "another change of the members is under way, or this leader has only just been elected"
 TOO_EARLY = "this leader has only just been elected and does not know yet who is alive"
+ENROLLING = "the leader is entering this node in the member list"
 _TWO_FOUNDINGS = "one of the two is a mistake; keep the one that has the majority of the members"
 
 
@@ -108,6 +110,8 @@ class MembershipManager:
         self._farewell_ticks = 0
         self._log = logger if logger is not None else logs.get_logger(node_id=core.id)
         self._logged_foreign_nodes: set[int] = set()
+        # Returns why an applicant must wait while this node has no log; see enrollment.Founders.
+        self.on_applicant: Callable[[Applicant], str] = lambda applicant: HAS_NO_DATA
 
     # Interface for the loop
 
@@ -174,6 +178,8 @@ class MembershipManager:
             return
         if request.operation in (MEMBERS, CHECK_REPLICAS):  # in an unusual encoding
             self._replies.refuse([waiter], ErrorCode.INVALID, "this changes no members")
+        elif request.changes and request.changes[0][0] == ChangeKind.ENROLL:
+            self._enroll(waiter, Applicant.of(request.changes[0]))
         elif self._core.role is not RaftRole.LEADER:
             self._note_joins(request.changes)
             self._replies.refuse_not_leader([waiter])
@@ -207,6 +213,27 @@ class MembershipManager:
             case Plan() as planned:
                 self._propose(planned, [waiter])
 
+    def _enroll(self, waiter: Waiter, applicant: Applicant) -> None:
+        """Answers a node without data. It asks again until a member list has its directory."""
+        membership, directory_id = self.membership, applicant.record.directory_id
+        directories = [(member.node_id, member.directory_id) for member in membership.members]
+        if any(known == directory_id for _, known in directories):
+            result = (int(Code.OK), membership.founding.origin, directories)
+            self._replies.answer([waiter], [schema.encode_results([result])])
+        elif not membership.index:
+            self._replies.refuse([waiter], ErrorCode.UNAVAILABLE, self.on_applicant(applicant))
+        elif self._core.role is not RaftRole.LEADER:
+            self._replies.refuse_not_leader([waiter])
+        elif self._is_busy:
+            self._replies.refuse([waiter], ErrorCode.UNAVAILABLE, BUSY)
+        else:
+            match self._plan([applicant.as_change(id_for(applicant, membership))]):
+                case Refused() as refused:
+                    self._answer_refused(waiter, refused)
+                case Plan() as planned:
+                    self._propose(planned, ())
+                    self._replies.refuse([waiter], ErrorCode.UNAVAILABLE, ENROLLING)
+
     def _note_joins(self, changes: Sequence[Change]) -> None:
         for kind, node_id, *fields in changes:
             if kind in JOINS:
@@ -237,6 +264,7 @@ class MembershipManager:
             own_id=self._node_id,
             alive=alive,
             is_caught_up=partial(self._promotion.is_caught_up, self.membership, alive),
+            gone=self.presence.gone(),
             is_forced=is_forced,
         )
 

@@ -76,8 +76,8 @@ class Membership:
     used again. `index` is the index of the entry that produced this list.
 
     `leaving` contains the members that will be removed when the joint configuration ends. Until
-    then, their votes are needed. `founding` gets its seal from the first entry that registers a
-    data directory, and never changes afterwards."""
+    then, their votes are needed. `founding` gets its seal with the first data directory in the
+    list, and never changes afterwards."""
 
     configuration: ConfigurationState = field(default_factory=ConfigurationState)
     members: tuple[MemberRecord, ...] = ()
@@ -152,7 +152,7 @@ class Membership:
 
         If a member still votes in the old half of a joint configuration, it stays in the list until
         the joint configuration ends. If a member leaves the configuration without being removed, it
-        becomes awaited and can join again with any data directory."""
+        becomes awaited, with the data directory that `put` reserves its place for."""
         put = tuple(put)
         founding = _sealed(self.founding, put)
         after = replace(self, configuration=configuration, founding=founding)
@@ -160,9 +160,6 @@ class Membership:
         to_remove = set(removed).union(self.leaving)
         by_id = {member.node_id: member for member in self.members}
         by_id |= {member.node_id: member for member in put}
-        for node_id in self.active_ids - active:
-            if node_id in by_id:
-                by_id[node_id] = replace(by_id[node_id], directory_id=0)
         excluded = to_remove - active
         return replace(
             after,
@@ -223,15 +220,15 @@ def first_membership(
     voters = tuple(member.node_id for member in ordered if member.votes)
     learners = tuple(member.node_id for member in ordered if not member.votes)
     configuration = ConfigurationState(voters=voters, learners=learners)
-    founding = Founding(_origin(ordered, index, source))
+    founding = _sealed(Founding(_origin(ordered, index, source)), ordered)
     return Membership(configuration, ordered, (), index, founding=founding)
 
 
 def _origin(members: Iterable[MemberRecord], index: int, source: bytes) -> int:
-    """Returns the origin of a founding, a digest that is the same on every founder. For each
-    member, the digest covers only the id, the role and the peer address. The founders may list
-    different addresses for clients."""
-    listed = [(member.node_id, member.role, member.peer) for member in members]
+    """Returns the origin of a founding, a digest that is the same on every founder. It covers the
+    data directories, so a bootstrap cannot recur. It leaves out the addresses for clients, which
+    the founders may list differently."""
+    listed = [(m.node_id, m.role, m.peer, m.directory_id) for m in members]
     packed = msgpack.packb((listed, index, source))
     digest = hashlib.blake2b(packed, digest_size=_ORIGIN_BYTES).digest()
     return int.from_bytes(digest, "big") or 1
@@ -240,8 +237,8 @@ def _origin(members: Iterable[MemberRecord], index: int, source: bytes) -> int:
 def _sealed(founding: Founding, put: Iterable[MemberRecord]) -> Founding:
     """Returns the founding, with a seal if `put` registers the first data directory.
 
-    Two foundings can have the same list of founders, for example after all disks were emptied one
-    by one. Without different seals, the old log and the new log could be joined by mistake."""
+    Two restores of one backup have the same origin, because their directories are not known in
+    advance. Without different seals, their logs could be joined by mistake."""
     if not founding.origin or founding.seal:
         return founding
     directories = (member.directory_id for member in put if member.directory_id)

@@ -44,15 +44,17 @@ def plan(
     own_id: int,
     alive: Collection[int],
     is_caught_up: Callable[[int], bool],
+    gone: Collection[int] = (),
     is_forced: bool = False,
 ) -> Plan | Refused | Nothing:
     """Plans all `changes` as one change, or refuses all of them.
 
     member_ops.py decodes the `changes`. The current configuration must not be joint. `own_id` is
     the id of this leader. `alive` contains the members that sent a message within an election
-    timeout. `is_forced` allows changes that are risky while members are down. A change after which
-    no cluster could work is always refused."""
-    draft = Draft(membership, is_caught_up)
+    timeout, and `gone` those that have been silent for so long that another directory may take
+    their place. `is_forced` allows changes that are risky while members are down. A change after
+    which no cluster could work is always refused."""
+    draft = Draft(membership, is_caught_up, gone)
     try:
         _check_ids(changes)
         for kind, node_id, *fields in changes:
@@ -101,30 +103,60 @@ def _add(draft: Draft, node_id: int, role: str, *values: Any) -> None:
     draft.put[node_id] = MemberRecord(node_id, role, peer, client, status, snapshot, 0, priority)
 
 
+def _enroll(draft: Draft, node_id: int, role: str, *values: Any) -> None:
+    """Reserves a place for an empty data directory. The node joins afterwards, as a learner.
+
+    The earlier directory of the member leaves the configuration first. Its votes and its
+    acknowledgements must not be counted for the new one."""
+    peer, client, status, snapshot, directory_id, *_ = values
+    _check_applicant(draft, node_id, (peer, client, status, snapshot), directory_id)
+    if draft.is_active(node_id):
+        if node_id not in draft.gone:
+            raise Refusal(
+                f"metastore: node {node_id} has another data directory, and has answered recently. "
+                "This node takes its place if it stays silent"
+            )
+        draft.do(ChangeType.REMOVE, node_id)
+        draft.is_replacement = True
+    listed = draft.membership.get(node_id) or MemberRecord(node_id, role, "", "", "", "")
+    draft.put[node_id] = replace(
+        listed,
+        peer=peer,
+        client=client,
+        status=status,
+        snapshot=snapshot,
+        directory_id=directory_id,
+    )
+
+
+def _check_applicant(
+    draft: Draft, node_id: int, addresses: Sequence[str], directory_id: int
+) -> None:
+    if directory_id == 0:
+        raise Refusal("metastore: 0 names no data directory", Code.INVALID_ARGUMENT)
+    check_addresses(node_id, addresses)
+    if node_id in draft.membership.removed:
+        raise Refusal(
+            f"{REMOVED}; the id {node_id} cannot come back: start it with an empty data_dir and "
+            "without node_id"
+        )
+
+
 def _join(draft: Draft, node_id: int, role: str, *values: Any) -> None:
     """Registers a node. Every node sends this request at each start."""
     *addresses, directory_id, name, client_urls = values[:_JOIN_VALUES]
     (version_max,) = values[_JOIN_VALUES:] or (FIRST_VERSION,)
     peer, client, status, snapshot = addresses
-    membership, listed = draft.membership, draft.membership.get(node_id)
-    if directory_id == 0:
-        raise Refusal("metastore: 0 names no data directory", Code.INVALID_ARGUMENT)
-    check_addresses(node_id, addresses)
+    listed = draft.membership.get(node_id)
+    _check_applicant(draft, node_id, addresses, directory_id)
     check_client_urls(node_id, client_urls)
-    if node_id in membership.removed:
-        raise Refusal(
-            f"{REMOVED}; the id {node_id} cannot come back: give it a new node_id and an empty "
-            "data_dir, and start it with --join"
-        )
     if listed is None:
         listed = MemberRecord(node_id, role, peer, client, status, snapshot)
     elif listed.directory_id not in (0, directory_id):
         raise Refusal(
-            f"{LOST_DATA}: node {node_id}'s data directory is not the one it had. Check "
-            f"the setting data_dir of this node. If node {node_id} runs elsewhere, give this one "
-            "another node_id. If its data is lost, run "
-            f"`metastore member replace {node_id}`, then start it again with an empty data_dir and "
-            "--join"
+            f"{LOST_DATA}: another data directory has taken the place of node {node_id}. Check "
+            "the setting data_dir of this node. If that directory is lost, start this node with an "
+            "empty data_dir"
         )
     elif listed.directory_id and draft.is_active(node_id):
         # The node has the registered data directory, so its new addresses are accepted. If another
@@ -177,10 +209,9 @@ def _join_with_log(draft: Draft, node_id: int, role: str, *values: Any) -> None:
         raise Refusal(
             f"{OTHER_FOUNDING}: its first start was without the other members, or its settings "
             "listed other ones. The two logs cannot be joined. To keep the data of the cluster "
-            f"that answers, run `metastore member replace {node_id}`, then start node {node_id} "
-            f"with an empty data_dir and --join. To keep the data of node {node_id}, stop the "
-            "other nodes first. If the nodes were restored with different members, restore all of "
-            "them again with the same --members"
+            f"that answers, start node {node_id} with an empty data_dir. To keep the data of node "
+            f"{node_id}, do so with the other nodes. If the nodes were restored with different "
+            "members, restore all of them again with the same members"
         )
     _join(draft, node_id, role, *values[:_JOIN_VALUES], *version_max)
 
@@ -191,8 +222,8 @@ def _promote(draft: Draft, node_id: int) -> None:
         return
     if not draft.is_active(node_id):
         raise Refusal(
-            f"metastore: node {node_id} has not come yet; start it with an empty data_dir and "
-            "--join, and promote it when it has caught up"
+            f"metastore: node {node_id} has not come yet; start it with an empty data_dir, "
+            "and promote it when it has caught up"
         )
     if not draft.is_caught_up(node_id):
         raise Refusal(
@@ -231,20 +262,12 @@ def _update(draft: Draft, node_id: int, *values: Any) -> None:
         draft.put[node_id] = changed
 
 
-def _replace(draft: Draft, node_id: int, directory_id: int) -> None:
-    """Removes a node with a lost data directory from the configuration. member_record.py then lists
-    the node as awaited."""
-    member = draft.member(node_id)
-    if member.directory_id == directory_id and draft.is_active(node_id):
-        draft.do(ChangeType.REMOVE, node_id)
-
-
 _RULES: dict[int, Callable[..., None]] = {
     ChangeKind.ADD: _add,
+    ChangeKind.ENROLL: _enroll,
     ChangeKind.JOIN: _join,
     ChangeKind.JOIN_WITH_LOG: _join_with_log,
     ChangeKind.PROMOTE: _promote,
     ChangeKind.REMOVE: _remove,
     ChangeKind.UPDATE: _update,
-    ChangeKind.REPLACE: _replace,
 }

@@ -7,6 +7,8 @@ from metastore.node.membership.member_record import Membership
 from metastore.node.raft.model import Role
 from metastore.node.raft.node import RaftCore
 
+GONE_TIMEOUTS = 3  # election timeouts of silence, after which an empty node may replace a member
+
 
 class Presence:
     """The caller calls `heard` for every message of a peer, and `on_tick` once per tick."""
@@ -47,6 +49,11 @@ class Presence:
             node_id: self._tick - max(since, self._last_message_ticks.get(node_id, 0))
             for node_id, (since, _) in self._expected_since.items()
         }
+
+    def gone(self) -> list[int]:
+        """Returns the members that have been silent for GONE_TIMEOUTS."""
+        least = GONE_TIMEOUTS * self._timeout_ticks
+        return [node_id for node_id, ticks in self.silence().items() if ticks >= least]
 
     def _expected_senders(self, membership: Membership) -> frozenset[int]:
         """Returns the members from which this node expects messages. The leader expects messages

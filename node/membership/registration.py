@@ -1,8 +1,9 @@
 """Registers a node with the cluster: sends its identity and its addresses to the leader.
 
-A node registers at each start, and again if it has had no leader for some time. The registration
-has its own thread, because the node must also receive messages while it waits. The thread reports
-to the loop only through `report`.
+A node registers at each start, and again if it has had no leader for some time. A node without data
+first asks for its place in the same way (enrollment.py). The registration has its own thread,
+because the node must also receive messages while it waits. The thread reports to the loop only
+through `report`.
 
 The thread sends requests like a client and follows redirects, until the leader has accepted the
 node or refused it permanently. This module makes no decisions about the members.
@@ -19,14 +20,9 @@ from typing import TypeAlias
 import zmq
 
 from metastore.node import logs
-from metastore.node.membership.member_record import MemberRecord
+from metastore.node.membership.enrollment import Enrolled
+from metastore.node.membership.registration_frames import Application, shortened
 from metastore.node.membership.registration_frames import Registered as Registered
-from metastore.node.membership.registration_frames import (
-    decode_answer_or_none,
-    encode_join,
-    final_error_or_none,
-    shortened,
-)
 from metastore.node.runtime.wake_queue import WakeQueue
 from metastore.node.storage.identity_errors import IdentityRefused, JoinRefused, OtherFounding
 from metastore.transport.encryption.curve_keys import CurveClient
@@ -38,10 +34,11 @@ from metastore.transport.sockets import Context, Socket
 
 PAUSE_S = 0.05  # after the first round; doubled after each further round
 PAUSE_S_MAX = 1.0
+ENROLLMENT_PAUSE_S_MAX = 0.2  # the start of a new cluster waits for this pause
 PATIENCE_S = 0.25  # for an answer from one address in the first round; doubled likewise
 PATIENCE_S_MAX = 2.0
 DECISION_S_MAX = 3.0  # for the leader to commit the registration
-QUIET_ROUNDS = 2  # rounds without a log line, because a starting cluster has no leader
+QUIET_S = 5.0  # without a warning, because members start one after the other, and then elect
 ADDRESSES_MAX = 64  # addresses per round, and members used from one answer
 REASONS_MAX = 16  # stored reasons, so that each is logged only once
 CLOSE_S = 2.0
@@ -55,8 +52,8 @@ _ADVICE = {
     KEY_REFUSED: "copy the secret file of a running node to this one",
 }
 NEW_DIRECTORY = (
-    "this data_dir has not been registered yet, which is normal at the first start and after a "
-    "restore; otherwise, correct the setting data_dir"
+    "this data_dir is empty or restored. A new cluster waits for all members. If a majority has "
+    "lost its data, see docs/operations/lost-quorum.md. If the data is elsewhere, correct data_dir"
 )
 ONLY_FOREIGN = (
     "no node of this cluster answers; correct join, or cluster_id and take an empty data_dir"
@@ -75,15 +72,17 @@ class RefusedForGood:
 
 @dataclass(frozen=True, slots=True)
 class Asked:
-    """Reports that every known address was asked once.
+    """Reports that every known address was asked once more, without success, for these `reasons`.
 
     `apart` is the refusal by a leader of another founding, or None. Either of the two foundings may
     be the mistake. So the refusal stops this node only if the node forms a cluster alone."""
 
     apart: IdentityRefused | None
+    reasons: str = ""
 
 
-Report: TypeAlias = Registered | RefusedForGood | Asked
+Final: TypeAlias = Registered | Enrolled | RefusedForGood
+Report: TypeAlias = Final | Asked
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,12 +107,11 @@ class _OwnAddress:
 
 
 Passed: TypeAlias = _Redirect | _NotAccepted | _OwnAddress
-Outcome: TypeAlias = Registered | RefusedForGood | Passed
+Outcome: TypeAlias = Final | Passed
 
 
 class _Task(Enum):
     REGISTER = auto()
-    SEARCH = auto()
     STOP = auto()
 
 
@@ -122,64 +120,54 @@ class _Stopped(Exception):
 
 
 class Registrar:
-    """Only the loop's thread may call `ask`, `search` and `close`. The registrar's own thread calls
+    """Only the loop's thread may call `ask` and `close`. The registrar's own thread calls
     the functions that it was given.
 
-    `addresses` and `curves` are called before each round. `report` gets Registered or
-    RefusedForGood once per registration, and Asked before that. `died` is called if an error ends
+    `addresses` and `curves` are called before each round. `report` gets one final
+    report per registration, and Asked before that. `died` is called if an error ends
     the thread."""
 
     def __init__(
         self,
         context: Context,
         cluster_id: int,
-        own_record: MemberRecord,
+        application: Application,
         addresses: Callable[[], Sequence[str]],
         report: Callable[[Report], None],
         died: Callable[[BaseException], None],
         *,
         curves: Callable[[], Sequence[CurveClient]] | None = None,
     ) -> None:
-        """`own_record` contains the directory_id of this node, and the addresses that other nodes
+        """`application` contains the directory_id of this node, and the addresses that other nodes
         must use.
 
         `curves` returns one client configuration for each key that a node may have. `curves` is
         None if nothing is encrypted."""
         self._context = context
         self._cluster_id = cluster_id
-        self._own_record = own_record
+        self._application = application
         self._addresses = addresses
         self._report = report
         self._died = died
         self._curves = curves
-        self._request = encode_join(own_record)
+        self._request = b""
         self._was_member = False
         self._clients: dict[int, str] = {}  # client addresses by node id, from the last greeting
         self._leader_id = 0
         self._accepted_curve: CurveClient | None = None  # the last one that a node accepted
         self._logged_reasons: set[str] = set()
         self._other_founding: OtherFounding | None = None  # refusal in this round
-        self._log = logs.get_logger(node_id=own_record.node_id)
+        self._log = logs.get_logger(node_id=application.own.node_id)
         self._inbox: WakeQueue[_Task] = WakeQueue()
-        self._task = _Task.REGISTER  # the current one
-        self._must_register = False  # `ask` was called during a search
         self._thread = threading.Thread(target=self._run, name="registration", daemon=True)
 
     def ask(self, founding: Founding | None = None) -> None:
-        """Starts a registration. While another task runs, the call has no effect. `founding` is the
+        """Starts a registration. While one runs, the call has no effect. `founding` is the
         founding of this node's log, or None if the node has no log."""
-        self._begin(_Task.REGISTER, founding)
-
-    def search(self, founding: Founding) -> None:
-        """Asks all nodes except this one once, and reports Registered or Asked. While another task
-        runs, the call has no effect."""
-        self._begin(_Task.SEARCH, founding)
-
-    def _begin(self, task: _Task, founding: Founding | None) -> None:
-        self._request = encode_join(self._own_record, founding)
+        self._request = self._application.encode(founding)
         # The seal comes with the first registration. Logs of earlier releases have neither.
         self._was_member = founding is not None and bool(founding.seal or not founding.origin)
-        self._inbox.put(task)
+        self._inbox.put(_Task.REGISTER)
         if self._thread.ident is None:
             self._thread.start()
 
@@ -196,41 +184,30 @@ class Registrar:
         try:
             while True:
                 self._sleep(None)
-                is_search = self._task is _Task.SEARCH
-                self._report(self._search() if is_search else self._register())
+                self._report(self._register())
         except _Stopped:
             return
         except BaseException as error:  # without this thread, the node could wait forever
             self._died(error)
 
-    def _register(self) -> Registered | RefusedForGood:
+    def _register(self) -> Final:
         self._logged_reasons.clear()
-        pause_s, patience_s, rounds = PAUSE_S, PATIENCE_S, 0
+        pause_s, patience_s, began_s = PAUSE_S, PATIENCE_S, time.monotonic()
+        pause_s_max = ENROLLMENT_PAUSE_S_MAX if self._application.is_enrollment else PAUSE_S_MAX
         while True:
             self._other_founding = None
             outcome = self._round(patience_s)
-            if self._other_founding is not None or (rounds == 0 and isinstance(outcome, str)):
-                self._report(Asked(self._other_founding))
-            if isinstance(outcome, Registered | RefusedForGood):
+            if self._other_founding is not None or isinstance(outcome, str):
+                self._report(Asked(self._other_founding, str(outcome)))
+            if not isinstance(outcome, str):
                 return outcome
-            rounds += 1
-            if rounds > QUIET_ROUNDS or KEY_REFUSED in outcome:
+            if time.monotonic() - began_s >= QUIET_S or KEY_REFUSED in outcome:
                 self._log_reason(outcome)
             self._sleep(pause_s)
-            pause_s = min(2 * pause_s, PAUSE_S_MAX)
+            pause_s = min(2 * pause_s, pause_s_max)
             patience_s = min(2 * patience_s, PATIENCE_S_MAX)
 
-    def _search(self) -> Registered | Asked:
-        """Asks all other nodes once. Reports only refusals that concern the identity of this node,
-        because a wrong setting must not stop a node that leads."""
-        self._other_founding = None
-        outcome = self._round(PATIENCE_S)
-        if isinstance(outcome, Registered):
-            return outcome
-        error = outcome.error if isinstance(outcome, RefusedForGood) else self._other_founding
-        return Asked(error if isinstance(error, IdentityRefused) else None)
-
-    def _round(self, patience_s: float) -> Registered | RefusedForGood | str:
+    def _round(self, patience_s: float) -> Final | str:
         """Asks each address once and follows redirects. Returns the result, or the reasons why no
         node accepted the registration."""
         queue = deque(self._candidates())
@@ -240,7 +217,7 @@ class Registrar:
             if address in outcomes:
                 continue
             outcome = self._try_address(address, patience_s)
-            if isinstance(outcome, Registered | RefusedForGood):
+            if isinstance(outcome, Final):
                 return outcome
             if isinstance(outcome, _NotAccepted) and outcome.apart is not None:
                 self._other_founding = outcome.apart
@@ -296,13 +273,14 @@ class Registrar:
     def _on_welcome(self, welcome: Welcome, client: RequestClient) -> Outcome:
         if welcome.cluster_id != self._cluster_id:
             return _NotAccepted(f"a node of cluster {welcome.cluster_id} answers", is_foreign=True)
-        if self._task is _Task.SEARCH and welcome.node_id == self._own_record.node_id:
-            return _OwnAddress()
-        self._clients = {m.node_id: m.client for m in welcome.members[:ADDRESSES_MAX] if m.client}
+        if welcome.members:  # a node without data has none
+            members = welcome.members[:ADDRESSES_MAX]
+            self._clients = {member.node_id: member.client for member in members if member.client}
         self._leader_id = welcome.leader_id
         if welcome.leader_id not in (0, welcome.node_id) and welcome.leader_id in self._clients:
             return self._redirect(welcome.leader_id)
-        if self._own_record.node_id == welcome.node_id != welcome.leader_id:
+        is_own = self._application.own.node_id == welcome.node_id != welcome.leader_id
+        if is_own and not self._application.is_enrollment:
             return _OwnAddress()
         answer = client.request(self._request, DECISION_S_MAX)
         if answer is None:
@@ -323,15 +301,12 @@ class Registrar:
         return _Redirect(self._clients.get(leader_id, ""), reason)
 
     def _on_results(self, results: Results) -> Outcome:
-        answer = decode_answer_or_none(results.results)
-        if answer is None:
-            return _NotAccepted("its response could not be decoded")
-        if isinstance(answer, Registered):
-            return answer
-        error = final_error_or_none(*answer, self._own_record.node_id)
-        if isinstance(error, OtherFounding):
-            return _NotAccepted(str(error), is_foreign=True, apart=error)
-        return _NotAccepted(shortened(answer[1])) if error is None else RefusedForGood(error)
+        answer = self._application.understand(results.results)
+        if isinstance(answer, OtherFounding):
+            return _NotAccepted(str(answer), is_foreign=True, apart=answer)
+        if isinstance(answer, Exception):
+            return RefusedForGood(answer)
+        return _NotAccepted(answer) if isinstance(answer, str) else answer
 
     def _log_reason(self, reason: str) -> None:
         if reason not in self._logged_reasons and len(self._logged_reasons) < REASONS_MAX:
@@ -358,9 +333,6 @@ class Registrar:
         deadline_s = None if seconds is None else time.monotonic() + seconds
         inbox = self._inbox.fileno()
         poller.register(inbox, zmq.POLLIN)
-        if seconds is None and self._must_register:
-            self._task, self._must_register = _Task.REGISTER, False
-            return False
         while True:
             left_s = None if deadline_s is None else deadline_s - time.monotonic()
             ready = dict(poller.poll(None if left_s is None else max(0, int(left_s * 1000) + 1)))
@@ -369,10 +341,7 @@ class Registrar:
                 if _Task.STOP in tasks:
                     raise _Stopped
                 if left_s is None and tasks:
-                    self._task = _Task.REGISTER if _Task.REGISTER in tasks else _Task.SEARCH
                     return False
-                if self._task is _Task.SEARCH and _Task.REGISTER in tasks:
-                    self._must_register = True
             if ready:
                 return True
             if left_s is not None and left_s <= 0:

@@ -4,9 +4,12 @@ registration.py sends and receives these messages. This module has no side effec
 listen at a former address of the cluster, so the answers are not trusted.
 """
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 
+from metastore.node.membership.enrollment import Applicant, Enrolled, list_digest, place_or_none
 from metastore.node.membership.member_record import MemberRecord
+from metastore.node.settings.values import NODE_ID_MAX
 from metastore.node.storage.identity_errors import (
     JoinRefused,
     LostData,
@@ -39,6 +42,58 @@ class Registered:
     members: tuple[MemberInfo, ...]
     leader_id: int
     index: int = 0  # log index of the last change of the member list
+
+
+class Application:
+    """What a node asks of the cluster, and how it understands the answers.
+
+    `listed` is None for a node that has its place. Otherwise, the node asks for a place, and
+    `listed` contains the members with which it may bootstrap a cluster. `own.node_id` is then the
+    id that the node demands, or 0, and `place` is its id in the setting `members`."""
+
+    def __init__(
+        self, own: MemberRecord, listed: Sequence[MemberRecord] | None = None, place: int = 0
+    ) -> None:
+        self.own = own
+        self._listed = listed
+        self._place = place
+
+    @property
+    def is_enrollment(self) -> bool:
+        return self._listed is not None
+
+    def encode(self, founding: Founding | None) -> bytes:
+        """Returns the request. `founding` is that of the node's log, or None without a log."""
+        if self._listed is None:
+            return encode_join(self.own, founding)
+        applicant = Applicant(self.own, self._place, list_digest(self._listed))
+        return schema.encode_request((member_change((applicant.as_change(),)),))
+
+    def understand(self, data: bytes) -> Registered | Enrolled | Exception | str:
+        """Returns the success, the error for which the node must stop, or the reason why it must
+        ask again."""
+        answer = decode_answer_or_none(data)
+        if isinstance(answer, tuple):
+            may_pass = self.is_enrollment and not _is_final_for_applicant(*answer)
+            error = None if may_pass else final_error_or_none(*answer, self.own.node_id)
+            return error or shortened(answer[1].removeprefix(_PREFIX))
+        success = answer if self._listed is None else self._place_or_none(self._listed, data)
+        return success or "its response could not be decoded"
+
+    def _place_or_none(self, listed: Sequence[MemberRecord], data: bytes) -> Enrolled | None:
+        try:
+            ((_, origin, pairs),) = schema.decode_results(data)
+            directories = dict(pairs)
+            if not all(type(n) is int and 0 < n <= NODE_ID_MAX for n in directories):
+                return None
+            return place_or_none(listed, self.own.directory_id, origin, directories)
+        except Exception:  # the decoder's own errors have no common base
+            return None
+
+
+def _is_final_for_applicant(code: int, message: str) -> bool:
+    """Other refusals depend on which members run, so they can end without a new start."""
+    return code == schema.Code.INVALID_ARGUMENT or message.startswith(REMOVED)
 
 
 def encode_join(record: MemberRecord, founding: Founding | None = None) -> bytes:

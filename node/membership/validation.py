@@ -96,7 +96,7 @@ def check_voters(draft: Draft, alive: Collection[int], *, is_forced: bool) -> No
             "metastore: no voter would be left in the cluster; add another node and wait until it "
             "votes, or stop the nodes to end the cluster"
         )
-    _check_witnesses(draft, voters, old_voters, is_forced=is_forced)
+    _check_witnesses(draft, voters, old_voters, is_forced=is_forced or draft.is_replacement)
     if is_forced:
         return
     # In a joint configuration, the old voters also need a quorum.

@@ -147,8 +147,8 @@ class Health:
         for node_id in sorted(self._lossy):
             yield (
                 f"node {node_id} has restarted without entries that it had acknowledged, and may "
-                "have forgotten votes; if its data_dir was put back from an older copy, run "
-                f"`metastore member replace {node_id}`"
+                "have forgotten votes; if its data_dir was put back from an older copy, start it "
+                "with an empty data_dir"
             )
 
     # Events

@@ -10,6 +10,7 @@ from metastore.node.membership.manager import MembershipManager
 from metastore.node.raft.node import RaftCore
 from metastore.transport.protocol.member_ops import MemberState
 
+NO_PLACE = "its place in a cluster"
 NO_LEADER = "a leader: is a majority running?"
 NO_VOTE = "its vote, which it gets when it has received the data"
 BEHIND = "the entries that it lacks"
@@ -40,6 +41,7 @@ class Readiness:
         self._asker = asker
         self._limit_ticks = limit_ticks
         self._is_registered = False
+        self.refused_for = ""  # why the last attempt to register has failed
         self._has_caught_up = False
         self._requests = 0
         self._ticks_left = 0  # for the current request
@@ -47,6 +49,8 @@ class Readiness:
 
     def waits_for(self) -> str:
         """Returns what the node waits for. Returns "" if the node is ready."""
+        if self.refused_for and not self._is_registered and not self._members.membership.index:
+            return f"{NO_PLACE} ({self.refused_for})"
         if not self._core.hears_leader:
             return NO_LEADER
         if self._has_caught_up:

@@ -105,15 +105,13 @@ def _alarms(node: Node) -> list[str]:
     alarms += (
         f"two processes use the id of node {node_id}, and the other nodes refuse one of "
         "them; stop the copy, then restart the node. To use the copied machine as well, "
-        "give it an id of its own, an empty data_dir, and --join"
+        "start it with an empty data_dir and --join"
         for node_id in node.sockets.peers.duplicates
     )
     for node_id, _ in node.store.fenced:
         if node_id != node.settings.node_id:
             cause = "its data differ from those of the other replicas"
-            alarms.insert(
-                0, f"node {node_id} is fenced: {cause}; `metastore member replace {node_id}`"
-            )
+            alarms.insert(0, f"node {node_id} is fenced: {cause}; start it with an empty data_dir")
     alarms[:0] = node.health.problems()
     if not node.store.alarms and (warning := full_soon_or_none(node.space)) is not None:
         alarms.insert(0, warning)
@@ -130,13 +128,28 @@ def _alarms(node: Node) -> list[str]:
             "before it: this node neither votes nor leads until it has it again",
         )
     alarms += node.health.lossy()
-    if not node.core.leader_id:
+    alarms += _short_list(node)
+    if not node.members.membership.index:
+        alarms.insert(0, f"this node has no data, and waits for {node.readiness.waits_for()}")
+    elif not node.core.leader_id:
         if unknown := node.address_book.without_address():
             ids = ", ".join(map(str, unknown))
             text = f"the addresses of these members are not known: {ids}"
             alarms.insert(0, f"{text}; add them to the setting `members` of this node")
         alarms.insert(0, "no leader is known: is a majority of the voters running and reachable?")
     return alarms
+
+
+def _short_list(node: Node) -> Iterator[str]:
+    """Yields an alarm if the members in the settings could lose their disks while the cluster goes
+    on. They would then bootstrap a second cluster."""
+    listed, voters = len(node.settings.founders), len(node.members.membership.voter_ids)
+    if 0 < listed < voters and (listed < 3 or 2 * listed <= voters):
+        yield (
+            f"the setting `members` of node {node.settings.node_id} names {listed} of the {voters} "
+            "voters, so it could begin a second cluster after the loss of its disk; list all "
+            "members there, and restart the node"
+        )
 
 
 def _unsent_snapshots(node: Node, need_snapshot: Container[int]) -> Iterator[str]:

@@ -36,7 +36,7 @@ class StatusPublisher:
     def _raft_status(self) -> RaftStatus:
         raft = self._raft
         return RaftStatus(
-            node_id=raft.id,
+            node_id=self._node.settings.node_id,
             term=raft.term,
             leader_id=raft.leader_id,
             state=raft.role.value,

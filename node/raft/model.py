@@ -32,8 +32,8 @@ class LogLost(RaftFailed):
         super().__init__(
             "a commit index beyond the last entry: this node lost entries that it had acknowledged "
             "(was its data directory emptied, or put back from an older copy?). If another process "
-            "runs with this node_id, stop this one for good. Otherwise, run `metastore member "
-            "replace N` with its node_id, then start it with an empty data_dir and --join"
+            "runs with this node_id, stop this one for good. Otherwise, start it with an empty "
+            "data_dir"
         )
 
 
@@ -47,8 +47,7 @@ class LeaderLacksEntries(RaftFailed):
             "committed: acknowledged writes are missing there (was the data_dir of a node put back "
             "from an older copy, or was the power lost without syncs?). This node has stopped to "
             "keep them. To continue with its data, stop the other nodes and run `metastore "
-            "recover` for its data_dir. To give them up, run `metastore member replace` with its "
-            "node_id, then start it with an empty data_dir and --join"
+            "recover` for its data_dir. To give them up, start it with an empty data_dir"
         )
 
 

@@ -70,8 +70,8 @@ class RequestHandler:
     def request(self, identity: bytes, frame: ClientRequest) -> None:
         arrival_s = self._replies.times.arrival_s
         request = Request(identity, frame.request_id, frame.request, 0.0, arrival_s)
-        if self._address_book.is_witness:
-            self._replies.refuse_not_leader([request.waiter])  # a witness has no data to read
+        if not self._address_book.has_data and not _is_member_change(frame.request):
+            self._replies.refuse_not_leader([request.waiter])  # a read would find no keys
         elif may_be_read(frame.request):
             self._read_or_write(request, frame.read_level)
         else:
@@ -135,3 +135,7 @@ class RequestHandler:
         lost or the node stops."""
         self._members.give_up(reason, is_final=self.is_stopping)
         self.writes.give_up(reason, is_stopping=self.is_stopping)
+
+
+def _is_member_change(request: bytes) -> bool:
+    return may_be_read(request) and is_about_members(request) and not is_member_list(request)

@@ -12,7 +12,7 @@ from typing import Any, Protocol, TypeAlias
 from metastore.engines.contract import DurableLog
 from metastore.engines.files import Files
 from metastore.node.access.node_keys import NodeSecurity
-from metastore.node.membership.member_record import MemberRecord
+from metastore.node.membership.registration_frames import Application
 from metastore.node.monitoring.status_board import StatusBoard, SyncLatencies
 from metastore.node.raft.config import Chance
 from metastore.node.runtime.disk import Append, Compact, Report
@@ -62,10 +62,6 @@ class Registering(Protocol):
     def ask(self, founding: Founding | None = None) -> None:
         """Starts a registration. `founding` identifies the bootstrap of the cluster that created
         this node's log. `founding` is None if the node has no log."""
-        ...
-
-    def search(self, founding: Founding) -> None:
-        """Asks all other nodes once whether they accept this node, and reports the result."""
         ...
 
     def close(self) -> None: ...
@@ -179,7 +175,7 @@ class Environment(Protocol):
     def make_registrar(
         self,
         cluster_id: int,
-        own_record: MemberRecord,
+        application: Application,
         addresses: Callable[[], Sequence[str]],
         inbox: Inbox,
         security: NodeSecurity | None,

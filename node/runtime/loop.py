@@ -18,6 +18,7 @@ from metastore.node.consistency.reports import is_report
 from metastore.node.exit_codes import ExitCode
 from metastore.node.forwarding import frames
 from metastore.node.membership import follower_reports
+from metastore.node.membership.enrollment import Enrolled
 from metastore.node.membership.registration import Asked, RefusedForGood
 from metastore.node.membership.registration_frames import Registered
 from metastore.node.monitoring.status_publisher import StatusPublisher
@@ -55,7 +56,10 @@ class NodeLoop:
     """The main loop of one node.
 
     `run` returns when the node has stopped, and `request_stop` requests the stop. The simulator
-    calls `begin`, `turn` and `end` instead of `run`."""
+    calls `begin`, `turn` and `end` instead of `run`.
+
+    A node without data also stops when it has its place in a cluster. `enrolled` then contains this
+    place, and the caller must open the node again."""
 
     def __init__(self, node: Node) -> None:
         self.node = node
@@ -64,6 +68,7 @@ class NodeLoop:
         self._status = StatusPublisher(node)
         self._shutdown = Shutdown(node, self._clock, node.log)
         self.is_stopped = False
+        self.enrolled: Enrolled | None = None
         self._last_led_term = 0
         self.has_more = False  # whether the next turn has work even without new input
         self._had_requests = False  # since the last tick
@@ -254,7 +259,10 @@ class NodeLoop:
                 node.connections.on_leader_members(members, index)
                 node.lone_voter.on_asked(None)
                 node.readiness.on_registered()
-            case Asked(refusal):
+            case Enrolled():
+                self.enrolled, self.is_stopped = self.enrolled or item, True
+            case Asked(refusal, reasons):
+                node.readiness.refused_for = reasons
                 node.lone_voter.on_asked(refusal)
             case RefusedForGood(error):
                 raise error

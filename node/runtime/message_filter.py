@@ -39,6 +39,10 @@ class MessageFilter:
             # received this information yet.
             return "it is for an earlier node with this id"
         if isinstance(message, ELECTIONS):
+            if not raft.log.last_index:
+                # A candidate with an old member list counts this vote for the node that had this
+                # id before, and that may have acknowledged entries which the candidate lacks.
+                return "a node without a log does not vote"
             if self._former_lease.refuses(message):
                 return "a leader may still hold a lease from before the restart of this node"
             if self._lost_tail.refuses(message):

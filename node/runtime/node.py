@@ -5,6 +5,7 @@ them: their construction, the work after a change of the applied state, and thei
 """
 
 from collections.abc import Collection, Sequence
+from dataclasses import replace
 from typing import Any
 
 from metastore.engines.contract import DurableLog, Store
@@ -18,10 +19,13 @@ from metastore.node.forwarding.forwarded import ForwardedClients
 from metastore.node.forwarding.forwarder import Forwarder
 from metastore.node.logs import core_tracer
 from metastore.node.membership.address_book import AddressBook, own_record, to_record
+from metastore.node.membership.enrollment import Founders
 from metastore.node.membership.follower_reports import FollowerReports
 from metastore.node.membership.leader_search import LeaderSearch
 from metastore.node.membership.manager import MembershipManager
 from metastore.node.membership.member_connections import MemberConnections
+from metastore.node.membership.member_record import MemberRecord
+from metastore.node.membership.registration_frames import Application
 from metastore.node.monitoring.health import STALLED_SYNC_S, Health
 from metastore.node.monitoring.readiness import Readiness
 from metastore.node.monitoring.round_trips import RoundTrips
@@ -50,6 +54,7 @@ from metastore.node.services.space import Space
 from metastore.node.services.staleness import Staleness
 from metastore.node.services.watch_service import WatchService
 from metastore.node.settings.schema import Settings
+from metastore.node.settings.values import NODE_ID_MAX
 from metastore.node.storage.identity import Identity, NotYetJoined
 from metastore.node.storage.recovery import recover
 from metastore.node.storage.snapshots import SnapshotManager
@@ -85,8 +90,11 @@ class Node:
         security: NodeSecurity | None,
         logger: Any,
         environment: Environment,
+        founders: Sequence[MemberRecord] = (),
     ) -> None:
-        """Raises BindFailed, NotYetJoined, StorageDamaged or StorageFailed. After an exception,
+        """With `founders`, a node without a log bootstraps a cluster of these members.
+
+        Raises BindFailed, NotYetJoined, StorageDamaged or StorageFailed. After an exception,
         nothing that the constructor opened remains open."""
         self.settings = settings
         self.store = store
@@ -95,13 +103,7 @@ class Node:
         self.environment = environment
         self.log = logger
 
-        founders = None if identity.joined else [to_record(member) for member in settings.founders]
-        self.recovered = recover(raft_log, store, founders, has_log=identity.has_log)
-        if identity.joined and not self.recovered.membership.members and not settings.join:
-            raise NotYetJoined(settings.data_dir)
-        for warning in self.recovered.warnings:
-            logger.warning("recovered", what=warning)
-
+        self._recover(identity, founders)
         self.inbox = environment.make_inbox()
         self.status_board = StatusBoard(settings, identity, environment.clock)
         store.set_raft_node(self.status_board)
@@ -139,13 +141,25 @@ class Node:
 
     # Construction
 
+    def _recover(self, identity: Identity, founders: Sequence[MemberRecord]) -> None:
+        is_founder = founders or (identity.has_log and not identity.joined)
+        self.recovered = recover(
+            self.raft_log, self.store, founders if is_founder else None, has_log=identity.has_log
+        )
+        has_log = bool(self.recovered.membership.index)
+        self.is_enrolling = not (has_log or identity.joined)
+        if identity.joined and not has_log and len(self.settings.founders) == 1:
+            raise NotYetJoined(self.settings.data_dir)
+        for warning in self.recovered.warnings:
+            self.log.warning("recovered", what=warning)
+
     def _make_core(self) -> RaftCore:
         settings, recovered = self.settings, self.recovered
         own_member = recovered.membership.get(settings.node_id)
         is_witness = (own_member.role if own_member is not None else settings.role) == Role.WITNESS
         return RaftCore(
             RaftConfig(
-                id=settings.node_id,
+                id=settings.node_id or NODE_ID_MAX,  # no peer is accepted until there is an id
                 election_timeout_ticks=settings.election_timeout_ticks,
                 heartbeat_ticks=settings.heartbeat_ticks,
                 storage=recovered.mirror,
@@ -318,7 +332,7 @@ class Node:
         settings, core = self.settings, self.core
         self.lost_tail = LostTail(core, self.recovered.committed_once)
         self.lone_voter = LoneVoter(
-            core, lambda: bool(settings.join) or self.address_book.has_unknown_hints
+            core, bool(settings.join) or self.address_book.has_unknown_hints
         )
         is_restart = identity.incarnation > 1
         former_lease = FormerLease(self.ticks, settings.election_timeout_ticks, is_restart)
@@ -356,14 +370,18 @@ class Node:
         def addresses() -> Sequence[str]:
             # The node's own address comes last, for a node that leads or is the only member. Such a
             # node registers with itself.
-            return [*settings.join, *self.address_book.client_addresses(), own_client]
+            own = () if self.is_enrolling else (own_client,)
+            return [*settings.join, *self.address_book.client_addresses(), *own]
 
+        own = own_record(settings, own_addresses, identity.directory_id)
+        application = Application(own)
+        if self.is_enrolling:
+            listed = [to_record(member) for member in settings.founders]
+            application = Application(replace(own, node_id=identity.node_id), listed, own.node_id)
+            founders = Founders(own, listed, self.environment.clock, self.inbox.put)
+            self.members.on_applicant = founders.on_applicant
         return self.environment.make_registrar(
-            settings.cluster_id,
-            own_record(settings, own_addresses, identity.directory_id),
-            addresses,
-            self.inbox,
-            self.security,
+            settings.cluster_id, application, addresses, self.inbox, self.security
         )
 
     # The applied state. effects.py calls these methods.

@@ -15,8 +15,8 @@ from metastore.engines.contract import DurableLog
 from metastore.engines.files import Files
 from metastore.node import gc_tuning
 from metastore.node.access.node_keys import NodeSecurity
-from metastore.node.membership.member_record import MemberRecord
 from metastore.node.membership.registration import Registrar
+from metastore.node.membership.registration_frames import Application
 from metastore.node.monitoring.status_board import StatusBoard
 from metastore.node.raft.config import Chance
 from metastore.node.runtime.disk import DiskThread, Report
@@ -74,7 +74,7 @@ class SystemEnvironment:
     def make_registrar(
         self,
         cluster_id: int,
-        own_record: MemberRecord,
+        application: Application,
         addresses: Callable[[], Sequence[str]],
         inbox: Inbox,
         security: NodeSecurity | None,
@@ -82,7 +82,7 @@ class SystemEnvironment:
         return Registrar(
             self._context,
             cluster_id,
-            own_record,
+            application,
             addresses,
             inbox.put,
             lambda error: inbox.put(ThreadDied("registration", error)),

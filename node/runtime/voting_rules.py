@@ -4,8 +4,6 @@ message_filter.py checks the first two for each message from a peer. The loop ch
 before it passes a tick to the core.
 """
 
-from collections.abc import Callable
-
 from metastore.node.raft.messages import Message, RequestPreVote, RequestVote, TimeoutNow
 from metastore.node.raft.node import RaftCore
 from metastore.node.runtime.ticks import Ticks
@@ -81,16 +79,14 @@ class LoneVoter:
 
     If a node is started without its member list by mistake, it founds a cluster of its own. After a
     restart with the correct list, clients can find this node. The writes that the node then
-    acknowledges would later be lost. The other members may start later, so the node continues to
-    ask them while it leads.
+    acknowledges would later be lost.
 
-    `has_unknown_members` returns whether the settings name members that are not in this node's
-    member list. The result can change, because the member list can change."""
+    `has_unknown_members` is True if the settings name members that are not in this node's member
+    list."""
 
-    def __init__(self, core: RaftCore, has_unknown_members: Callable[[], bool]) -> None:
+    def __init__(self, core: RaftCore, has_unknown_members: bool) -> None:
         self._core = core
-        self._has_unknown_members = has_unknown_members
-        self._must_ask_members = has_unknown_members()
+        self._must_ask_members = has_unknown_members
 
     @property
     def is_alone(self) -> bool:
@@ -101,11 +97,6 @@ class LoneVoter:
     def is_waiting(self) -> bool:
         """Returns whether this node must not start an election yet."""
         return self._must_ask_members and self.is_alone
-
-    @property
-    def may_be_a_mistake(self) -> bool:
-        """Returns whether the members in the settings may form another cluster of this name."""
-        return self.is_alone and self._has_unknown_members()
 
     def begin(self) -> None:
         """Starts an election now if this node is the only voter and does not have to ask other

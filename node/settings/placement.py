@@ -3,13 +3,12 @@
 checks.py calls this module. this_machine.py is asked only for what the settings leave open.
 """
 
-import os
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 
 from metastore.node.settings import this_machine
-from metastore.node.settings.schema import Member, Origins, Settings, invalid
-from metastore.node.storage.identity import IDENTITY_FILE
+from metastore.node.settings.schema import Member, Origins, Settings, SettingsInvalid, invalid
 from metastore.transport.addresses import (
     DEFAULT_ADDRESS,
     Address,
@@ -20,11 +19,10 @@ from metastore.transport.addresses import (
 
 
 def placed(settings: Settings, origins: Origins) -> Settings:
-    """Fills in `node_id`, `address` and `listen`. Raises SettingsInvalid."""
+    """Fills in `node_id`, `address` and `listen`. `node_id` stays 0 if the cluster must choose it.
+    Raises SettingsInvalid."""
     listed = _own_entry_or_none(settings, origins)
     node_id = settings.node_id if listed is None else listed.node_id
-    if not node_id and settings.join:
-        raise invalid(origins, "node_id", "", "an id that no member has had, since join is set")
     if settings.address:
         address = parse_listen_address(settings.address)
     else:
@@ -33,12 +31,29 @@ def placed(settings: Settings, origins: Origins) -> Settings:
         binds = parse_listen_address(settings.listen, address.ports)
     else:
         binds = _default_binds(address)
-    return replace(settings, node_id=node_id or 1, address=str(address), listen=str(binds))
+    return replace(
+        settings,
+        node_id=node_id if node_id or settings.join else 1,
+        demanded_id=settings.node_id,
+        address=str(address),
+        listen=str(binds),
+    )
+
+
+def with_node_id(settings: Settings, node_id: int) -> Settings:
+    """Returns complete settings with the id from the data directory, unless that id is 0.
+
+    The cluster numbers later members, so their ids can differ from their places in `members`."""
+    if node_id in (0, settings.node_id):
+        return settings
+    swapped = {settings.node_id: node_id, node_id: settings.node_id}
+    members = (replace(m, node_id=swapped.get(m.node_id, m.node_id)) for m in settings.members)
+    return replace(settings, node_id=node_id, members=tuple(members))
 
 
 def _own_entry_or_none(settings: Settings, origins: Origins) -> Member | None:
-    """Returns the entry of this node in `members`. Only a node that has joined already may be
-    missing in the list, which then only shows where the others are."""
+    """Returns the entry of this node in `members`. A node with `join` may be missing in the list,
+    which then only shows where the others are."""
     members = settings.members
     by_id = next((member for member in members if member.node_id == settings.node_id), None)
     peer = settings.address and parse_listen_address(settings.address).peer
@@ -47,9 +62,13 @@ def _own_entry_or_none(settings: Settings, origins: Origins) -> Member | None:
         expected = f"{by_address.node_id}, the id of {by_address.addresses} in members"
         raise invalid(origins, "node_id", settings.node_id, expected)
     found = by_id or by_address
-    has_joined = bool(settings.join) and os.path.exists(settings.data_dir / IDENTITY_FILE)
-    if found is not None or not members or (has_joined and settings.node_id):
+    if found is not None or not members:
         return found
+    if settings.join:
+        with suppress(SettingsInvalid):
+            if not settings.node_id and not settings.address:
+                return _member_on_this_machine(members, origins)
+        return None
     if settings.node_id:
         ids = ", ".join(str(member.node_id) for member in members)
         raise invalid(origins, "node_id", settings.node_id, f"one of the members ({ids})")

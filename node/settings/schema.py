@@ -79,9 +79,11 @@ class Settings(CheckingSettings, MetricsSettings, EtcdSettings):
 
     node_id: int = _setting(
         number_from(1, NODE_ID_MAX),
-        "The id of this node, unique in the cluster. The id of a removed node is never used again. "
-        "Without this setting, the id comes from `members`, and a sole node has the id 1.",
-        "Two nodes with the same id would both vote. A data directory accepts only its own id.",
+        "The id of this node. It is rarely needed: the first members have their places in "
+        "`members` as ids, the cluster numbers later ones, and the data directory keeps the id. "
+        "With it, an empty node can replace a member that had another address.",
+        "An empty node with the id of a member that is down takes the place of that member. A data "
+        "directory accepts only its own id.",
         0,
     )
     name: str = _setting(
@@ -94,9 +96,9 @@ class Settings(CheckingSettings, MetricsSettings, EtcdSettings):
         parse_path,
         "The directory for the log, the snapshots and the identity of this node. The node creates "
         "it if it is missing.",
-        "A node with an emptied directory has lost its votes and is refused. Never put back an "
-        "older copy of the directory, which lacks acknowledged writes. Use `metastore member "
-        "replace` instead. A directory that another node uses is locked.",
+        "With an empty directory, the node takes its data for lost, and gets it again from the "
+        "others. Never put back an older copy of the directory, which lacks acknowledged writes. "
+        "A directory that another node uses is locked.",
     )
     cluster_id: int = _setting(
         parse_cluster_id,
@@ -303,6 +305,9 @@ class Settings(CheckingSettings, MetricsSettings, EtcdSettings):
         "console",
     )
 
+    # No setting: `node_id` as it was given. checks.complete may fill in `node_id` from `members`.
+    demanded_id: int = 0
+
     @property
     def founders(self) -> tuple[Member, ...]:
         """Returns the members that bootstrap a new cluster. Returns an empty tuple if this node
@@ -345,4 +350,5 @@ def schema() -> tuple[Field[Any], ...]:
         for number, group in enumerate((CheckingSettings, MetricsSettings, EtcdSettings), 1)
         for entry in fields(group)
     }
-    return tuple(sorted(fields(Settings), key=lambda entry: groups.get(entry.name, 0)))
+    settings = [entry for entry in fields(Settings) if entry.metadata]
+    return tuple(sorted(settings, key=lambda entry: groups.get(entry.name, 0)))

@@ -51,7 +51,8 @@ class Identity:
     earlier start made the log durable. If the log is missing in such a directory, the node has lost
     votes and entries. `directory_id` is a random number that was drawn when the directory was
     created. This number distinguishes the directory from another one with the same node id.
-    `joined` is True if the directory was created to join a cluster, so the node never founds one.
+    `joined` is True if a cluster that existed has accepted the directory, so the node never
+    bootstraps one. `node_id` can be 0 until the node has its place in a cluster.
     """
 
     cluster_id: int
@@ -61,6 +62,11 @@ class Identity:
     has_log: bool = False
     directory_id: int = 0  # 0 if not drawn yet; never 0 in a file
     joined: bool = False
+
+    @property
+    def has_place(self) -> bool:
+        """Whether the directory is known to belong to a cluster."""
+        return self.has_log or self.joined
 
 
 class DataDirectory:
@@ -77,21 +83,26 @@ class DataDirectory:
         if self.identity.has_log and not (log.is_dir() and any(log.iterdir())):
             raise DataDirectoryWiped(
                 f"data directory {self.path} has lost its log ({log.name} is missing or empty); "
-                "its votes are forgotten: restore the log, or run "
-                f"`metastore member replace {self.identity.node_id}`, then start it with an empty "
-                "data_dir and --join"
+                "its votes are forgotten: restore the log, or start the node with an empty data_dir"
             )
 
-    def note_log(self) -> None:
-        """Durably records that the directory contains a log from now on.
+    def note_place(self, node_id: int, *, joins: bool) -> None:
+        """Durably records the id of the node, and whether it joins a cluster that exists. Raises
+        DataDirectoryUnusable."""
+        self._change(replace(self.identity, node_id=node_id, joined=joins))
 
-        Raises DataDirectoryUnusable if the identity file cannot be written."""
-        if not self.identity.has_log:
-            self.identity = replace(self.identity, has_log=True)
+    def note_log(self) -> None:
+        """Durably records that the directory contains a log from now on. Raises
+        DataDirectoryUnusable."""
+        self._change(replace(self.identity, has_log=True))
+
+    def _change(self, identity: Identity) -> None:
+        if identity != self.identity:
             try:
-                _write(self.path, self.identity)
+                _write(self.path, identity)
             except OSError as error:
                 raise _unusable(self.path, error) from None
+            self.identity = identity
 
     def check_exists(self) -> None:
         """Raises DataDirectoryUnusable if somebody has deleted the files of the directory.
@@ -108,8 +119,7 @@ class DataDirectory:
             )
         raise DataDirectoryUnusable(
             f"the files in the data directory {self.path} were deleted while the node was running; "
-            f"run `metastore member replace {self.identity.node_id}`, then start the node with an "
-            "empty data_dir and --join"
+            "start the node with an empty data_dir"
         )
 
     def free_bytes(self) -> int:
@@ -125,12 +135,10 @@ class DataDirectory:
             self._lock_file = -1
 
 
-def open_data_directory(
-    path: Path, cluster_id: int, node_id: int, engine: str, *, joins: bool = False
-) -> DataDirectory:
+def open_data_directory(path: Path, cluster_id: int, node_id: int, engine: str) -> DataDirectory:
     """Creates or opens the directory, locks it, checks its identity, and durably counts the start.
 
-    `joins` is True if the node was started with an address of the cluster that it must join.
+    `node_id` is 0 if the settings do not demand an id.
 
     Raises DataDirectoryLocked if another process uses the directory. Raises DataDirectoryForeign if
     the directory belongs to another node, cluster or engine. Raises DataDirectoryUnusable if a file
@@ -139,7 +147,7 @@ def open_data_directory(
         _create(path)
         lock_file = _lock(path)
         try:
-            identity = _start(path, Identity(cluster_id, node_id, engine, joined=joins))
+            identity = _start(path, Identity(cluster_id, node_id, engine))
         except BaseException:
             os.close(lock_file)
             raise
@@ -256,8 +264,8 @@ def _start(path: Path, expected: Identity) -> Identity:
     file = path / IDENTITY_FILE
     if file.exists():
         stored = read_identity(file)
-        _check_same(path, stored, expected)
-        _check_origin(path, stored, joins=expected.joined)
+        stored = replace(stored, node_id=stored.node_id or expected.node_id)
+        _check_same(path, stored, replace(expected, node_id=expected.node_id or stored.node_id))
     else:
         _check_empty(path)
         stored = replace(expected, directory_id=_draw_directory_id())
@@ -294,8 +302,7 @@ def read_identity(file: Path) -> Identity:
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
         raise DataDirectoryForeign(
             f"{file} is not an identity file ({error}); restore it from a backup of this node, or "
-            "run `metastore member replace` for this node, then start it with an empty data_dir "
-            "and --join"
+            "start the node with an empty data_dir"
         ) from None
     return identity
 
@@ -321,20 +328,6 @@ def _check_same(path: Path, stored: Identity, expected: Identity) -> None:
 def _describe(value: object) -> str:
     is_default = value == parse_cluster_id(DEFAULT_CLUSTER)
     return f'{value} (the default, "{DEFAULT_CLUSTER}")' if is_default else str(value)
-
-
-def _check_origin(path: Path, stored: Identity, *, joins: bool) -> None:
-    """Checks that a directory without a log is used for the purpose for which it was created.
-
-    A directory that was created to found a cluster cannot be used to join one, and vice versa."""
-    if stored.has_log or stored.joined == joins:
-        return
-    if stored.joined:
-        raise NotYetJoined(path)
-    raise DataDirectoryForeign(
-        f"data directory {path} was made to found a cluster, not to join one; use an empty "
-        "directory, or start it without --join"
-    )
 
 
 def _draw_directory_id() -> int:

@@ -43,7 +43,7 @@ class RemovedFromCluster(Exception):
     def __init__(self, node_id: int) -> None:
         super().__init__(
             f"node {node_id} was removed from the cluster, and its number does not come back; to "
-            "use this machine again, start it with another node_id, an empty data_dir and --join"
+            "use this machine again, start it with an empty data_dir and without node_id"
         )
         self.node_id = node_id
 

@@ -35,8 +35,7 @@ BOOTSTRAP_INDEX = 1
 BOOTSTRAP_TERM = 1
 LOG_IS_GONE = (
     "the log is empty, but this node had one: it has lost its log, and its votes are forgotten; "
-    "restore the log, or run `metastore member replace` for this node, then start it with an empty "
-    "data_dir and --join"
+    "restore the log, or start the node with an empty data_dir"
 )
 
 
@@ -108,9 +107,9 @@ def recover(
 ) -> Recovered:
     """Recovers the log and the store, and resolves the differences between them.
 
-    `founders` contains the members of a cluster that may be new. `founders` is None for a node that
-    joins a cluster, because such a node must never found one. `has_log` is True if an earlier start
-    made the log durable, so the cluster is not new.
+    `founders` contains the members of a cluster that may be new. It is None for a node that joins a
+    cluster or has no place yet. `has_log` is True if an earlier start made the log durable, so the
+    cluster is not new.
 
     Raises StorageDamaged if the log and the store do not belong together, or if a founder has lost
     its log."""

@@ -3,14 +3,20 @@
 from collections.abc import Iterable
 
 from metastore.engines.contract import SnapshotMeta
+from metastore.node.membership.address_book import to_record
 from metastore.node.membership.member_record import MemberRecord, Membership, first_membership
 from metastore.node.raft.model import ConfigurationState, Snapshot
+from metastore.node.settings.schema import Settings
 from metastore.node.storage.recovery import to_snapshot
 from metastore.transport.protocol.member_ops import Role
 
 
 def founders(voters: Iterable[int]) -> list[MemberRecord]:
     return [MemberRecord(node_id, Role.VOTER.value, "", "", "", "") for node_id in voters]
+
+
+def listed_in(settings: Settings) -> list[MemberRecord]:
+    return [to_record(member) for member in settings.members]
 
 
 def founded_by(*voters: int) -> Membership:

@@ -17,6 +17,7 @@ from metastore.engines.contract import DurableLog
 from metastore.engines.files import Files
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.memory.wal import WriteAheadLog
+from metastore.node.membership.address_book import to_record
 from metastore.node.membership.member_record import Membership
 from metastore.node.monitoring.status_board import SyncLatencies
 from metastore.node.raft.messages import (
@@ -160,7 +161,8 @@ class Runtime(Node):
         identity = Identity(settings.cluster_id, settings.node_id, "memory", joined=voters is None)
         store = MemoryStore(folder / "snapshots", node_id=settings.node_id)
         raft_log, logger = WriteAheadLog(folder / "wal"), structlog.get_logger()
-        super().__init__(settings, identity, store, raft_log, None, logger, ManualEnvironment())
+        environment, founders = ManualEnvironment(), [to_record(member) for member in members]
+        super().__init__(settings, identity, store, raft_log, None, logger, environment, founders)
         self.mirror = self.recovered.mirror
         self.ticks.begin()
 

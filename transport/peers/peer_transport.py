@@ -46,14 +46,12 @@ UNKNOWN_NODE_PATIENCE_S = 5.0  # a new member can send before this node has appl
 _ADVICE = {
     Refusal.OTHER_FOUNDING: (
         "; the logs of the two nodes begin in different foundings of this cluster. Decide whose "
-        "data to keep, run `metastore member replace ID` there for the other node, then start that "
-        "one with an empty data_dir and --join"
+        "data to keep, and start the other node with an empty data_dir"
     ),
     Refusal.OLD_INCARNATION: (
         "; another process uses this node id, or has used it. If an older process of the "
         "node still runs, stop it. If an older copy replaced the data_dir, votes and acknowledged "
-        "writes may be missing there: run `metastore member replace ID` on another node, then "
-        "start this one with an empty data_dir and --join"
+        "writes may be missing there: start the node with an empty data_dir"
     ),
 }
 

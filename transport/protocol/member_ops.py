@@ -15,14 +15,16 @@ strict: if any bytes break the protocol, it raises MalformedRequest and no other
                                                    registers a node; sent by the node itself
              [JOIN_WITH_LOG, ... as JOIN ..., origin, seal]
                                                    as JOIN, for a node with a log of this founding
+             [ENROLL, node_id, role, peer, client, status, snapshot, directory_id, place, digest]
+                                                   a node without data asks for its place, in a
+                                                   request of its own (membership/enrollment.py)
              [PROMOTE, node_id]                    makes a learner a voter
              [REMOVE, node_id]                     permanent: the id cannot be used again
              [UPDATE, node_id, peer, client, status, snapshot, priority]
                                                    "" and None keep the present value
-             [REPLACE, node_id, directory_id]      this data directory is lost; the node can join
-                                                   again with a new one
 
     MEMBERS, MEMBER_CHANGE  [OK, leader_id, cluster_id, index, [member, ...]]
+    MEMBER_CHANGE, ENROLL   [OK, origin, [[node_id, directory_id], ...]]
     MOVE_LEADER             [OK, leader_id]
     CHECK_REPLICAS          [OK, leader_id, index, [[node_id, verdict, digest], ...]]
     error                   [code, message]        as in schema.py
@@ -86,7 +88,7 @@ class ChangeKind(IntEnum):
     PROMOTE = 3
     REMOVE = 4
     UPDATE = 5
-    REPLACE = 6
+    ENROLL = 6
     JOIN_WITH_LOG = 7
 
 
@@ -115,13 +117,13 @@ _CHANGES: dict[int, tuple[tuple[type, ...], ...]] = {
     ChangeKind.ADD: (_NUMBER, _TEXT, *_ADDRESSES, _NUMBER),
     ChangeKind.JOIN: _JOIN,
     ChangeKind.JOIN_WITH_LOG: (*_JOIN, _NUMBER, _NUMBER),
+    ChangeKind.ENROLL: (_NUMBER, _TEXT, *_ADDRESSES, _NUMBER, _NUMBER, _NUMBER),
     ChangeKind.PROMOTE: (_NUMBER,),
     ChangeKind.REMOVE: (_NUMBER,),
     ChangeKind.UPDATE: (_NUMBER, *_ADDRESSES, _OR_NONE),
-    ChangeKind.REPLACE: (_NUMBER, _NUMBER),
 }
 JOINS = (ChangeKind.JOIN, ChangeKind.JOIN_WITH_LOG)
-_WITH_ROLE = (ChangeKind.ADD, *JOINS)
+_WITH_ROLE = (ChangeKind.ADD, ChangeKind.ENROLL, *JOINS)
 
 
 class MemberRequest(NamedTuple):
@@ -192,6 +194,8 @@ def _check_changes(changes: tuple[Any, ...]) -> None:
                 raise MalformedRequest(f"a text of {len(value)} characters is too long")
         if change[0] in _WITH_ROLE and change[2] not in tuple(Role):
             raise MalformedRequest(f"unknown role {change[2]!r}")
+        if change[0] == ChangeKind.ENROLL and len(changes) > 1:
+            raise MalformedRequest("an enrollment is a request of its own")
 
 
 def _check_number(value: int) -> None:

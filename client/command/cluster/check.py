@@ -69,8 +69,8 @@ def _advice(replica: ReplicaState) -> str:
     reason = "differs from the majority" if any(replica.digest) else _UNREADABLE
     node_id = replica.node_id
     return (
-        f"node {node_id}: {reason}; it serves no clients any more: `metastore member replace "
-        f"{node_id}`, then start it with an empty data directory"
+        f"node {node_id}: {reason}; it serves no clients any more: stop it, and start it with an "
+        "empty data_dir"
     )
 
 

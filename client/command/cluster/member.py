@@ -1,4 +1,4 @@
-"""`metastore member list`, `add`, `promote`, `remove`, `update`, `replace`, and `transfer`.
+"""`metastore member list`, `add`, `promote`, `remove`, `update`, and `transfer`.
 
 All commands can be repeated safely. member_text.py creates the output.
 """
@@ -164,27 +164,6 @@ def update(ctx: click.Context, node_id: int, address: str | None, priority: int 
             "again at every start",
             err=True,
         )
-
-
-@member.command()
-@node_id_argument
-@force_option
-@click.pass_context
-def replace(ctx: click.Context, node_id: int, force: bool) -> None:
-    """Replace the node ID, which has lost its disk. Then print the next steps.
-
-    \b
-    metastore member replace 3
-
-    The cluster expects the node with an empty data directory. If the node has already returned, a
-    repeated command does not change it.
-    """
-    with open_client(ctx) as client:
-        members = client.member_replace(node_id, force=force, timeout_s=given_timeout(ctx))
-        cluster_id = client.cluster_id
-    found = _find(members, node_id)
-    for line in member_text.replaced(found, members, cluster_id, uses_keys(ctx)):
-        click.echo(line)
 
 
 @click.command()

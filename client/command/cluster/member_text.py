@@ -70,21 +70,6 @@ def serve_line(member: Member, members: Sequence[Member], cluster_id: int, has_k
     return shlex.join(arguments)
 
 
-def replaced(
-    member: Member, members: Sequence[Member], cluster_id: int, has_keys: bool
-) -> Iterator[str]:
-    node_id = member.node_id
-    if member.state != MemberState.AWAITED:
-        yield f"node {node_id} has come back with another directory already; nothing was changed"
-        return
-    yield f"the cluster now waits for node {node_id} to join again with an empty directory. Next:"
-    yield f"1. stop the old process of node {node_id}; one that runs comes back with its directory"
-    yield "2. give it an empty data_dir; what is left of the old one must never be used again"
-    line = serve_line(member, members, cluster_id, has_keys)
-    yield f"3. start it {OTHER_OPTIONS}: {line}"
-    yield "4. wait until `metastore member list` shows it as a member"
-
-
 def removed(node_ids: Sequence[int], members: Sequence[Member]) -> Iterator[str]:
     names = ", ".join(map(str, node_ids))
     yield f"removed: {names}; {voters(members)}"

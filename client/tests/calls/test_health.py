@@ -164,18 +164,17 @@ def test_a_missing_leader_makes_the_cluster_unavailable_and_is_reported_first() 
     )
 
 
-def test_replacing_a_missing_node_is_advised_only_while_the_cluster_has_a_leader() -> None:
+def test_the_advice_for_a_missing_node_is_to_start_it() -> None:
     silent = {"silent": [{"node_id": 3, "silent_s": 66.0}]}
     (missing,) = judge(cluster(n1=silent, n3=NO_ANSWER), NOW).problems
     assert missing.advice == (
-        "start it; only if its disk is lost: `metastore member replace 3`; if it stops by itself, "
-        "follow the advice in the last line of its log"
+        "start it, also if its disk is lost; if it stops by itself, follow the advice in the last "
+        "line of its log"
     )
 
     leaderless = silent | {"state": "follower", "leader_id": 0}
     no_leader, _, missing = judge(cluster(n1=leaderless, n2=NO_ANSWER, n3=NO_ANSWER), NOW).problems
     assert no_leader.advice.endswith("disks are lost for good, see `metastore recover`")
-    assert missing.advice.startswith("start it; if it stops by itself")
 
 
 def test_a_repeated_query_is_advised_only_for_a_node_that_does_not_answer() -> None:

@@ -23,7 +23,6 @@ from metastore.transport.protocol.member_ops import (
     MEMBER_CHANGE,
     MEMBERS,
     MOVE_LEADER,
-    NO_SUCH_MEMBER,
     ChangeKind,
     MemberInfo,
 )
@@ -90,15 +89,6 @@ def test_every_member_change_is_encoded_as_the_protocol_requires(cluster: Any) -
         ([[ChangeKind.REMOVE, 1], [ChangeKind.ADD, 4, "voter", *SOCKETS, 0]], False),
     ]
     assert cluster.leader.headers == []  # membership changes use no session
-
-
-def test_member_replace_sends_the_directory_id_of_the_lost_node(cluster: Any) -> None:
-    with client_of(cluster.leader) as client:
-        client.member_replace(1)
-        with pytest.raises(RequestRefused, match=f"{NO_SUCH_MEMBER}: 9") as caught:
-            client.member_replace(9)
-    assert caught.value.code == Code.NOT_FOUND
-    assert changes_of(cluster) == [(((ChangeKind.REPLACE, 1, 501),), False)]
 
 
 def test_move_leader_moves_the_leadership_to_the_given_or_another_node(make_cluster: Any) -> None:
@@ -201,7 +191,6 @@ def test_a_malformed_reply_to_move_leader_is_refused(cluster: Any) -> None:
         (lambda: m.add(4, "*:1"), "not a wildcard"),
         (lambda: m.update(4), "nothing to update"),
         (lambda: m.update(4, address=""), "not a host name"),
-        (lambda: m.replace(4, -1), "directory_id must be a whole number, at least 0"),
         (lambda: m.change_of([], force=False), "0 changes at once"),
         (lambda: m.change_of([m.remove(1)] * (CHANGES_MAX + 1), force=False), "17 changes at once"),
         (lambda: m.move_of(-1), "node_id must be a whole number, at least 0"),
@@ -249,10 +238,7 @@ def test_the_asyncio_client_supports_the_same_member_calls(make_cluster: Any) ->
             await client.member_promote(4)
             await client.member_remove(4, 5, force=True)
             await client.member_update(4, priority=9)
-            await client.member_replace(2)
             await client.member_change([m.remove(1)])
-            with pytest.raises(RequestRefused, match=NO_SUCH_MEMBER):
-                await client.member_replace(9)
             assert await client.move_leader(2) == 2
             assert await client.move_leader() == 1
 
@@ -263,8 +249,6 @@ def test_the_asyncio_client_supports_the_same_member_calls(make_cluster: Any) ->
         ChangeKind.PROMOTE,
         ChangeKind.REMOVE,
         ChangeKind.UPDATE,
-        ChangeKind.REPLACE,
         ChangeKind.REMOVE,
     ]
-    assert changes_of(cluster)[4] == (((ChangeKind.REPLACE, 2, 502),), False)
-    assert [forced for _, forced in changes_of(cluster)] == [False, False, True, *[False] * 3]
+    assert [forced for _, forced in changes_of(cluster)] == [False, False, True, False, False]

@@ -217,10 +217,10 @@ def test_the_check_command_names_differing_replicas_and_how_to_replace_them(
     assert shown.exit_code == 1
     assert shown.stdout.splitlines()[2] == "node 3  differs"
     assert shown.stderr.splitlines() == [
-        "metastore: node 2: differs from the majority; it serves no clients any more: `metastore "
-        "member replace 2`, then start it with an empty data directory",
+        "metastore: node 2: differs from the majority; it serves no clients any more: stop it, and "
+        "start it with an empty data_dir",
         "metastore: node 3: its disk does not give its data back; it serves no clients any more: "
-        "`metastore member replace 3`, then start it with an empty data directory",
+        "stop it, and start it with an empty data_dir",
     ]
 
 

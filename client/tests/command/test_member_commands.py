@@ -139,19 +139,6 @@ def test_member_update_prints_the_new_settings(cluster: Any, run: Run) -> None:
     ]
 
 
-def test_member_replace_prints_the_next_steps(cluster: Any, run: Run) -> None:
-    cluster.infos = [info(1), info(3, state="awaited")]
-    lines = run("member", "replace", "3").stdout.splitlines()
-    assert lines[0] == (
-        "the cluster now waits for node 3 to join again with an empty directory. Next:"
-    )
-    assert [line[:2] for line in lines[1:]] == ["1.", "2.", "3.", "4."]
-    assert "metastore serve --node-id 3 --cluster-id 77 --data-dir DATA_DIR" in lines[3]
-    assert changes_of(cluster) == [(((6, 3, 503),), False)]
-    cluster.infos = [info(1), info(3)]
-    assert "nothing was changed" in run("member", "replace", "3").stdout
-
-
 def test_transfer_prints_the_new_leader(make_cluster: Any, run: Run) -> None:
     cluster = make_cluster(3, leader_id=1)
     endpoints = ("--endpoints", cluster[1].address)
@@ -166,9 +153,6 @@ def test_a_refused_member_command_exits_with_1_and_prints_the_reason(
     cluster.answers[MEMBER_CHANGE] = [Code.FAILED_PRECONDITION, "metastore: start 2 first"]
     refused = run("member", "remove", "1")
     assert (refused.exit_code, refused.stderr) == (1, "metastore: start 2 first\n")
-    missing = run("member", "replace", "9")
-    assert (missing.exit_code, missing.stdout) == (1, "")
-    assert "there is no such member: 9" in missing.stderr
 
 
 def test_member_update_reports_that_the_node_is_no_longer_a_member(cluster: Any, run: Run) -> None:

@@ -25,7 +25,6 @@ from metastore.simulator.violation import Violation
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ReadLevel
 
-UNKNOWN_ID = 999  # the node id of a wrong member in the list of a founder
 _BEYOND = 1000  # machine numbers above this are not among the endpoints of clients
 WRITES_MAX = 60
 
@@ -57,10 +56,9 @@ class MistakenNode:
         self.node.chance = random.Random(chance.getrandbits(64))
         self.node.disk = self.node.disk.__class__(random.Random(chance.getrandbits(64)))
 
-    def found(self, others: Sequence[int] = ()) -> None:
-        """Starts the node with a wrong member list: itself and `others`."""
-        node_id = self.node.node_id
-        self._set_members([member_of(member_id) for member_id in (node_id, *others)])
+    def found(self) -> None:
+        """Starts the node with a member list that names only itself."""
+        self._set_members([member_of(self.node.node_id)])
         self.node.forget_identity()
         self.node.start()
 

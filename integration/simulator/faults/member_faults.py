@@ -7,10 +7,8 @@ validation.py). The runs test both cases.
 
 from collections.abc import Callable
 
-from metastore.simulator.cluster import SimulatedCluster
 from metastore.simulator.faults.fault_targets import Harm, Mend
 from metastore.simulator.faults.foundings import MistakenNode
-from metastore.simulator.machine.node import SimulatedNode
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.member_ops import ChangeKind, Role, member_change, move_leader
@@ -29,16 +27,6 @@ def ask_leader(harm: Harm, operation: tuple[object, ...]) -> bool:
     frame = envelope.encode_request_frame(1, int(ReadLevel.LINEARIZABLE), request)
     leader.real.sockets.clients.arrive(b"nobody who waits", [frame])  # type: ignore[attr-defined]
     return True
-
-
-def may_come_with_a_new_disk(cluster: SimulatedCluster, node: SimulatedNode) -> bool:
-    """Returns whether the leader has removed the old directory id of the node. Otherwise the leader
-    still expects the old disk and refuses a new one."""
-    leader = cluster.leader_or_none()
-    if leader is None:
-        return False
-    record = leader.real.address_book.membership.get(node.node_id)
-    return record is not None and not record.directory_id
 
 
 def _transfer(harm: Harm) -> Mend:
@@ -72,25 +60,14 @@ def _removed_member(harm: Harm) -> Mend:
 
 
 def _emptied_disk(harm: Harm) -> Mend:
-    """Replaces one disk at a time. As an operator would, first sends `member replace` to the
-    leader."""
+    """Replaces one disk at a time. No operator helps the node to come back."""
     node = harm.any_running()
     if node is None or not harm.cluster.may_lose_a_disk(node):
         return None
-    directory_id = node.directory_id
-    if not ask_leader(harm, member_change([(int(ChangeKind.REPLACE), node.node_id, directory_id)])):
-        return None
     harm.what = f"node {node.node_id} gets a new disk"
     harm.cluster.note_lost_disk(node)
-    node.kill()
-
-    def restart_node() -> None:
-        if not node.is_running:
-            if may_come_with_a_new_disk(harm.cluster, node):
-                harm.cluster.give_new_disk(node.node_id)
-            harm.start_again(node)
-
-    return restart_node
+    harm.cluster.give_new_disk(node.node_id)
+    return lambda: harm.start_again(node)
 
 
 def _other_founding(harm: Harm) -> Mend:

@@ -14,11 +14,8 @@ from metastore.node.raft.model import LogLost, Role
 from metastore.node.storage.identity_errors import LostData, RemovedFromCluster
 from metastore.simulator.checkers import Violation
 from metastore.simulator.cluster import SimulatedCluster
-from metastore.simulator.faults.fault_targets import Harm
-from metastore.simulator.faults.member_faults import ask_leader, may_come_with_a_new_disk
 from metastore.simulator.machine.node import SimulatedNode
 from metastore.simulator.simulation import Simulation
-from metastore.transport.protocol.member_ops import ChangeKind, member_change
 
 PROGRESS_S_MAX = 60.0
 RETURN_S_MAX = 120.0
@@ -122,26 +119,9 @@ class Recovery:
         if isinstance(node.ended_by, RemovedFromCluster):
             self._cluster.forget(node)
         elif isinstance(node.ended_by, LostData | LogLost | StorageDamaged):
-            self._replace(node)
+            self._cluster.give_new_disk(node.node_id).start()
         else:
             node.start()
-
-    def _replace(self, node: SimulatedNode) -> None:
-        """Sends `member replace` to the leader. After the change, starts the node with an empty
-        disk."""
-        leader = self._cluster.leader_or_none()
-        if leader is None:
-            return
-        if may_come_with_a_new_disk(self._cluster, node):
-            self._cluster.give_new_disk(node.node_id)
-            node.start()
-            return
-        record = leader.real.address_book.membership.get(node.node_id)
-        if record is not None:
-            change = (int(ChangeKind.REPLACE), node.node_id, record.directory_id)
-            # Forced, because witnesses may be the majority until the node returns. An operator
-            # would see this warning and accept it.
-            ask_leader(Harm(self._cluster, self._chance), member_change([change], is_forced=True))
 
     def _absent(self) -> list[int]:
         """Returns the ids of members that do not run, and of running nodes that are not members."""

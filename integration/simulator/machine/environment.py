@@ -13,7 +13,7 @@ from typing import Any, Protocol
 from metastore.engines.contract import DurableLog
 from metastore.engines.files import Files
 from metastore.node.access.node_keys import NodeSecurity
-from metastore.node.membership.member_record import MemberRecord
+from metastore.node.membership.registration_frames import Application
 from metastore.node.monitoring.status_board import StatusBoard
 from metastore.node.raft.config import Chance
 from metastore.node.raft.messages import StorageAppend
@@ -264,14 +264,14 @@ class SimulatedEnvironment:
     def make_registrar(
         self,
         cluster_id: int,
-        own: MemberRecord,
+        application: Application,
         addresses: Callable[[], Sequence[str]],
         inbox: Inbox,
         security: NodeSecurity | None,
     ) -> SimulatedRegistrar:
         return SimulatedRegistrar(
             cluster_id,
-            own,
+            application,
             addresses,
             inbox.put,
             self._networks.clients,

@@ -7,12 +7,14 @@ loss of power, or on its own. The data that the disk kept is available at the ne
 import random
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any, Protocol
 
 from metastore.engines.contract import DurableLog, Store
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.engines.rocksdb.store import RocksStore
+from metastore.node.membership.enrollment import Enrolled, alone_or_none
 from metastore.node.raft.messages import StorageAppend
 from metastore.node.runtime.disk import Append
 from metastore.node.runtime.loop import NodeLoop
@@ -100,7 +102,6 @@ class SimulatedNode:
             settings.node_id,
             settings.engine,
             directory_id=1 + self.chance.getrandbits(62),
-            joined=bool(settings.join),
         )
 
     def forget_identity(self) -> None:
@@ -157,16 +158,24 @@ class SimulatedNode:
         self.starts += 1
         self.ended_by = None
         self._identity = replace(self._identity, incarnation=self.starts)
+        self._start_process(self._begin)
+
+    def _start_process(self, begin: Callable[[], None]) -> None:
         self.process = process = SimulatedProcess(
             self.simulation, f"node {self.node_id}", self._on_error
         )
         self._turn_is_due, self._next_turn_s = False, -1.0
-        process.after(0.0, self._begin, "starts")
+        process.after(0.0, begin, "starts")
 
-    def _begin(self) -> None:
+    def _begin(self, enrolled: Enrolled | None = None) -> None:
+        """Opens the node, as node/opening.py does."""
         process = self.process
         if process is None:
             return
+        enrolled = enrolled or alone_or_none(self.settings, self._identity)
+        founders = () if enrolled is None else enrolled.founders
+        if enrolled is not None:
+            self._identity = replace(self._identity, joined=not founders)
         store, raft_log = self._open_engine(self, process)
         environment = SimulatedEnvironment(
             self.node_id,
@@ -179,8 +188,9 @@ class SimulatedNode:
             on_appending=lambda job: self._watchers.on_appending(self, job),
             on_durable=lambda done: self._watchers.on_durable(self, done),
         )
+        settings, identity, logger = self.settings, self._identity, self._logger
         loop = NodeLoop(
-            Node(self.settings, self._identity, store, raft_log, None, self._logger, environment)
+            Node(settings, identity, store, raft_log, None, logger, environment, founders)
         )
         chance = self.simulation.chance(f"slow store {self.node_id}/{self.starts}")
         if chance.random() < SLOW_STORES:
@@ -189,7 +199,7 @@ class SimulatedNode:
             # deletes one key.
             loop.node.effects.applying_s_per_turn = 0.0
             loop.node.effects.slice_keys = 1
-        self._identity = replace(self._identity, has_log=True)
+        self._identity = replace(self._identity, has_log=not loop.node.is_enrolling)
         self.loop = loop
         loop.begin()
         self._watchers.on_start(self)
@@ -208,7 +218,11 @@ class SimulatedNode:
         self._turn_is_due = False
         loop.turn()
         self._watchers.on_turn(self)
-        if loop.is_stopped:
+        if loop.enrolled is not None and not loop.node.requests.is_stopping:
+            loop.end()
+            self._die()
+            self._start_process(partial(self._begin, loop.enrolled))
+        elif loop.is_stopped:
             self._finish(None)
         else:
             self._after_turn(loop)

@@ -6,14 +6,14 @@ interpretation of the replies are the real code (membership/registration_frames.
 
 from collections.abc import Callable, Sequence
 
-from metastore.node.membership.member_record import MemberRecord
-from metastore.node.membership.registration import Asked, RefusedForGood, Report
-from metastore.node.membership.registration_frames import (
-    Registered,
-    decode_answer_or_none,
-    encode_join,
-    final_error_or_none,
+from metastore.node.membership.registration import (
+    NOBODY_ANSWERS,
+    Asked,
+    Final,
+    RefusedForGood,
+    Report,
 )
+from metastore.node.membership.registration_frames import Application
 from metastore.node.storage.identity_errors import IdentityRefused, OtherFounding
 from metastore.simulator.machine.process import SimulatedProcess
 from metastore.simulator.networks.client_network import ClientChannel, ClientNetwork
@@ -33,7 +33,7 @@ class SimulatedRegistrar:
     def __init__(
         self,
         cluster_id: int,
-        own: MemberRecord,
+        application: Application,
         addresses: Callable[[], Sequence[str]],
         report: Callable[[Report], None],
         network: ClientNetwork,
@@ -41,32 +41,25 @@ class SimulatedRegistrar:
         machine: int,
     ) -> None:
         self._cluster_id = cluster_id
-        self._own_record = own
+        self._application = application
         self._addresses = addresses
         self._report = report
         self._network = network
         self._process = process
         self._machine = machine
-        self._request = encode_join(own)
+        self._request = b""
         self._waiting: list[str] = []
         self._reported_addresses: list[str] = []  # addresses of members that other nodes have sent
         self._channel: ClientChannel | None = None
         self._is_asking = False
-        self._is_search = False  # one round over all addresses except the node's own
         self._attempt = 0
         self._identity_error: IdentityRefused | None = None
-        self._has_reported_round = False
+        self._reason = NOBODY_ANSWERS  # of the last refusal
 
     def ask(self, founding: Founding | None = None) -> None:
-        self._begin(founding, is_search=False)
-
-    def search(self, founding: Founding) -> None:
-        self._begin(founding, is_search=True)
-
-    def _begin(self, founding: Founding | None, *, is_search: bool) -> None:
-        self._request = encode_join(self._own_record, founding)
+        self._request = self._application.encode(founding)
         if not self._is_asking:
-            self._is_asking, self._is_search = True, is_search
+            self._is_asking = True
             self._process.after(0.0, self._next, "registers")
 
     def close(self) -> None:
@@ -81,14 +74,9 @@ class SimulatedRegistrar:
             return
         if not self._waiting:
             addresses = (*self._addresses(), *self._reported_addresses)
-            own_address = self._own_record.client if self._is_search else ""
-            self._waiting = [
-                address for address in dict.fromkeys(addresses) if address not in ("", own_address)
-            ]
+            self._waiting = [address for address in dict.fromkeys(addresses) if address]
             if self._attempt or not self._waiting:
                 self._end_round()
-                if not self._is_asking:
-                    return
             if self._attempt:
                 self._attempt = 0
                 self._process.after(PAUSE_S, self._next, "registers again")
@@ -120,13 +108,8 @@ class SimulatedRegistrar:
         self._process.after(PATIENCE_S, give_up, "registration takes long")
 
     def _end_round(self) -> None:
-        if self._is_search:
-            self._is_asking, self._attempt = False, 0
-            self._waiting.clear()
-        if self._identity_error is not None or not self._has_reported_round:
-            self._has_reported_round = True
-            error, self._identity_error = self._identity_error, None
-            self._report(Asked(error))
+        error, self._identity_error = self._identity_error, None
+        self._report(Asked(error, self._reason))
 
     def _drop(self) -> None:
         channel, self._channel = self._channel, None
@@ -158,25 +141,19 @@ class SimulatedRegistrar:
             self._reported_addresses = list(dict.fromkeys(addresses))
         if not isinstance(frame, envelope.Results | envelope.Error) or frame.request_id != _JOIN:
             return False
-        answer = (
-            decode_answer_or_none(frame.results) if isinstance(frame, envelope.Results) else None
-        )
-        if isinstance(answer, Registered):
-            self._end(answer)
-            return True
-        error = None if answer is None else final_error_or_none(*answer, self._own_record.node_id)
-        if isinstance(error, IdentityRefused if self._is_search else OtherFounding):
-            self._identity_error = error
+        understand = self._application.understand
+        answer = frame.message if isinstance(frame, envelope.Error) else understand(frame.results)
+        if isinstance(answer, OtherFounding):
+            self._identity_error = answer
             self._next()
-        elif self._is_search:
+        elif isinstance(answer, str):
+            self._reason = answer
             self._next()
-        elif error is not None:
-            self._end(RefusedForGood(error))
         else:
-            self._next()
+            self._end(RefusedForGood(answer) if isinstance(answer, Exception) else answer)
         return True
 
-    def _end(self, outcome: Registered | RefusedForGood) -> None:
+    def _end(self, outcome: Final) -> None:
         self._is_asking = False
         self._waiting.clear()
         self._attempt = 0

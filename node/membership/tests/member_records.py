@@ -79,8 +79,3 @@ def update(
     node_id: int, addresses: Addresses = ("", "", "", ""), priority: int | None = None
 ) -> Change:
     return (ChangeKind.UPDATE, node_id, *addresses, priority)
-
-
-def replace_(node_id: int, directory_id: int | None = None) -> Change:
-    number = directory(node_id) if directory_id is None else directory_id
-    return (ChangeKind.REPLACE, node_id, number)

@@ -10,6 +10,7 @@ import zmq
 
 from metastore.node.membership.member_record import MemberRecord
 from metastore.node.membership.registration import Asked, Registrar, Report
+from metastore.node.membership.registration_frames import Application
 from metastore.transport.encryption.curve_keys import CurveServer
 from metastore.transport.encryption.zap import ZapHandler
 from metastore.transport.protocol import envelope, schema
@@ -135,7 +136,7 @@ class Asking:
         self.registrar = Registrar(
             self.context,
             CLUSTER,
-            OWN,
+            Application(OWN),
             lambda: self.addresses,
             self._report,
             self.deaths.put,

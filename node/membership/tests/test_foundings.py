@@ -101,10 +101,10 @@ def test_a_log_of_another_founding_is_refused_with_the_command_that_repairs_it(
     assert refusal(FOUNDED, join_with_log(node_id, Founding(5, 6))) == (
         "metastore: this node's log comes from another founding of the cluster: its first "
         "start was without the other members, or its settings listed other ones. The two logs "
-        "cannot be joined. To keep the data of the cluster that answers, run `metastore member "
-        f"replace {node_id}`, then start node {node_id} with an empty data_dir and --join. To "
-        f"keep the data of node {node_id}, stop the other nodes first. If the nodes were "
-        "restored with different members, restore all of them again with the same --members"
+        "cannot be joined. To keep the data of the cluster that answers, start node "
+        f"{node_id} with an empty data_dir. To keep the data of node {node_id}, do so with the "
+        "other nodes. If the nodes were restored with different members, restore all of them again "
+        "with the same members"
     )
 
 

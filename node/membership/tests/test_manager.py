@@ -11,7 +11,6 @@ from member_records import (
     promote,
     record,
     remove,
-    replace_,
     update,
 )
 from structlog.testing import capture_logs
@@ -86,18 +85,6 @@ def test_a_learner_stays_one_through_updates_snapshots_and_a_new_leader_until_pr
     assert 4 in voters(cluster)
 
 
-def test_a_node_whose_disk_is_gone_is_replaced_and_votes_again() -> None:
-    cluster = MemberCluster(3)
-    cluster.start(3)  # empty, under its old id
-    assert "lost its data" in cluster.refusal(join(3, directory_id=9))
-    info = cluster.do(replace_(3)).members[3]
-    assert (info.state, info.directory_id) == (MemberState.AWAITED, 0)
-    cluster.do(join(3, directory_id=9))
-    cluster.run(ELECTION_TIMEOUT_TICKS)
-    assert voters(cluster) == (1, 2, 3)
-    assert cluster.manager(3).membership.get(3) == record(3, directory_id=9)
-
-
 def test_two_voters_are_removed_at_once_through_a_joint_configuration() -> None:
     cluster = MemberCluster(5)
     waiter = cluster.send_request(1, member_change([remove(4), remove(5)]))
@@ -138,7 +125,6 @@ def test_a_joint_change_is_answered_at_its_end_and_blocks_other_changes_until_th
         remove(3),
         remove(5),
         update(2, places(2, "moved"), 4),
-        replace_(3),
         join(2, host="moved"),
     ],
     ids=str,
@@ -270,10 +256,9 @@ def test_a_request_that_cannot_be_decoded_is_invalid() -> None:
         assert cluster.at(1).outcomes[(b"x", number)].code == ErrorCode.INVALID
 
 
-def test_the_last_voter_can_be_neither_removed_nor_replaced() -> None:
+def test_the_last_voter_cannot_be_removed() -> None:
     cluster = MemberCluster(1)
     assert "no voter would be left" in cluster.refusal(remove(1), is_forced=True)
-    assert "no voter would be left" in cluster.refusal(replace_(1), is_forced=True)
     assert cluster.membership == founded(record(1))
 
 
@@ -289,8 +274,8 @@ def test_a_join_from_another_founding_is_logged_once_without_the_advice_for_the_
     with capture_logs() as logged:
         for _ in range(2):
             refused = cluster.ask(member_change([(ChangeKind.JOIN_WITH_LOG, *fields, 5, 6)]))
-            assert "run `metastore member replace 2`" in refused.fields[0]
+            assert "start node 2 with an empty data_dir" in refused.fields[0]
     (line,) = logged
     assert (line["event"], line["asker"]) == ("another founding of this cluster exists", 2)
     assert "keep the one that has the majority" in line["advice"]
-    assert "member replace" not in str(line)
+    assert "empty data_dir" not in str(line)

@@ -111,7 +111,7 @@ def test_a_fenced_replica_refuses_reads_and_writes(one: Checked, request_: bytes
     (answer,) = one.node.answers()
     assert isinstance(answer, envelope.Error)
     assert answer.code == ErrorCode.CORRUPT
-    assert "metastore member replace 1" in answer.message
+    assert "an empty data_dir" in answer.message
 
 
 def test_a_fenced_replica_makes_no_backup(one: Checked) -> None:

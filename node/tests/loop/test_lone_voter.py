@@ -15,7 +15,7 @@ APART = OtherFounding("another founding")
 
 def test_a_single_node_starts_an_election_immediately(make_runtime: MakeRuntime) -> None:
     core = make_runtime((1,)).core
-    LoneVoter(core, lambda: False).begin()
+    LoneVoter(core, False).begin()
     assert core.role is not Role.FOLLOWER
 
 
@@ -23,7 +23,7 @@ def test_a_sole_voter_contacts_the_other_members_in_its_settings_before_it_leads
     make_runtime: MakeRuntime,
 ) -> None:
     core = make_runtime((1,)).core
-    lone = LoneVoter(core, lambda: True)
+    lone = LoneVoter(core, True)
     lone.begin()
     assert lone.is_waiting
     assert core.role is Role.FOLLOWER
@@ -35,7 +35,7 @@ def test_a_sole_voter_contacts_the_other_members_in_its_settings_before_it_leads
 def test_a_sole_voter_stops_if_another_cluster_with_the_same_name_has_a_leader(
     make_runtime: MakeRuntime,
 ) -> None:
-    lone = LoneVoter(make_runtime((1,)).core, lambda: True)
+    lone = LoneVoter(make_runtime((1,)).core, True)
     with pytest.raises(OtherFounding):
         lone.on_asked(APART)
 
@@ -44,24 +44,7 @@ def test_one_of_several_voters_ignores_the_leader_of_another_cluster(
     make_runtime: MakeRuntime,
 ) -> None:
     core = make_runtime((1, 2, 3)).core
-    lone = LoneVoter(core, lambda: True)
+    lone = LoneVoter(core, True)
     assert not lone.is_waiting
     lone.on_asked(APART)
     assert core.role is Role.FOLLOWER
-
-
-def test_a_sole_voter_may_be_in_a_wrong_cluster_until_its_member_list_is_complete(
-    make_runtime: MakeRuntime,
-) -> None:
-    unknown = [2, 3]
-    lone = LoneVoter(make_runtime((1,)).core, lambda: bool(unknown))
-    lone.on_asked(None)
-    assert lone.may_be_a_mistake, "the other members may start after this node leads"
-    unknown.clear()
-    assert not lone.may_be_a_mistake
-
-
-def test_one_of_several_voters_is_not_suspected_to_be_in_a_wrong_cluster(
-    make_runtime: MakeRuntime,
-) -> None:
-    assert not LoneVoter(make_runtime((1, 2, 3)).core, lambda: True).may_be_a_mistake

@@ -8,6 +8,7 @@ from typing import Any
 import msgpack
 import pytest
 import zmq
+from founding import listed_in
 
 from metastore.engines.contract import StorageDamaged
 from metastore.engines.memory.store import MemoryStore
@@ -50,7 +51,8 @@ def loop(tmp_path: Path) -> NodeLoop:
     log = WriteAheadLog(tmp_path / "wal")
     logger = logs.get_logger(node_id=1)
     environment = SystemEnvironment()
-    return NodeLoop(Node(settings, directory.identity, store, log, None, logger, environment))
+    parts = (store, log, None, logger, environment, listed_in(settings))
+    return NodeLoop(Node(settings, directory.identity, *parts))
 
 
 def test_a_node_alone_registers_the_ports_that_the_system_chose(

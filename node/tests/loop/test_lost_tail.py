@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from leader_messages import append, normal, put
-from runtime import ELECTION_TICKS, Runtime
+from runtime import ELECTION_TICKS, Runtime, ask, errors, get
 
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.node.raft.messages import (
@@ -22,6 +22,7 @@ from metastore.node.raft.messages import (
 from metastore.node.raft.model import Entry, Role
 from metastore.node.runtime.voting_rules import LostTail
 from metastore.node.settings.schema import Settings
+from metastore.transport.protocol.envelope import ErrorCode, ReadLevel
 
 MakeRuntime = Callable[..., Runtime]
 COMMITTED = 4
@@ -130,3 +131,15 @@ def test_a_sole_voter_continues_without_its_lost_entries(make_runtime: MakeRunti
     """No other node could send the missing entries."""
     node = after_the_loss(make_runtime, (1,))
     assert not tail_of(node).is_missing
+
+
+@pytest.mark.parametrize("message", ELECTIONS)
+def test_a_node_without_a_log_does_not_vote(make_runtime: MakeRuntime, message: Message) -> None:
+    assert make_runtime(None).filter.why_not(message) == "a node without a log does not vote"
+
+
+def test_a_node_without_a_log_serves_no_local_reads(make_runtime: MakeRuntime) -> None:
+    node = make_runtime(None)
+    ask(node, 1, get(), ReadLevel.LOCAL)
+    node.turn()
+    assert [error.code for error in errors(node)] == [ErrorCode.NOT_LEADER]

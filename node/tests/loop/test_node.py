@@ -8,6 +8,7 @@ from queue import Queue
 from typing import Any
 
 import pytest
+from founding import listed_in
 
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.memory.wal import WriteAheadLog
@@ -68,6 +69,7 @@ class Bench:
             None,
             logs.get_logger(node_id=1),
             self.environment,
+            listed_in(settings),
         )
         self.loop = NodeLoop(self.node)
         if is_started:
@@ -192,7 +194,7 @@ def test_a_fenced_node_cancels_its_watches_and_refuses_new_ones_until_the_fence_
     bench.send(Watch(2, b"k", b"", 0, 0, 10))
     ended = [frame for frame in bench.environment.replies if isinstance(frame, Canceled)]
     assert [frame.request_id for frame in ended] == [1, 2]
-    assert all("member replace 1" in frame.reason for frame in ended)
+    assert all("an empty data_dir" in frame.reason for frame in ended)
     bench.propose((int(schema.Op.FENCE), 1, DIRECTORY, False))
     bench.send(Watch(3, b"k", b"", 0, 0, 10))
     assert isinstance(bench.environment.replies[-1], Watched)

@@ -232,7 +232,7 @@ def test_a_peer_without_its_acknowledged_entries_is_logged_once_and_reported(
     assert node.tick() == ["error: acknowledged entries lost node=3"]
     assert node.tick() == []
     (problem,) = node.health.lossy()
-    assert "run `metastore member replace 3`" in problem
+    assert "start it with an empty data_dir" in problem
     node.lossy = []
     node.tick()
     assert list(node.health.lossy()) == []

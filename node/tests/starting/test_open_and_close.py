@@ -8,6 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from founding import listed_in
 
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.memory.wal import WriteAheadLog
@@ -48,9 +49,8 @@ def loop_of(settings: Settings) -> Iterator[NodeLoop]:
     log = WriteAheadLog(settings.data_dir / "wal")
     security, logger = read_security(settings), logs.get_logger()
     try:
-        yield NodeLoop(
-            Node(settings, directory.identity, store, log, security, logger, SystemEnvironment())
-        )
+        parts = (store, log, security, logger, SystemEnvironment(), listed_in(settings))
+        yield NodeLoop(Node(settings, directory.identity, *parts))
     finally:
         log.close()
         store.close()

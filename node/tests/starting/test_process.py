@@ -37,6 +37,7 @@ class StubLoop:
         self._on_open, self._on_run = on_open, on_run
         self.stops_asked = 0
         self.is_open = False
+        self.enrolled = None
 
     def open(self) -> None:
         self._on_open()
@@ -44,6 +45,9 @@ class StubLoop:
 
     def request_stop(self) -> None:
         self.stops_asked += self.is_open
+
+    def end(self) -> None:
+        """Does nothing, because nothing is open."""
 
     def run(self, on_turn: Callable[[Any], None]) -> ExitCode:
         self._on_run()
@@ -56,14 +60,19 @@ def run_with(
 ) -> Callable[[StubLoop], tuple[int, Path]]:
     data_dir = tmp_path / "data"
     monkeypatch.setattr(logs, "configure", lambda *_: None)
-    monkeypatch.setattr(opening, "open_engine", lambda *_: (None, None))
 
     def run(loop: StubLoop) -> tuple[int, Path]:
-        def make_loop(*_: Any) -> StubLoop:
+        def make_node(settings: Any, _: Any, store: Any, log: Any, *__: Any) -> Any:
             loop.open()
-            return loop
+            store.close()
+            log.close()
+            loop.node = SimpleNamespace(
+                settings=settings, log=logs.get_logger(), is_enrolling=False
+            )
+            return loop.node
 
-        monkeypatch.setattr(opening, "make_loop", make_loop)
+        monkeypatch.setattr("metastore.node.runtime.node.Node", make_node)
+        monkeypatch.setattr("metastore.node.runtime.loop.NodeLoop", lambda node: loop)
         return process.main(["--node-id", "1", "--data-dir", str(data_dir), *ANY_PORTS]), data_dir
 
     return run

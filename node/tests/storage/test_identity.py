@@ -6,6 +6,7 @@ import shutil
 import stat
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -13,13 +14,11 @@ import pytest
 from metastore.node.storage import identity
 from metastore.node.storage.identity import (
     PEER_KEYS_FOLDER,
-    DataDirectory,
     DataDirectoryForeign,
     DataDirectoryLocked,
     DataDirectoryUnusable,
     DataDirectoryWiped,
     Identity,
-    NotYetJoined,
     new_data_directory,
     open_data_directory,
     read_identity,
@@ -249,7 +248,7 @@ def test_a_directory_that_lost_its_log_is_refused(tmp_path: Path, leaves_folder:
     again = open_data_directory(tmp_path, CLUSTER, 1, "memory")
     with pytest.raises(DataDirectoryWiped, match="has lost its log") as caught:
         again.check_log(log)
-    assert "run `metastore member replace 1`, then start it with an empty" in str(caught.value)
+    assert "start the node with an empty data_dir" in str(caught.value)
     log.mkdir(exist_ok=True)
     (log / "segment").write_text("x")
     again.check_log(log)
@@ -261,10 +260,6 @@ def test_a_start_that_crashed_before_its_log_was_durable_may_be_repeated(tmp_pat
     directory = open_data_directory(tmp_path, CLUSTER, 1, "memory")
     directory.check_log(tmp_path / "wal")
     directory.close()
-
-
-def joining(path: Path, *, joins: bool = True) -> DataDirectory:
-    return open_data_directory(path, CLUSTER, 4, "memory", joins=joins)
 
 
 def test_a_directory_keeps_its_id_and_an_emptied_one_gets_another(tmp_path: Path) -> None:
@@ -288,44 +283,6 @@ def test_every_new_data_directory_gets_a_unique_id(tmp_path: Path) -> None:
     assert 0 not in found
 
 
-def test_the_identity_records_that_a_directory_was_created_to_join_a_cluster(
-    tmp_path: Path,
-) -> None:
-    directory = joining(tmp_path)
-    directory.note_log()
-    directory.close()
-    again = joining(tmp_path, joins=False)  # its log contains the members now
-    again.close()
-    assert (directory.identity.joined, again.identity.joined) == (True, True)
-
-
-def test_a_node_that_has_not_joined_yet_cannot_start_without_the_join_option(
-    tmp_path: Path,
-) -> None:
-    joining(tmp_path).close()
-    with pytest.raises(NotYetJoined, match=r"has not yet; start it with --join ADDRESS") as caught:
-        joining(tmp_path, joins=False)
-    assert str(tmp_path) in str(caught.value)
-    again = joining(tmp_path)
-    again.close()
-    assert again.identity.incarnation > 1
-
-
-def test_a_directory_created_to_found_a_cluster_cannot_join_another_one(tmp_path: Path) -> None:
-    joining(tmp_path, joins=False).close()
-    with pytest.raises(DataDirectoryForeign, match="made to found a cluster, not to join one"):
-        joining(tmp_path)
-
-
-def test_a_founder_that_has_a_log_can_be_started_with_the_join_option(tmp_path: Path) -> None:
-    directory = joining(tmp_path, joins=False)
-    directory.note_log()
-    directory.close()
-    again = joining(tmp_path)
-    again.close()
-    assert again.identity.joined is False
-
-
 def test_a_data_directory_path_that_is_a_file_is_refused(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(DataDirectoryUnusable, match=r"data directory .*file: Not a directory"):
@@ -339,3 +296,13 @@ def test_a_start_keeps_the_permissions_of_the_identity_file(
     (tmp_path / "identity").chmod(0o640)
     start(tmp_path)
     assert stat.S_IMODE((tmp_path / "identity").stat().st_mode) == 0o640
+
+
+def test_a_directory_keeps_the_id_that_the_cluster_gave_it(tmp_path: Path) -> None:
+    with closing(open_data_directory(tmp_path, CLUSTER, 0, "memory")) as directory:
+        assert not directory.identity.has_place
+        directory.note_place(4, joins=True)
+    with closing(open_data_directory(tmp_path, CLUSTER, 0, "memory")) as again:
+        assert (again.identity.node_id, again.identity.joined) == (4, True)
+    with pytest.raises(DataDirectoryForeign, match="belongs to node_id 4, not 5"):
+        open_data_directory(tmp_path, CLUSTER, 5, "memory")

@@ -53,8 +53,8 @@ def test_a_peer_whose_founding_has_diverged_is_refused_on_the_open_connection(
     refused, reported = [record.getMessage() for record in caplog.records]
     assert refused.startswith("refused a message of node 2: other founding; ")
     assert reported.startswith("node 1 refuses this node: other founding; ")
-    assert "run `metastore member replace ID`" in refused
-    assert "run `metastore member replace ID`" in reported
+    assert "with an empty data_dir" in refused
+    assert "with an empty data_dir" in reported
 
 
 def test_a_node_without_a_log_answers_a_leader_of_any_founding(
@@ -131,4 +131,4 @@ def test_an_older_copy_of_a_node_is_refused_and_logs_the_command_that_repairs_it
     assert restored.refusals == {1: "old incarnation"}
     reported = caplog.records[-1].getMessage()
     assert reported.startswith("node 1 refuses this node: old incarnation; ")
-    assert "run `metastore member replace ID`" in reported
+    assert "with an empty data_dir" in reported

@@ -35,7 +35,7 @@ ONE_OF_EACH: dict[ChangeKind, Change] = {
     ChangeKind.PROMOTE: (3, 4),
     ChangeKind.REMOVE: (4, 4),
     ChangeKind.UPDATE: (5, 4, "", "tcp://h9:2", "", "", None),
-    ChangeKind.REPLACE: (6, 4, 77),
+    ChangeKind.ENROLL: (6, 0, "voter", "a", "b", "c", "d", 77, 4, 9),
 }
 
 

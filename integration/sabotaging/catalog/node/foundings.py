@@ -1,12 +1,74 @@
 """Faults in the identity of a founding, which decides whether two logs can be joined.
 
 A founding is the first start of a new cluster. Its identity has two parts. The origin is computed
-from the list of founders. The seal comes from the first data directory that registers.
+from the founders and their directories. The seal is the first data directory in the list.
 """
 
 from sabotaging.faults import Fault
 
 FOUNDINGS: tuple[Fault, ...] = (
+    Fault(
+        name="a cluster is bootstrapped without all listed members",
+        file="node/membership/enrollment.py",
+        before="if missing := [member.peer for member in founders if not member.directory_id]:",
+        after="if missing := []:",
+        breaks="Two nodes that lose their disks begin a second cluster.",
+        caught_by=(
+            "integration/simulator/tests/scenarios/test_lost_disks.py::"
+            "test_a_majority_of_the_listed_members_does_not_bootstrap"
+        ),
+    ),
+    Fault(
+        name="every listed member decides on the bootstrap",
+        file="node/membership/enrollment.py",
+        before="if own.node_id != self._listed[0].node_id:",
+        after="if False:",
+        breaks="Members see different directories, and bootstrap different clusters.",
+        caught_by=(
+            "node/membership/tests/planning/test_enrollment.py::"
+            "test_no_other_member_decides_on_the_bootstrap"
+        ),
+    ),
+    Fault(
+        name="the origin of a bootstrap leaves out the directories",
+        file="node/membership/member_record.py",
+        before="listed = [(m.node_id, m.role, m.peer, m.directory_id) for m in members]",
+        after="listed = [(m.node_id, m.role, m.peer) for m in members]",
+        breaks="A node that has lost its disk takes itself for a founder, and votes at once.",
+        caught_by=(
+            "node/membership/tests/planning/test_enrollment.py::"
+            "test_only_a_directory_of_the_bootstrap_writes_the_beginning_of_the_log"
+        ),
+    ),
+    Fault(
+        name="an empty node takes the place of a node that answers",
+        file="node/membership/planning.py",
+        before="if node_id not in draft.gone:",
+        after="if False:",
+        breaks="A node with a wrong setting drives a healthy member out of the cluster.",
+        caught_by=(
+            "node/membership/tests/planning/test_enrollment.py::"
+            "test_an_empty_node_never_takes_the_place_of_a_node_that_answers"
+        ),
+    ),
+    Fault(
+        name="a node without a log votes",
+        file="node/runtime/message_filter.py",
+        before="if not raft.log.last_index:",
+        after="if False:",
+        breaks="Empty nodes elect a candidate that lacks acknowledged writes.",
+        caught_by=("node/tests/loop/test_lost_tail.py::test_a_node_without_a_log_does_not_vote"),
+    ),
+    Fault(
+        name="a node without a log serves reads",
+        file="node/membership/address_book.py",
+        before="self.has_data = bool(membership.index) and not self.is_witness",
+        after="self.has_data = not self.is_witness",
+        breaks="After the loss of a disk, local reads find no keys.",
+        caught_by=(
+            "node/tests/loop/test_lost_tail.py::test_a_node_without_a_log_serves_no_local_reads"
+        ),
+    ),
     Fault(
         name="two copies of a data directory have the same incarnation",
         file="node/storage/identity.py",
@@ -30,20 +92,6 @@ FOUNDINGS: tuple[Fault, ...] = (
         caught_by=(
             "integration/simulator/tests/scenarios/test_foundings.py::"
             "test_an_empty_single_node_cluster_stops_if_members_of_the_real_cluster_reach_it"
-        ),
-    ),
-    Fault(
-        name="a founder with an empty log does not search for existing data",
-        file="node/membership/leader_search.py",
-        before="if self._core.last_index == BOOTSTRAP_INDEX:",
-        after="if False:",
-        breaks=(
-            "A majority of emptied nodes elects a leader, and the cluster loses the data of the "
-            "remaining node."
-        ),
-        caught_by=(
-            "integration/storage/test_lost_directories.py::"
-            "test_two_nodes_with_empty_directories_do_not_replace_the_last_node_with_data"
         ),
     ),
     Fault(
@@ -153,36 +201,14 @@ FOUNDINGS: tuple[Fault, ...] = (
         ),
     ),
     Fault(
-        name="a sole voter that leads does not search for another cluster of its name",
+        name="a sole voter with data ignores the leader of the members in its settings",
         file="node/membership/leader_search.py",
-        before="if founding is not None and founding.origin and self._lone_voter.may_be_a_mistake:",
-        after="if False:",
+        before="is_mistake = is_empty or self._address_book.has_unknown_hints",
+        after="is_mistake = is_empty",
         breaks="If the other members start later, clients find two clusters with the same name.",
         caught_by=(
             "integration/simulator/tests/scenarios/test_foundings.py::"
             "test_a_node_that_bootstrapped_its_own_cluster_stops_when_the_other_members_start"
-        ),
-    ),
-    Fault(
-        name="a search for another founding accepts the searching node's own reply",
-        file="node/membership/registration.py",
-        before="if self._task is _Task.SEARCH and welcome.node_id == self._own_record.node_id:",
-        after="if False:",
-        breaks="A sole voter that was started alone by mistake never finds the other members.",
-        caught_by=(
-            "node/membership/tests/registration/test_registration_answers.py::"
-            "test_a_search_by_a_leader_finds_another_founding"
-        ),
-    ),
-    Fault(
-        name="a search for another founding also reports refusals due to wrong settings",
-        file="node/membership/registration.py",
-        before="return Asked(error if isinstance(error, IdentityRefused) else None)",
-        after="return Asked(error)  # type: ignore[arg-type]",
-        breaks="A cluster of one node stops if another cluster uses an address from its settings.",
-        caught_by=(
-            "node/membership/tests/registration/test_registration_answers.py::"
-            "test_a_search_reports_lost_data_and_removal_but_no_other_refusal"
         ),
     ),
     Fault(

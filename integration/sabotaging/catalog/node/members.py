@@ -47,7 +47,7 @@ MEMBERS: tuple[Fault, ...] = (
     Fault(
         name="a removed node can join again",
         file="node/membership/planning.py",
-        before="if node_id in membership.removed:",
+        before="if node_id in draft.membership.removed:",
         after="if False:",
         breaks="A removed node becomes a member again when it restarts (E5).",
         caught_by="node/membership/tests/planning/test_planning.py::"

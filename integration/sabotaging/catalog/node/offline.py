@@ -9,8 +9,8 @@ OFFLINE: tuple[Fault, ...] = (
     Fault(
         name="a founder that lost its log bootstraps a new cluster",
         file="node/runtime/node.py",
-        before="self.recovered = recover(raft_log, store, founders, has_log=identity.has_log)",
-        after="self.recovered = recover(raft_log, store, founders)",
+        before="is_founder = founders or (identity.has_log and not identity.joined)",
+        after="is_founder = bool(founders)",
         breaks=(
             "The node can vote twice in one term, or found an empty cluster with the old name "
             "(A14)."

@@ -48,17 +48,6 @@ OPERATOR: tuple[Fault, ...] = (
         ),
     ),
     Fault(
-        name="the status advises to replace a node although there is no leader",
-        file="client/cluster/cluster_health.py",
-        before='possible = replacement if self._has_leader else ""',
-        after="possible = replacement",
-        breaks="After the loss of a majority, the status advises a command that cannot work.",
-        caught_by=(
-            "client/tests/calls/test_health.py::"
-            "test_replacing_a_missing_node_is_advised_only_while_the_cluster_has_a_leader"
-        ),
-    ),
-    Fault(
         name="refused connections that are normal in a healthy cluster cause warnings",
         file="transport/encryption/handshake_monitor.py",
         before="level = logging.DEBUG if failure in _ORDINARY else logging.WARNING",

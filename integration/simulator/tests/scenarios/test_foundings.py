@@ -8,7 +8,7 @@ from metastore.client import ops
 from metastore.node.storage.identity_errors import OtherFounding
 from metastore.simulator.cluster import SimulatedCluster
 from metastore.simulator.faults.fault_targets import Harm
-from metastore.simulator.faults.foundings import UNKNOWN_ID, MistakenNode
+from metastore.simulator.faults.foundings import MistakenNode
 from metastore.simulator.faults.member_faults import ask_leader
 from metastore.simulator.final_checks import check_replicas
 from metastore.simulator.simulation import Simulation
@@ -18,10 +18,11 @@ SEEDS = range(1, 9)
 
 
 def cluster_without_the_first(seed: int) -> SimulatedCluster:
-    """Starts nodes 2 and 3 of three founders, and writes an entry."""
+    """Returns a cluster of three with an entry, whose first node has lost its disk and is down."""
     cluster = SimulatedCluster(Simulation(seed), size=3)
-    for node_id in (2, 3):
-        cluster.nodes[node_id].start()
+    cluster.start()
+    cluster.settle()
+    cluster.give_new_disk(MISTAKEN)
     write(cluster, "real/before")
     return cluster
 
@@ -66,7 +67,9 @@ def test_a_node_that_once_bootstrapped_its_own_cluster_is_refused_and_no_data_is
 def test_a_node_that_bootstrapped_its_own_cluster_stops_when_the_other_members_start(
     seed: int,
 ) -> None:
-    cluster = SimulatedCluster(Simulation(seed), size=3)
+    cluster = cluster_without_the_first(seed)
+    for node_id in (2, 3):
+        cluster.nodes[node_id].kill()
     simulation = cluster.simulation
     mistaken = MistakenNode(cluster, MISTAKEN, simulation.chance("mistake"))
     started_alone(mistaken, simulation.run_until)
@@ -83,20 +86,6 @@ def test_a_node_that_bootstrapped_its_own_cluster_stops_when_the_other_members_s
     assert simulation.run_until(lambda: not node.is_running, 60.0)
     assert isinstance(node.ended_by, OtherFounding)
     write(cluster, "real/after")
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("seed", SEEDS)
-def test_a_founder_with_a_different_member_list_gets_no_votes_and_no_entries(seed: int) -> None:
-    cluster = cluster_without_the_first(seed)
-    simulation = cluster.simulation
-    mistaken = MistakenNode(cluster, MISTAKEN, simulation.chance("mistake"))
-    mistaken.node.move_to(cluster.networks)
-    mistaken.found([2, UNKNOWN_ID])
-    simulation.run_for(20.0)  # its watcher raises when it leads, or takes an entry
-    refused = cluster.nodes[2].real.sockets.peers.counters()["refused"][MISTAKEN]
-    assert refused["other founding"]
-    write(cluster, "real/meanwhile")
 
 
 @pytest.mark.parametrize("seed", SEEDS)

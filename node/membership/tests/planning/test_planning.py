@@ -16,7 +16,6 @@ from member_records import (
     promote,
     record,
     remove,
-    replace_,
     three,
     update,
     with_learner,
@@ -124,17 +123,16 @@ def test_a_registered_member_may_move_to_the_addresses_of_another_member() -> No
 
 def test_registering_a_member_with_a_different_data_directory_is_refused() -> None:
     assert refusal(three(), join(3, directory_id=5)) == (
-        "metastore: this node has lost its data: node 3's data directory is not the one it had. "
-        "Check the setting data_dir of this node. If node 3 runs elsewhere, give this one another "
-        "node_id. If its data is lost, run "
-        "`metastore member replace 3`, then start it again with an empty data_dir and --join"
+        "metastore: this node has lost its data: another data directory has taken the place of "
+        "node 3. Check the setting data_dir of this node. If that directory is lost, start this "
+        "node with an empty data_dir"
     )
 
 
 def test_a_removed_node_cannot_join_again() -> None:
     assert refusal(REMOVED_5, join(5)) == (
-        "metastore: this node was removed from the cluster; the id 5 cannot come back: give it a "
-        "new node_id and an empty data_dir, and start it with --join"
+        "metastore: this node was removed from the cluster; the id 5 cannot come back: start it "
+        "with an empty data_dir and without node_id"
     )
 
 
@@ -171,7 +169,7 @@ def test_a_learner_that_is_behind_is_not_promoted() -> None:
 
 def test_a_node_that_has_not_joined_is_not_promoted() -> None:
     assert refusal(awaiting(three(), record(4)), promote(4)) == (
-        "metastore: node 4 has not come yet; start it with an empty data_dir and --join, and "
+        "metastore: node 4 has not come yet; start it with an empty data_dir, and "
         "promote it when it has caught up"
     )
 
@@ -203,10 +201,10 @@ def test_removing_a_removed_member_changes_nothing() -> None:
 def test_a_plan_lists_the_members_that_leave_the_raft_configuration() -> None:
     leaves = {
         change: found.leaves
-        for change in (remove(1), replace_(2), join(4), remove(4))
+        for change in (remove(1), join(4), remove(4))
         if isinstance(found := planned(awaiting(three(), record(4)), change), Plan)
     }
-    assert leaves == {remove(1): {1}, replace_(2): {2}, join(4): set(), remove(4): set()}
+    assert leaves == {remove(1): {1}, join(4): set(), remove(4): set()}
 
 
 def test_an_update_changes_only_the_given_fields() -> None:
@@ -225,25 +223,13 @@ def test_a_priority_can_be_reset_to_zero() -> None:
     assert made(founded(record(1), record(2, priority=5)), update(2, priority=0))[1] == [record(2)]
 
 
-def test_replacing_a_member_removes_it_from_raft_but_keeps_its_record() -> None:
-    assert removals(three(), replace_(3)) == (one(ChangeType.REMOVE, 3), ())
-    unregistered = founded(record(1), record(2), record(3, directory_id=0))
-    assert removals(unregistered, replace_(3, 0)) == (one(ChangeType.REMOVE, 3), ())
-
-
-def test_replacing_a_member_that_was_already_replaced_changes_nothing() -> None:
-    assert planned(three(), replace_(3, 5)) == Nothing()
-    awaited = record(4, directory_id=0)
-    assert planned(awaiting(three(), awaited), replace_(4, 0)) == Nothing()
-
-
-@pytest.mark.parametrize("change", [promote(9), remove(9), update(9), replace_(9)], ids=str)
+@pytest.mark.parametrize("change", [promote(9), remove(9), update(9)], ids=str)
 def test_a_change_of_an_unknown_member_is_refused(change: Change) -> None:
     message = refusal(three(), change, code=Code.NOT_FOUND)
     assert message == "metastore: there is no such member: 9; see `member list`"
 
 
-@pytest.mark.parametrize("change", [promote(5), update(5), replace_(5)], ids=str)
+@pytest.mark.parametrize("change", [promote(5), update(5)], ids=str)
 def test_a_change_of_a_removed_member_is_refused(change: Change) -> None:
     message = refusal(REMOVED_5, change, code=Code.NOT_FOUND)
     assert message == ("metastore: there is no such member: 5; it was removed and cannot come back")

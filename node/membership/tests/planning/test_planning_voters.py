@@ -3,7 +3,7 @@
 from collections.abc import Collection
 
 import pytest
-from member_records import add, founded, join, promote, record, remove, replace_, with_learner
+from member_records import add, founded, join, promote, record, remove, with_learner
 
 from metastore.node.membership.drafts import Nothing, Plan, Refused
 from metastore.node.membership.member_record import Membership
@@ -50,7 +50,7 @@ def test_a_quorum_refusal_states_how_many_voters_answer() -> None:
     assert "of the voters 2, 3 none answers; missing: 2, 3." in message
 
 
-@pytest.mark.parametrize("change", [remove(2), replace_(2)], ids=str)
+@pytest.mark.parametrize("change", [remove(2)], ids=str)
 def test_the_quorum_check_counts_the_voters_after_the_change(change: Change) -> None:
     three = of("voter", "voter", "voter")
     assert "would lose the quorum" in refusal(three, change, alive=(2,))
@@ -89,7 +89,7 @@ def test_a_joint_change_needs_a_quorum_of_the_old_and_of_the_new_voters() -> Non
     )
 
 
-@pytest.mark.parametrize("change", [remove(1), replace_(1)], ids=str)
+@pytest.mark.parametrize("change", [remove(1)], ids=str)
 def test_removing_or_replacing_the_only_voter_is_refused_even_if_forced(change: Change) -> None:
     membership = with_learner(of("voter"), record(2, "learner"))
     found = planned(membership, change, alive=(2,), is_forced=True)

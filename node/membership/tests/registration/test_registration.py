@@ -71,7 +71,6 @@ def test_registration_waits_for_a_node_to_answer_and_logs_the_reason_once(
 def test_registration_is_retried_after_the_process_had_no_free_file_descriptors(
     node: Any, asking: Any, log: Recorder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(registration, "QUIET_ROUNDS", 0)
     open_monitor = request_client.open_monitor
 
     def fail_once(*_: Any) -> None:
@@ -99,7 +98,6 @@ def test_a_node_without_other_addresses_logs_that_it_does_not_lead_yet(
 def test_the_same_failure_reason_is_logged_again_for_the_next_registration(
     node: Any, asking: Any, log: Recorder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(registration, "QUIET_ROUNDS", 0)
     leader = node(1)
     asked = asking([leader.address])
     for _ in range(2):
@@ -128,8 +126,7 @@ def test_two_nodes_that_name_each_other_as_leader_are_contacted_once_a_round(
     seen: SimpleQueue[tuple[int, int]] = SimpleQueue()
     log.on_reason = lambda: seen.put((one.hellos, two.hellos))
     asking([one.address]).registrar.ask()
-    rounds = registration.QUIET_ROUNDS + 1
-    assert seen.get(timeout=REPORT_S) == (rounds, rounds)
+    assert seen.get(timeout=REPORT_S) == (1, 1)
 
 
 def test_addresses_learned_in_one_registration_are_used_for_the_next_one(

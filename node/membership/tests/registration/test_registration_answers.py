@@ -50,9 +50,9 @@ def test_registration_is_retried_after_a_temporary_refusal(
     [
         (refused(9, REMOVED + "; ..."), RemovedFromCluster, "node 4 was removed from the cluster"),
         (
-            refused(9, LOST_DATA + ": run `metastore member replace 4`"),
+            refused(9, LOST_DATA + ": empty its data_dir"),
             LostData,
-            "this node has lost its data: run `metastore member replace 4`",
+            "this node has lost its data: empty its data_dir",
         ),
         (refused(3, "metastore: no such role"), JoinRefused, "no such role"),
         (refused(9, "metastore: node 2 has that address"), JoinRefused, "node 2 has that address"),
@@ -114,7 +114,7 @@ def test_a_node_that_leads_registers_with_itself(node: Any, asking: Any) -> None
     assert isinstance(asking([itself.address]).answer(), Registered)
 
 
-APART = refused(9, OTHER_FOUNDING + ": run `metastore member replace 4`")
+APART = refused(9, OTHER_FOUNDING + ": empty its data_dir")
 
 
 def test_another_founding_at_all_addresses_ends_the_registration(node: Any, asking: Any) -> None:
@@ -123,7 +123,7 @@ def test_another_founding_at_all_addresses_ends_the_registration(node: Any, aski
     follower.shown, follower.leader_id = [(1, leader.address, "")], 1
     error = error_of(asking([follower.address, leader.address]).answer())
     assert isinstance(error, OtherFounding)
-    assert "run `metastore member replace 4`" in str(error)
+    assert "empty its data_dir" in str(error)
 
 
 def test_another_founding_at_one_address_is_reported_and_skipped(node: Any, asking: Any) -> None:
@@ -132,36 +132,6 @@ def test_another_founding_at_one_address_is_reported_and_skipped(node: Any, aski
     asked = asking([mistaken.address, leader.address])
     assert isinstance(asked.answer(), Registered)
     assert isinstance(asked.rounds.get_nowait().apart, OtherFounding)
-
-
-def test_a_search_by_a_leader_finds_another_founding(node: Any, asking: Any) -> None:
-    itself, other = node(4), node(2)
-    itself.shown, other.answers = [(4, itself.address, "")], [APART]
-    asked = asking([itself.address])
-    assert isinstance(asked.answer(), Registered)
-    asked.addresses = [other.address, itself.address]
-    asked.registrar.search(Founding(5, 6))
-    assert isinstance(asked.rounds.get(timeout=REPORT_S).apart, OtherFounding)
-    assert len(itself.joins) == 1, "a search does not register this node with itself"
-
-
-@pytest.mark.parametrize(
-    ("code", "message", "kind"),
-    [
-        (9, LOST_DATA + ": run `metastore member replace 4`", LostData),
-        (9, REMOVED, RemovedFromCluster),
-        (3, "metastore: no such role", type(None)),
-    ],
-)
-def test_a_search_reports_lost_data_and_removal_but_no_other_refusal(
-    node: Any, asking: Any, code: int, message: str, kind: type[object]
-) -> None:
-    other = node(2)
-    other.answers = [refused(code, message)]
-    asked = asking([other.address])
-    asked.registrar.search(Founding(5, 6))
-    assert type(asked.rounds.get(timeout=REPORT_S).apart) is kind
-    assert asked.reports.empty()
 
 
 def test_an_address_of_another_cluster_is_skipped(node: Any, asking: Any) -> None:
@@ -209,13 +179,3 @@ def test_a_reply_with_another_request_id_is_ignored(
 def test_an_invalid_address_is_skipped(node: Any, asking: Any, address: str) -> None:
     leader = node(1)
     assert isinstance(asking([address, leader.address]).answer(), Registered)
-
-
-def test_a_registration_requested_during_a_search_starts_after_it(node: Any, asking: Any) -> None:
-    other = node(2)
-    other.answers = [refused(3, "metastore: no such role"), accepted()]
-    asked = asking([other.address])
-    calls = [asked.registrar.ask]
-    other.before_answer = lambda: calls and calls.pop()()
-    asked.registrar.search(Founding(5, 6))
-    assert isinstance(asked.reports.get(timeout=REPORT_S), Registered)

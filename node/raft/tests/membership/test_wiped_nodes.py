@@ -1,7 +1,7 @@
 """A node that lost its disk returns with its old id (scenario E3, for the cores only).
 
 The node has lost its acknowledged entries and its votes. Other members ignore it, because its data
-directory is not the recorded one. `member replace` removes it from the configuration, adds it as a
+directory is not the recorded one. The leader removes it from the configuration, adds it as a
 learner with the new directory, and promotes it. The node's first message is therefore accepted only
 after a quorum of the other members has the removal. A member without the removal can no longer win
 an election.

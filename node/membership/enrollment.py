@@ -1,0 +1,151 @@
+"""Gives a node without data its place in a cluster: as a member of a new one, or of one that runs.
+
+Such a node sends ENROLL to the addresses in its settings (registration.py), until a member list
+contains its data directory. This module answers these requests on the loop.
+
+* A leader enters the directory in its member list (planning.py). The node then joins as a learner.
+* The first of the listed members collects the directories of all of them, and bootstraps a cluster
+  with exactly these. A node that has data never sends ENROLL, so it prevents a bootstrap.
+
+Only one node decides, and it does so once. Two nodes that decided for themselves could see
+different directories at the same address. docs/decisions/0019 has the argument.
+"""
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from itertools import count
+from typing import NamedTuple
+
+from metastore.node.membership.address_book import to_record
+from metastore.node.membership.member_record import MemberRecord, Membership, first_membership
+from metastore.node.settings.schema import Settings
+from metastore.node.storage.identity import Identity
+from metastore.node.storage.recovery import BOOTSTRAP_INDEX
+from metastore.transport.protocol.member_ops import Change, ChangeKind
+
+# An applicant asks several times in this time. After it, the applicant may have joined a cluster.
+APPLICATION_S = 10.0
+HAS_NO_DATA = "a node without data answers"
+OTHER_LIST = "a node without data and with another setting `members` answers"
+
+
+class Applicant(NamedTuple):
+    """A node without data.
+
+    `record.node_id` is the id that its settings demand, or 0 if any id is right. `place` is its id
+    in `members`, or 0. `list_digest` identifies `members`. It is 0 if the node must only join."""
+
+    record: MemberRecord
+    place: int
+    list_digest: int
+
+    @classmethod
+    def of(cls, change: Change) -> "Applicant":
+        """Returns the sender of a change of the kind ENROLL."""
+        _, *fields, place, list_digest = change
+        return cls(MemberRecord(*fields), place, list_digest)
+
+    def as_change(self, node_id: int | None = None) -> Change:
+        """Returns the change of the kind ENROLL, with another id if `node_id` is given."""
+        record = self.record
+        fields = (record.role, *record.addresses, record.directory_id, self.place, self.list_digest)
+        return (ChangeKind.ENROLL, record.node_id if node_id is None else node_id, *fields)
+
+
+@dataclass(frozen=True, slots=True)
+class Enrolled:
+    """The place of this node. `founders` contains the members of the new cluster, with their
+    directories. It is empty if the node joins a cluster that exists."""
+
+    node_id: int
+    founders: tuple[MemberRecord, ...] = ()
+
+
+def alone_or_none(settings: Settings, identity: Identity) -> Enrolled | None:
+    """Returns the place of a node without data that has nobody to ask, and None for other nodes."""
+    if identity.has_place or len(settings.founders) != 1:
+        return None
+    own = replace(to_record(settings.founders[0]), directory_id=identity.directory_id)
+    return Enrolled(own.node_id, (own,))
+
+
+def list_digest(listed: Sequence[MemberRecord]) -> int:
+    """Returns a number that is equal for equal lists of members, or 0 for an empty list."""
+    return first_membership(listed, BOOTSTRAP_INDEX).founding.origin if listed else 0
+
+
+def with_directories(
+    listed: Sequence[MemberRecord], directories: Mapping[int, int]
+) -> tuple[MemberRecord, ...]:
+    return tuple(replace(m, directory_id=directories.get(m.node_id, 0)) for m in listed)
+
+
+def place_or_none(
+    listed: Sequence[MemberRecord], directory_id: int, origin: int, directories: Mapping[int, int]
+) -> Enrolled | None:
+    """Returns the place of a directory in the cluster with this origin and these directories by
+    node id, or None if it has no place there.
+
+    A founder writes the beginning of the log itself. So it can vote even if the node that collected
+    the directories fails before there is a leader."""
+    node_id = next((n for n, known in directories.items() if known == directory_id), 0)
+    if not node_id:
+        return None
+    founders = with_directories(listed, directories)
+    is_founder = any(m.node_id == node_id for m in founders) and list_digest(founders) == origin
+    return Enrolled(node_id, founders if is_founder else ())
+
+
+def id_for(applicant: Applicant, membership: Membership) -> int:
+    """Returns the id of the member that the applicant was before it lost its data, or a new id."""
+    own, place = applicant.record, applicant.place
+    if own.node_id:
+        return own.node_id
+    for member in membership.members:
+        # A restore can leave a member without addresses.
+        if member.peer == own.peer or (not member.peer and member.node_id == place):
+            return member.node_id
+    used = {0, *membership.removed, *(member.node_id for member in membership.members)}
+    return place if place not in used else next(n for n in count(1) if n not in used)
+
+
+class Founders:
+    """Collects the directories of the listed members while this node has no data.
+
+    `listed` is empty if this node must only join. `on_complete` is called when this node is the
+    first of the list and all members have applied."""
+
+    def __init__(
+        self,
+        own: MemberRecord,
+        listed: Sequence[MemberRecord],
+        clock: Callable[[], float],
+        on_complete: Callable[[Enrolled], None],
+    ) -> None:
+        self._own = own
+        self._listed = listed
+        self._digest = list_digest(listed)
+        self._clock = clock
+        self._on_complete = on_complete
+        self._applications: dict[int, tuple[int, float]] = {}  # directory and time, by place
+
+    def on_applicant(self, applicant: Applicant) -> str:
+        """Returns why the applicant must wait."""
+        if not self._digest or not applicant.list_digest:
+            return HAS_NO_DATA
+        if applicant.list_digest != self._digest:
+            return OTHER_LIST
+        own, now = self._own, self._clock()
+        if own.node_id != self._listed[0].node_id:
+            return HAS_NO_DATA
+        self._applications[applicant.place] = (applicant.record.directory_id, now)
+        directories = {
+            place: directory_id
+            for place, (directory_id, applied_s) in self._applications.items()
+            if now - applied_s < APPLICATION_S
+        }
+        founders = with_directories(self._listed, directories | {own.node_id: own.directory_id})
+        if missing := [member.peer for member in founders if not member.directory_id]:
+            return f"the first member waits for {', '.join(missing)} to bootstrap a cluster"
+        self._on_complete(Enrolled(own.node_id, founders))
+        return "the first member bootstraps the cluster"

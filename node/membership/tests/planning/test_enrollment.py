@@ -1,0 +1,144 @@
+"""Which place a node without data gets: in a new cluster, or in one that runs."""
+
+from dataclasses import replace
+
+import pytest
+from member_plans import REMOVED_5, made, one, refusal
+from member_records import awaiting, directory, founded, join, record, three
+
+from metastore.node.membership.drafts import Plan, Refused
+from metastore.node.membership.enrollment import (
+    APPLICATION_S,
+    HAS_NO_DATA,
+    OTHER_LIST,
+    Applicant,
+    Enrolled,
+    Founders,
+    id_for,
+    list_digest,
+    place_or_none,
+)
+from metastore.node.membership.member_record import decode_edits
+from metastore.node.membership.planning import plan
+from metastore.node.raft.model import ChangeType, ConfigurationState
+
+LISTED = [record(node_id, directory_id=0) for node_id in (1, 2, 3)]
+FOUNDERS = tuple(map(record, (1, 2, 3)))
+DIRECTORIES = {node_id: directory(node_id) for node_id in (1, 2, 3)}
+EMPTY = 77  # a directory that no member has
+
+
+def applicant(at: int, place: int = 0, *, demands: int = 0, directory_id: int = EMPTY) -> Applicant:
+    """Returns a node at the addresses of node `at`."""
+    own = replace(record(at, directory_id=directory_id), node_id=demands)
+    return Applicant(own, place, list_digest(LISTED) if place else 0)
+
+
+class Waiting:
+    """A listed member without data."""
+
+    def __init__(self, node_id: int) -> None:
+        self.now_s = 0.0
+        self.enrolled: list[Enrolled] = []
+        self._founders = Founders(record(node_id), LISTED, lambda: self.now_s, self.enrolled.append)
+
+    def hears(self, place: int, **changes: int) -> str:
+        sender = applicant(place, place, directory_id=directory(place))
+        return self._founders.on_applicant(sender._replace(**changes))
+
+
+def test_the_first_member_bootstraps_when_all_others_have_applied() -> None:
+    first = Waiting(1)
+    assert first.hears(2) == "the first member waits for tcp://here:30 to bootstrap a cluster"
+    assert not first.enrolled
+    first.hears(3)
+    assert first.enrolled == [Enrolled(1, FOUNDERS)]
+
+
+def test_no_other_member_decides_on_the_bootstrap() -> None:
+    second = Waiting(2)
+    assert (second.hears(1), second.hears(3), second.enrolled) == (HAS_NO_DATA, HAS_NO_DATA, [])
+
+
+@pytest.mark.parametrize(("digest", "reason"), [(5, OTHER_LIST), (0, HAS_NO_DATA)])
+def test_a_node_with_another_list_or_with_join_is_no_founder(digest: int, reason: str) -> None:
+    first = Waiting(1)
+    first.hears(2)
+    assert (first.hears(3, list_digest=digest), first.enrolled) == (reason, [])
+
+
+def test_an_old_application_does_not_count() -> None:
+    first = Waiting(1)
+    first.hears(2)
+    first.now_s += APPLICATION_S
+    first.hears(3)
+    assert not first.enrolled
+
+
+def test_the_same_members_with_another_directory_are_another_cluster() -> None:
+    assert list_digest(FOUNDERS) != list_digest((*FOUNDERS[:2], record(3, directory_id=EMPTY)))
+
+
+def test_only_a_directory_of_the_bootstrap_writes_the_beginning_of_the_log() -> None:
+    origin = three().founding.origin
+    assert place_or_none(LISTED, directory(3), origin, DIRECTORIES) == Enrolled(3, FOUNDERS)
+    assert place_or_none(LISTED, EMPTY, origin, DIRECTORIES | {3: EMPTY}) == Enrolled(3)
+    assert place_or_none(LISTED, EMPTY, origin, DIRECTORIES | {4: EMPTY}) == Enrolled(4)
+    assert place_or_none(LISTED, EMPTY, origin, DIRECTORIES) is None
+
+
+@pytest.mark.parametrize(
+    ("sender", "node_id"),
+    [
+        (applicant(3), 3),  # its earlier self
+        (applicant(3, place=2), 3),  # in a list with another order
+        (applicant(9, demands=3), 3),  # on another machine
+        (applicant(9), 4),
+        (applicant(9, place=6), 6),
+        (applicant(9, place=2), 4),
+        (applicant(9, place=5), 4),  # 5 was removed
+    ],
+)
+def test_the_cluster_chooses_the_id(sender: Applicant, node_id: int) -> None:
+    assert id_for(sender, REMOVED_5) == node_id
+
+
+def test_a_new_node_gets_a_place_outside_the_configuration() -> None:
+    reserved = record(4, directory_id=EMPTY)
+    assert made(three(), applicant(4).as_change(4)) == (one(ChangeType.UPDATE, 4), [reserved])
+
+
+def test_an_empty_node_never_takes_the_place_of_a_node_that_answers() -> None:
+    assert "node 3 has another data directory" in refusal(three(), applicant(3).as_change(3))
+
+
+def replacement(alive: set[int], gone: set[int]) -> object:
+    changes = [applicant(3).as_change(3)]
+    return plan(three(), changes, own_id=1, alive=alive, is_caught_up=bool, gone=gone)
+
+
+def test_an_empty_node_loses_the_vote_of_its_earlier_self_and_joins_as_a_learner() -> None:
+    planned = replacement({2}, {3})
+    assert isinstance(planned, Plan)
+    assert list(planned.change.changes) == one(ChangeType.REMOVE, 3)
+    put, _ = decode_edits(planned.change.context)
+    after = three().changed(ConfigurationState(voters=(1, 2)), put=put, index=2)
+    assert "another data directory has taken the place" in refusal(after, join(3))
+    assert made(after, join(3, directory_id=EMPTY))[0] == one(ChangeType.ADD_LEARNER, 3)
+
+
+def test_no_node_is_replaced_if_the_others_have_no_quorum_without_it() -> None:
+    assert isinstance(replacement(set(), {2, 3}), Refused)
+
+
+def test_a_voter_is_replaced_although_witnesses_are_the_majority_meanwhile() -> None:
+    members = founded(record(1), record(2, "witness"), record(3), record(4, "witness"))
+    changes = [applicant(3).as_change(3)]
+    planned = plan(members, changes, own_id=1, alive={2, 4}, is_caught_up=bool, gone={3})
+    assert isinstance(planned, Plan)
+
+
+def test_an_announced_member_keeps_its_role() -> None:
+    announced = awaiting(three(), record(4, "witness", directory_id=0))
+    _, (reserved,) = made(announced, applicant(4).as_change(4))
+    assert (reserved.role, reserved.directory_id) == ("witness", EMPTY)
