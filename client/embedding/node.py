@@ -37,8 +37,8 @@ class Node:
 
     In asyncio, use `async with`. Without other arguments, the node is a cluster of its own, and
     listens on free ports of the loopback interface, the same ones at each start. `data_dir` keeps
-    its data. Several nodes of a process form a cluster if the others get `join=[first.endpoint]`
-    and other ids. To start again after `stop`, create a new Node.
+    its data. Several nodes of a process form a cluster if the others get `join=[first.endpoint]`.
+    To start again after `stop`, create a new Node.
 
     The other arguments are the settings of docs/guide/settings.md, with the types of a TOML file.
     Environment variables and files are not read. For a cluster that runs for long, set `members`,

@@ -120,19 +120,19 @@ class Settings(CheckingSettings, MetricsSettings, EtcdSettings):
         "every node, and each node finds itself in it by the name and the addresses of its "
         "machine. The id of a member is its place in the list, unless it is written `ID=ADDRESS`. "
         "`/learner` or `/witness` after an address gives the member that role. If the list is "
-        "empty, the node bootstraps a cluster of its own. After the first start, the cluster "
-        "stores the member list, and the node uses this setting to find itself and the others.",
-        "If the lists differ, the nodes bootstrap different clusters, which refuse each other.",
+        "empty, the node bootstraps a cluster of its own. A node without data joins the cluster "
+        "that it finds at these addresses. It bootstraps a new one only if all of them have no "
+        "data. Afterwards, the cluster stores the member list.",
+        "If the lists of a new cluster differ, the nodes wait, and say why. A list with too few "
+        "of the voters could begin a second cluster, and `metastore status` reports it.",
         (),
         item="ADDRESS,...",
     )
     join: tuple[str, ...] = _setting(  # the client sockets of these nodes
         parse_join,
-        "First start only: addresses of nodes of the cluster to join, separated by commas. "
-        "After the first start, the node uses them only to find the cluster. "
-        "Without this setting the node bootstraps a new cluster.",
-        "If no address answers, the node retries and logs it. If the setting is missing, the node "
-        "bootstraps a cluster of its own.",
+        "Addresses of nodes of the cluster to join, separated by commas. With this setting, the "
+        "node never bootstraps a cluster. It is right at every start.",
+        "If no address answers, the node retries and logs it.",
         (),
         item="ADDRESS,...",
     )
