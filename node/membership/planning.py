@@ -109,7 +109,7 @@ def _enroll(draft: Draft, node_id: int, role: str, *values: Any) -> None:
     The earlier directory of the member leaves the configuration first. Its votes and its
     acknowledgements must not be counted for the new one."""
     peer, client, status, snapshot, directory_id, *_ = values
-    _check_applicant(draft, node_id, (peer, client, status, snapshot), directory_id)
+    _check_applicant(draft.membership, node_id, (peer, client, status, snapshot), directory_id)
     if draft.is_active(node_id):
         if node_id not in draft.gone:
             raise Refusal(
@@ -130,12 +130,12 @@ def _enroll(draft: Draft, node_id: int, role: str, *values: Any) -> None:
 
 
 def _check_applicant(
-    draft: Draft, node_id: int, addresses: Sequence[str], directory_id: int
+    membership: Membership, node_id: int, addresses: Sequence[str], directory_id: int
 ) -> None:
     if directory_id == 0:
         raise Refusal("metastore: 0 names no data directory", Code.INVALID_ARGUMENT)
     check_addresses(node_id, addresses)
-    if node_id in draft.membership.removed:
+    if node_id in membership.removed:
         raise Refusal(
             f"{REMOVED}; the id {node_id} cannot come back: start it with an empty data_dir and "
             "without node_id"
@@ -148,7 +148,7 @@ def _join(draft: Draft, node_id: int, role: str, *values: Any) -> None:
     (version_max,) = values[_JOIN_VALUES:] or (FIRST_VERSION,)
     peer, client, status, snapshot = addresses
     listed = draft.membership.get(node_id)
-    _check_applicant(draft, node_id, addresses, directory_id)
+    _check_applicant(draft.membership, node_id, addresses, directory_id)
     check_client_urls(node_id, client_urls)
     if listed is None:
         listed = MemberRecord(node_id, role, peer, client, status, snapshot)

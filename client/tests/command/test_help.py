@@ -192,7 +192,7 @@ def test_shells_complete_commands_and_options(shell: str, script: str, tmp_path:
     program.chmod(0o755)
     lines = {
         "metastore sta": "status",
-        "metastore member re": "remove replace",
+        "metastore member re": "remove",
         "metastore status --w": "--watch",
         "metastore get --level l": "linearizable lease local",
         "metastore serve --data": "--data-dir",

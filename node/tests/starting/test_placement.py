@@ -110,7 +110,6 @@ def test_on_a_machine_with_several_members_the_address_or_the_id_selects_one() -
     [
         ([*LOCAL, "--address=127.0.0.1:9"], "address = .*expected one of the members"),
         ([*LOCAL, "--address=127.0.0.1", "--node-id=1"], "expected 9, the id of 127.0.0.1:7001"),
-        (["--data-dir=data", "--join=127.0.0.1"], "node_id = .*since join is set"),
     ],
 )
 def test_an_address_or_id_that_does_not_fit_is_refused(flags: list[str], expected: str) -> None:

@@ -120,11 +120,6 @@ def test_a_misspelt_setting_is_refused_with_the_name_that_was_probably_meant(
         (["--members", MEMBERS[1]], "node_id", "one of the members (2)"),
         # Otherwise, the node would become a new voter of this cluster.
         (
-            ["--members", MEMBERS[1], "--join", "tcp://127.0.0.1:9"],
-            "node_id",
-            "one of the members (2)",
-        ),
-        (
             ["--election-timeout-ms", "999"],
             "election_timeout_ms",
             "at least 5 * heartbeat_ms = 1000",

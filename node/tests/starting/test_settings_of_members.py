@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from metastore.node.settings.placement import with_node_id
 from metastore.node.settings.schema import Member, Settings, SettingsInvalid
 from metastore.node.settings.sources import load
 
@@ -56,13 +57,15 @@ def test_a_joining_node_has_no_founders_and_needs_no_member_list() -> None:
     assert hints.founders == ()
 
 
-def test_a_member_that_runs_already_may_have_a_list_without_itself(tmp_path: Path) -> None:
+def test_a_node_that_joins_may_have_a_list_without_itself(tmp_path: Path) -> None:
     """The list of the founders, for example. It shows where other members may be."""
     joining = [*JOIN, *listed(*MEMBERS[1:]), "--data-dir", str(tmp_path)]
-    with pytest.raises(SettingsInvalid, match="one of the members"):
-        flags(*joining)
-    (tmp_path / "identity").touch()
     assert [member.node_id for member in flags(*joining).members] == [1, 2, 3]
+
+
+def test_the_id_in_the_data_directory_counts_more_than_the_place_in_the_list() -> None:
+    settings = with_node_id(flags(*listed(*MEMBERS)), 3)
+    assert (settings.node_id, [m.node_id for m in settings.members]) == (3, [3, 2, 1])
 
 
 def test_a_node_that_does_not_join_founds_a_cluster_of_the_listed_members() -> None:

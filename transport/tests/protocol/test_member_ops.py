@@ -72,7 +72,7 @@ def test_an_encoded_change_of_each_kind_decodes_to_the_same_change(
 
 
 def test_several_changes_in_one_request_keep_their_order() -> None:
-    changes = tuple(ONE_OF_EACH.values())
+    changes = tuple(change for kind, change in ONE_OF_EACH.items() if kind != ChangeKind.ENROLL)
     assert decode_member_request(encode_request([member_ops.member_change(changes)])).changes == (
         changes
     )
@@ -118,7 +118,7 @@ def test_a_number_in_place_of_a_text_is_refused_and_vice_versa(kind: ChangeKind)
 @pytest.mark.parametrize("number", [-1, -(1 << 63)])
 def test_a_negative_number_in_a_membership_request_is_refused(number: int) -> None:
     assert "no number of 64 bits" in refusal_of([3, number])
-    assert "no number of 64 bits" in refusal_of([6, 4, number])
+    assert "no number of 64 bits" in refusal_of([5, 4, "", "", "", "", number])
     assert "no number of 64 bits" in refusal([[MOVE_LEADER, number]])
 
 

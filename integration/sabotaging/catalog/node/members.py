@@ -22,17 +22,6 @@ MEMBERS: tuple[Fault, ...] = (
         ),
     ),
     Fault(
-        name="the record of a replaced node keeps its old data directory",
-        file="node/membership/member_record.py",
-        before="by_id[node_id] = replace(by_id[node_id], directory_id=0)",
-        after="pass",
-        breaks="The replaced node cannot join with its new data directory (E3).",
-        caught_by=(
-            "node/membership/tests/test_member_record.py::"
-            "test_a_replaced_member_is_expected_back_with_any_data_directory"
-        ),
-    ),
-    Fault(
         name="the id of a removed node can be added again",
         file="node/membership/planning.py",
         inside="_add",
@@ -47,7 +36,7 @@ MEMBERS: tuple[Fault, ...] = (
     Fault(
         name="a removed node can join again",
         file="node/membership/planning.py",
-        before="if node_id in draft.membership.removed:",
+        before="if node_id in membership.removed:",
         after="if False:",
         breaks="A removed node becomes a member again when it restarts (E5).",
         caught_by="node/membership/tests/planning/test_planning.py::"
