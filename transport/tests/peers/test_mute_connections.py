@@ -29,7 +29,7 @@ def test_a_new_connection_looks_for_a_refusal_at_every_tick(eventually: Eventual
     with zmq.Context() as context, context.socket(zmq.ROUTER) as peer:
         port = peer.bind_to_random_port("tcp://127.0.0.1")
         endpoint = PeerEndpoint(f"tcp://127.0.0.1:{port}", "")
-        connection = PeerConnection(context, b"header", [endpoint], None, 0.0)
+        connection = PeerConnection(context, b"header", [endpoint], 0.0)
         received: list[list[bytes]] = []
 
         def is_question_answered() -> bool:
