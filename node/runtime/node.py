@@ -5,7 +5,6 @@ them: their construction, the work after a change of the applied state, and thei
 """
 
 from collections.abc import Collection, Sequence
-from dataclasses import replace
 from typing import Any
 
 from metastore.engines.contract import DurableLog, Store
@@ -18,14 +17,12 @@ from metastore.node.forwarding import frames
 from metastore.node.forwarding.forwarded import ForwardedClients
 from metastore.node.forwarding.forwarder import Forwarder
 from metastore.node.logs import core_tracer
-from metastore.node.membership.address_book import AddressBook, own_record, to_record
-from metastore.node.membership.enrollment import Founders
+from metastore.node.membership.address_book import AddressBook, to_record
 from metastore.node.membership.follower_reports import FollowerReports
-from metastore.node.membership.leader_search import LeaderSearch
+from metastore.node.membership.leader_search import LeaderSearch, make_registrar
 from metastore.node.membership.manager import MembershipManager
 from metastore.node.membership.member_connections import MemberConnections
 from metastore.node.membership.member_record import MemberRecord
-from metastore.node.membership.registration_frames import Application
 from metastore.node.monitoring.health import STALLED_SYNC_S, Health
 from metastore.node.monitoring.readiness import Readiness
 from metastore.node.monitoring.round_trips import RoundTrips
@@ -43,7 +40,7 @@ from metastore.node.requests.request_handler import RequestHandler
 from metastore.node.requests.store_reader import StoreReader
 from metastore.node.requests.write_requests import WriteRequests
 from metastore.node.runtime.effects import Effects
-from metastore.node.runtime.environment import Environment, Registering
+from metastore.node.runtime.environment import Environment
 from metastore.node.runtime.message_filter import MessageFilter
 from metastore.node.runtime.outbox import Outbox
 from metastore.node.runtime.ticks import Ticks
@@ -58,7 +55,6 @@ from metastore.node.settings.values import NODE_ID_MAX
 from metastore.node.storage.identity import Identity, NotYetJoined
 from metastore.node.storage.recovery import recover
 from metastore.node.storage.snapshots import SnapshotManager
-from metastore.transport.addresses import parse_bind_address
 from metastore.transport.limits import REQUESTS_IN_FLIGHT_MAX
 from metastore.transport.protocol.backup_frames import ClientBackupFrame
 from metastore.transport.protocol.framing import ErrorCode
@@ -351,7 +347,7 @@ class Node:
             self.log,
         )
         self.health.without_address = self.address_book.without_address
-        self.registrar = self._make_registrar(identity)
+        self.registrar = make_registrar(self, identity)
         self.leader_search = LeaderSearch(
             self.core,
             self.address_book,
@@ -360,28 +356,6 @@ class Node:
             self.sockets.peers,
             self.store,
             settings.election_timeout_ticks,
-        )
-
-    def _make_registrar(self, identity: Identity) -> Registering:
-        settings, clients = self.settings, self.sockets.clients
-        own_addresses = self.sockets.with_ports(settings.own_member.addresses)
-        own_client = str(parse_bind_address(clients.address).seen_from_here)
-
-        def addresses() -> Sequence[str]:
-            # The node's own address comes last, for a node that leads or is the only member. Such a
-            # node registers with itself.
-            own = () if self.is_enrolling else (own_client,)
-            return [*settings.join, *self.address_book.client_addresses(), *own]
-
-        own = own_record(settings, own_addresses, identity.directory_id)
-        application = Application(own)
-        if self.is_enrolling:
-            listed = [to_record(member) for member in settings.founders]
-            application = Application(replace(own, node_id=identity.node_id), listed, own.node_id)
-            founders = Founders(own, listed, self.environment.clock, self.inbox.put)
-            self.members.on_applicant = founders.on_applicant
-        return self.environment.make_registrar(
-            settings.cluster_id, application, addresses, self.inbox, self.security
         )
 
     # The applied state. effects.py calls these methods.

@@ -28,7 +28,7 @@ def test_a_new_connection_looks_for_a_refusal_at_every_tick(eventually: Eventual
     """A node that has lost its data must learn this before it can win an election."""
     with zmq.Context() as context, context.socket(zmq.ROUTER) as peer:
         port = peer.bind_to_random_port("tcp://127.0.0.1")
-        endpoint = PeerEndpoint(f"tcp://127.0.0.1:{port}", "")
+        endpoint = PeerEndpoint(f"tcp://127.0.0.1:{port}", None)
         connection = PeerConnection(context, b"header", [endpoint], 0.0)
         received: list[list[bytes]] = []
 

@@ -94,7 +94,7 @@ def test_a_refusal_is_cleared_when_its_connection_ends(
 
 def test_the_queue_of_connection_events_is_unlimited() -> None:
     context: zmq.Context[Any] = zmq.Context()
-    link = PeerConnection(context, b"me", [PeerEndpoint(NOWHERE, "")], now=0.0)
+    link = PeerConnection(context, b"me", [PeerEndpoint(NOWHERE, None)], now=0.0)
     assert link._monitor.getsockopt(zmq.RCVHWM) == 0  # unlimited; a full one would block libzmq
     link.close()
     context.term()
