@@ -1,8 +1,8 @@
 """A cluster as the pages in docs/operations describe it: one service on each machine.
 
 Folders and loopback addresses replace the machines 10.0.0.1, 10.0.0.2 and so on. Their settings are
-those of docs/guide/three-machines.md, without keys. The console examples of a page contain the
-prompts of several machines: `node2#` is root on the machine of node 2, and `ops$` is the machine
+in a file, and they have no secret. The console examples of a page contain the prompts of several
+machines: `node2#` is root on the machine of node 2, and `ops$` is the machine
 from which the cluster is administered.
 """
 
@@ -20,10 +20,15 @@ from pathlib import Path
 from operator_tools import systemctl
 
 ROOT = Path(__file__).resolve().parents[3]
-GUIDE = ROOT / "docs" / "guide" / "three-machines.md"
 UNITS = ROOT / "deploy" / "systemd"
 NODES = (1, 2, 3)
 COMMAND_S_MAX = 120
+SETTINGS = """node_id = {}
+cluster_id = "shop"
+data_dir = "/var/lib/metastore"
+members = ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
+"""
+SERVE = "metastore serve --config /etc/metastore/metastore.toml"
 _PROMPT = re.compile(r"^(ops\$|node[0-9]#) (.*)$")
 _PATHS = re.compile(r"(?<![\w./-])(/etc|/var/lib)\b")
 
@@ -97,13 +102,12 @@ class OperatedCluster:
         folder = self.machine(name)
         for path in ("etc/metastore", "etc/systemd/system", "var/lib/metastore", "bin"):
             (folder / path).mkdir(parents=True)
-        (text,) = re.findall(r"```toml\n(node_id = .*?)```", GUIDE.read_text("utf-8"), re.DOTALL)
-        text = re.sub("^secret_file = .*\n", "", text, flags=re.MULTILINE)
-        text = text.replace("node_id = 1\n", f"node_id = {number}\n")
         if number in NODES:
+            text = SETTINGS.format(number)
             (folder / "etc/metastore/metastore.toml").write_text(self.text(text, name))
         for unit in UNITS.glob("*.service"):
-            (folder / systemctl.UNITS / unit.name).write_text(self.text(unit.read_text(), name))
+            text = re.sub("metastore serve .*", SERVE, unit.read_text())
+            (folder / systemctl.UNITS / unit.name).write_text(self.text(text, name))
         python = ["env", f"PYTHONPATH={Path(__file__).parents[1]}", sys.executable]
         stand_in = shlex.join([*python, "-m", systemctl.__name__, str(folder)])
         self._add_program(name, "systemctl", f'exec {stand_in} "$@"')
