@@ -1,6 +1,7 @@
-"""Sets up the cluster of the guide for three machines, with the commands and files of the guide.
+"""Runs docs/guide/three-machines.md on machines with their own network, files and users.
 
-Three loopback addresses and three folders replace the machines.
+A program writes all the time, and must see no error. The test replaces only the installation, scp
+and systemd.
 """
 
 import os
@@ -8,143 +9,212 @@ import re
 import shutil
 import subprocess
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 
-from node_processes import eventually, own_host
+import pytest
+from hardware import machines, network
+from hardware.machines import ROOT, USER, Machine
+from node_processes import eventually
+from operator_tools import systemctl
 from operator_tools.service_notifications import notifications
 
-ROOT = Path(__file__).resolve().parents[2]
-PAGE = ROOT / "docs" / "guide" / "three-machines.md"
-UNIT = "etc/systemd/system/metastore.service"
-START_S_MAX = 60
-NODES = (1, 2, 3)
+pytestmark = pytest.mark.skipif(bool(machines.why_not()), reason=machines.why_not())
+
+PAGE = (ROOT / "docs" / "guide" / "three-machines.md").read_text("utf-8")
+HOSTS = {"a": 1, "b": 2, "c": 3, "d": 4, "program": 5}
+PROGRAMS = Path(sys.executable).parent
+ENVIRONMENT = {"PATH": f"{PROGRAMS}:{os.environ['PATH']}"}
+LIMIT_S = 60
+# The folder of each machine is beside those of the others. The test itself starts the services.
+STAND_INS = """
+scp() { cp -r --preserve=mode "$2" "../${3/:/}"; }
+systemctl() { :; }
+"""
+# Answers each line of its input after the next write. A line can contain a new URL.
+WRITER = """
+import itertools, select, sys, metastore
+client = metastore.Client()
+for count in itertools.count(1):
+    line = sys.stdin.readline() if select.select([sys.stdin], [], [], 0.02)[0] else ""
+    if line.strip():
+        client.close()
+        client = metastore.Client(line)
+    assert client.counter("jobs/count").add(1) == count, "a write was lost or repeated"
+    if line:
+        print("written", flush=True)
+"""
 
 
-class Machine:
-    """Replaces the addresses of the page by loopback addresses, and its paths by paths in a folder
-    of the test.
-    """
-
-    def __init__(self, number: int, folder: Path) -> None:
-        self.number = number
-        self.folder = folder
-        for path in ("etc/metastore", "etc/systemd/system", "var/lib/metastore"):
-            (folder / path).mkdir(parents=True)
-
-    def text(self, page_text: str) -> str:
-        text = re.sub(r"\b10\.0\.0\.(\d)", lambda found: own_host(int(found[1])), page_text)
-        text = text.replace("/opt/metastore/bin", str(Path(sys.executable).parent))
-        for path in ("/etc/", "/var/lib/"):
-            text = re.sub(rf"(?<![\w./]){path}", f"{self.folder}{path}", text)
-        return text.replace("node_id = 1\n", f"node_id = {self.number}\n")
-
-    def run(self, page_text: str) -> str:
-        """Runs the commands and returns their output."""
-        done = self.try_run(page_text)
-        assert done.returncode == 0, done.stderr or done.stdout
-        return done.stdout
-
-    def try_run(self, page_text: str) -> "subprocess.CompletedProcess[str]":
-        """Runs the commands until one of them fails."""
-        return subprocess.run(
-            ["bash", "-e", "-c", self.text(page_text)],
-            cwd=self.folder.parent,
-            env={k: v for k, v in os.environ.items() if not k.startswith("METASTORE")},
-            capture_output=True,
-            text=True,
-            timeout=60,
-        )
-
-    def write(self, path: str, page_text: str) -> Path:
-        file = Path(self.text(path))
-        file.write_text(self.text(page_text))
-        return file
-
-
-def files(page: str) -> Mapping[str, str]:
-    """Returns the path and text of each file that the reader of the page must write."""
-    pattern = r"Write (?:[^`]*)`(/etc/[^`]+)`(?:(?!```).)*```toml\n(.*?)```"
-    return dict(re.findall(pattern, page, re.DOTALL))
-
-
-def commands(page: str, with_word: str) -> str:
-    """Returns the block of shell commands that contains this text."""
-    (found,) = (b for b in re.findall(r"```sh\n(.*?)```", page, re.DOTALL) if with_word in b)
+def block(text: str) -> str:
+    """Returns the block of commands on the page that contains this text."""
+    (found,) = (b for b in re.findall(r"```\w+\n(.*?)```", PAGE, re.DOTALL) if text in b)
     return str(found)
 
 
+ADMINISTRATOR = block("export METASTORE_").splitlines()[0] + "\n"
+
+
+def try_run(machine: Machine, commands: str) -> "subprocess.CompletedProcess[str]":
+    command = [*machine.command(), "bash", "-ec", STAND_INS + commands]
+    return subprocess.run(command, env=ENVIRONMENT, capture_output=True, text=True, timeout=LIMIT_S)
+
+
+def run(machine: Machine, commands: str) -> str:
+    """Runs the commands as root, and returns the last line of their output."""
+    done = try_run(machine, commands)
+    assert done.returncode == 0, done.stderr or done.stdout
+    return done.stdout.strip().rpartition("\n")[2]
+
+
 class Service:
-    """Starts the service of a unit file in the same way as systemd."""
+    """Runs the installed unit of a machine in the same way as systemd."""
 
     def __init__(self, machine: Machine, stack: ExitStack) -> None:
-        unit = machine.text((machine.folder / UNIT).read_text())
-        (self._command,) = re.findall("^ExecStart=(.*)$", unit, re.MULTILINE)
-        self._notifications = stack.enter_context(notifications(machine.folder / "notify"))
-        self._log = machine.folder / "log"
-        self._process = self._start()
-        stack.callback(lambda: self._process.wait())
-        stack.callback(lambda: self._process.kill())
+        self._machine = machine
+        self.log = machine.folder / "log"
+        self.data_dir = machine.folder / "var/lib" / self._value("StateDirectory")
+        self._notifications = stack.enter_context(notifications(machine.folder / "var/lib/notify"))
+        self._notifications.path.chmod(0o666)
+        self.start()
+        stack.callback(self.kill)
+        stack.callback(lambda: print(self.log.read_text()))  # pytest shows it after a failure
 
-    def _start(self) -> subprocess.Popen[bytes]:
-        with self._log.open("ab") as log:
-            return subprocess.Popen(
-                self._command.split(),
-                env={
-                    "NOTIFY_SOCKET": str(self._notifications.path),
-                    "PATH": os.environ["PATH"],
-                },
+    def _value(self, name: str) -> str:
+        (value,) = systemctl.values(self._machine.folder, "metastore", name)
+        return value
+
+    def start(self) -> None:
+        self.data_dir.mkdir(0o700)
+        os.chown(self.data_dir, self._machine.user_id, self._machine.user_id)
+        command = self._value("ExecStart").replace("/opt/metastore/bin", str(PROGRAMS)).split()
+        with self.log.open("ab") as log:
+            self._process = subprocess.Popen(
+                [*self._machine.command(self._value("User")), *command],
+                env=ENVIRONMENT | {"NOTIFY_SOCKET": "/var/lib/notify"},
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
             )
 
-    def restart(self) -> None:
-        self._process.terminate()
-        assert self._process.wait(START_S_MAX) == 0
-        self._process = self._start()
-        self.wait_ready()
-
     def wait_ready(self) -> None:
-        try:
-            self._notifications.next("READY", START_S_MAX)
-        except TimeoutError:
-            raise AssertionError(f"no READY=1; the log:\n{self._log.read_text()}") from None
+        self._notifications.next("READY", LIMIT_S)
+
+    def kill(self) -> None:
+        self._process.kill()
+        self._process.wait()
 
 
-def wait_healthy(machine: Machine, page_text: str) -> None:
-    """Waits until `metastore status` succeeds. A node is ready when it knows the leader. The leader
-    may hear the node only a moment later."""
-    eventually(
-        "the cluster is healthy", lambda: machine.try_run(page_text).returncode == 0, START_S_MAX
-    )
+class Writer:
+    """A program that has only a URL, and runs as another user on another machine."""
+
+    def __init__(self, machine: Machine, url: str, stack: ExitStack) -> None:
+        self._process = stack.enter_context(
+            subprocess.Popen(
+                [*machine.command(USER), sys.executable, "-c", WRITER],
+                env=ENVIRONMENT | {"METASTORE_URL": url},
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.STDOUT,
+                bufsize=0,
+            )
+        )
+        stack.callback(self._process.kill)
+
+    def check(self, new_url: str = "") -> None:
+        """Checks that the program still writes."""
+        assert self._process.stdin is not None
+        assert self._process.stdout is not None
+        assert self._process.poll() is None, self.last_words()
+        self._process.stdin.write(f"{new_url}\n".encode())
+        assert self._process.stdout.readline() == b"written\n", self.last_words()
+
+    def last_words(self) -> str:
+        """Waits until the program has failed, and returns its output."""
+        self._process.wait(LIMIT_S)
+        assert self._process.stdout is not None
+        return self._process.stdout.read().decode()
 
 
-def test_three_machines_are_set_up_by_the_commands_of_the_guide(tmp_path: Path) -> None:
-    page = PAGE.read_text("utf-8")
-    machines = [Machine(number, tmp_path / f"machine-{number}") for number in NODES]
-    machines[0].run(commands(page, "secret create"))
-    for machine in machines[1:]:
-        shutil.copy(machines[0].folder / "etc/metastore/secret", machine.folder / "etc/metastore")
-    (tmp_path / "metastore").symlink_to(ROOT)
-    with ExitStack() as stack:
-        services = []
-        for machine in machines:
-            for path, text in files(page).items():
-                machine.write(path, text)
-            machine.run(commands(page, "metastore.service").splitlines()[0])
-            services.append(Service(machine, stack))
-        for service in services:
-            service.wait_ready()
-        wait_healthy(machines[0], commands(page, "metastore put greeting"))
-        output = machines[0].run(commands(page, "metastore put greeting"))
-        assert output.endswith("\nhello\n")
-        (join,) = re.findall(r"```toml\n(join = .*?)```", page, re.DOTALL)
-        for machine, service in zip(machines, services, strict=True):
-            settings = machine.folder / "etc/metastore/metastore.toml"
-            settings.write_text(machine.text(join) + settings.read_text())
-            service.restart()
-        wait_healthy(machines[0], commands(page, "metastore put greeting"))
-        output = machines[0].run(commands(page, "metastore put greeting"))
-    assert output.endswith("\nhello\n")
+@pytest.fixture
+def stack() -> Iterator[ExitStack]:
+    with ExitStack() as made:
+        yield made
+
+
+@pytest.fixture
+def site(tmp_path: Path, stack: ExitStack) -> list[Machine]:
+    """The machines of HOSTS after the installation."""
+    net = stack.enter_context(network.Network(len(HOSTS)))
+    made = []
+    for name in HOSTS:
+        made.append(Machine(name, HOSTS, net, tmp_path / name))
+        stack.callback(made[-1].close)
+        (tmp_path / name / "metastore").symlink_to(ROOT)
+    return made
+
+
+def wait_healthy(machine: Machine, voters_count: int) -> None:
+    def is_healthy() -> bool:
+        done = try_run(machine, block("metastore status") + "metastore member list")
+        voters = re.findall(r" voter +member ", done.stdout)
+        print(done.stdout, done.stderr)
+        return done.returncode == 0 and len(voters) == voters_count
+
+    eventually("the cluster is healthy", is_healthy, LIMIT_S)
+
+
+def test_the_unit_runs_the_command_of_the_guide() -> None:
+    unit = (ROOT / "deploy/systemd/metastore.service").read_text()
+    assert f"ExecStart=/opt/metastore/bin/{block('metastore serve')}" in unit
+
+
+def test_a_cluster_is_set_up_and_changed_under_a_writer_that_sees_no_error(
+    site: list[Machine], stack: ExitStack
+) -> None:
+    a, b, c, d, program = site
+    run(a, block("secret create"))
+    services = []
+    for machine in (a, b, c):
+        run(machine, block("--no-block"))
+        services.append(Service(machine, stack))
+    for service in services:
+        service.wait_ready()
+    old_url = run(a, block("--read config/"))
+    assert re.fullmatch(r"metastore://[\w-]+@a,b,c", old_url)
+    writer = Writer(program, old_url, stack)
+    writer.check()
+
+    services[1].kill()
+    shutil.rmtree(services[1].data_dir)
+    services[1].start()
+    services[1].wait_ready()
+    wait_healthy(a, 3)
+    writer.check()
+
+    run(a, "scp -rp /etc/metastore d:/etc/")
+    run(d, block("--join a"))
+    services.append(Service(d, stack))
+    services[3].wait_ready()
+    wait_healthy(a, 4)
+    writer.check()
+
+    run(a, "cp -p /etc/metastore/secret stolen")
+    new_url = run(a, ADMINISTRATOR + block("secret rotate"))
+    wait_healthy(a, 4)
+    writer.check()
+    writer.check(new_url)
+    run(a, block("secret finish"))
+    wait_healthy(a, 4)
+    writer.check()
+    for old in (f"METASTORE_URL={old_url}", "METASTORE_SECRET_FILE=stolen METASTORE_ENDPOINTS=a"):
+        refused = try_run(a, f"{old} metastore --timeout 1 get jobs/count")
+        assert (refused.returncode, "was the secret rotated?" in refused.stderr) == (3, True)
+    writer.check()
+
+    run(a, ADMINISTRATOR + block("token revoke"))
+    failure = writer.last_words()
+    assert "PermissionDenied" in failure
+    shown = failure + "".join(service.log.read_text() for service in services)
+    assert not any(url[20:50] in shown for url in (old_url, new_url))
