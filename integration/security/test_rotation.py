@@ -1,17 +1,20 @@
 """A rotation of the secret in a running cluster, in which each node has its own file."""
 
+import json
 import shutil
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 import zmq
+from click.testing import CliRunner
 from node_keys import Keyring
 from node_processes import SOCKETS, NodeProcesses, eventually
 from replicas import details
 from workloads.load import Written, start_writers
 
-from metastore.client import Unavailable
+from metastore.client import Client, PermissionDenied, Unavailable
+from metastore.client.command.main import cli
 from metastore.transport.encryption.secret import (
     begin_rotation,
     finish_rotation,
@@ -72,3 +75,41 @@ def test_a_rotation_needs_no_order_and_no_spare_node_and_ends_the_old_secret(
     with cluster.client(secret_file=old_file) as thief, pytest.raises(Unavailable, match="rotated"):
         thief.get("early", level="local", timeout_s=1)
     assert all("secret replaced" in cluster.log(node_id) for node_id in cluster.node_ids)
+
+
+def test_a_url_of_the_rotation_works_at_once_and_an_older_one_until_the_end(
+    make_cluster: Callable[..., NodeProcesses],
+) -> None:
+    cluster = make_cluster(1)
+    ring = Keyring(cluster)
+    cluster.start()
+    own_copy = str(shutil.copy(ring.file, cluster.folder / "copy"))
+
+    def run(*words: str) -> str:
+        options = ["--endpoints", cluster.endpoints[0], "--secret-file", own_copy, "--timeout=20"]
+        done = CliRunner().invoke(cli, [*options, *words])
+        assert done.exit_code == 0, done.output
+        return done.stdout
+
+    old_url = run("token", "create", "web", "--read", "config/", "--write", "jobs/")
+    run("secret", "rotate", own_copy)
+    with Client(old_url) as old, Client(run("token", "create", "web")) as new:
+        new.put("jobs/1", "the node has only the old file")
+        shutil.copy(own_copy, ring.file)
+        eventually("the node has both", lambda: "secret file read again" in cluster.log(1))
+        old.put("jobs/1", "during the rotation")
+        run("secret", "finish", own_copy)
+        shutil.copy(own_copy, ring.file)
+        eventually("the node has finished", lambda: "secret replaced" in cluster.log(1))
+        new.put("jobs/1", "after the rotation")
+        with pytest.raises(Unavailable, match="was the secret rotated"):
+            old.get("jobs/1", timeout_s=1)
+
+        first, second = json.loads(run("token", "list", "-o", "json"))
+        assert (first["read"], first["write"]) == (["config/*", "jobs/*"], ["jobs/*"])
+        run("token", "revoke", "web", str(first["id"]))
+        _, row = run("token", "list").splitlines()
+        assert row.split() == ["web", str(second["id"]), "config/*", "jobs/*", "jobs/*"]
+        assert run("token", "revoke", "web") == f"revoked token {second['id']} of web\n"
+        with pytest.raises(PermissionDenied):
+            new.get("jobs/1")
