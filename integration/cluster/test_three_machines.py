@@ -79,7 +79,7 @@ class Service:
         self._notifications.path.chmod(0o666)
         self.start()
         stack.callback(self.kill)
-        stack.callback(lambda: print(self.log.read_text()))  # pytest shows it after a failure
+        stack.callback(lambda: sys.stdout.write(self.log.read_text()))  # shown after a failure
 
     def _value(self, name: str) -> str:
         (value,) = systemctl.values(self._machine.folder, "metastore", name)
@@ -159,7 +159,7 @@ def wait_healthy(machine: Machine, voters_count: int) -> None:
     def is_healthy() -> bool:
         done = try_run(machine, block("metastore status") + "metastore member list")
         voters = re.findall(r" voter +member ", done.stdout)
-        print(done.stdout, done.stderr)
+        sys.stdout.write(done.stdout + done.stderr)
         return done.returncode == 0 and len(voters) == voters_count
 
     eventually("the cluster is healthy", is_healthy, LIMIT_S)
