@@ -7,6 +7,7 @@ from collections.abc import Callable
 import grpc
 from gateways import GatewayCluster, get_json
 from node_processes import eventually
+from replicas import details
 
 from metastore.api.protocol.messages import rpc
 from metastore.testing.ports import free_ports
@@ -39,7 +40,12 @@ def test_a_cluster_on_ipv6_addresses_accepts_a_new_member_commands_and_etcd_clie
     run("put", "a", "1")
     eventually("both vote", lambda: run("member", "list").count("voter") == 2)
     assert "1" in run("get", "a")
+    cluster.founders = [1, 2]  # `status` reports a list that is too short
+    cluster.start(1)
+    cluster.leader()
+    eventually("it is ready", lambda: details(cluster, 1).get("waits_for") == "")
     assert cluster.endpoint(1) in run("status")
+    cluster.wait_for_gateways(1)
     assert get_json(cluster.urls[1], "/version")["etcdcluster"].startswith("3.")
     with grpc.insecure_channel(f"{HOST}:{port}") as channel:
         ask = channel.unary_unary(

@@ -10,13 +10,17 @@ from contextlib import closing, contextmanager
 
 import pytest
 import zmq
-from hardware.lost_power import faults_that_note_syncs, lose_power
-from node_processes import BOTH_ENGINES, NodeProcesses, eventually
+from hardware.lost_power import faults_that_note_syncs, log_files, lose_power, synced_file
+from node_processes import BOTH_ENGINES, SOCKETS, NodeProcesses, eventually
 from replicas import details
 
 from metastore.node.codec import decode_messages, encode_messages
+from metastore.node.membership.member_record import MemberRecord
+from metastore.node.offline.restore import new_identity, opened_engine
 from metastore.node.raft.messages import RequestVote, RequestVoteReply
 from metastore.node.settings.values import parse_cluster_id
+from metastore.node.storage.identity import new_data_directory
+from metastore.node.storage.recovery import recover
 from metastore.transport.peers.peer_handshake import Founding
 from metastore.transport.peers.peer_transport import PeerTransport
 
@@ -85,10 +89,25 @@ def crash(cluster: NodeProcesses) -> None:
     lose_power(cluster.data_dir(VOTER), cluster.engine)
 
 
+def write_first_log(cluster: NodeProcesses) -> None:
+    """Gives the voter the log of a new cluster, because the candidates cannot bootstrap one."""
+    data_dir = cluster.data_dir(VOTER)
+    identity = new_identity(parse_cluster_id(cluster.folder.name), VOTER, cluster.engine)
+    founders = [
+        MemberRecord(node_id, "voter", *(cluster.address(node_id, name) for name in SOCKETS))
+        for node_id in cluster.node_ids
+    ]
+    with new_data_directory(data_dir, identity), opened_engine(data_dir, identity) as (store, log):
+        recover(log, store, founders)
+    first = log_files(data_dir, cluster.engine)[-1]
+    synced_file(data_dir).write_text(f"{len(first.read_bytes().rstrip(bytes(1)))} {first.name}\n")
+
+
 def votes_over_crashes(cluster: NodeProcesses, fault: str) -> tuple[set[int], bool]:
     """Returns the candidates that received the vote of one term, and whether the fault came before
     the first reply.
     """
+    write_first_log(cluster)
     notes = faults_that_note_syncs(cluster.data_dir(VOTER))
     cluster.faults[VOTER] = [*notes, fault]
     granted = set()

@@ -1,4 +1,4 @@
-"""Starts the registrar of a node, and registers the node again if it has had no leader for a long time.
+"""Makes the registrar of a node, and registers the node again after a long time without a leader.
 
 The node may have been removed, or its data about the leader may be outdated. The answer must come
 from the cluster's leader, because the data of a single peer may be outdated, too.
@@ -6,49 +6,54 @@ from the cluster's leader, because the data of a single peer may be outdated, to
 
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
 from metastore.engines.contract import Store
+from metastore.node.access.node_keys import NodeSecurity
 from metastore.node.codec import MalformedMessage, decode_messages
 from metastore.node.membership.address_book import AddressBook, own_record, to_record
 from metastore.node.membership.enrollment import Founders
+from metastore.node.membership.manager import MembershipManager
 from metastore.node.membership.registration_frames import Application
 from metastore.node.raft.messages import AppendEntries, Heartbeat
 from metastore.node.raft.node import RaftCore
-from metastore.node.runtime.environment import Registering
+from metastore.node.runtime.environment import AllSockets, Environment, Inbox, Registering
 from metastore.node.runtime.voting_rules import LoneVoter
+from metastore.node.settings.schema import Settings
 from metastore.node.storage.identity import Identity
 from metastore.node.storage.identity_errors import OtherFounding
 from metastore.transport.addresses import parse_bind_address
 from metastore.transport.peers.contract import PeerCarrier
 
-if TYPE_CHECKING:
-    from metastore.node.runtime.node import Node
-
 FIRST_REVISION = 1  # of a store without any writes
 LEADERLESS_TIMEOUTS = 2  # election timeouts without a leader before a node registers again
 
 
-def make_registrar(node: "Node", identity: Identity) -> Registering:
-    """Returns the registrar of the node. Without a place in a cluster, it asks for one."""
-    settings, book = node.settings, node.address_book
-    own_addresses = node.sockets.with_ports(settings.own_member.addresses)
+def make_registrar(
+    settings: Settings,
+    identity: Identity,
+    members: MembershipManager,
+    book: AddressBook,
+    sockets: AllSockets,
+    environment: Environment,
+    inbox: Inbox,
+    security: NodeSecurity | None,
+) -> Registering:
+    """Returns the registrar of a node. Without a place in a cluster, it asks for one."""
+    own_addresses = sockets.with_ports(settings.own_member.addresses)
     own = own_record(settings, own_addresses, identity.directory_id)
     application = Application(own)
     # A node that leads or is the only member registers with itself, so this address comes last.
-    last = [str(parse_bind_address(node.sockets.clients.address).seen_from_here)]
-    if node.is_enrolling:
+    last = [str(parse_bind_address(sockets.clients.address).seen_from_here)]
+    if not identity.joined and not members.membership.index:
         listed, last = [to_record(member) for member in settings.founders], []
         application = Application(replace(own, node_id=identity.node_id), listed, own.node_id)
-        founders = Founders(own, listed, node.environment.clock, node.inbox.put)
-        node.members.on_applicant = founders.on_applicant
+        founders = Founders(own, listed, environment.clock, inbox.put)
+        members.on_applicant = founders.on_applicant
 
     def addresses() -> Sequence[str]:
         return [*settings.join, *book.client_addresses(), *last]
 
-    return node.environment.make_registrar(
-        settings.cluster_id, application, addresses, node.inbox, node.security
-    )
+    return environment.make_registrar(settings.cluster_id, application, addresses, inbox, security)
 
 
 class LeaderSearch:

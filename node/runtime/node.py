@@ -347,7 +347,8 @@ class Node:
             self.log,
         )
         self.health.without_address = self.address_book.without_address
-        self.registrar = make_registrar(self, identity)
+        parts = (self.members, self.address_book, self.sockets, self.environment)
+        self.registrar = make_registrar(settings, identity, *parts, self.inbox, self.security)
         self.leader_search = LeaderSearch(
             self.core,
             self.address_book,

@@ -2,6 +2,7 @@
 and one line that contains the cause (H6). test_start_failures.py tests disks and ports.
 """
 
+import shutil
 from collections.abc import Callable
 from pathlib import Path
 
@@ -55,13 +56,14 @@ def test_a_node_with_another_cluster_id_is_refused_by_the_contacted_members(
 ) -> None:
     cluster = make_cluster(3)
     cluster.start(1, 2)
-    cluster.leader([1, 2])
     command = cluster.command(3)
     command[command.index("--cluster-id") + 1] = "another"
     line = last_line(command, ExitCode.CONFIGURATION)
     assert "cluster" in line
     assert cluster.address(1, "client") in line
-    cluster.leader([1, 2])
+    shutil.rmtree(cluster.data_dir(3))
+    cluster.start(3)
+    cluster.leader()
 
 
 def test_an_invalid_secret_file_is_refused_before_the_data_directory_is_created(
