@@ -220,7 +220,9 @@ class _Examination:
             "start the missing voters: a majority of them must run and reach each other; if their "
             "disks are lost for good, see `metastore recover`"
         )
-        if not self._silent_s and len(self._good) == len(self._answers):
+        if all(answer.get("founding") == [] for answer in self._good.values()):
+            advice = "no node that answers has data; a new cluster begins when all its members run"
+        elif not self._silent_s and len(self._good) == len(self._answers):
             advice = (
                 "ask again, because an election takes a moment; if this lasts, check the peer "
                 "addresses and the network between the nodes"

@@ -174,9 +174,10 @@ class AddressBook:
     def shown_to_clients(self) -> list[tuple[int, str, str]]:
         """Returns (node id, client address, status address) of each member. The client address of a
         witness is "", because clients cannot use a witness. A restored member can lack addresses
-        until it has registered. The settings then provide them."""
+        until it has registered. The settings then provide them, as for a node without data."""
         shown = []
-        for member in self._members:
+        listed = list(self._hints.values()) if len(self._hints) > 1 else []
+        for member in self._members or listed:
             source = member if member.peer else self._hints.get(member.node_id, member)
             client = "" if member.role == Role.WITNESS else source.client
             shown.append((member.node_id, client, source.status))

@@ -15,6 +15,7 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
+from itertools import islice
 from typing import TypeAlias
 
 import zmq
@@ -157,7 +158,7 @@ class Registrar:
         self._accepted_curve: CurveClient | None = None  # the last one that a node accepted
         self._logged_reasons: set[str] = set()
         self._other_founding: OtherFounding | None = None  # refusal in this round
-        self._log = logs.get_logger(node_id=application.own.node_id)
+        self._log = logs.get_logger(node_id=application.own.node_id or application.place)
         self._inbox: WakeQueue[_Task] = WakeQueue()
         self._thread = threading.Thread(target=self._run, name="registration", daemon=True)
 
@@ -273,9 +274,10 @@ class Registrar:
     def _on_welcome(self, welcome: Welcome, client: RequestClient) -> Outcome:
         if welcome.cluster_id != self._cluster_id:
             return _NotAccepted(f"a node of cluster {welcome.cluster_id} answers", is_foreign=True)
-        if welcome.members:  # a node without data has none
-            members = welcome.members[:ADDRESSES_MAX]
-            self._clients = {member.node_id: member.client for member in members if member.client}
+        known = {m.node_id: m.client for m in welcome.members[:ADDRESSES_MAX] if m.client}
+        if not welcome.leader_id:  # the node may have no data, and know less than an earlier one
+            known = dict(islice((self._clients | known).items(), ADDRESSES_MAX))
+        self._clients = known
         self._leader_id = welcome.leader_id
         if welcome.leader_id not in (0, welcome.node_id) and welcome.leader_id in self._clients:
             return self._redirect(welcome.leader_id)

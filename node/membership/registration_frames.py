@@ -56,7 +56,7 @@ class Application:
     ) -> None:
         self.own = own
         self._listed = listed
-        self._place = place
+        self.place = place
 
     @property
     def is_enrollment(self) -> bool:
@@ -66,7 +66,7 @@ class Application:
         """Returns the request. `founding` is that of the node's log, or None without a log."""
         if self._listed is None:
             return encode_join(self.own, founding)
-        applicant = Applicant(self.own, self._place, list_digest(self._listed))
+        applicant = Applicant(self.own, self.place, list_digest(self._listed))
         return schema.encode_request((member_change((applicant.as_change(),)),))
 
     def understand(self, data: bytes) -> Registered | Enrolled | Exception | str:

@@ -50,7 +50,7 @@ class Readiness:
     def waits_for(self) -> str:
         """Returns what the node waits for. Returns "" if the node is ready."""
         if self.refused_for and not self._is_registered and not self._members.membership.index:
-            return f"{NO_PLACE} ({self.refused_for})"
+            return f"{NO_PLACE}; {self.refused_for}"
         if not self._core.hears_leader:
             return NO_LEADER
         if self._has_caught_up:
