@@ -13,7 +13,7 @@ class ExitCode(IntEnum):
     CONFIGURATION = 2  # a setting is unknown, unusable or contradicts another
     STORAGE = 3  # a write or sync failed, damage was found, or a later release wrote the data
     INVARIANT = 4  # an impossible state, caused by a bug; keep the data directory for the report
-    NETWORK = 5  # an address cannot be bound
+    NETWORK = 5  # an address cannot be bound, or the machine lacks an address or a route
     IDENTITY = 6  # the data directory is locked, of another node, or not the registered one
     REMOVED = 7  # this node is no longer a member; its node id must not be used again
     DISK_FULL = 8  # the data are intact; the node runs again when there is free space

@@ -6,7 +6,7 @@ import os
 from metastore.engines.contract import StorageDamaged, StorageFailed
 from metastore.node.exit_codes import ExitCode
 from metastore.node.raft.model import LeaderLacksEntries, LogLost, RaftFailed
-from metastore.node.settings.schema import SettingsInvalid
+from metastore.node.settings.schema import NetworkMissing, SettingsInvalid
 from metastore.node.storage.identity_errors import (
     DataDirectoryForeign,
     DataDirectoryLocked,
@@ -31,6 +31,7 @@ _NO_DESCRIPTORS = (os.strerror(errno.EMFILE), os.strerror(errno.ENFILE))
 # Grouped by what an operator must do; see ExitCode. An OSError that reaches this module comes from
 # the disk.
 _EXITS: tuple[tuple[ExitCode, tuple[type[BaseException], ...]], ...] = (
+    (ExitCode.NETWORK, (BindFailed, NetworkMissing)),  # before its base class SettingsInvalid
     (
         ExitCode.CONFIGURATION,
         (
@@ -41,7 +42,6 @@ _EXITS: tuple[tuple[ExitCode, tuple[type[BaseException], ...]], ...] = (
             JoinRefused,
         ),
     ),
-    (ExitCode.NETWORK, (BindFailed,)),
     (
         ExitCode.IDENTITY,
         (

@@ -8,7 +8,14 @@ from contextlib import suppress
 from dataclasses import replace
 
 from metastore.node.settings import this_machine
-from metastore.node.settings.schema import Member, Origins, Settings, SettingsInvalid, invalid
+from metastore.node.settings.schema import (
+    Member,
+    NetworkMissing,
+    Origins,
+    Settings,
+    SettingsInvalid,
+    invalid,
+)
 from metastore.transport.addresses import (
     DEFAULT_ADDRESS,
     Address,
@@ -91,7 +98,8 @@ def _member_on_this_machine(members: Sequence[Member], origins: Origins) -> Memb
         return found[0]
     reason = f"{_of(found)} all match" if found else "no member has the name or an address of"
     expected = f"one member on this machine, but {reason} this machine; name it with --address"
-    raise invalid(origins, "members", _of(members), expected)
+    error = SettingsInvalid if found else NetworkMissing
+    raise error(origins.get("members", "default"), "members", _of(members), expected)
 
 
 def _of(members: Sequence[Member]) -> str:
@@ -103,10 +111,12 @@ def _default_address(settings: Settings, origins: Origins) -> NodeAddress:
     binds = parse_listen_address(settings.listen or DEFAULT_ADDRESS)
     if not settings.join or (settings.listen and not parse_bind_address(binds.peer).is_wildcard):
         return binds
-    host = this_machine.host_towards(map(parse_bind_address, settings.join))
+    others = [parse_bind_address(socket) for socket in settings.join]
+    host = this_machine.host_towards(others)
     if not host:
-        expected = "--address, because this machine finds no route to the nodes in join"
-        raise invalid(origins, "address", "", expected)
+        expected = "a node that this machine can resolve and has a route to, or --address"
+        hosts = ",".join(other.host for other in others)
+        raise NetworkMissing(origins.get("join", "default"), "join", hosts, expected)
     return NodeAddress.at(host, binds.ports)
 
 

@@ -52,6 +52,11 @@ class SettingsInvalid(Exception):
         self.expected = expected
 
 
+class NetworkMissing(SettingsInvalid):
+    """A setting does not fit the present addresses, routes or names of this machine. They may be
+    missing only for now, as after a reboot, so a later start can succeed."""
+
+
 class PackageMissing(SettingsInvalid):
     """A setting needs a Python package that is not installed. `extra` is the extra that installs
     the package."""

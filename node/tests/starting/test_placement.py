@@ -28,6 +28,7 @@ exec "$@"
 """
 PROGRAM = """
 import socket, sys
+from metastore.node.failures import describe
 from metastore.node.settings.sources import SettingsInvalid, load
 
 socket.sethostname(sys.argv[1])
@@ -35,7 +36,7 @@ try:
     settings = load(["--data-dir=data", "--insecure", *sys.argv[2:]], {})
     print(settings.node_id, settings.address, settings.listen)
 except SettingsInvalid as error:
-    print(error)
+    print(describe(error)[0].name, error)
 """
 
 
@@ -88,13 +89,26 @@ def test_a_node_does_not_guess_which_member_it_is(
     [
         ("--join=gone,a:81", "4 192.168.0.2:7001 192.168.0.2:7001"),
         ("--join=d,10.0.0.1 --listen=*:81", "4 10.0.0.2:81 *:81"),
-        ("--join=gone,172.16.0.1", "expected --address, because this machine finds no route"),
     ],
 )
 def test_a_joining_node_takes_its_address_on_the_route_to_the_cluster(
     tmp_path: Path, flags: str, expected: str
 ) -> None:
     assert expected in placed_on(tmp_path, "d", "192.168.0.1 a;127.0.1.1 d", f"--node-id=4 {flags}")
+
+
+@pytest.mark.parametrize(
+    ("flags", "expected"),
+    [
+        ("--join=gone,172.16.0.1", "NETWORK flag: join = 'gone,172.16.0.1': expected a node that"),
+        ("--members=gone,172.16.0.1", "NETWORK flag: members"),
+        ("--members=10.0.0.2,192.168.0.2", "CONFIGURATION flag: members"),
+    ],
+)
+def test_a_node_that_starts_before_its_network_exits_with_a_code_that_allows_a_restart(
+    tmp_path: Path, flags: str, expected: str
+) -> None:
+    assert placed_on(tmp_path, "d", "", flags).startswith(expected)
 
 
 def test_on_a_machine_with_several_members_the_address_or_the_id_selects_one() -> None:
