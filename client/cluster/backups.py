@@ -22,6 +22,7 @@ from metastore.client.connections.client_keys import (
 )
 from metastore.client.connections.descriptors import NO_ROOM, has_room
 from metastore.client.errors import InvalidRequest, Unavailable
+from metastore.transport.addresses import address_for_client
 from metastore.transport.dialing import connect_socket
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.errors import Malformed
@@ -88,7 +89,7 @@ def fetch_backup(
         with written_aside(target, check) as file:
             if _fetch(connection, ready, file.write, progress) != ready.sha256:
                 text = "what arrived is not what was sent (SHA-256 differs)"
-                raise Unavailable(f"{endpoint}: {text}")
+                raise Unavailable(f"{connection.address}: {text}")
     return BackupFacts(
         endpoint, ready.size_bytes, ready.revision, ready.snapshot_index, ready.sha256
     )
@@ -112,7 +113,7 @@ def _wait_until_ready(
             text = str(reason)
         else:
             if not isinstance(ready, BackupReady):
-                raise Unavailable(f"{connection.endpoint} answered with something else")
+                raise Unavailable(f"{connection.address} answered with something else")
             return ready
         if time.monotonic() + RETRY_S > deadline:
             raise Unavailable(text)
@@ -137,7 +138,7 @@ def _fetch(
             piece = connection.wait(under_way.popleft())
             length = min(BACKUP_PIECE_BYTES_MAX, ready.size_bytes - done)
             if not isinstance(piece, Fetched) or len(piece.data) != length:
-                raise Unavailable(f"{connection.endpoint} sent a piece of another size")
+                raise Unavailable(f"{connection.address} sent a piece of another size")
             digest.update(piece.data)
             write(piece.data)
             done += length
@@ -167,7 +168,7 @@ def _connect(
                 unless_accepted.pop_all()
                 return client
         reason = why_failed(found.event, curve)
-    raise Unavailable(f"{endpoint}: {reason}")
+    raise Unavailable(f"{address_for_client(endpoint)}: {reason}")
 
 
 def _open(
@@ -182,10 +183,10 @@ def _open(
         failure = connect_socket(socket, endpoint, curve, lookup_s=lookup_s)
     except zmq.ZMQError as error:
         client.close()
-        raise InvalidRequest(f"{endpoint}: {error}") from None
+        raise InvalidRequest(f"{address_for_client(endpoint)}: {error}") from None
     if failure:
         client.close()
-        raise Unavailable(f"{endpoint}: {failure}")
+        raise Unavailable(f"{address_for_client(endpoint)}: {failure}")
     return client
 
 
@@ -193,7 +194,7 @@ class _BackupRequests:
     """The requests of one download. Failures become the exceptions of the client library."""
 
     def __init__(self, client: RequestClient, endpoint: str, silence_s: float) -> None:
-        self.endpoint = endpoint
+        self.address = address_for_client(endpoint)
         self._client = client
         self._silence_s = silence_s
 
@@ -213,7 +214,7 @@ class _BackupRequests:
         does not reply in time. Raises _NotNow if the request can be repeated later."""
         reply = self._receive(request_id, self._silence_s)
         if reply is None:
-            raise Unavailable(f"{self.endpoint} does not answer; is the port of the node right?")
+            raise Unavailable(f"{self.address} does not answer; is the port of the node right?")
         return reply
 
     def wait_alive(self, request_id: int, deadline: float, look: Callable[[], None]) -> Reply:
@@ -222,7 +223,7 @@ class _BackupRequests:
         while True:
             look()
             if time.monotonic() > deadline:
-                raise Unavailable(f"{self.endpoint} has not made the backup in time")
+                raise Unavailable(f"{self.address} has not made the backup in time")
             self.wait(self._send(envelope.encode_hello))
             reply = self._receive(request_id, min(deadline - time.monotonic(), GREETING_S))
             if reply is not None:
@@ -232,16 +233,16 @@ class _BackupRequests:
         try:
             return self._client.send(encode)
         except zmq.Again:
-            raise Unavailable(f"{self.endpoint} takes no more requests") from None
+            raise Unavailable(f"{self.address} takes no more requests") from None
 
     def _receive(self, request_id: int, timeout_s: float) -> Reply | None:
         try:
             reply = self._client.receive(request_id, timeout_s)
         except Malformed as error:
-            raise Unavailable(f"{self.endpoint} sent an invalid reply: {error}") from None
+            raise Unavailable(f"{self.address} sent an invalid reply: {error}") from None
         if not isinstance(reply, envelope.Error):
             return reply
-        text = f"{self.endpoint}: {reply.message}"
+        text = f"{self.address}: {reply.message}"
         if reply.code == ErrorCode.UNAVAILABLE:
             raise _NotNow(text)
         if reply.code == ErrorCode.PERMISSION_DENIED:

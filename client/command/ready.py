@@ -48,7 +48,8 @@ def ready(ctx: click.Context, arguments: tuple[str, ...]) -> None:
     address = str(parse_bind_address(settings.binds.status).seen_from_here)
     limit_s = ctx.obj["timeout_s"]
     answer = ask_statuses(zmq.Context.instance(), [address], limit_s, security)[address]
-    name = f"node {settings.node_id}"
+    node_id = answer.get("node_id") or settings.node_id  # the cluster can have given another one
+    name = f"node {node_id}" if node_id else "the node"
     if "error" in answer:
         click.echo(f"metastore: {name} at {address}: {answer['error']['message']}", err=True)
         ctx.exit(ExitCode.UNAVAILABLE)

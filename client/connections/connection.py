@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from metastore.client.connections.environment import Channel
 from metastore.client.connections.pending_request import PendingRequest
 from metastore.client.watches.watch_state import WatchState
+from metastore.transport.addresses import address_for_client
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.protocol import envelope
 
@@ -40,7 +41,8 @@ class Connection:
         """`curve` has the keys with which the channel encrypts. `now` returns the seconds of
         transport/clock.py, or of its replacement in a simulation."""
         self.channel = channel
-        self.endpoint = endpoint
+        self.endpoint = endpoint  # the client socket
+        self.address = address_for_client(endpoint)  # for messages, as users write it
         self.curve = curve
         self.refusal = ""  # why the node refused this client, if this broke the connection
         # True if the node forwards requests to the leader. Nodes of earlier releases do not.

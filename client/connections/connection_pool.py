@@ -226,7 +226,7 @@ class ConnectionPool:
 
     def on_greeting_failed(self, connection: Connection, failure: envelope.Error) -> None:
         connection.greeting_ids.discard(failure.request_id)
-        text = f"{connection.endpoint}: {failure.message or failure.code}"
+        text = f"{connection.address}: {failure.message or failure.code}"
         if failure.code == ErrorCode.WRONG_CLUSTER:
             self._on_other_cluster(connection, error_mapping.refusal(failure.code, text))
         elif failure.code in (ErrorCode.WRONG_VERSION, ErrorCode.PERMISSION_DENIED):

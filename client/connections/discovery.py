@@ -8,6 +8,7 @@ import logging
 from collections.abc import Sequence
 
 from metastore.client.errors import WrongCluster
+from metastore.transport.addresses import address_for_client
 from metastore.transport.protocol.envelope import MemberAddresses
 
 LOG = logging.getLogger("metastore.client")
@@ -93,8 +94,8 @@ class Discovery:
         cluster than the nodes before."""
         if self.cluster_id and cluster_id != self.cluster_id:
             raise WrongCluster(
-                f"{endpoint} belongs to another cluster ({cluster_id:x}) than the other endpoints "
-                f"({self.cluster_id:x}); correct the endpoints"
+                f"{address_for_client(endpoint)} belongs to another cluster ({cluster_id:x}) than "
+                f"the other endpoints ({self.cluster_id:x}); correct the endpoints"
             )
         self.cluster_id = cluster_id
         self._node_of[endpoint] = node_id
@@ -117,7 +118,8 @@ class Discovery:
             # A follower can still report a leader that has failed.
             if leader_id == node_id or not (found in self._pauses or found in self._silent_leaders):
                 self._logged_leader_id = self.leader_id
-                LOG.info("leader found: node=%d endpoint=%s", self.leader_id, found)
+                address = found and address_for_client(found)
+                LOG.info("leader found: node=%d endpoint=%s", self.leader_id, address)
 
     def is_own_place(self, endpoint: str) -> bool:
         """Returns whether the program gave this endpoint and a node of the cluster has used it. If
@@ -190,12 +192,14 @@ class Discovery:
         self._not_forwarding.discard(endpoint)
         self._silent_leaders.discard(endpoint)
         if is_refusal or not (self._refusing or self._not_forwarding):
-            self.reason = f"{endpoint}: {reason}"
+            self.reason = f"{address_for_client(endpoint)}: {reason}"
         if endpoint in self._node_of:
             self._lost_at[endpoint] = now
         if pauses:
             if endpoint not in self._pauses:  # once for each outage, not for each attempt
-                LOG.warning("node lost: endpoint=%s reason=%s", endpoint, reason)
+                LOG.warning(
+                    "node lost: endpoint=%s reason=%s", address_for_client(endpoint), reason
+                )
             self._pauses.setdefault(endpoint, Pause()).extend(now)
         if endpoint == self.leader_endpoint_or_none() and not self.is_detouring:
             self.leader_id = self._logged_leader_id = 0
@@ -205,8 +209,8 @@ class Discovery:
         """Processes the reply of a node that cannot forward writes to the leader."""
         self._not_forwarding.add(endpoint)
         self.reason = (
-            f"{endpoint} is of an earlier release, which does not forward writes, and the leader "
-            "cannot be reached from here"
+            f"{address_for_client(endpoint)} is of an earlier release, which does not forward "
+            "writes, and the leader cannot be reached from here"
         )
 
     def on_reached(self, endpoint: str) -> None:
@@ -219,10 +223,10 @@ class Discovery:
         now."""
         is_leader = endpoint == self.leader_endpoint_or_none()
         if self.leader_id or self.reason != NO_LEADER:  # otherwise, this node is not the cause
-            self.reason = f"{endpoint}: {reason}"
+            self.reason = f"{address_for_client(endpoint)}: {reason}"
         if is_leader:
             if endpoint not in self._silent_leaders:  # once, although other nodes still report it
-                LOG.warning("leader does not answer: endpoint=%s", endpoint)
+                LOG.warning("leader does not answer: endpoint=%s", address_for_client(endpoint))
                 self._silent_leaders.add(endpoint)
             self.leader_id = self._logged_leader_id = 0
 

@@ -170,7 +170,7 @@ class Router:
         once, but holds a read until it has a leader again."""
         for request_id, call in list(connection.waiting.items()):
             if call.is_read and call.is_sent and call.level is not ReadLevel.LOCAL:
-                call.reason = f"{connection.endpoint}: {NO_REPLY}"
+                call.reason = f"{connection.address}: {NO_REPLY}"
                 connection.late[request_id] = connection.waiting.pop(request_id)
                 self._park(call, is_lost=True)
 
@@ -199,7 +199,7 @@ class Router:
                 call.fail(error_mapping.too_large(len(frame)) if call.is_read else unread)
             return
         if error.code == ErrorCode.WRONG_VERSION:
-            self.nodes.refusal = WrongVersion(f"{connection.endpoint}: {error}")
+            self.nodes.refusal = WrongVersion(f"{connection.address}: {error}")
         doubt = "" if connection.is_ready else "; is the port of the node right?"
         self._drop(connection, f"sent an invalid reply ({error}){doubt}", now)
 
@@ -226,7 +226,7 @@ class Router:
             self._park(call)
 
     def _on_failure(self, connection: Connection, failure: envelope.Error, now: float) -> None:
-        text = f"{connection.endpoint}: {failure.message or failure.code}"
+        text = f"{connection.address}: {failure.message or failure.code}"
         call = connection.waiting.pop(failure.request_id, None)
         if call is None:
             return
@@ -298,7 +298,7 @@ class Router:
             for request_id in overdue:
                 call = connection.waiting.pop(request_id)
                 if call.is_sent:
-                    call.reason = f"{connection.endpoint}: {NO_REPLY}"
+                    call.reason = f"{connection.address}: {NO_REPLY}"
                 self._give_up(call)
             if failure := connection.channel.name_failure:
                 self._drop(connection, failure, now)
@@ -331,7 +331,7 @@ class Router:
         ]
         for request_id in movable:
             call = connection.late[request_id] = connection.waiting.pop(request_id)
-            call.reason = f"{connection.endpoint}: {SILENT}"
+            call.reason = f"{connection.address}: {SILENT}"
             self._park(call, is_lost=True)
         connection.late = {rid: call for rid, call in connection.late.items() if not call.is_done}
         self.watching.on_owing(connection, is_silent=True)
@@ -357,9 +357,9 @@ class Router:
         self.watching.on_lost(connection, reason)
         self.nodes.forget(connection, reason, now)
         for call in calls.values():
-            call.reason = f"{connection.endpoint}: {reason}"
+            call.reason = f"{connection.address}: {reason}"
             if call.is_sent and not call.may_be_sent_again():
-                text = f"{connection.endpoint} went away before the answer"
+                text = f"{connection.address} went away before the answer"
                 call.fail(error_mapping.unknown_of(call, text))
             else:
                 self._park(call, is_lost=True)

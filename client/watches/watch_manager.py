@@ -183,7 +183,7 @@ class WatchManager:
                 text += str(frame.compact_revision)
                 self._fail(stream, Compacted(text, frame.compact_revision))
             else:
-                self._on_refused(stream, f"{connection.endpoint}: {frame.reason}", now)
+                self._on_refused(stream, f"{connection.address}: {frame.reason}", now)
 
     def _on_watched(self, connection: Connection, stream: WatchState, frame: Watched) -> None:
         self._beginning.pop(stream, None)
@@ -196,7 +196,7 @@ class WatchManager:
         if self._is_outage_logged and not self._moving:
             self._is_outage_logged = False
             # A warning, so that every log with the start of the outage also contains its end.
-            LOG.warning("watches and mirrors are current again: endpoint=%s", connection.endpoint)
+            LOG.warning("watches and mirrors are current again: endpoint=%s", connection.address)
 
     def _on_refused(self, stream: WatchState, trouble: str, now: float) -> None:
         """Tries the next node. There is no pause until all nodes have refused, because each new
@@ -210,7 +210,7 @@ class WatchManager:
         stream = connection.streams.pop(failure.request_id, None)
         if stream is None:
             return False
-        text = f"{connection.endpoint}: {failure.message or failure.code}"
+        text = f"{connection.address}: {failure.message or failure.code}"
         if failure.code in (ErrorCode.NOT_LEADER, ErrorCode.UNAVAILABLE):
             self._on_refused(stream, text, now)
         else:
@@ -219,7 +219,7 @@ class WatchManager:
 
     def on_lost(self, connection: Connection, reason: str) -> None:
         for stream in connection.streams.values():
-            self._detach(stream, f"{connection.endpoint}: {reason}", 0.0)
+            self._detach(stream, f"{connection.address}: {reason}", 0.0)
         connection.streams.clear()
 
     def on_owing(self, connection: Connection, *, is_silent: bool = False) -> None:
@@ -232,7 +232,7 @@ class WatchManager:
             if is_silent or not stream.is_answered:
                 del connection.streams[request_id]
                 connection.queue_notice(watch_frames.encode_cancel(request_id))
-                self._detach(stream, f"{connection.endpoint} does not answer", 0.0)
+                self._detach(stream, f"{connection.address} does not answer", 0.0)
 
     def silent(self, now: float) -> Iterator[Connection]:
         """Yields the connections on which a watch has received no frame for too long."""

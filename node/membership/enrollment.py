@@ -21,6 +21,7 @@ from metastore.node.membership.member_record import MemberRecord, Membership, fi
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.identity import Identity
 from metastore.node.storage.recovery import BOOTSTRAP_INDEX
+from metastore.transport.addresses import NodeAddress
 from metastore.transport.protocol.member_ops import Change, ChangeKind
 
 # An applicant asks several times in this time. After it, the applicant may have joined a cluster.
@@ -145,7 +146,8 @@ class Founders:
             if now - applied_s < APPLICATION_S
         }
         founders = with_directories(self._listed, directories | {own.node_id: own.directory_id})
-        if missing := [member.peer for member in founders if not member.directory_id]:
-            return f"the first member waits for {', '.join(missing)} to bootstrap a cluster"
+        if missing := [member for member in founders if not member.directory_id]:
+            addresses = ", ".join(str(NodeAddress(*member.addresses)) for member in missing)
+            return f"the first member waits for {addresses} to bootstrap a cluster"
         self._on_complete(Enrolled(own.node_id, founders))
         return "the first member bootstraps the cluster"

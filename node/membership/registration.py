@@ -26,6 +26,7 @@ from metastore.node.membership.registration_frames import Application, shortened
 from metastore.node.membership.registration_frames import Registered as Registered
 from metastore.node.runtime.wake_queue import WakeQueue
 from metastore.node.storage.identity_errors import IdentityRefused, JoinRefused, OtherFounding
+from metastore.transport.addresses import address_for_client
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.errors import BadAddress
 from metastore.transport.peers.peer_handshake import Founding
@@ -365,6 +366,6 @@ def _summary(reasons: Mapping[str, str]) -> str:
         return "this node does not lead yet, and there is no other one"
     by_reason: dict[str, list[str]] = {}
     for address, reason in reasons.items():
-        by_reason.setdefault(reason, []).append(address)
+        by_reason.setdefault(reason, []).append(address_for_client(address) or address)
     groups = (f"{reason} at {', '.join(addresses)}" for reason, addresses in by_reason.items())
     return "; ".join(groups)

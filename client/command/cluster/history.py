@@ -105,7 +105,7 @@ def _ask(ctx: click.Context, node: MemberAddresses, revision: int) -> Answer:
 
 def _fields(answer: Answer) -> dict[str, Any]:
     found = answer.result
-    fields = {"node_id": answer.node.node_id, "client": answer.node.client}
+    fields = {"node_id": answer.node.node_id, "address": address_for_client(answer.node.client)}
     if found is None:
         return fields | {"problem": answer.trouble}
     return fields | {
@@ -120,9 +120,9 @@ def _print_table(answers: list[Answer]) -> None:
     table = Table(box=None, pad_edge=False)
     for title in ("node", "hash", "compacted"):
         table.add_column(title, justify="right", no_wrap=True)
-    table.add_column("client socket", no_wrap=True)
+    table.add_column("address", no_wrap=True)
     for answer in answers:
         found = answer.result
         cells = (f"{found.hash:08x}", str(max(0, found.compact_revision))) if found else ("-", "-")
-        table.add_row(str(answer.node.node_id), *cells, answer.node.client)
+        table.add_row(str(answer.node.node_id), *cells, address_for_client(answer.node.client))
     write_table(table)

@@ -137,8 +137,8 @@ def _members_line(node_ids: list[int]) -> str:
     after the start, when the nodes refuse each other."""
     if len(node_ids) == 1:
         return (
-            f"node {node_ids[0]} is the only member; for a larger cluster, restore again with "
-            "--members, or use `metastore member add` later"
+            f"node {node_ids[0]} is the only member; for a larger cluster, start the other "
+            "nodes with empty directories"
         )
     listed = ", ".join(map(str, node_ids))
     return f"the members are {listed}; restore each with the same file and members"

@@ -139,7 +139,7 @@ def test_a_thousand_concurrent_puts_share_one_session_few_messages_and_few_wake_
 
 
 def test_the_asyncio_client_raises_the_same_errors_as_the_threaded_client(
-    cluster: Any, unused_address: str, unused_socket: str
+    cluster: Any, unused_address: str
 ) -> None:
     async def body(client: aio.Client) -> None:
         with pytest.raises(InvalidRequest, match="key is not provided"):
@@ -156,7 +156,7 @@ def test_the_asyncio_client_raises_the_same_errors_as_the_threaded_client(
 
     async def nowhere() -> None:
         async with aio.Client(unused_address, timeout_s=0.1) as client:
-            with pytest.raises(Unavailable, match=unused_socket):
+            with pytest.raises(Unavailable, match=unused_address):
                 await client.known_nodes()
 
     asyncio.run(nowhere())

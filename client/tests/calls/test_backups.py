@@ -13,6 +13,7 @@ from backup_node import DATA, WAIT_S, BackupNode
 from metastore.client.cluster.backups import BackupFacts, fetch_backup
 from metastore.client.connections.client_keys import CANNOT_CHECK, OTHER_KEY, ClientSecurity
 from metastore.client.errors import PermissionDenied, Unavailable
+from metastore.transport.addresses import address_for_client
 from metastore.transport.encryption.curve_keys import Keys, new_keys
 from metastore.transport.encryption.tokens import Token
 from metastore.transport.encryption.zap import ZapHandler
@@ -144,9 +145,9 @@ def test_the_download_fails_if_the_node_does_not_make_the_backup_in_time(
 
 
 def test_the_download_fails_if_no_node_listens_at_the_address(
-    target: Path, unused_socket: str
+    target: Path, unused_address: str, unused_socket: str
 ) -> None:
-    with pytest.raises(Unavailable, match=unused_socket):
+    with pytest.raises(Unavailable, match=unused_address):
         fetch_backup(
             zmq.Context.instance(), unused_socket, target, check=lambda path: None, silence_s=0.1
         )
@@ -253,7 +254,7 @@ def test_a_backup_with_a_wrong_key_fails_with_the_reason(
 ) -> None:
     with pytest.raises(Unavailable) as refused:
         fetch(keyed, target, security=ClientSecurity(Token(ours, (server_key.public,))))
-    assert str(refused.value) == f"{keyed.address}: {reason}"
+    assert str(refused.value) == f"{address_for_client(keyed.address)}: {reason}"
     assert nothing_has_changed(target)
 
 

@@ -154,10 +154,9 @@ def test_without_a_session_a_batch_with_a_write_is_not_repeated(cluster: Any) ->
 
 def test_a_write_that_was_never_sent_ends_as_unavailable_and_names_the_endpoint(
     unused_address: str,
-    unused_socket: str,
 ) -> None:
     client = Client(unused_address, timeout_s=0.2)
-    with client, pytest.raises(Unavailable, match=unused_socket):
+    with client, pytest.raises(Unavailable, match=unused_address):
         client.put("a", "1")
 
 

@@ -97,13 +97,11 @@ def test_a_write_error_on_the_standard_output_is_reported_in_one_line() -> None:
     ]
 
 
-def test_commands_exit_with_3_if_the_cluster_is_unavailable(
-    run: Run, unused_address: str, unused_socket: str
-) -> None:
+def test_commands_exit_with_3_if_the_cluster_is_unavailable(run: Run, unused_address: str) -> None:
     for arguments in (["get", "a"], ["put", "a", "1"]):
         found = run("--endpoints", unused_address, "--timeout", "0.2", *arguments)
         assert found.exit_code == 3
-        assert unused_socket in found.stderr
+        assert unused_address in found.stderr
         assert len(found.stderr.splitlines()) == 1
 
 

@@ -46,7 +46,7 @@ def test_a_restored_backup_can_be_verified_and_inspected(backup: Path, tmp_path:
 
 def test_restore_names_the_members_of_the_new_cluster(backup: Path, tmp_path: Path) -> None:
     alone = restore(backup, tmp_path / "alone")
-    assert "node 1 is the only member; for a larger cluster, restore again" in alone.stdout
+    assert "node 1 is the only member; for a larger cluster, start the other" in alone.stdout
     several = restore(backup, tmp_path / "several", "--members", "1,2")
     assert "the members are 1, 2; restore each with the same file and members" in several.stdout
 
@@ -216,15 +216,13 @@ def test_recover_refuses_the_directory_of_another_node_and_a_directory_in_use(
     assert run("recover", path).exit_code == 2
 
 
-def test_backup_exits_with_3_if_no_node_is_reachable(
-    tmp_path: Path, unused_address: str, unused_socket: str
-) -> None:
+def test_backup_exits_with_3_if_no_node_is_reachable(tmp_path: Path, unused_address: str) -> None:
     for more in ((), ("--local",)):
         found = run(
             "--endpoints", unused_address, "--timeout", "0.2", "backup", tmp_path / "file", *more
         )
         assert found.exit_code == 3
-        assert unused_socket in found.stderr
+        assert unused_address in found.stderr
     assert list(tmp_path.iterdir()) == []
 
 

@@ -6,34 +6,36 @@ from metastore.client.connections.discovery import PAUSE_S_MAX, REDIRECTS_MAX, D
 from metastore.client.errors import WrongCluster
 from metastore.transport.protocol.envelope import MemberAddresses
 
-MEMBERS = [MemberAddresses(node, f"tcp://n{node}:1", f"tcp://n{node}:2") for node in (1, 2, 3)]
+MEMBERS = [
+    MemberAddresses(node, f"tcp://n{node}:7002", f"tcp://n{node}:7003") for node in (1, 2, 3)
+]
 
 
 def picture(*, leader_id: int = 1, is_pinned: bool = False) -> Discovery:
-    discovery = Discovery(["tcp://alias:1"], is_pinned)
-    discovery.on_welcome("tcp://alias:1", 5, 1, leader_id, MEMBERS)
+    discovery = Discovery(["tcp://alias:7002"], is_pinned)
+    discovery.on_welcome("tcp://alias:7002", 5, 1, leader_id, MEMBERS)
     return discovery
 
 
 def test_an_endpoint_that_worked_is_preferred_to_the_advertised_address() -> None:
     discovery = picture(leader_id=1)
-    assert discovery.leader_endpoint_or_none() == "tcp://alias:1"
-    assert discovery.endpoints() == ("tcp://alias:1", "tcp://n2:1", "tcp://n3:1")
+    assert discovery.leader_endpoint_or_none() == "tcp://alias:7002"
+    assert discovery.endpoints() == ("tcp://alias:7002", "tcp://n2:7002", "tcp://n3:7002")
 
 
 def test_only_the_first_redirect_of_a_burst_is_followed() -> None:
     discovery = picture(leader_id=1)
-    discovery.on_redirect("tcp://alias:1", 2, now=1.0)
-    discovery.on_redirect("tcp://alias:1", 3, now=1.0)
-    assert discovery.leader_endpoint_or_none() == "tcp://n2:1"
+    discovery.on_redirect("tcp://alias:7002", 2, now=1.0)
+    discovery.on_redirect("tcp://alias:7002", 3, now=1.0)
+    assert discovery.leader_endpoint_or_none() == "tcp://n2:7002"
 
 
 def test_a_redirect_loop_between_two_nodes_ends_with_a_pause() -> None:
     discovery = picture(leader_id=2)
-    discovery.on_welcome("tcp://n2:1", 5, 2, 2, MEMBERS)
-    discovery.on_welcome("tcp://n3:1", 5, 3, 2, MEMBERS)
+    discovery.on_welcome("tcp://n2:7002", 5, 2, 2, MEMBERS)
+    discovery.on_welcome("tcp://n3:7002", 5, 3, 2, MEMBERS)
     for turn in range(REDIRECTS_MAX + 1):
-        here, there = ("tcp://n2:1", 3) if turn % 2 == 0 else ("tcp://n3:1", 2)
+        here, there = ("tcp://n2:7002", 3) if turn % 2 == 0 else ("tcp://n3:7002", 2)
         assert discovery.pause.until == 0.0
         discovery.on_redirect(here, there, now=1.0)
     assert discovery.leader_id == 0
@@ -42,28 +44,28 @@ def test_a_redirect_loop_between_two_nodes_ends_with_a_pause() -> None:
 
 def test_only_a_greeting_from_the_new_leader_itself_replaces_the_current_leader() -> None:
     discovery = picture(leader_id=1)
-    discovery.on_welcome("tcp://n2:1", 5, 2, 3, MEMBERS)
+    discovery.on_welcome("tcp://n2:7002", 5, 2, 3, MEMBERS)
     assert discovery.leader_id == 1
-    discovery.on_welcome("tcp://n3:1", 5, 3, 3, MEMBERS)
+    discovery.on_welcome("tcp://n3:7002", 5, 3, 3, MEMBERS)
     assert discovery.leader_id == 3
 
 
 def test_an_unreachable_leader_is_dropped_and_contacted_again_after_a_pause() -> None:
     discovery = picture(leader_id=2)
-    discovery.on_lost("tcp://n2:1", "connection refused", now=1.0)
+    discovery.on_lost("tcp://n2:7002", "connection refused", now=1.0)
     assert discovery.leader_id == 0
-    assert not discovery.may_connect("tcp://n2:1", now=1.0)
-    assert discovery.may_connect("tcp://n2:1", now=1.0 + PAUSE_S_MAX)
+    assert not discovery.may_connect("tcp://n2:7002", now=1.0)
+    assert discovery.may_connect("tcp://n2:7002", now=1.0 + PAUSE_S_MAX)
 
 
 def test_a_node_of_another_cluster_is_refused() -> None:
     with pytest.raises(WrongCluster):
-        picture().on_welcome("tcp://n2:1", 6, 2, 2, MEMBERS)
+        picture().on_welcome("tcp://n2:7002", 6, 2, 2, MEMBERS)
 
 
 def test_a_pinned_client_uses_only_the_given_endpoint() -> None:
     discovery = picture(leader_id=2, is_pinned=True)
-    assert discovery.endpoints() == ("tcp://alias:1",)
+    assert discovery.endpoints() == ("tcp://alias:7002",)
     assert discovery.leader_endpoint_or_none() is None
 
 
@@ -85,90 +87,90 @@ def member(node_id: int, place: str) -> MemberAddresses:
 
 
 def test_a_witness_is_not_used_for_data_even_if_the_user_gave_its_endpoint() -> None:
-    discovery = Discovery(["tcp://witness:1", "tcp://n1:1"], is_pinned=False)
-    members = [member(1, "tcp://n1:1"), member(2, "tcp://n2:1"), member(3, ""), member(4, "")]
-    discovery.on_welcome("tcp://witness:1", 5, 3, 4, members)
-    assert discovery.endpoints() == ("tcp://witness:1", "tcp://n1:1", "tcp://n2:1")
+    discovery = Discovery(["tcp://witness:7002", "tcp://n1:7002"], is_pinned=False)
+    members = [member(1, "tcp://n1:7002"), member(2, "tcp://n2:7002"), member(3, ""), member(4, "")]
+    discovery.on_welcome("tcp://witness:7002", 5, 3, 4, members)
+    assert discovery.endpoints() == ("tcp://witness:7002", "tcp://n1:7002", "tcp://n2:7002")
     assert discovery.leader_endpoint_or_none() is None
-    assert not discovery.holds_data("tcp://witness:1", 0.0)
-    discovery.on_welcome("tcp://n1:1", 5, 1, 1, members)
-    assert not discovery.holds_data("tcp://witness:1", 0.0)  # given by the user, so remembered
-    assert discovery.holds_data("tcp://n2:1", 0.0)  # no reply yet, so worth an attempt
-    pinned = Discovery(["tcp://witness:1"], is_pinned=True)
-    pinned.on_welcome("tcp://witness:1", 5, 3, 1, members)
-    assert pinned.holds_data("tcp://witness:1", 0.0)  # the node must report this itself
+    assert not discovery.holds_data("tcp://witness:7002", 0.0)
+    discovery.on_welcome("tcp://n1:7002", 5, 1, 1, members)
+    assert not discovery.holds_data("tcp://witness:7002", 0.0)  # given by the user, so remembered
+    assert discovery.holds_data("tcp://n2:7002", 0.0)  # no reply yet, so worth an attempt
+    pinned = Discovery(["tcp://witness:7002"], is_pinned=True)
+    pinned.on_welcome("tcp://witness:7002", 5, 3, 1, members)
+    assert pinned.holds_data("tcp://witness:7002", 0.0)  # the node must report this itself
 
 
 def test_the_outdated_member_list_of_a_follower_does_not_restore_a_removed_member() -> None:
     discovery = picture(leader_id=1)
-    now = [member(1, "tcp://n1:1"), member(3, "tcp://moved:1")]
-    discovery.on_welcome("tcp://alias:1", 5, 1, 1, now)
-    discovery.on_welcome("tcp://n3:1", 5, 3, 1, MEMBERS)
+    now = [member(1, "tcp://n1:7002"), member(3, "tcp://moved:7002")]
+    discovery.on_welcome("tcp://alias:7002", 5, 1, 1, now)
+    discovery.on_welcome("tcp://n3:7002", 5, 3, 1, MEMBERS)
     assert list(discovery.members.values()) == now
-    discovery.on_lost("tcp://alias:1", "connection refused", now=1.0)
-    discovery.on_welcome("tcp://n3:1", 5, 3, 0, MEMBERS)
+    discovery.on_lost("tcp://alias:7002", "connection refused", now=1.0)
+    discovery.on_welcome("tcp://n3:7002", 5, 3, 0, MEMBERS)
     assert list(discovery.members.values()) == MEMBERS  # better than no members
 
 
 def test_a_follower_can_report_a_new_address_of_the_leader() -> None:
     discovery = picture(leader_id=2)
-    now = [member(1, "tcp://n1:1"), member(2, "tcp://moved:1")]
-    discovery.on_welcome("tcp://alias:1", 5, 1, 2, now)
-    assert discovery.leader_endpoint_or_none() == "tcp://moved:1"
+    now = [member(1, "tcp://n1:7002"), member(2, "tcp://moved:7002")]
+    discovery.on_welcome("tcp://alias:7002", 5, 1, 2, now)
+    assert discovery.leader_endpoint_or_none() == "tcp://moved:7002"
 
 
 def test_a_removed_member_is_forgotten_unless_the_user_gave_its_endpoint() -> None:
     discovery = picture(leader_id=2)
-    discovery.on_welcome("tcp://n3:1", 5, 3, 2, MEMBERS)
-    discovery.on_lost("tcp://n1:1", "connection refused", now=1.0)
-    assert not discovery.may_connect("tcp://n1:1", now=1.0)
-    left = [member(2, "tcp://outside:1")]
-    discovery.on_welcome("tcp://n2:1", 5, 2, 2, left)
+    discovery.on_welcome("tcp://n3:7002", 5, 3, 2, MEMBERS)
+    discovery.on_lost("tcp://n1:7002", "connection refused", now=1.0)
+    assert not discovery.may_connect("tcp://n1:7002", now=1.0)
+    left = [member(2, "tcp://outside:7002")]
+    discovery.on_welcome("tcp://n2:7002", 5, 2, 2, left)
     # The address at which the leader was reached stays valid, even if the leader advertises another
     # one.
-    assert discovery.leader_endpoint_or_none() == "tcp://n2:1"
-    assert discovery.endpoints() == ("tcp://alias:1", "tcp://outside:1", "tcp://n2:1")
-    assert discovery.may_connect("tcp://n1:1", now=1.0)  # its failures are forgotten
+    assert discovery.leader_endpoint_or_none() == "tcp://n2:7002"
+    assert discovery.endpoints() == ("tcp://alias:7002", "tcp://outside:7002", "tcp://n2:7002")
+    assert discovery.may_connect("tcp://n1:7002", now=1.0)  # its failures are forgotten
 
 
 def test_a_node_that_moved_is_contacted_at_its_new_address() -> None:
     discovery = picture(leader_id=1)
-    discovery.on_lost("tcp://alias:1", "connection refused", now=1.0)
-    moved = [member(1, "tcp://moved:1"), *MEMBERS[1:]]
-    discovery.on_welcome("tcp://n2:1", 5, 2, 1, moved)
-    assert "tcp://moved:1" in discovery.endpoints()
-    assert discovery.leader_endpoint_or_none() == "tcp://moved:1"
+    discovery.on_lost("tcp://alias:7002", "connection refused", now=1.0)
+    moved = [member(1, "tcp://moved:7002"), *MEMBERS[1:]]
+    discovery.on_welcome("tcp://n2:7002", 5, 2, 1, moved)
+    assert "tcp://moved:7002" in discovery.endpoints()
+    assert discovery.leader_endpoint_or_none() == "tcp://moved:7002"
 
 
 def test_an_address_that_answered_stays_in_use_if_another_node_reports_an_old_one() -> None:
-    discovery = Discovery(["tcp://n1:1"], is_pinned=False)
-    discovery.on_welcome("tcp://n1:1", 5, 1, 0, [member(2, "tcp://moved:1"), *MEMBERS[2:]])
-    discovery.on_welcome("tcp://moved:1", 5, 2, 0, [member(2, "tcp://moved:1"), *MEMBERS[2:]])
-    discovery.on_welcome("tcp://n3:1", 5, 3, 0, MEMBERS)
-    assert "tcp://moved:1" in discovery.endpoints()
+    discovery = Discovery(["tcp://n1:7002"], is_pinned=False)
+    discovery.on_welcome("tcp://n1:7002", 5, 1, 0, [member(2, "tcp://moved:7002"), *MEMBERS[2:]])
+    discovery.on_welcome("tcp://moved:7002", 5, 2, 0, [member(2, "tcp://moved:7002"), *MEMBERS[2:]])
+    discovery.on_welcome("tcp://n3:7002", 5, 3, 0, MEMBERS)
+    assert "tcp://moved:7002" in discovery.endpoints()
 
 
 def test_a_reported_refusal_is_not_replaced_by_the_failure_of_an_unreachable_node() -> None:
     discovery = picture()
-    discovery.on_lost("tcp://n2:1", "it refused our key", now=1.0, is_refusal=True)
-    discovery.on_lost("tcp://n3:1", "connection refused", now=1.0)
-    assert discovery.reason == "tcp://n2:1: it refused our key"
-    discovery.on_lost("tcp://n2:1", "connection refused", now=2.0)
-    assert discovery.reason == "tcp://n2:1: connection refused"
+    discovery.on_lost("tcp://n2:7002", "it refused our key", now=1.0, is_refusal=True)
+    discovery.on_lost("tcp://n3:7002", "connection refused", now=1.0)
+    assert discovery.reason == "n2: it refused our key"
+    discovery.on_lost("tcp://n2:7002", "connection refused", now=2.0)
+    assert discovery.reason == "n2: connection refused"
 
 
 def test_a_refusal_is_no_longer_reported_after_the_node_accepted_the_client() -> None:
     discovery = picture()
-    discovery.on_lost("tcp://n2:1", "it refused our key", now=1.0, is_refusal=True)
-    discovery.on_reached("tcp://n2:1")
-    discovery.on_lost("tcp://n3:1", "connection refused", now=1.0)
-    assert discovery.reason == "tcp://n3:1: connection refused"
+    discovery.on_lost("tcp://n2:7002", "it refused our key", now=1.0, is_refusal=True)
+    discovery.on_reached("tcp://n2:7002")
+    discovery.on_lost("tcp://n3:7002", "connection refused", now=1.0)
+    assert discovery.reason == "n3: connection refused"
 
 
 def test_another_key_is_tried_without_a_pause() -> None:
     discovery = picture()
-    discovery.on_lost("tcp://n2:1", "another key", now=1.0, is_refusal=True, pauses=False)
-    assert discovery.may_connect("tcp://n2:1", now=1.0)
+    discovery.on_lost("tcp://n2:7002", "another key", now=1.0, is_refusal=True, pauses=False)
+    assert discovery.may_connect("tcp://n2:7002", now=1.0)
 
 
 def test_a_leader_that_stops_answering_is_logged_once_although_followers_still_name_it(
@@ -178,11 +180,11 @@ def test_a_leader_that_stops_answering_is_logged_once_although_followers_still_n
     caplog.set_level("INFO", "metastore.client")
     caplog.clear()
     for _ in range(3):
-        discovery.on_silent("tcp://n2:1", "it does not answer")
-        discovery.on_welcome("tcp://n3:1", 5, 3, 2, MEMBERS)
-    assert caplog.messages == ["leader does not answer: endpoint=tcp://n2:1"]
-    discovery.on_welcome("tcp://n2:1", 5, 2, 2, MEMBERS)  # node 2 continues
-    discovery.on_silent("tcp://n2:1", "it does not answer")
+        discovery.on_silent("tcp://n2:7002", "it does not answer")
+        discovery.on_welcome("tcp://n3:7002", 5, 3, 2, MEMBERS)
+    assert caplog.messages == ["leader does not answer: endpoint=n2"]
+    discovery.on_welcome("tcp://n2:7002", 5, 2, 2, MEMBERS)  # node 2 continues
+    discovery.on_silent("tcp://n2:7002", "it does not answer")
     assert [text.split(":")[0] for text in caplog.messages[1:]] == [
         "leader found",
         "leader does not answer",
@@ -191,21 +193,21 @@ def test_a_leader_that_stops_answering_is_logged_once_although_followers_still_n
 
 def test_the_silence_of_a_follower_is_the_reason_only_if_a_leader_is_known() -> None:
     discovery = picture(leader_id=0)
-    discovery.on_silent("tcp://n2:1", "it does not answer")
+    discovery.on_silent("tcp://n2:7002", "it does not answer")
     assert "is a majority of them running?" in discovery.reason
-    discovery.on_welcome("tcp://n3:1", 5, 3, 3, MEMBERS)
-    discovery.on_silent("tcp://n2:1", "it does not answer")
-    assert discovery.reason == "tcp://n2:1: it does not answer"
+    discovery.on_welcome("tcp://n3:7002", 5, 3, 3, MEMBERS)
+    discovery.on_silent("tcp://n2:7002", "it does not answer")
+    assert discovery.reason == "n2: it does not answer"
 
 
 def test_a_failed_leader_that_a_follower_still_names_is_not_logged_as_found(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     discovery = picture(leader_id=2)
-    discovery.on_lost("tcp://n2:1", "the connection broke", now=1.0)
+    discovery.on_lost("tcp://n2:7002", "the connection broke", now=1.0)
     caplog.set_level("INFO", "metastore.client")
     caplog.clear()
-    discovery.on_welcome("tcp://n3:1", 5, 3, 2, MEMBERS)
+    discovery.on_welcome("tcp://n3:7002", 5, 3, 2, MEMBERS)
     assert caplog.messages == []
-    discovery.on_welcome("tcp://n2:1", 5, 2, 2, MEMBERS)  # node 2 itself, restarted
-    assert caplog.messages == ["leader found: node=2 endpoint=tcp://n2:1"]
+    discovery.on_welcome("tcp://n2:7002", 5, 2, 2, MEMBERS)  # node 2 itself, restarted
+    assert caplog.messages == ["leader found: node=2 endpoint=n2"]

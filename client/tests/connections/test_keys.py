@@ -154,7 +154,7 @@ def test_the_error_includes_the_reason_for_a_refused_greeting(
     cluster.greeting_error = code
     with Client(cluster.leader.address) as client, pytest.raises(error) as failed:
         client.put("a", "1", timeout_s=ARRIVES_S)
-    assert f"{cluster.leader.client_address}: no entry" in str(failed.value)
+    assert f"{cluster.leader.address}: no entry" in str(failed.value)
 
 
 def test_a_request_without_permission_is_not_repeated(cluster: Any) -> None:

@@ -11,7 +11,7 @@ from failed_starts import last_line
 from node_processes import NodeProcesses
 
 from metastore.node.exit_codes import ExitCode
-from metastore.transport.addresses import parse_listen_address
+from metastore.transport.addresses import address_for_client, parse_listen_address
 from metastore.transport.encryption.secret import create_secret_file
 
 
@@ -60,7 +60,7 @@ def test_a_node_with_another_cluster_id_is_refused_by_the_contacted_members(
     command[command.index("--cluster-id") + 1] = "another"
     line = last_line(command, ExitCode.CONFIGURATION)
     assert "cluster" in line
-    assert cluster.address(1, "client") in line
+    assert address_for_client(cluster.address(1, "client")) in line
     shutil.rmtree(cluster.data_dir(3))
     cluster.start(3)
     cluster.leader()

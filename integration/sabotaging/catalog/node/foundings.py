@@ -10,7 +10,7 @@ FOUNDINGS: tuple[Fault, ...] = (
     Fault(
         name="a cluster is bootstrapped without all listed members",
         file="node/membership/enrollment.py",
-        before="if missing := [member.peer for member in founders if not member.directory_id]:",
+        before="if missing := [member for member in founders if not member.directory_id]:",
         after="if missing := []:",
         breaks="Two nodes that lose their disks begin a second cluster.",
         caught_by=(

@@ -16,6 +16,7 @@ from scripted_nodes import INFO, OWN, REPORT_S, Recorder, accepted, failed, free
 from metastore.node.membership import registration
 from metastore.node.membership.registration import Registered
 from metastore.transport import request_client
+from metastore.transport.addresses import address_for_client as shown
 from metastore.transport.encryption.curve_keys import CurveClient, new_keys
 from metastore.transport.protocol.envelope import ErrorCode
 from metastore.transport.protocol.member_ops import ChangeKind
@@ -61,7 +62,7 @@ def test_registration_waits_for_a_node_to_answer_and_logs_the_reason_once(
     asked.registrar.ask()
     for _ in range(8):
         rounds.get(timeout=REPORT_S)
-    assert log.reasons.get(timeout=REPORT_S) == f"nobody answers at {later}"
+    assert log.reasons.get(timeout=REPORT_S) == f"nobody answers at {shown(later)}"
     assert log.reasons.empty()
     monkeypatch.setattr(registration, "PATIENCE_S_MAX", 2.0)
     node(1, later)
@@ -82,7 +83,7 @@ def test_registration_is_retried_after_the_process_had_no_free_file_descriptors(
     assert isinstance(asking([leader.address]).answer(), Registered)
     reason = log.reasons.get(timeout=REPORT_S)
     assert reason == (
-        f"this node cannot open a connection (Too many open files) at {leader.address}"
+        f"this node cannot open a connection (Too many open files) at {shown(leader.address)}"
     )
 
 
@@ -103,7 +104,7 @@ def test_the_same_failure_reason_is_logged_again_for_the_next_registration(
     for _ in range(2):
         leader.answers = [failed(ErrorCode.UNAVAILABLE, "busy"), accepted()]
         assert isinstance(asked.answer(), Registered)
-        assert log.reasons.get(timeout=REPORT_S) == f"busy at {leader.address}"
+        assert log.reasons.get(timeout=REPORT_S) == f"busy at {shown(leader.address)}"
 
 
 def test_each_round_tries_a_limited_number_of_addresses(
@@ -113,7 +114,7 @@ def test_each_round_tries_a_limited_number_of_addresses(
     follower, beyond = node(1), node(2)
     follower.answers = [failed(ErrorCode.NOT_LEADER)]
     asking([follower.address, beyond.address]).registrar.ask()
-    assert log.reasons.get(timeout=REPORT_S) == f"nobody leads at {follower.address}"
+    assert log.reasons.get(timeout=REPORT_S) == f"nobody leads at {shown(follower.address)}"
     assert not beyond.joins
 
 
@@ -218,4 +219,4 @@ def test_a_refused_key_is_logged_as_the_reason(node: Any, asking: Any, log: Reco
     asked = asking([refusing.address], curves=lambda: curves)
     asked.registrar.ask()
     reason = log.reasons.get(timeout=REPORT_S)
-    assert reason == f"the key of this node is refused at {refusing.address}"
+    assert reason == f"the key of this node is refused at {shown(refusing.address)}"

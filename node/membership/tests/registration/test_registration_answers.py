@@ -13,6 +13,7 @@ from metastore.node.storage.identity_errors import (
     OtherFounding,
     RemovedFromCluster,
 )
+from metastore.transport.addresses import address_for_client as shown
 from metastore.transport.peers.peer_handshake import Founding
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ErrorCode
@@ -78,8 +79,8 @@ def test_registration_fails_if_all_addresses_belong_to_other_clusters(
     other.cluster_id = 9
     error = error_of(asking([refusing.address, other.address]).answer())
     assert isinstance(error, JoinRefused)
-    assert f"this is cluster 8 at {refusing.address}" in str(error)
-    assert f"a node of cluster 9 answers at {other.address}" in str(error)
+    assert f"this is cluster 8 at {shown(refusing.address)}" in str(error)
+    assert f"a node of cluster 9 answers at {shown(other.address)}" in str(error)
     assert not refusing.joins + other.joins, "a stranger is not told who we are"
 
 
@@ -92,7 +93,7 @@ def test_a_node_with_a_log_keeps_trying_if_all_other_nodes_belong_to_another_clu
     asked = asking([stranger.address, itself.address])
     asked.registrar.ask(Founding(5, 6))
     assert asked.rounds.get(timeout=REPORT_S).apart is None  # the node may now lead alone
-    assert log.reasons.get(timeout=REPORT_S) == f"this is cluster 8 at {stranger.address}"
+    assert log.reasons.get(timeout=REPORT_S) == f"this is cluster 8 at {shown(stranger.address)}"
     itself.leader_id = 4
     assert isinstance(asked.reports.get(timeout=REPORT_S), Registered)
 
@@ -104,7 +105,7 @@ def test_registration_fails_if_only_the_node_itself_belongs_to_the_cluster(
     stranger.greeting = failed(ErrorCode.WRONG_CLUSTER, "this is cluster 8")
     itself.leader_id = 0
     error = error_of(asking([stranger.address, itself.address]).answer())
-    output = f"this is cluster 8 at {stranger.address}"
+    output = f"this is cluster 8 at {shown(stranger.address)}"
     assert str(error) == f"{registration.ONLY_FOREIGN} (they say: {output})"
     assert not itself.joins
 
@@ -150,7 +151,10 @@ def test_registration_continues_if_one_address_is_foreign_and_another_does_not_a
     asked = asking([stranger.address, later])
     asked.registrar.ask()
     reason = log.reasons.get(timeout=REPORT_S)
-    assert reason == f"this is cluster 8 at {stranger.address}; nobody answers at {later}"
+    assert (
+        reason
+        == f"this is cluster 8 at {shown(stranger.address)}; nobody answers at {shown(later)}"
+    )
     node(2, later)
     assert isinstance(asked.reports.get(timeout=REPORT_S), Registered)
 
