@@ -1,23 +1,24 @@
 # Three nodes on one machine. In the root of the checkout:
 #   docker compose --file deploy/compose.yaml up --build --detach --wait
 #   docker compose --file deploy/compose.yaml exec node1 metastore status
-# Only containers of this network reach the nodes, so nothing is encrypted. For several machines, use
-# a secret (docs/guide/keys.md) and one container on each machine.
 name: metastore
 
-x-settings: &settings
-  METASTORE_CLUSTER_ID: shop
-  METASTORE_INSECURE: "true"
-  # The names of the services below. They stay the same when a container gets another IP address.
-  METASTORE_MEMBERS: node1,node2,node3
-  # Listen on all interfaces. The others use the names above.
-  METASTORE_LISTEN: "*"
-
-x-node: &node
+x-image: &image
   image: metastore
   build:
     context: ..
     dockerfile: deploy/Containerfile
+
+x-node: &node
+  <<: *image
+  environment:
+    # Each node finds its host name here. It stays the same when a container gets another IP address.
+    METASTORE_MEMBERS: node1,node2,node3
+    METASTORE_SECRET_FILE: /etc/metastore/secret
+    # Also listen on 127.0.0.1, the default address of the commands in the container.
+    METASTORE_LISTEN: "*"
+  depends_on:
+    secret: {condition: service_completed_successfully}
   restart: on-failure
   healthcheck:
     test: [CMD, metastore, ready]
@@ -28,20 +29,26 @@ x-node: &node
     start_interval: 1s
 
 services:
+  # Creates the secret at the first start. In a volume, the file belongs to the user of the image.
+  secret:
+    <<: *image
+    entrypoint: [sh, -c, "test -e /etc/metastore/secret || metastore secret create /etc/metastore/secret"]
+    volumes: ["secret:/etc/metastore"]
   node1:
     <<: *node
-    environment: {<<: *settings, METASTORE_NODE_ID: "1"}
-    volumes: ["node1:/var/lib/metastore"]
+    hostname: node1
+    volumes: ["node1:/var/lib/metastore", "secret:/etc/metastore:ro"]
   node2:
     <<: *node
-    environment: {<<: *settings, METASTORE_NODE_ID: "2"}
-    volumes: ["node2:/var/lib/metastore"]
+    hostname: node2
+    volumes: ["node2:/var/lib/metastore", "secret:/etc/metastore:ro"]
   node3:
     <<: *node
-    environment: {<<: *settings, METASTORE_NODE_ID: "3"}
-    volumes: ["node3:/var/lib/metastore"]
+    hostname: node3
+    volumes: ["node3:/var/lib/metastore", "secret:/etc/metastore:ro"]
 
 volumes:
+  secret:
   node1:
   node2:
   node3:

@@ -35,9 +35,9 @@ spec:
   serviceName: metastore
   # Another number needs more than this line; see docs/operations/containers.md.
   replicas: 3
-  # The first pod is metastore-1, because node ids begin with 1.
+  # The first pod is metastore-1, so that the numbers of the pods are the ids of their nodes.
   ordinals: {start: 1}
-  # Start all pods together. The first node is ready only when a majority runs.
+  # Start all pods together. A new cluster begins only when all its nodes run.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {app: metastore}
@@ -53,7 +53,7 @@ spec:
         runAsNonRoot: true
         runAsUser: 10001
         runAsGroup: 10001
-        # Gives the volume and the keys to the user.
+        # Gives the volume and the secret to the user.
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
@@ -69,12 +69,11 @@ spec:
           image: metastore
           args: [serve]
           env:
-            - name: METASTORE_NODE_ID
-              valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}
-            - {name: METASTORE_CLUSTER_ID, value: shop}
+            # Each node finds the name of its pod here. A pod with an empty volume gets the data from
+            # the others.
             - name: METASTORE_MEMBERS
               value: metastore-1.metastore,metastore-2.metastore,metastore-3.metastore
-            # The DNS name of a pod may not exist yet when its node starts.
+            # Also listen on 127.0.0.1, the default address of the commands in the container.
             - {name: METASTORE_LISTEN, value: "*"}
             - {name: METASTORE_LOG_FORMAT, value: json}
             # Also for commands in the container: kubectl exec metastore-1 -- metastore status
@@ -85,7 +84,8 @@ spec:
             - {name: status, containerPort: 7003}
             - {name: snapshot, containerPort: 7004}
           # An update continues with the next pod when the node has caught up. There is no
-          # livenessProbe: a node that cannot continue exits, and a restart does not help a slow disk.
+          # livenessProbe or startupProbe: a node can wait any time for the others, and a node that
+          # cannot continue exits.
           readinessProbe:
             exec: {command: [metastore, ready]}
             periodSeconds: 10
@@ -103,7 +103,7 @@ spec:
             - {name: secret, mountPath: /etc/metastore, readOnly: true}
       volumes:
         - name: secret
-          secret: {secretName: metastore-secret, defaultMode: 0400}
+          secret: {secretName: metastore-secret, defaultMode: 0440}
   volumeClaimTemplates:
     - metadata:
         name: data

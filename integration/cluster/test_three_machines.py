@@ -18,11 +18,11 @@ from hardware import machines, network
 from hardware.machines import ROOT, USER, Machine
 from node_processes import eventually
 from operator_tools import systemctl
+from operator_tools.operated_cluster import guide_block as block
 from operator_tools.service_notifications import notifications
 
 pytestmark = pytest.mark.skipif(bool(machines.why_not()), reason=machines.why_not())
 
-PAGE = (ROOT / "docs" / "guide" / "three-machines.md").read_text("utf-8")
 HOSTS = {"a": 1, "b": 2, "c": 3, "d": 4, "program": 5}
 PROGRAMS = Path(sys.executable).parent
 ENVIRONMENT = {"PATH": f"{PROGRAMS}:{os.environ['PATH']}"}
@@ -45,12 +45,6 @@ for count in itertools.count(1):
     if line:
         print("written", flush=True)
 """
-
-
-def block(text: str) -> str:
-    """Returns the block of commands on the page that contains this text."""
-    (found,) = (b for b in re.findall(r"```\w+\n(.*?)```", PAGE, re.DOTALL) if text in b)
-    return str(found)
 
 
 ADMINISTRATOR = block("export METASTORE_").splitlines()[0] + "\n"

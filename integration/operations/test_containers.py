@@ -2,10 +2,12 @@
 engine.
 """
 
+import os
 import re
 import shutil
 import subprocess
 import sys
+import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from functools import partial
@@ -15,11 +17,13 @@ from typing import Any
 import kubernetes_validate
 import pytest
 import yaml
-from node_processes import eventually, own_host
+from hardware import machines
+from hardware.machines import Machine
+from hardware.network import Network
+from node_processes import eventually
 from operator_tools.containers import ROOT, Container, Image, build, instructions
 
 from metastore.node.settings.schema import schema
-from metastore.node.settings.sources import load
 
 COMPOSE = ROOT / "deploy" / "compose.yaml"
 KUBERNETES = ROOT / "deploy" / "kubernetes"
@@ -27,12 +31,22 @@ PAGE = ROOT / "docs" / "operations" / "containers.md"
 OLDEST_KUBERNETES = "1.28"
 START_S_MAX = 60.0
 VARIABLES = {f"METASTORE_{entry.name.upper()}" for entry in schema()}
-CLIENT_VARIABLES = {"METASTORE_URL"}
 
 
 @pytest.fixture(scope="module")
-def image(tmp_path_factory: pytest.TempPathFactory) -> Image:
-    return build(tmp_path_factory.mktemp("image"))
+def image() -> Iterator[Image]:
+    if machines.why_not():
+        pytest.skip(machines.why_not())
+    # The user of the image cannot enter the folders of pytest.
+    with tempfile.TemporaryDirectory() as folder:
+        os.chmod(folder, 0o755)
+        yield build(Path(folder))
+
+
+@pytest.fixture
+def stack() -> Iterator[ExitStack]:
+    with ExitStack() as made:
+        yield made
 
 
 def manifests() -> Mapping[str, Any]:
@@ -86,17 +100,27 @@ def test_the_manifests_agree_with_each_other_and_with_the_image() -> None:
     (user,) = (value for name, value in instructions() if name == "USER")
     security = pods["template"]["spec"]["securityContext"]
     assert user == f"{security['runAsUser']}:{security['runAsGroup']}"
-    assert {entry["name"] for entry in container["env"]} <= VARIABLES | CLIENT_VARIABLES
+    assert {entry["name"] for entry in container["env"]} <= VARIABLES
 
 
-def test_the_nodes_listen_on_all_interfaces_and_advertise_their_names() -> None:
-    services = yaml.safe_load(COMPOSE.read_text())["services"]
-    for name, service in services.items():
-        settings = load([], {"METASTORE_DATA_DIR": "/data", **service["environment"]})
-        assert settings.listen == "*:7001"
-        assert settings.own_member.addresses == tuple(
-            f"tcp://{name}:{port}" for port in exposed_ports()
-        )
+def test_kubernetes_lets_the_pods_wait_for_each_other() -> None:
+    found = manifests()
+    pods = found["StatefulSet"]["spec"]
+    assert pods["podManagementPolicy"] == "Parallel"
+    assert found["Service"]["spec"]["publishNotReadyAddresses"] is True
+    (container,) = pods["template"]["spec"]["containers"]
+    assert not {"livenessProbe", "startupProbe"} & set(container)
+
+
+def new_container(
+    image: Image, machine: Machine, environment: Mapping[str, str], stack: ExitStack
+) -> Container:
+    container = Container(image, machine, environment)
+    (machine.folder / "log").touch()
+    stack.callback(machine.close)
+    stack.callback(container.kill)
+    stack.callback(lambda: sys.stdout.write(container.log))  # pytest shows it after a failure
+    return container
 
 
 def has_succeeded(container: Container, command: Sequence[str]) -> bool:
@@ -106,88 +130,135 @@ def has_succeeded(container: Container, command: Sequence[str]) -> bool:
 def wait_ready(containers: Sequence[Container], command: Sequence[str]) -> None:
     for container in containers:
         eventually(
-            f"`{' '.join(command)}` succeeds: {container.log}",
+            f"`{' '.join(command)}` succeeds",
             partial(has_succeeded, container, command),
             START_S_MAX,
         )
 
 
 def check_cluster(containers: Sequence[Container]) -> None:
-    """Uses the cluster from inside a container, and stops all nodes like an engine."""
-    assert containers[0].run(["metastore", "put", "greeting", "hello"]).returncode == 0
-    assert containers[-1].run(["metastore", "get", "greeting"]).stdout == "hello\n"
-    status = containers[0].run(["metastore", "status"])
-    assert status.returncode == 0, status.stdout + status.stderr
-    for container in containers[1:]:
+    """Uses the cluster from inside the containers, and stops two nodes like an engine."""
+    first, *others = containers
+    (command,) = set(re.findall(r"metastore token create [^`\n]*", PAGE.read_text("utf-8")))
+    url = first.run(command.split()).stdout.strip()
+    program = ["env", "-u", "METASTORE_SECRET_FILE"]
+    put = ["metastore", "--timeout", "2", "put", "web/greeting", "hello"]
+    assert others[0].run([*program, f"METASTORE_URL={url}", *put]).returncode == 0
+    assert others[0].run([*program, *put]).returncode != 0
+    assert others[1].run(["metastore", "get", "web/greeting"]).stdout == "hello\n"
+    wait_ready([first], ["metastore", "status"])
+    for container in others:
         assert container.stop() == 0
         assert "variables ignored" not in container.log
 
 
 @pytest.mark.long
-def test_the_nodes_of_the_compose_file_form_a_cluster(image: Image, tmp_path: Path) -> None:
+def test_the_nodes_of_the_compose_file_form_a_cluster(
+    image: Image, tmp_path: Path, stack: ExitStack
+) -> None:
     services = yaml.safe_load(COMPOSE.read_text())["services"]
-    hosts = {name: own_host(10 + number) for number, name in enumerate(services, 1)}
-    with ExitStack() as stack:
-        containers = []
-        for name, service in services.items():
-            assert set(service["environment"]) <= VARIABLES
-            container = Container(
-                image, tmp_path / name, service["environment"], hosts, hosts[name]
-            )
-            stack.callback(container.kill)
-            container.start()
-            containers.append(container)
-        health_check = services["node1"]["healthcheck"]["test"]
-        assert health_check[0] == "CMD"
-        wait_ready(containers, health_check[1:])
-        check_cluster(containers)
+    hosts = {name: number for number, name in enumerate(services, 1)}
+    network = stack.enter_context(Network(len(hosts)))
+    containers = {}
+    for name, service in services.items():
+        assert service.get("hostname", name) == name
+        machine = Machine(name, hosts, network, tmp_path / name)
+        containers[name] = new_container(image, machine, service.get("environment", {}), stack)
+        for entry in service["volumes"]:
+            volume_name, path, *options = entry.split(":")
+            volume = tmp_path / f"volume-{volume_name}"
+            if not volume.exists():  # Docker copies the folder of the image, with its owner
+                subprocess.run(["cp", "-a", image.text(path), volume], check=True)
+            containers[name].mount(volume, path, is_read_only=options == ["ro"])
+    creator = containers.pop("secret")
+    for _ in ("first start", "later start"):
+        assert has_succeeded(creator, services["secret"]["entrypoint"])
+    nodes = list(containers.values())
+    for node in nodes:
+        node.start()
+    health_check = services["node1"]["healthcheck"]["test"]
+    assert health_check[0] == "CMD"
+    wait_ready(nodes, health_check[1:])
+    check_cluster(nodes)
 
 
-@pytest.fixture
-def secret(image: Image, tmp_path: Path) -> Iterator[Path]:
-    """The files of the Secret, which the commands of the page create."""
-    (text,) = re.findall(
-        r"```sh\n(metastore secret create.*?)```", PAGE.read_text("utf-8"), re.DOTALL
-    )
-    folder = tmp_path / "secret"
-    folder.mkdir()
-    commands, _, creation = text.partition("kubectl create secret generic metastore-secret")
-    path = f"{image.folder}/opt/metastore/bin"
-    subprocess.run(
-        ["sh", "-ec", f"PATH={path}:$PATH\n{commands}"],
-        cwd=folder,
-        check=True,
-        env={"PYTHONPATH": image.environment["PYTHONPATH"], "PATH": "/usr/bin:/bin"},
-    )
-    names = re.findall(r"--from-file=(\S+)", creation)
-    yield folder
-    assert {"secret"} == set(names)
+class StatefulSet:
+    """Starts the pods of the manifest as Kubernetes does. Each new pod has a new IP address and an
+    empty volume. The names of the pods resolve only after `publish`."""
+
+    def __init__(self, image: Image, folder: Path, stack: ExitStack) -> None:
+        self._image, self._folder, self._stack = image, folder, stack
+        self._spec = manifests()["StatefulSet"]["spec"]
+        self._pod = self._spec["template"]["spec"]
+        (self._node,) = self._pod["containers"]
+        self._network = stack.enter_context(Network(self._spec["replicas"] + 1))
+        self._hosts: dict[str, int] = {}
+        self.pods: dict[str, Container] = {}
+        first = self._spec["ordinals"]["start"]
+        self._secret = self._secret_volume()
+        for index in range(first, first + self._spec["replicas"]):
+            self.start(f"{manifests()['StatefulSet']['metadata']['name']}-{index}")
+
+    def _secret_volume(self) -> Path:
+        """Runs the commands of the page, and returns a folder like a mounted Secret."""
+        commands = r"```sh\n(metastore secret create.*)\nkubectl create secret generic (\S+) (.*)"
+        ((create, name, source),) = re.findall(commands, PAGE.read_text("utf-8"))
+        (volume,) = self._pod["volumes"]
+        assert name == volume["secret"]["secretName"]
+        data = self._folder / "secret" / "..data"
+        data.mkdir(parents=True)
+        subprocess.run(f"{Path(sys.executable).parent}/{create}", shell=True, cwd=data, check=True)
+        file = data / source.removeprefix("--from-file=")
+        self._give_to_group(file, volume["secret"]["defaultMode"])
+        (data.parent / file.name).symlink_to(f"..data/{file.name}")
+        return data.parent
+
+    def _give_to_group(self, path: Path, mode: int) -> None:
+        os.chown(path, 0, self._pod["securityContext"]["fsGroup"])
+        path.chmod(mode)
+
+    def start(self, name: str) -> None:
+        host = self._hosts[name] = max(self._hosts.values(), default=0) + 1
+        machine = Machine(name, {name: host}, self._network, self._folder / f"pod-{host}")
+        environment = {entry["name"]: entry["value"] for entry in self._node["env"]}
+        pod = self.pods[name] = new_container(self._image, machine, environment, self._stack)
+        volumes = {"secret": self._secret, "data": self._folder / f"volume-{host}"}
+        volumes["data"].mkdir()
+        self._give_to_group(volumes["data"], 0o2775)
+        for mount in self._node["volumeMounts"]:
+            is_read_only = mount.get("readOnly", False)
+            pod.mount(volumes[mount["name"]], mount["mountPath"], is_read_only=is_read_only)
+        pod.start(self._node["args"])
+
+    def publish(self) -> None:
+        """Waits until every node runs, publishes the names, and waits until all pods are ready."""
+        probe = self._node["readinessProbe"]["exec"]["command"]
+        pods = list(self.pods.values())
+        eventually(
+            "every node answers",
+            lambda: all(pod.run(probe).returncode in (0, 1) for pod in pods),
+            START_S_MAX,
+        )
+        records = "".join(
+            f"{self._network.address(host)} {name}.{self._spec['serviceName']}\n"
+            for name, host in self._hosts.items()
+        )
+        for pod in pods:
+            (pod.machine.folder / "etc" / "hosts").write_text(records)
+        wait_ready(pods, probe)
 
 
 @pytest.mark.long
-def test_the_pods_of_kubernetes_form_a_cluster(image: Image, secret: Path, tmp_path: Path) -> None:
-    stateful_set = manifests()["StatefulSet"]
-    name, spec = stateful_set["metadata"]["name"], stateful_set["spec"]
-    (node,) = spec["template"]["spec"]["containers"]
-    first = spec["ordinals"]["start"]
-    indexes = range(first, first + spec["replicas"])
-    hosts = {f"{name}-{index}.{spec['serviceName']}": own_host(20 + index) for index in indexes}
-    with ExitStack() as stack:
-        containers = []
-        for index, own_address in zip(indexes, hosts.values(), strict=True):
-            environment = {}
-            for entry in node["env"]:
-                source = entry.get("valueFrom", {})
-                if "fieldRef" in source:
-                    assert source["fieldRef"]["fieldPath"].endswith("/pod-index']")
-                    environment[entry["name"]] = str(index)
-                else:
-                    environment[entry["name"]] = entry["value"]
-            folder = tmp_path / f"{name}-{index}"
-            container = Container(image, folder, environment, hosts, own_address)
-            stack.callback(container.kill)
-            shutil.copytree(secret, folder / "etc" / "metastore")
-            container.start(node["args"])
-            containers.append(container)
-        wait_ready(containers, node["readinessProbe"]["exec"]["command"])
-        check_cluster(containers)
+def test_the_pods_of_kubernetes_form_a_cluster_and_survive_the_loss_of_a_volume(
+    image: Image, tmp_path: Path, stack: ExitStack
+) -> None:
+    cluster = StatefulSet(image, tmp_path, stack)
+    cluster.publish()
+    assert has_succeeded(cluster.pods["metastore-1"], ["metastore", "put", "old", "value"])
+    cluster.pods["metastore-1"].kill()
+    cluster.start("metastore-1")
+    cluster.publish()
+    new = cluster.pods["metastore-1"]
+    assert new.run(["metastore", "get", "old", "--level", "local"]).stdout == "value\n"
+    assert new.run(["metastore", "ready"]).stdout.startswith("node 1 is ready")
+    check_cluster(list(cluster.pods.values()))

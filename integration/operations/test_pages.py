@@ -1,28 +1,36 @@
 """The commands in docs/operations do what the pages say, on a cluster in that situation."""
 
 import re
-import shutil
+import subprocess
 import sys
-import threading
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
-from hardware.small_disks import DiskRefused, SmallDisk
-from node_processes import FAULTY_NODE, eventually
-from operator_tools.operated_cluster import ROOT, OperatedCluster, operated_cluster, steps_of
-from operator_tools.systemctl import UNITS
-
-from metastore.client import Client
+from hardware import machines
+from hardware.machines import ROOT, USER
+from node_processes import FAULTY_NODE
+from operator_tools.operated_cluster import OperatedCluster, steps_of
+from operator_tools.systemctl import UNITS, installed
 
 PAGES = ROOT / "docs" / "operations"
-CRON_FILE = ROOT / "deploy" / "cron.d" / "metastore-backup"
 ANY_LINES = "…"
-DISK_BYTES = 96 << 20
-FREE_BYTES = 200 << 10
+LOSE_DISK = "systemctl stop metastore; rm -r /var/lib/metastore"
+# Writes until its input ends.
+WRITER = """
+import select, sys, metastore
+with metastore.Client() as client:
+    client.put("written", "first")
+    print("writing", flush=True)
+    while not select.select([sys.stdin], [], [], 0.02)[0]:
+        client.put("written", "all the time")
+"""
 
-pytestmark = pytest.mark.long
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.skipif(bool(machines.why_not()), reason=machines.why_not()),
+]
 
 
 def pattern(wanted: Sequence[str]) -> str:
@@ -44,33 +52,31 @@ def play(page: str, cluster: OperatedCluster) -> None:
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[OperatedCluster]:
-    with operated_cluster(OperatedCluster(tmp_path, 16)) as running:
-        yield running
+def site(tmp_path: Path) -> Iterator[OperatedCluster]:
+    with ExitStack() as stack:
+        yield OperatedCluster(tmp_path, stack)
+
+
+@pytest.fixture
+def cluster(site: OperatedCluster) -> OperatedCluster:
+    site.set_up()
+    return site
 
 
 @contextmanager
 def writing(cluster: OperatedCluster) -> Iterator[None]:
-    """Writes to the cluster all the time. Fails if a write fails."""
-    failures: list[Exception] = []
-    is_over = threading.Event()
-
-    def write() -> None:
-        with Client(cluster.endpoints) as client:
-            while not is_over.is_set() and not failures:
-                try:
-                    client.put("written", "all the time")
-                except Exception as failure:
-                    failures.append(failure)
-
-    writer = threading.Thread(target=write)
-    writer.start()
-    try:
+    """Writes to the cluster all the time, with a token. Fails if a write fails."""
+    url = cluster.check("ops", "metastore token create writer --write written").splitlines()[-1]
+    with subprocess.Popen(
+        [*cluster.machines["ops"].command(USER), sys.executable, "-c", WRITER],
+        env=cluster.environment | {"METASTORE_URL": url},
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+    ) as writer:
+        assert writer.stdout is not None
+        assert writer.stdout.readline() == b"writing\n"
         yield
-    finally:
-        is_over.set()
-        writer.join()
-    assert failures == []
+    assert writer.returncode == 0
 
 
 @pytest.mark.parametrize("page", ["rolling-restart.md", "upgrade.md", "move-a-node.md"])
@@ -81,71 +87,56 @@ def test_clients_can_write_while_nodes_are_restarted_upgraded_or_moved(
         play(page, cluster)
 
 
-def test_a_node_without_its_data_is_replaced(cluster: OperatedCluster) -> None:
-    cluster.run("node3", "systemctl stop metastore; rm -r /var/lib/metastore")
-    eventually(
-        "the leader misses node 3",
-        lambda: "is missing" in cluster.run("ops", "metastore status")[-2],
-    )
-    play("replace-a-node.md", cluster)
+def test_a_lost_machine_is_replaced(cluster: OperatedCluster) -> None:
+    with writing(cluster):
+        cluster.check("c", f"{LOSE_DISK} /etc/metastore /{UNITS}/*")
+        cluster.wait_for("node 3 is missing")
+        play("replace-a-node.md", cluster)
 
 
 def test_one_remaining_node_continues_after_a_majority_was_lost(cluster: OperatedCluster) -> None:
-    with Client(cluster.endpoints) as client:
-        client.put("key", "value")
-    for name in ("node2", "node3"):
-        cluster.run(name, "systemctl stop metastore; rm -r /var/lib/metastore")
-    eventually(
-        "node 1 misses both others",
-        lambda: "node 3 is missing" in cluster.run("ops", "metastore status")[-2],
-    )
+    cluster.check("ops", "metastore put key value")
+    cluster.check("ops", "metastore hash")  # waits until node 1 has the key
+    for name in "bc":
+        cluster.check(name, LOSE_DISK)
+    cluster.wait_for("unavailable: .*node 2 is missing.*node 3 is missing")
     play("lost-quorum.md", cluster)
-    assert cluster.run("ops", "metastore get key") == ["value"]
+    assert cluster.check("ops", "metastore --endpoints c get key --level local") == "value"
 
 
 def test_backups_are_made_by_the_service_and_by_cron(cluster: OperatedCluster) -> None:
+    cluster.check("a", "mkdir /etc/cron.d")
     play("backups.md", cluster)
-    cluster.run("node1", "rm /var/lib/metastore-backups/*")
-    (line,) = re.findall(r"^0 2 \* \* \*  metastore  (.*)", CRON_FILE.read_text(), re.MULTILINE)
-    assert cluster.run("node1", line.replace(r"\%", "%")) == []
-    (name,) = cluster.run("node1", "ls /var/lib/metastore-backups")
-    assert name.endswith("day")
+    cluster.check("a", "rm /var/lib/metastore-backups/*")
+    entries = cluster.check("a", "cat /etc/cron.d/metastore-backup")
+    ((user, line),) = re.findall(r"^0 2 \* \* \* +(\w+) +(.*)", entries, re.MULTILINE)
+    assert cluster.run("a", installed(line).replace(r"\%", "%"), user) == []
+    assert cluster.check("a", "ls /var/lib/metastore-backups").endswith("day")
 
 
-def test_a_node_continues_when_its_disk_has_space_again(tmp_path: Path) -> None:
-    machines = OperatedCluster(tmp_path, 17)
-    state = machines.machine("node2") / "var" / "lib"
-    shutil.rmtree(state)
+def test_a_backup_is_tested_and_restored_with_its_tokens(cluster: OperatedCluster) -> None:
+    url = cluster.check("ops", "metastore token create web --read config/").splitlines()[-1]
+    cluster.check("ops", "metastore put config/a saved; metastore backup ../a/monday.backup")
+    cluster.check("ops", "metastore del config/a")
     try:
-        disk = SmallDisk(state, DISK_BYTES)
-    except DiskRefused as reason:
-        pytest.skip(f"no file system can be mounted here: {reason}")
-    machines.around["node2"] = disk.enter
-    with operated_cluster(machines) as cluster:
-        ballast = disk.fill(FREE_BYTES)
-        ballast.rename(ballast.with_name("old-logs"))
-        with Client(cluster.endpoints) as client:
-            for number in range(5):
-                client.put(f"large/{number}", bytes(FREE_BYTES // 4))
-        eventually(
-            "the leader misses node 2",
-            lambda: "is missing" in cluster.run("ops", "metastore status")[-2],
-        )
-        play("full-disk.md", cluster)
-    disk.close()
+        play("../guide/backup-and-restore.md", cluster)
+    except BaseException:
+        cluster.run("a", "kill $(cat rehearsal.pid)")
+        raise
+    assert cluster.check("d", f"METASTORE_URL={url} metastore get config/a") == "saved"
 
 
-def test_the_status_names_the_node_with_a_slow_disk(tmp_path: Path) -> None:
-    machines = OperatedCluster(tmp_path, 18)
-    unit = machines.machine("node2") / UNITS / "metastore.service"
-    faulty = f"ExecStart={sys.executable} {FAULTY_NODE} stall@sync:0 -- "
-    unit.write_text(re.sub("ExecStart=.*/metastore serve ", faulty, unit.read_text()))
-    with operated_cluster(machines) as cluster:
-        with Client(cluster.endpoints) as client:
+def test_a_node_continues_when_its_disk_has_space_again(site: OperatedCluster) -> None:
+    site.check("b", "mount -t tmpfs -o size=96m,mode=755 none /var/lib")
+    site.set_up()
+    site.run("b", "head --bytes=96M /dev/zero > /var/lib/old-logs")
+    site.wait_for("node 2 is missing", before=f"metastore put large {'x' * 100_000}")
+    play("full-disk.md", site)
 
-            def is_reported() -> bool:
-                client.put("key", "value")
-                return "slow syncs" in cluster.run("ops", "metastore status")[-2]
 
-            eventually("the status reports the slow syncs", is_reported)
-        play("slow-disk.md", cluster)
+def test_the_status_names_the_node_with_a_slow_disk(cluster: OperatedCluster) -> None:
+    faulty = f"ExecStart={sys.executable} {FAULTY_NODE} stall@sync:0 --"
+    cluster.check("b", f"sed -i 's|^ExecStart=.* serve|{faulty}|' /{UNITS}/metastore.service")
+    cluster.check("b", "systemctl restart metastore")
+    cluster.wait_for("needs attention: node 2: slow syncs", before="metastore put key value")
+    play("slow-disk.md", cluster)

@@ -43,9 +43,12 @@ def test_a_node_that_the_leader_does_not_hear_is_not_ready(tmp_path: Path) -> No
         cluster.socket_path = tmp_path / "unused"
         cluster.peer_port_seen_by = {pair: link.port for pair, link in from_node_3.items()}
         try:
-            cluster.start(1, 2)
+            cluster.start(1, 2, 3)
+            eventually("node 3 is ready", lambda: ready(cluster, 3).returncode == 0)
+            cluster.kill(3)
             cluster.leader([1, 2])
-            eventually("node 1 is ready", lambda: ready(cluster, 1).returncode == 0)
+            with cluster.client() as client:
+                client.put("missed", "by node 3")
             for link in from_node_3.values():
                 link.cut()
             cluster.socket_path = received.path

@@ -46,14 +46,6 @@ def eventually(what: str, condition: Callable[[], T | None], deadline_s: float =
         raise AssertionError(str(late)) from None
 
 
-def own_host(number: int) -> str:
-    """Returns a loopback address for a test that needs fixed ports. The address depends on the
-    process id, so that two test runs on one machine do not use the same one.
-    """
-    high, low = divmod(os.getpid(), 256)
-    return f"127.{1 + high % 254}.{low}.{number}"
-
-
 def ask_status(
     address: str,
     method: str = "raft_status",

@@ -1,7 +1,7 @@
 """Runs the image of deploy/Containerfile without a container engine.
 
 `build` carries out the instructions in a folder. `Container` starts processes with the environment
-of the image. Each container has its own loopback address in place of its host name.
+and the user of the image, on a machine of machines.py.
 """
 
 import os
@@ -16,6 +16,7 @@ from fnmatch import fnmatch
 from pathlib import Path
 
 import zmq
+from hardware.machines import Machine
 
 ROOT = Path(__file__).resolve().parents[3]
 CONTAINERFILE = ROOT / "deploy" / "Containerfile"
@@ -34,6 +35,7 @@ class Image:
     environment: Mapping[str, str]
     entrypoint: Sequence[str]
     arguments: Sequence[str]
+    user_id: int
 
     def text(self, text: str) -> str:
         """Replaces the paths in the image by paths in the folder."""
@@ -49,7 +51,8 @@ def build(folder: Path) -> Image:
     (entrypoint,) = (value for name, value in steps if name == "ENTRYPOINT")
     (arguments,) = (value for name, value in steps if name == "CMD")
     environment["PYTHONPATH"] = str(Path(zmq.__file__).parents[1])
-    image = Image(folder, environment, _words(entrypoint), _words(arguments))
+    (user_id,) = (int(value.partition(":")[0]) for name, value in steps if name == "USER")
+    image = Image(folder, environment, _words(entrypoint), _words(arguments), user_id)
     _copy_context(folder / "src")
     for name, value in steps:
         if name == "RUN":
@@ -57,8 +60,6 @@ def build(folder: Path) -> Image:
                 "pip install", "pip install --quiet --no-deps --no-build-isolation"
             )
             command = re.sub(r"^python\b", shlex.quote(sys.executable), command)
-            if os.geteuid() != 0:
-                command = re.sub("--(owner|group)=[0-9]+", "", command)
             subprocess.run(
                 ["sh", "-ec", command],
                 check=True,
@@ -88,47 +89,28 @@ def _copy_context(target: Path) -> None:
 
 
 class Container:
-    """One container of an image. `hosts` contains the address of each host name, and `own_address`
-    is that of this container."""
+    """One container of an image. `environment` is added to that of the image."""
 
-    def __init__(
-        self,
-        image: Image,
-        folder: Path,
-        environment: Mapping[str, str],
-        hosts: Mapping[str, str],
-        own_address: str,
-    ) -> None:
+    def __init__(self, image: Image, machine: Machine, environment: Mapping[str, str]) -> None:
         self._image = image
-        self._folder = folder  # holds the volumes and the log
-        self._hosts = hosts
-        self._own_address = own_address
-        folder.mkdir()
-        self._environment = {
-            name: self._text(value) for name, value in {**image.environment, **environment}.items()
-        }
-        self._environment["PATH"] += f":{os.environ['PATH']}"
-        # A real container has a loopback interface of its own, where the default address works.
-        self._environment["METASTORE_ENDPOINTS"] = own_address
+        self.machine = machine
+        programs = image.text(image.environment["PATH"]).replace("$PATH", "/usr/bin:/bin")
+        self._environment = {**image.environment, **environment, "PATH": programs}
         self._process: subprocess.Popen[bytes] | None = None
 
-    def _text(self, text: str) -> str:
-        if text == "*":
-            return self._own_address
-        text = ",".join(self._hosts.get(item, item) for item in text.split(","))
-        text = re.sub(r"(?<![\w./])/(var/lib|etc)/", rf"{self._folder}/\1/", text)
-        return self._image.text(text.replace("$PATH", ""))
+    def mount(self, volume: Path, path: str, *, is_read_only: bool = False) -> None:
+        options = "bind,ro" if is_read_only else "bind"
+        script = f"mkdir -p {path}; mount -o {options} {shlex.quote(str(volume))} {path}"
+        subprocess.run([*self.machine.command(), "sh", "-ec", script], check=True)
 
     @property
     def log(self) -> str:
-        return (self._folder / "log").read_text()
+        return (self.machine.folder / "log").read_text()
 
     def start(self, arguments: Sequence[str] = ()) -> None:
-        (self._folder / "var/lib/metastore").mkdir(parents=True, exist_ok=True)
-        with (self._folder / "log").open("ab") as log:
+        with (self.machine.folder / "log").open("ab") as log:
             self._process = subprocess.Popen(
                 self._command([*self._image.entrypoint, *(arguments or self._image.arguments)]),
-                env=self._environment,
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
@@ -136,14 +118,11 @@ class Container:
 
     def run(self, command: Sequence[str]) -> "subprocess.CompletedProcess[str]":
         """Runs a command in the container, as health checks and `exec` do."""
-        return subprocess.run(
-            self._command(command), env=self._environment, capture_output=True, text=True
-        )
+        return subprocess.run(self._command(command), capture_output=True, text=True)
 
     def _command(self, command: Sequence[str]) -> Sequence[str]:
-        program = shutil.which(command[0], path=self._environment["PATH"])
-        assert program is not None, f"{command[0]} is not in the image"
-        return [program, *command[1:]]
+        variables = (f"{name}={value}" for name, value in self._environment.items())
+        return [*self.machine.command(str(self._image.user_id)), "env", "-i", *variables, *command]
 
     def stop(self) -> int:
         """Sends SIGTERM, as engines do, and returns the exit code."""

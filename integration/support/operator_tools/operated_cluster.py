@@ -1,9 +1,9 @@
-"""A cluster as the pages in docs/operations describe it: one service on each machine.
+"""The cluster of docs/guide/three-machines.md, for the commands of the pages for operators.
 
-Folders and loopback addresses replace the machines 10.0.0.1, 10.0.0.2 and so on. Their settings are
-in a file, and they have no secret. The console examples of a page contain the prompts of several
-machines: `node2#` is root on the machine of node 2, and `ops$` is the machine
-from which the cluster is administered.
+Each machine has its own name, network, users, /etc and /var/lib, so the commands run unchanged.
+Only scp and the programs of systemd are replaced. In the console examples of a page, `b#` is the
+prompt of root on the machine b, and `ops$` that of the machine from which the cluster is
+administered.
 """
 
 import os
@@ -12,25 +12,20 @@ import shlex
 import signal
 import subprocess
 import sys
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Iterator
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from hardware.machines import ROOT, Machine
+from hardware.network import Network
+from node_processes import eventually
 from operator_tools import systemctl
 
-ROOT = Path(__file__).resolve().parents[3]
-UNITS = ROOT / "deploy" / "systemd"
-NODES = (1, 2, 3)
+GUIDE = ROOT / "docs" / "guide" / "three-machines.md"
+HOSTS = {"a": 1, "b": 2, "c": 3, "d": 4, "ops": 5}
 COMMAND_S_MAX = 120
-SETTINGS = """node_id = {}
-cluster_id = "shop"
-data_dir = "/var/lib/metastore"
-members = ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
-"""
-SERVE = "metastore serve --config /etc/metastore/metastore.toml"
-_PROMPT = re.compile(r"^(ops\$|node[0-9]#) (.*)$")
-_PATHS = re.compile(r"(?<![\w./-])(/etc|/var/lib)\b")
+_PROMPT = re.compile(r"^(ops\$|[a-d]#) (.*)$")
 
 
 @dataclass
@@ -38,14 +33,9 @@ class Step:
     """One command of a page, and the lines that the page shows as its output."""
 
     line: int
-    machine: str  # "ops" or "node1"
+    machine: str  # a name in HOSTS
     command: str
     output: list[str] = field(default_factory=list)
-
-    def is_incomplete(self) -> bool:
-        """Returns whether the command continues in the next line, also as text up to END."""
-        is_document = "<<END" in self.command and not self.command.endswith("\nEND")
-        return is_document or self.command.endswith("\\")
 
 
 def steps_of(page: Path) -> Iterator[Step]:
@@ -64,108 +54,92 @@ def steps_of(page: Path) -> Iterator[Step]:
                 if step is not None:
                     yield step
                 step = Step(number, found[1][:-1], found[2])
-            elif step is not None and step.is_incomplete():
+            elif step is not None and step.command.endswith("\\"):
                 step.command += f"\n{line}"
             elif step is not None:
                 step.output.append(line)
 
 
+def guide_block(text: str) -> str:
+    """Returns the block of commands in the guide that contains this text."""
+    blocks = re.findall(r"```\w+\n(.*?)```", GUIDE.read_text("utf-8"), re.DOTALL)
+    (found,) = (block for block in blocks if text in block)
+    return str(found)
+
+
 class OperatedCluster:
-    """Three machines with a node, and a fourth one on which nothing is installed yet.
+    """The machines of HOSTS after the installation. `stack` ends all their processes."""
 
-    `subnet` is the third number of the loopback addresses. Tests that run at the same time need
-    different ones."""
+    def __init__(self, folder: Path, stack: ExitStack) -> None:
+        programs = folder / "bin"
+        path = (programs, Path(sys.executable).parent, os.environ["PATH"])
+        self.environment = {"PATH": ":".join(map(str, path)), "COLUMNS": "200"}
+        _write_stand_ins(programs)
+        network = stack.enter_context(Network(len(HOSTS)))
+        self.machines: dict[str, Machine] = {}
+        for name in HOSTS:
+            machine = self.machines[name] = Machine(name, HOSTS, network, folder / name)
+            stack.callback(machine.close)
+            stack.callback(systemctl.stop, machine.folder, signal.SIGKILL)
+            (machine.folder / "metastore").symlink_to(ROOT)
+            log = machine.folder / "log"
+            log.touch()
+            stack.callback(_show, log)
 
-    def __init__(self, folder: Path, subnet: int) -> None:
-        self.folder = folder
-        self._hosts = f"127.0.{subnet}."
-        self.around: dict[str, Sequence[str]] = {}  # a command prefix by machine
-        for number in (*NODES, 4):
-            self._install(number)
-        self.machine("ops").mkdir()
+    def set_up(self) -> None:
+        """Follows the guide up to the start of the nodes."""
+        self.check("a", guide_block("secret create") + "scp -rp /etc/metastore ops:/etc/")
+        for name in "abc":
+            self.check(name, guide_block("--no-block"))
+        self.wait_for("healthy: node . leads, all 3 members")
 
-    @property
-    def endpoints(self) -> list[str]:
-        return [f"{self._hosts}{number}" for number in NODES]
-
-    def machine(self, name: str) -> Path:
-        return self.folder / name
-
-    def text(self, page_text: str, machine: str) -> str:
-        """Replaces the addresses and paths of the pages by those of the test."""
-        text = page_text.replace("10.0.0.", self._hosts)
-        text = text.replace("/opt/metastore/bin", str(Path(sys.executable).parent))
-        return _PATHS.sub(rf"{self.machine(machine)}\1", text)
-
-    def _install(self, number: int) -> None:
-        name = f"node{number}"
-        folder = self.machine(name)
-        for path in ("etc/metastore", "etc/systemd/system", "var/lib/metastore", "bin"):
-            (folder / path).mkdir(parents=True)
-        if number in NODES:
-            text = SETTINGS.format(number)
-            (folder / "etc/metastore/metastore.toml").write_text(self.text(text, name))
-        for unit in UNITS.glob("*.service"):
-            text = re.sub("metastore serve .*", SERVE, unit.read_text())
-            (folder / systemctl.UNITS / unit.name).write_text(self.text(text, name))
-        python = ["env", f"PYTHONPATH={Path(__file__).parents[1]}", sys.executable]
-        stand_in = shlex.join([*python, "-m", systemctl.__name__, str(folder)])
-        self._add_program(name, "systemctl", f'exec {stand_in} "$@"')
-        self._add_program(name, "journalctl", f"tail -n 1 {shlex.quote(str(folder / 'log'))}")
-        self._add_program(name, "chown", "exit 0")
-
-    def _add_program(self, machine: str, name: str, script: str) -> None:
-        program = self.machine(machine) / "bin" / name
-        program.write_text(f"#!/bin/sh\n{script}\n")
-        program.chmod(0o755)
-
-    def run(self, machine: str, command: str) -> list[str]:
+    def run(self, machine: str, command: str, user: str = "root") -> list[str]:
         """Runs a command of a page and returns what it prints. A last line shows an exit code other
         than 0."""
-        path = (self.machine(machine) / "bin", Path(sys.executable).parent, os.environ["PATH"])
+        if machine == "ops":
+            command = f"{guide_block('export METASTORE_').splitlines()[0]}\n{command}"
         done = subprocess.run(
-            [*self.around.get(machine, ()), "bash", "-c", self.text(command, machine)],
-            cwd=self.machine(machine),
-            env={
-                "METASTORE_ENDPOINTS": ",".join(self.endpoints),
-                "PATH": ":".join(map(str, path)),
-                "COLUMNS": "200",
-            },
+            [*self.machines[machine].command(user), "bash", "-ec", command],
+            env=self.environment,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
             timeout=COMMAND_S_MAX,
         )
-        output = done.stdout.replace(self._hosts, "10.0.0.")
-        output = output.replace(str(self.machine(machine)), "")
         code = [f"[exit code {done.returncode}]"] if done.returncode else []
-        return [*(line.rstrip() for line in output.splitlines()), *code]
+        return [*(line.rstrip() for line in done.stdout.splitlines()), *code]
 
-    def start(self) -> None:
-        starting = [
-            subprocess.Popen(
-                [
-                    *self.around.get(f"node{number}", ()),
-                    str(self.machine(f"node{number}") / "bin" / "systemctl"),
-                    "start",
-                    "metastore",
-                ]
-            )
-            for number in NODES
-        ]
-        assert [process.wait() for process in starting] == [0] * len(NODES)
+    def check(self, machine: str, command: str, user: str = "root") -> str:
+        """Runs a command that must succeed, and returns what it prints."""
+        output = "\n".join(self.run(machine, command, user))
+        assert "[exit code" not in output, f"{command}:\n{output}"
+        return output
 
-    def kill(self) -> None:
-        for number in (*NODES, 4):
-            systemctl.stop(self.machine(f"node{number}"), signal.SIGKILL)
+    def wait_for(self, pattern: str, before: str = ":") -> None:
+        """Repeats the command `before` and `metastore status` until the output has the pattern."""
+
+        def is_found() -> bool:
+            output = "\n".join(self.run("ops", f"{before}; metastore status"))
+            sys.stdout.write(f"{output}\n")  # pytest shows it after a failure
+            return re.search(pattern, output) is not None
+
+        eventually(f"the status shows {pattern!r}", is_found, COMMAND_S_MAX / 2)
 
 
-@contextmanager
-def operated_cluster(cluster: OperatedCluster) -> Iterator[OperatedCluster]:
-    """Starts the nodes 1 to 3, and kills all nodes at the end."""
-    try:
-        cluster.start()
-        yield cluster
-    finally:
-        cluster.kill()
+def _show(log: Path) -> None:
+    sys.stdout.write(f"{log}:\n{log.read_text()}")
+
+
+def _write_stand_ins(programs: Path) -> None:
+    """The folder of each machine is beside `programs`, and is the working directory of root."""
+    python = ["env", f"PYTHONPATH={Path(__file__).parents[1]}", sys.executable]
+    scripts = {
+        "systemctl": f'exec {shlex.join(python)} -m {systemctl.__name__} "$PWD" "$@"',
+        "journalctl": "tail -n 1 log",
+        "scp": r"""cp -r --preserve=mode $(echo "$2 $3" | sed -E 's,(\w+):,../\1,g')""",
+    }
+    programs.mkdir()
+    for name, script in scripts.items():
+        (programs / name).write_text(f"#!/bin/sh\n{script}\n")
+        (programs / name).chmod(0o755)

@@ -1,14 +1,14 @@
-"""Stands in for `systemctl` in the tests of docs/operations, because tests cannot start systemd.
+"""Stands in for `systemctl` on a machine of machines.py, because tests cannot start systemd.
 
-The first argument is the folder of a machine, which contains the unit files. The commands start,
-stop and restart treat the node as systemd does: they start ExecStart with a socket for
-notifications, wait for READY=1, and send SIGTERM. Nothing restarts a node that has stopped. Other
-services run once.
+The first argument is the folder of the machine. The commands start, stop and restart treat the node
+as systemd does: they start ExecStart as the user of the unit with a socket for notifications, wait
+for READY=1, and send SIGTERM. Nothing restarts a node that has stopped. Other services run once.
 """
 
 import os
 import re
 import shlex
+import shutil
 import signal
 import subprocess
 import sys
@@ -30,51 +30,53 @@ def values(machine: Path, unit: str, name: str) -> list[str]:
     return re.findall(f"^{name}=(.*)$", text.replace("%%", "%"), re.MULTILINE)
 
 
-def run_once(machine: Path, unit: str) -> None:
-    """Runs a service of the type oneshot."""
-    (command,) = values(machine, unit, "ExecStart")
-    (state_name,) = values(machine, unit, "StateDirectory")
-    state = machine / "var" / "lib" / state_name
-    state.mkdir(exist_ok=True)
-    environment = {"PATH": os.environ["PATH"], "STATE_DIRECTORY": str(state)}
-    for file in values(machine, unit, "EnvironmentFile"):
-        for word in shlex.split(Path(file).read_text()):
-            name, _, value = word.partition("=")
-            environment[name] = value
+def installed(command: str) -> str:
+    """Replaces the folder of the installed programs by that of this Python."""
+    return command.replace("/opt/metastore/bin", str(Path(sys.executable).parent))
+
+
+def spawn(machine: Path, unit: str, **variables: str) -> "subprocess.Popen[bytes]":
+    (command,), (user,), (name,) = (
+        values(machine, unit, setting) for setting in ("ExecStart", "User", "StateDirectory")
+    )
+    state = Path("/var/lib", name)
+    with suppress(FileExistsError):
+        state.mkdir(0o700)
+        shutil.chown(state, user, user)
     with (machine / "log").open("ab") as log:
-        done = subprocess.run(shlex.split(command), env=environment, stdout=log, stderr=log)
-    if done.returncode:
-        sys.exit(f"Job for {unit}.service failed.")
-
-
-def start(machine: Path) -> None:
-    (command,) = values(machine, NODE, "ExecStart")
-    with (
-        notifications(machine / f"notify-{time.monotonic_ns()}") as received,
-        (machine / "log").open("ab") as log,
-    ):
         process = subprocess.Popen(
-            shlex.split(command),
-            env={"NOTIFY_SOCKET": str(received.path), "PATH": os.environ["PATH"]},
+            shlex.split(installed(command)),
+            env={"PATH": os.environ["PATH"], "STATE_DIRECTORY": str(state), **variables},
+            user=user,
+            group=user,
+            extra_groups=[],
+            cwd="/",
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=log,
             start_new_session=True,
         )
+    return process
+
+
+def start(machine: Path, is_blocking: bool) -> None:
+    with notifications(Path(f"/etc/systemd/notify-{time.monotonic_ns()}")) as received:
+        received.path.chmod(0o666)
+        process = spawn(machine, NODE, NOTIFY_SOCKET=str(received.path))
         (machine / "pid").write_text(str(process.pid))
         deadline_s = time.monotonic() + START_S_MAX
-        while time.monotonic() < deadline_s:
+        while is_blocking:
             with suppress(TimeoutError):
                 received.next("READY", 0.2)
                 return
-            if process.poll() is not None:
-                break
-        sys.exit("Job for metastore.service failed.")
+            if process.poll() is not None or time.monotonic() > deadline_s:
+                sys.exit("Job for metastore.service failed.")
 
 
 def stop(machine: Path, number: int = signal.SIGTERM) -> None:
     try:
         pid = int((machine / "pid").read_text())
+        (machine / "pid").unlink()
         os.kill(pid, number)
     except (FileNotFoundError, ProcessLookupError):
         return
@@ -93,19 +95,23 @@ def is_running(pid: int) -> bool:
 
 
 def main() -> None:
-    machine, command, *names = sys.argv[1:]
-    unit = names[-1]
-    if unit != NODE:
-        run_once(Path(machine), unit)
+    folder, command, *words = sys.argv[1:]
+    machine = Path(folder)
+    if command == "daemon-reload":
         return
-    if command in ("stop", "restart"):
-        stop(Path(machine))
-    if command in ("start", "restart"):
-        start(Path(machine))
-    if command not in ("start", "stop", "restart", "enable", "disable"):
+    unit = words[-1]
+    if "--now" in words:
+        command = {"enable": "start", "disable": "stop"}[command]
+    if command not in ("start", "stop", "restart"):
         sys.exit(f"unknown command: {command}")
-    if "--now" in names:
-        (start if command == "enable" else stop)(Path(machine))
+    if unit.endswith(".timer"):
+        sys.exit(None if (machine / UNITS / unit).exists() else f"Unit {unit} not found.")
+    if unit != NODE:
+        sys.exit(f"Job for {unit}.service failed." if spawn(machine, unit).wait() else None)
+    if command != "start":
+        stop(machine)
+    if command != "stop":
+        start(machine, is_blocking="--no-block" not in words)
 
 
 if __name__ == "__main__":
