@@ -9,7 +9,7 @@ an async iterator of requests. The gRPC server and the JSON gateway call these f
 
 import re
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import Any, NamedTuple, Protocol, TypeAlias
 
@@ -53,10 +53,11 @@ class ApiError(Exception):
 class Caller:
     """The sender of a call, as described by the call itself."""
 
-    token: str = ""  # from Authenticate; "" if the call has no token
+    token: str = field(default="", repr=False)  # from Authenticate or `metastore token create`
     certificate_name: str = ""  # common name of a verified client certificate
     requires_leader: bool = False  # `hasleader`: the stream ends when the node has no leader
     address: str = ""  # for logs
+    has_certificate: bool = False  # a verified one, even if it names no user
 
 
 class Starting(Protocol):

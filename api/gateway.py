@@ -13,6 +13,7 @@ from contextlib import AsyncExitStack, suppress
 import zmq
 
 from metastore.api.access.authenticator import Authenticator
+from metastore.api.access.guard import Guard
 from metastore.api.calls import ApiError, methods
 from metastore.api.dashboard.page_server import PATH as DASHBOARD_PATH
 from metastore.api.dashboard.page_server import PageServer
@@ -81,17 +82,30 @@ class Gateway:
         stack.callback(context.term)
         security = read_security(settings.secret_file)
         node = parse_node_address(settings.node)
-        link = NodeClient(node.client, node.status, context=context, security=security)
+        link = NodeClient(
+            node.client,
+            node.status,
+            context=context,
+            security=security,
+            private_id=settings.private_id.encode(),
+        )
         stack.push_async_callback(link.close)
-        authenticator = Authenticator(link, settings.auth_token)
+        authenticator = Authenticator(
+            link, settings.auth_token, needs_credential=settings.needs_credential
+        )
         stack.callback(authenticator.passwords.close)
         link.access = authenticator
         snapshots = SnapshotFiles(link, context=context, security=security)
         metrics = Metrics()
-        table = tuple(methods(services_of(link, authenticator, snapshots.messages)))
+        guard = Guard(authenticator)
+        services = services_of(link, authenticator, snapshots.messages)
+        table = tuple(map(guard.guarded, methods(services)))
         rules = BrowserRules()
-        dashboard = DASHBOARD_PATH, PageServer(link, rules).serve
-        web = WebApp(table, link, metrics, rules=rules, dashboard=dashboard)
+        is_open = security is not None and not settings.needs_credential
+        if is_open:
+            _log.warning("callers need no credential, although the cluster has a secret")
+        dashboard = DASHBOARD_PATH, PageServer(link, rules, is_open=is_open).serve
+        web = WebApp(table, link, metrics, rules=rules, dashboard=dashboard, admit=guard.admit)
         grpc = GrpcServer(table, metrics=metrics)
         await link.start(self._reach_s)
         if settings.advertised:
@@ -108,6 +122,7 @@ class Gateway:
         self._listener = listener
         leader_task = asyncio.ensure_future(_report_leader(link, grpc, web, rules))
         stack.callback(leader_task.cancel)
+        stack.callback(asyncio.ensure_future(guard.follow_streams()).cancel)
 
     async def _listen(
         self, stack: AsyncExitStack, urls: Sequence[str], web: WebApp, grpc: GrpcServer

@@ -10,8 +10,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 import zmq
 
@@ -54,15 +53,24 @@ _log = logging.getLogger("metastore.api")
 _PROBE: Operation = range_(b"\0")  # a read of one key, which normally does not exist
 
 
-@dataclass(frozen=True, slots=True)
-class Identity:
-    """A caller as the node identifies it. `user` is "" for an anonymous caller."""
+class Identity(NamedTuple):
+    """A caller as the node identifies it. `user` is "" for an anonymous caller. `token_key` is the
+    public key of a token of `metastore token create`."""
 
     user: str
     auth_revision: int
+    token_key: str = ""
+
+    @property
+    def header(self) -> Operation:
+        if self.token_key:
+            return auth_ops.as_token(self.token_key)
+        return auth_ops.as_user(self.user, self.auth_revision)
 
 
 NOBODY = Identity("", 0)
+_ANONYMOUS = auth_ops.as_user("", 1 << 62)  # no user was looked up, so no revision is too new
+_OUTDATED = (auth_ops.AUTH_OLD_REVISION, auth_ops.UNKNOWN_TOKEN)
 
 
 class Access(Protocol):
@@ -95,8 +103,11 @@ class NodeClient:
         *,
         context: "zmq.Context[zmq.Socket[bytes]]",
         security: ClientSecurity | None = None,
+        private_id: bytes = b"",
         timeout_s: float = REQUEST_TIMEOUT_S,
     ) -> None:
+        """With `private_id`, only the own node serves this gateway, and forwards its writes."""
+        self.private_id = private_id
         self.client_address = client_address
         self.status_address = status_address
         self.term = 0  # the highest term in any reply
@@ -107,14 +118,15 @@ class NodeClient:
         self._context = context
         self._security = security
         self._timeout_s = timeout_s
-        self._discovery = OwnNode(client_address)
-        self._bridge = Bridge(Driver(SystemEnvironment(context), self._discovery, security))
+        self._discovery = OwnNode(client_address, is_pinned=bool(private_id))
+        environment = SystemEnvironment(context, private_id)
+        self._bridge = Bridge(Driver(environment, self._discovery, security))
         self._status_requests: set[asyncio.Future[dict[str, dict[str, Any]]]] = set()
         self._header_values = (0, 0, 0)  # the values in _header
         self._header = rpc.ResponseHeader()  # for all responses, without the revision
         self._next_look_at = 0.0  # clock.now() of the next check for the own node
-        # By user, auth revision, read level, and whether the operations write.
-        self._shared: dict[tuple[str, int, ReadLevel, bool], SharedRequests] = {}
+        # By user, read level, and whether the operations write.
+        self._shared: dict[tuple[Identity, ReadLevel, bool], SharedRequests] = {}
 
     async def start(self, timeout_s: float) -> None:
         """Waits until the own node has sent its identity. Raises ApiError with the reason if this
@@ -218,16 +230,16 @@ class NodeClient:
             return await self.ask_as_gateway(operation, level=level, timeout_s=timeout_s)
         for attempt in range(STALE_ATTEMPTS_MAX):
             identity = await self.access.identity_of(caller, level)
-            header = auth_ops.as_user(identity.user, identity.auth_revision)
-            result = (await self._perform((header, operation), level, timeout_s))[-1]
+            result = (await self._perform((identity.header, operation), level, timeout_s))[-1]
             if result[0] == Status.OK:
                 return result
-            if result[1] != auth_ops.AUTH_OLD_REVISION:
+            if result[1] not in _OUTDATED:
                 break
             if attempt:  # the node that replied has newer users and roles than the own node
                 level = ReadLevel.LINEARIZABLE
             await self.access.refresh(level)
-        raise ApiError(Status(result[0]), result[1])
+        is_denied = result[0] == Status.PERMISSION_DENIED  # clients of etcd compare the text
+        raise ApiError(Status(result[0]), auth_ops.PERMISSION_DENIED if is_denied else result[1])
 
     def ask_shared(
         self,
@@ -246,15 +258,13 @@ class NodeClient:
         identity = NOBODY if self.access is None else self.access.known_or_none(caller)
         if identity is None:
             return False
-        key = (identity.user, identity.auth_revision, level, writes)
+        key = (identity, level, writes)
         shared = self._shared.get(key) or self._share(*key)
         shared.add(operation, caller, take, is_dropped)
         return True
 
-    def _share(
-        self, user: str, auth_revision: int, level: ReadLevel, writes: bool
-    ) -> SharedRequests:
-        header = () if self.access is None else (auth_ops.as_user(user, auth_revision),)
+    def _share(self, identity: Identity, level: ReadLevel, writes: bool) -> SharedRequests:
+        header = () if self.access is None else (identity.header,)
 
         async def ask(operations: Sequence[Operation]) -> Sequence[Any]:
             return await self._perform((*header, *operations), level, None)
@@ -264,7 +274,7 @@ class NodeClient:
 
         if len(self._shared) >= SHARED_MAX:
             self._shared = {key: one for key, one in self._shared.items() if not one.is_idle}
-        shared = self._shared[user, auth_revision, level, writes] = SharedRequests(ask, ask_alone)
+        shared = self._shared[identity, level, writes] = SharedRequests(ask, ask_alone)
         return shared
 
     async def ask_as_gateway(
@@ -284,10 +294,10 @@ class NodeClient:
     async def ask_together(
         self, operations: Sequence[Operation], *, timeout_s: float | None = None
     ) -> Sequence[Sequence[Any]]:
-        """Performs up to schema.OPERATIONS_MAX operations in one request without a user, and
-        returns their results. Each result can be an error. Raises ApiError if the request failed as
-        a whole."""
-        results = await self._perform(operations, ReadLevel.LINEARIZABLE, timeout_s)
+        """Performs operations in one request of an anonymous caller, and returns their results.
+        Each result can be an error. Raises ApiError if the request failed as a whole."""
+        header = () if self.access is None else (_ANONYMOUS,)
+        results = await self._perform((*header, *operations), ReadLevel.LINEARIZABLE, timeout_s)
         if len(results) != len(operations):
             raise ApiError(Status(results[0][0]), results[0][1])
         return results

@@ -15,8 +15,8 @@ class OwnNode(Discovery):
     driver changes the fields, and the event loop reads them. Each field is a single number that is
     replaced as a whole."""
 
-    def __init__(self, address: str) -> None:
-        super().__init__((address,), False)
+    def __init__(self, address: str, *, is_pinned: bool = False) -> None:
+        super().__init__((address,), is_pinned)
         self.own_address = address
         self.own_id = 0  # 0: never reached; keeps its value while the node is not reachable
         self.is_reached = False

@@ -5,7 +5,7 @@ files and no sockets.
 """
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, TypeVar
 from urllib.parse import urlsplit
@@ -42,11 +42,19 @@ class GatewaySettings:
     auth_token: str = SIMPLE_TOKENS
     connections_max: int = CONNECTIONS_MAX
     insecure: bool = False
+    insecure_anonymous: bool = False
     log_level: str = "info"
     log_format: str = "console"
     advertised: str = ""  # URLs of this gateway; it waits until the member list has them
     until_stdin_ends: bool = False  # set by the node that started the gateway
     ready_fd: int = -1  # set by the same node; gets one byte when the gateway serves
+    # Set by the same node, in the environment, if it serves no other client.
+    private_id: str = field(default="", repr=False)
+
+    @property
+    def needs_credential(self) -> bool:
+        """Whether anonymous callers are refused, also while etcd's auth is off."""
+        return self.secret_file is not None and not self.insecure_anonymous
 
 
 def check(settings: GatewaySettings) -> GatewaySettings:
@@ -60,10 +68,11 @@ def check(settings: GatewaySettings) -> GatewaySettings:
         for url in getattr(settings, option):
             scheme, host = _parse(option, url)
             uses_tls |= scheme == "https"
-            if scheme == "http" and not settings.insecure and not Address(host, 0).is_loopback:
+            is_exposed = scheme == "http" and not Address(host, 0).is_loopback
+            if option == "listen" and is_exposed and not settings.insecure:
                 raise GatewaySettingsInvalid(
-                    f"--{option.replace('_', '-')} {url}: without TLS only this machine may be "
-                    "served; give https and certificates, or --insecure"
+                    f"--listen {url}: without TLS only this machine may be served; give https and "
+                    "certificates, or --insecure"
                 )
     if uses_tls and (settings.cert_file is None or settings.cert_key_file is None):
         raise GatewaySettingsInvalid("https needs --cert-file and --cert-key-file")
@@ -144,6 +153,11 @@ _OPTIONS = (
         "--insecure", is_flag=True, help="Allow http on addresses that other machines can reach."
     ),
     click.option(
+        "--insecure-anonymous",
+        is_flag=True,
+        help="Serve callers without a credential, as etcd does, although there is a secret.",
+    ),
+    click.option(
         "--log-level",
         type=click.Choice(logs.LEVELS),
         default="info",
@@ -160,6 +174,7 @@ _OPTIONS = (
     click.option("--advertised", default="", hidden=True),
     click.option("--until-stdin-ends", is_flag=True, hidden=True),
     click.option("--ready-fd", type=int, default=-1, hidden=True),
+    click.option("--private-id", default="", hidden=True),
 )
 
 

@@ -18,9 +18,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from importlib.util import find_spec
 from typing import Any
-from urllib.parse import urlsplit
 
-from metastore.node.settings.checks import is_loopback
 from metastore.node.settings.schema import PackageMissing, Settings
 from metastore.transport.addresses import NodeAddress, parse_bind_address
 from metastore.transport.files.private_files import temporary_folder
@@ -46,13 +44,6 @@ def _is_installed(package: str) -> bool:
         return find_spec(package) is not None
     except ModuleNotFoundError:  # the parent package is missing
         return False
-
-
-def is_open_without_certificates(settings: Settings) -> bool:
-    """Returns whether clients of other machines can use the etcd API without a certificate,
-    although the cluster has a secret. Then only users and passwords can protect the data."""
-    is_open = any(not is_loopback(f"tcp://{urlsplit(url).netloc}") for url in settings.etcd)
-    return is_open and settings.secret_file is not None and not settings.etcd_client_cert_auth
 
 
 def command_of(settings: Settings, bound: Sequence[str]) -> Sequence[str]:
@@ -81,7 +72,8 @@ def command_of(settings: Settings, bound: Sequence[str]) -> Sequence[str]:
             arguments += [option, str(value)]
     for option, is_on in (
         ("--client-cert-auth", settings.etcd_client_cert_auth),
-        ("--insecure", settings.insecure),
+        ("--insecure", settings.insecure or settings.insecure_plaintext),
+        ("--insecure-anonymous", settings.etcd_insecure_anonymous),
     ):
         if is_on:
             arguments.append(option)
@@ -90,16 +82,22 @@ def command_of(settings: Settings, bound: Sequence[str]) -> Sequence[str]:
     return [sys.executable, "-P", "-m", "metastore.api", *arguments, "--until-stdin-ends"]
 
 
-def environment_of(settings: Settings) -> Mapping[str, str]:
+def environment_of(settings: Settings, private_id: bytes = b"") -> Mapping[str, str]:
     """Returns the environment variables of the gateway. If the process can write to no other
     folder, the temporary files go into the data directory. Removes the files that a killed gateway
-    left there."""
+    left there. `private_id` is that of the client socket. Other users could read it in the
+    arguments."""
     own_folder = settings.data_dir / TEMPORARY_FOLDER
     shutil.rmtree(own_folder, ignore_errors=True)
     folder = temporary_folder(own_folder)
     if folder == own_folder:
         own_folder.mkdir()
-    return os.environ | {"TMPDIR": str(folder)}
+    return os.environ | {
+        "TMPDIR": str(folder),
+        "METASTORE_GATEWAY_PRIVATE_ID": private_id.decode(),
+        # Only the setting of the node may open its gateway, because the status shows that one.
+        "METASTORE_GATEWAY_INSECURE_ANONYMOUS": "",
+    }
 
 
 class Gateway:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import replace
 from importlib.util import find_spec
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from metastore import __version__
 from metastore.engines.contract import DurableLog, Store
@@ -18,7 +18,6 @@ from metastore.node.etcd_gateway import (
     check_installed,
     command_of,
     environment_of,
-    is_open_without_certificates,
 )
 from metastore.node.membership.enrollment import alone_or_none
 from metastore.node.membership.member_record import MemberRecord
@@ -31,6 +30,7 @@ if TYPE_CHECKING:
     from metastore.node.monitoring.metrics_server import MetricsServer
     from metastore.node.runtime.loop import NodeLoop
     from metastore.node.runtime.node import Node
+    from metastore.node.runtime.sockets import Sockets
     from metastore.transport.encryption.tls import Tls
 
 DIRECTORY_CHECK_TICKS = 10  # between two checks of the data directory and its free space
@@ -206,16 +206,16 @@ def make_gateway(
 ) -> Gateway:
     """Returns the etcd gateway of the node, a context manager that keeps it running. With
     `on_line`, the gateway logs JSON to this function instead of standard error."""
-    if is_open_without_certificates(settings):
-        logger.warning(
-            "the etcd API accepts clients without a certificate",
-            remedy="set etcd_client_cert_auth, or enable users with `etcdctl auth enable`",
-        )
     if on_line is not None:
         settings = replace(settings, log_format="json")
     command = command_of(settings, loop.node.sockets.with_ports(settings.binds))
+    private_id = cast("Sockets", loop.node.sockets).clients.private_id
     gateway = Gateway(
-        command, logger, environment=environment_of(settings), on_ready=on_ready, on_line=on_line
+        command,
+        logger,
+        environment=environment_of(settings, private_id),
+        on_ready=on_ready,
+        on_line=on_line,
     )
     loop.node.health.gateway_problem = lambda: gateway.problem
     return gateway

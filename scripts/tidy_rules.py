@@ -93,7 +93,6 @@ MAY_IMPORT_SERVER = {
         "cluster/dashboard",
         "etcd/convert",
         "etcd/etcd",
-        "etcd/etcd_keys",
         "etcd/gateway",
         "etcd/import_etcd",
         "offline/inspection",

@@ -4,6 +4,7 @@ Only one thread uses the socket: the loop. No call blocks. This module counts an
 frames, so that the loop gets only frames that follow the protocol.
 """
 
+import hmac
 from collections.abc import Callable, Sequence
 from enum import Enum
 from typing import Any, NamedTuple
@@ -37,9 +38,12 @@ SLOW = "slow"  # the client does not read its replies
 MALFORMED = "malformed"
 # The client chose its connection id. Another client could use the same id and get its replies.
 OWN_ID = "own id"
-CHOSE_ITS_ID = "metastore: with keys a connection may not choose its id; set no ZeroMQ routing id"
+CHOSE_ITS_ID = "metastore: a connection may not choose this id; set no ZeroMQ routing id"
+
+OWN_GATEWAY = "own gateway"  # in the place of a public key, for a connection with the private id
 
 _ASSIGNED_IDS = b"\0"  # the first byte of all connection ids that libzmq assigns
+_ASSIGNED_ID_BYTES = 5
 
 # pyzmq can report when libzmq has sent a message, but this takes 100 µs. Therefore a report is
 # requested only once per this number of bytes of a connection.
@@ -72,11 +76,19 @@ class ClientSocket:
     connections are encrypted, and each message contains the public key of its connection. The
     server then refuses a message if the client chose its connection id.
 
+    Without `curve`, a connection whose id begins with `private_id` has the key OWN_GATEWAY.
+
     Raises BindFailed if the socket cannot listen."""
 
     def __init__(
-        self, bind: str, context: Context, curve: CurveServer | None = None, watch: Watch = None
+        self,
+        bind: str,
+        context: Context,
+        curve: CurveServer | None = None,
+        watch: Watch = None,
+        private_id: bytes = b"",
     ) -> None:
+        self.private_id = private_id
         self._has_keys = curve is not None
         # The key of a replaced secret. Its connections are closed, and their clients repeat the
         # requests that were still queued. An error reply would end these calls.
@@ -105,7 +117,7 @@ class ClientSocket:
         Stops after `budget` frames, after CLIENT_DRAIN_BYTES_MAX bytes, or when the socket is
         empty. The last ZeroMQ message can exceed the budget by up to CLIENT_FRAMES_MAX frames."""
         arrived: list[ClientMessage] = []
-        receive_one = receive_with_key if self._has_keys else _receive_without_key
+        receive_one = receive_with_key if self._has_keys else self._receive_without_key
         bytes_left = limits.CLIENT_DRAIN_BYTES_MAX
         frames_left = budget
         for parts, user in self.pollable.receive_all(receive_one):
@@ -119,13 +131,20 @@ class ClientSocket:
         self._received_count += len(arrived)
         return arrived
 
+    def _receive_without_key(self, socket: Socket) -> tuple[list[bytes], str]:
+        parts, private_id = receive(socket), self.private_id
+        is_own = private_id and hmac.compare_digest(parts[0][: len(private_id)], private_id)
+        return parts, OWN_GATEWAY if is_own else ""
+
     def _decode(self, parts: list[bytes], user: str, arrived: list[ClientMessage]) -> None:
         identity = parts[0]
         if not 2 <= len(parts) <= limits.CLIENT_FRAMES_MAX + 1:
             count = limits.CLIENT_FRAMES_MAX
             self._refuse(identity, Malformed(f"a message has 1 to {count} frames"))
             return
-        has_chosen_id = self._has_keys and not identity.startswith(_ASSIGNED_IDS)
+        is_reserved = identity.startswith(_ASSIGNED_IDS)
+        # The node uses longer ids of this form for the clients of other nodes (forwarded.py).
+        has_chosen_id = len(identity) != _ASSIGNED_ID_BYTES if is_reserved else self._has_keys
         for data in parts[1:]:
             try:
                 frame = decode_client_frame(data)
@@ -189,10 +208,6 @@ class ClientSocket:
     def close(self) -> None:
         """Closes the socket without waiting. Replies that are not yet sent are lost."""
         close_router(self._router)
-
-
-def _receive_without_key(socket: Socket) -> tuple[list[bytes], str]:
-    return receive(socket), ""
 
 
 class UnsentReplies:

@@ -266,6 +266,12 @@ def make_dealer(
     return socket
 
 
+def use_private_id(socket: Socket, private_id: bytes) -> None:
+    """Makes a DEALER known as the gateway of a node (client_socket.py), unless the id is empty."""
+    if private_id:
+        socket.routing_id = private_id + os.urandom(8)
+
+
 def open_dealer(
     context: Context,
     connect: str,

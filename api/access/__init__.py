@@ -1,11 +1,13 @@
 """Identifies callers by tokens, passwords and certificates.
 
-    tokens         the tokens that Authenticate issues, signed with the secret of the cluster
-    jwt_tokens     tokens that are signed with the operator's keys
-    token_spec     selects one of both: etcd's --auth-token
-    passwords      hashes and checks passwords with bcrypt, outside the event loop
-    known_users    caches users, and combines requests for the same user
-    authenticator  identifies callers; used by api/node_client.py and the Auth service
+    tokens          the tokens that Authenticate issues, signed with the secret of the cluster
+    jwt_tokens      tokens that are signed with the operator's keys
+    token_spec      selects one of both: etcd's --auth-token
+    passwords       hashes and checks passwords with bcrypt, outside the event loop
+    known_users     caches users, and combines requests for the same user
+    cluster_tokens  the tokens of `metastore token create`, which the native protocol uses, too
+    authenticator   identifies callers; used by api/node_client.py and the Auth service
+    guard           refuses strangers before a call begins, and ends the streams of revoked tokens
 
 The state machine decides what a user is allowed to do.
 """

@@ -13,19 +13,30 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from metastore.api.access.cluster_tokens import ClusterTokens, KnownToken
 from metastore.api.access.known_users import AuthState, Credentials, KnownUser, KnownUsers
 from metastore.api.access.passwords import Passwords
 from metastore.api.access.token_spec import read_spec
 from metastore.api.access.tokens import Claims, Grounds
 from metastore.api.calls import ApiError, Caller, Status
 from metastore.api.node_client import Identity, NodeClient
-from metastore.transport.protocol.auth_ops import AUTH_NOT_ENABLED, SECRET_BYTES, AuthAction, auth
+from metastore.transport.protocol.auth_ops import (
+    AUTH_NOT_ENABLED,
+    SECRET_BYTES,
+    USER_EMPTY,
+    AuthAction,
+    auth,
+)
 from metastore.transport.protocol.envelope import ReadLevel
 
 INVALID_TOKEN = "etcdserver: invalid auth token"
 AUTH_FAILED = "etcdserver: authentication failed, invalid user ID or password"
 # The text of etcd, without its usual prefix and code.
 NO_PASSWORD = "auth: authentication failed, password was given for no password user"
+NO_CREDENTIAL = (
+    "metastore: this cluster has a secret, so a call needs a token or a client certificate. "
+    "`metastore token create NAME` makes a token; use it as the password of NAME"
+)
 NO_SECRET = "metastore: the cluster has no secret to sign tokens with"
 # Tokens in the cache. Above this number, the least recently used one is removed, and decoded again
 # at its next use.
@@ -56,17 +67,21 @@ class Authenticator:
         link: NodeClient,
         spec: str = "simple",
         *,
+        needs_credential: bool = False,
         passwords: Passwords | None = None,
         clock: Callable[[], float] = time.time,
         timer: Callable[[], float] = time.monotonic,
     ) -> None:
-        """`spec` is the value of etcd's --auth-token. Raises TokenSpecInvalid."""
+        """`spec` is the value of etcd's --auth-token. With `needs_credential`, anonymous callers
+        are refused, also while auth is off. Raises TokenSpecInvalid."""
+        self.needs_credential = needs_credential
         self.passwords = passwords or Passwords()
         self._tokens = read_spec(spec)
         self._link = link
         self._clock = clock
         self._timer = timer
         self._known_users = KnownUsers(link)
+        self._cluster_tokens = ClusterTokens(link, self._known_users)
         # The most recently used token is last.
         self._bearers: OrderedDict[str, _Bearer] = OrderedDict()
         self._read_with = b""  # the secret that decoded the tokens in _bearers
@@ -75,24 +90,52 @@ class Authenticator:
         self, caller: Caller, level: ReadLevel = ReadLevel.LINEARIZABLE
     ) -> Identity:
         """Returns the user of the caller. LOCAL uses the data of the own node if they are
-        sufficient, so that no leader is needed. Raises ApiError if the token is not valid."""
+        sufficient, so that no leader is needed. Raises ApiError if the token is not valid, or if
+        the caller lacks a credential."""
         identity = self.known_or_none(caller)
         if identity is not None:
             return identity
+        if self.is_cluster_token(caller.token):
+            return (await self.confirm_token(caller.token, level)).identity
         if caller.token:
             return await self._looked_up(caller.token, level)
+        if self._is_stranger(caller):
+            # After etcd's own error, clients that have a password log in.
+            if (await self._known_users.ask(level=ReadLevel.LOCAL)).state.is_enabled:
+                raise ApiError(Status.INVALID_ARGUMENT, USER_EMPTY)
+            raise ApiError(Status.UNAUTHENTICATED, NO_CREDENTIAL)
         await self._known_users.ask(level=level)
         return self._without_token(caller)
 
     def known_or_none(self, caller: Caller) -> Identity | None:
         """Returns the user of the caller, or None if `identity_of` has to ask the cluster."""
-        if caller.token:
-            return self._remembered_or_none(caller.token)
-        return None if self._known_users.state is None else self._without_token(caller)
+        if token := caller.token:
+            return self._cluster_tokens.remembered_or_none(token) or self._remembered_or_none(token)
+        if self._known_users.state is None or self._is_stranger(caller):
+            return None
+        return self._without_token(caller)
+
+    def _is_stranger(self, caller: Caller) -> bool:
+        return self.needs_credential and not caller.has_certificate
 
     def _without_token(self, caller: Caller) -> Identity:
         nobody, name = self._known_users.nobody, caller.certificate_name
         return Identity(name, nobody.auth_revision) if name else nobody
+
+    def is_cluster_token(self, text: str) -> bool:
+        """Returns whether the text has the form of the tokens of `metastore token create`."""
+        return bool(text) and self._cluster_tokens.is_token(text)
+
+    async def confirm_token(self, text: str, level: ReadLevel = ReadLevel.LOCAL) -> KnownToken:
+        """Returns such a token as it is after this call. Raises ApiError if it is not valid."""
+        token = await self._cluster_tokens.look_up(text, level)
+        if token is None:
+            raise ApiError(Status.UNAUTHENTICATED, INVALID_TOKEN)
+        return token
+
+    async def local_auth_revision(self) -> int:
+        """Returns the revision of users, roles and tokens at the own node. Raises ApiError."""
+        return (await self._known_users.ask(level=ReadLevel.LOCAL)).state.auth_revision
 
     async def refresh(self, level: ReadLevel = ReadLevel.LINEARIZABLE) -> None:
         """Reads the auth state again, because users or roles have changed. Afterwards the cache is
@@ -104,7 +147,15 @@ class Authenticator:
         return await self._known_users.ask(name)
 
     async def log_in(self, name: str, password: str) -> LogIn:
-        """Returns a new token if the password is right. Raises ApiError."""
+        """Returns a new token if the password is right. Raises ApiError.
+
+        A token of `metastore token create` is a password of its user, also while auth is off. It is
+        returned as it is, so later calls are checked as those of this token."""
+        if self.is_cluster_token(password):
+            token = await self._cluster_tokens.look_up(password, ReadLevel.LOCAL)
+            if token is None or name not in ("", token.identity.user):
+                raise ApiError(Status.INVALID_ARGUMENT, AUTH_FAILED)
+            return LogIn(password.strip(), token.revision)
         found = await self._known_users.ask(name)
         if not found.state.is_enabled:
             raise ApiError(Status.FAILED_PRECONDITION, AUTH_NOT_ENABLED)
@@ -166,7 +217,8 @@ class Authenticator:
     ) -> Identity | None:
         """Returns the user, or None if the token is not valid in this state. Without `user`, looks
         up the user of the token in the cache."""
-        if not (state.is_enabled or self._tokens.outlives_auth):
+        # While auth is off, the state machine allows everything to the user of such a token.
+        if not state.is_enabled and (self.needs_credential or not self._tokens.outlives_auth):
             return None
         bearer = self._bearer_or_none(token, state)
         if bearer is None:

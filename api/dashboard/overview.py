@@ -10,7 +10,7 @@ from typing import Any
 
 from metastore.api.calls import ApiError
 from metastore.api.node_client import NodeClient
-from metastore.client.cluster.cluster_health import Verdict, judge
+from metastore.client.cluster.cluster_health import Verdict, judge, open_gateways
 from metastore.transport import clock
 from metastore.transport.protocol.schema import Op
 
@@ -28,6 +28,7 @@ _SHOWN = (
     "engine",
     "durability",
     "encrypted",
+    "open_gateway",
     "uptime_s",
     "store",
     "sync_latency_ms",
@@ -38,7 +39,10 @@ _SHOWN_OF_MEMBERS = ("name", "role", "state", "peer")
 class Overview:
     """The latest overview, for one event loop."""
 
-    def __init__(self, link: NodeClient) -> None:
+    def __init__(self, link: NodeClient, *, is_open: bool = False) -> None:
+        """`is_open` means that this gateway serves anonymous callers in spite of a secret. A node
+        reports that only for a gateway that it has started."""
+        self._is_open = is_open
         self._link = link
         self._places: dict[int, str] = {}  # status addresses by node id
         self._task: asyncio.Task[dict[str, Any]] | None = None
@@ -65,6 +69,8 @@ class Overview:
         finally:
             self._read_at = clock.now()
         answers = {node_id: found[address] for node_id, address in self._places.items()}
+        if self._is_open and self._link.node_id in answers:
+            answers[self._link.node_id]["open_gateway"] = True
         members = _newest(answers.values()).get("members", ())
         self._places = _places_of(answers.values()) or self._places
         verdict = judge(answers, datetime.now(UTC))
@@ -119,7 +125,7 @@ def _as_json(
         "summary": verdict.summary,
         "problems": [
             {"text": problem.text, "advice": problem.advice, "stops_writes": problem.stops_writes}
-            for problem in verdict.problems
+            for problem in (*verdict.problems, *open_gateways(answers))
         ],
         "members": [
             {name: member.get(name, "") for name in _SHOWN_OF_MEMBERS}

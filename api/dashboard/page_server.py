@@ -33,11 +33,12 @@ Reply = Callable[[Caller, Any], Awaitable[dict[str, Any]]]
 class PageServer:
     """The handler for PATH and all paths below it."""
 
-    def __init__(self, link: NodeClient, rules: BrowserRules) -> None:
+    def __init__(self, link: NodeClient, rules: BrowserRules, *, is_open: bool = False) -> None:
+        """`is_open` is described in Overview."""
         self._link = link
         self._rules = rules
         self._files = PageFiles()
-        self._overview = Overview(link)
+        self._overview = Overview(link, is_open=is_open)
         self._replies: dict[str, Reply] = {
             "api/overview": self._read_overview,
             "api/session": self._describe_session,
@@ -82,7 +83,7 @@ class PageServer:
         return {"leader_id": str(result[1])}
 
     async def _check_user(self, caller: Caller) -> None:
-        """Raises ApiError if users are enabled, and the caller is none.
+        """Raises ApiError if the caller must be a user, and is none.
 
         Every user may ask for a lease with its keys, and the lease 0 never exists. The own node
         answers, so the page also works without a leader. A node that is behind may still answer by

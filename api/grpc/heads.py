@@ -91,6 +91,7 @@ def _caller_of(texts: dict[bytes, bytes], peer: Peer) -> Caller:
     return Caller(
         token=token.decode("latin-1"),
         certificate_name=peer.certificate_name,
+        has_certificate=peer.has_certificate,
         requires_leader=texts.get(b"hasleader") == b"true",
         address=peer.address,
     )

@@ -132,7 +132,7 @@ class Connection(asyncio.Protocol):
             on_lost = partial(self._owner.ended, self)
             self._serve(self._owner.make_grpc_protocol(self._peer(), on_lost), data)
         elif data[:1] in _METHOD_STARTS:
-            self._serve(_HttpSide(self._owner.make_http_protocol(), self), data)
+            self._serve(_HttpSide(self._owner.make_http_protocol(), self, self._peer()), data)
         else:
             self._transport.abort()
 
@@ -146,14 +146,16 @@ class Connection(asyncio.Protocol):
         host, port = (self._transport.get_extra_info("peername") or ("", 0))[:2]
         connection = self._transport.get_extra_info("ssl_object")
         name = "" if self._tls is None else self._tls.name_of(connection)
-        return Peer(f"[{host}]:{port}" if ":" in host else f"{host}:{port}", name)
+        address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        return Peer(address, name, bool(self._transport.get_extra_info("peercert")))
 
 
 class _HttpSide(asyncio.Protocol):
     """Wraps the protocol of the HTTP server, and reports the end of the connection to the
-    listener."""
+    listener. The HTTP server reads `peer`."""
 
-    def __init__(self, inner: Any, connection: Connection) -> None:
+    def __init__(self, inner: Any, connection: Connection, peer: Peer) -> None:
+        self.peer = peer
         self._inner = inner
         self._connection = connection
         self._transport: Any = None

@@ -15,7 +15,7 @@ from metastore.api.node_client import NodeClient
 from metastore.api.protocol.messages import rpc
 from metastore.api.services import reconfiguration as rules
 from metastore.client import members
-from metastore.client.cluster.etcd_endpoints import Place
+from metastore.client.cluster.etcd_endpoints import Place, has_distances
 from metastore.transport.protocol import member_ops
 from metastore.transport.protocol.auth_ops import Need
 from metastore.transport.protocol.envelope import ReadLevel
@@ -88,8 +88,7 @@ class Cluster:
         return rpc.MemberRemoveResponse(header=self._link.header(), members=_messages(new_members))
 
     async def member_update(self, request: Any, caller: Caller) -> Any:
-        """Changes the address at which the other nodes reach the member. When the member starts, it
-        reports its own address again."""
+        """Changes the address at which the other nodes reach the member."""
         await self._link.check(caller, Need.ADMIN)
         reply = await self._ask(member_ops.members())
         updated = rules.find_member(reply.members, request.ID)
@@ -97,8 +96,11 @@ class Cluster:
         others = [member for member in reply.members if member.node_id != updated.node_id]
         rules.check_places(others, urls)
         peer = str(urls[0].address)
-        # The other sockets stay, because the node may not have the port distances of etcd.
-        change = (int(ChangeKind.UPDATE), updated.node_id, peer, "", "", "", None)
+        # The other sockets move, too, if the member has the port distances of `metastore etcd`.
+        place, moved = Place(urls[0].host, urls[0].port), ("", "", "")
+        if has_distances((updated.peer, updated.client, updated.status, updated.snapshot)):
+            moved = place.addresses[1:]
+        change = (int(ChangeKind.UPDATE), updated.node_id, peer, *moved, None)
         new_members = await self._change(change, peer=peer)
         return rpc.MemberUpdateResponse(header=self._link.header(), members=_messages(new_members))
 

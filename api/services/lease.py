@@ -9,16 +9,16 @@ import secrets
 from collections.abc import AsyncIterator
 from typing import Any
 
-from metastore.api.calls import ApiError, Caller
+from metastore.api.calls import ApiError, Caller, Status
 from metastore.api.node_client import NodeClient
 from metastore.api.protocol.messages import rpc
 from metastore.api.shared_requests import Outcome, SharedRequests
+from metastore.transport.encryption.tokens import public_key_or_none
 from metastore.transport.protocol import validation
 from metastore.transport.protocol.schema import LEASE_EXISTS, Operation, Result
 
 UNANSWERED_MAX = 1024  # keep-alives of one stream; the stream reads no more until some are answered
 RENEWALS_TOGETHER_MAX = 1000  # in one request
-NO_CALLER = Caller()
 # As large as etcd's, so JSON must store them as text.
 CHOSEN_MIN, CHOSEN_MAX = 1 << 53, (1 << 63) - 1
 
@@ -28,7 +28,8 @@ class Lease:
 
     def __init__(self, link: NodeClient) -> None:
         self._link = link
-        # etcd accepts a keep-alive with any token from any client. So these requests have no user.
+        # etcd accepts a keep-alive with any token from any client. So these requests are
+        # anonymous, and renew only leases without an owner.
         self._renewals = SharedRequests(link.ask_together, self._renew_alone, RENEWALS_TOGETHER_MAX)
 
     async def lease_grant(self, request: Any, caller: Caller) -> Any:
@@ -50,8 +51,10 @@ class Lease:
                 if error.message != LEASE_EXISTS:
                     raise
 
-    async def _renew_alone(self, _: Caller, renewal: Operation) -> Result:
-        return await self._link.ask_as_gateway(renewal)
+    async def _renew_alone(self, caller: Caller, renewal: Operation) -> Result:
+        """Names the user only if the lease has an owner, because the login may have expired."""
+        (result,) = await self._link.ask_together([renewal])
+        return result if result[0] == Status.OK else await self._link.ask(caller, renewal)
 
     async def lease_revoke(self, request: Any, caller: Caller) -> Any:
         result = await self._link.ask(caller, (validation.LEASE_REVOKE, request.ID))
@@ -64,7 +67,7 @@ class Lease:
     ) -> AsyncIterator[Any]:
         """Sends one response for each request, in the same order. The TTL is 0 if the lease does
         not exist. Ends with the first keep-alive that fails, as in etcd."""
-        renewing = _Renewing(self._renewals)
+        renewing = _Renewing(self._link, self._renewals, caller)
         reading = asyncio.create_task(renewing.read(requests))
         try:
             async for lease, outcome in renewing.outcomes():
@@ -102,8 +105,11 @@ class _Renewing:
     """One stream of keep-alives, which reads new requests while earlier ones are running. The
     replies are in the order of the requests."""
 
-    def __init__(self, renewals: SharedRequests) -> None:
+    def __init__(self, link: NodeClient, renewals: SharedRequests, caller: Caller) -> None:
+        self._link = link
         self._renewals = renewals
+        self._caller = caller
+        self._has_cluster_token = public_key_or_none(caller.token) is not None
         self._room = asyncio.Semaphore(UNANSWERED_MAX)
         # None or an error marks the end.
         self._under_way: asyncio.Queue[Any] = asyncio.Queue()
@@ -113,13 +119,13 @@ class _Renewing:
         try:
             async for request in requests:
                 await self._room.acquire()
-                self._under_way.put_nowait((request.ID, self._renew(request.ID)))
+                self._under_way.put_nowait((request.ID, await self._renew(request.ID)))
         except Exception as error:  # the responses end with the same error
             end = error
         finally:
             self._under_way.put_nowait(end)
 
-    def _renew(self, lease: int) -> "asyncio.Future[Outcome]":
+    async def _renew(self, lease: int) -> "asyncio.Future[Outcome]":
         """Returns a future for the outcome. The exception of a failed keep-alive is a value here,
         because nobody may wait for it."""
         future: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
@@ -128,7 +134,11 @@ class _Renewing:
             if not future.done():
                 future.set_result(outcome)
 
-        self._renewals.add((validation.LEASE_KEEP_ALIVE, lease), NO_CALLER, take, future.done)
+        caller, renewal = self._caller, (validation.LEASE_KEEP_ALIVE, lease)
+        if not self._has_cluster_token:
+            self._renewals.add(renewal, caller, take, future.done)
+        elif not self._link.ask_shared(caller, renewal, take, future.done, writes=True):
+            take(await self._link.ask(caller, renewal))
         return future
 
     async def outcomes(self) -> AsyncIterator[tuple[int, Outcome]]:

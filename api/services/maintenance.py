@@ -120,6 +120,7 @@ class Maintenance:
     async def move_leader(self, request: Any, caller: Caller) -> Any:
         """Moves the leadership to another node. As in etcd, only the leader's own gateway can do
         this."""
+        await self._check_admin(caller)
         status = await self._link.status()
         if not status["leader_id"]:
             raise ApiError(Status.UNAVAILABLE, NO_LEADER)

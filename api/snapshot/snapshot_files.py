@@ -115,6 +115,7 @@ class SnapshotFiles:
             patience_s=PATIENCE_S,
             progress=look,
             security=self._security,
+            private_id=self._link.private_id,
         )
 
 

@@ -6,13 +6,13 @@ returns 404 with plain text, as in etcd.
 
 import asyncio
 import logging
-from collections.abc import Iterable, MutableMapping
+from collections.abc import Awaitable, Callable, Iterable, MutableMapping
 from typing import Any
 
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
-from metastore.api.calls import ApiError, Method
+from metastore.api.calls import ApiError, Caller, Method
 from metastore.api.grpc.running import Running
 from metastore.api.metrics import Metrics
 from metastore.api.node_client import NodeClient
@@ -26,6 +26,7 @@ from metastore.api.web.answers import (
     refusal,
 )
 from metastore.api.web.browsers import BrowserRules
+from metastore.api.web.call_headers import caller_of
 from metastore.api.web.calls import Handler, handler_of
 from metastore.api.web.health import Health, Page
 from metastore.api.web.paths import PATHS, PREFIXES
@@ -47,9 +48,12 @@ class WebApp:
         *,
         rules: BrowserRules | None = None,
         dashboard: tuple[str, Page] | None = None,
+        admit: Callable[[Caller], Awaitable[None]] | None = None,
         bodies_bytes_max: int = limits.BODIES_BYTES_MAX,
     ) -> None:
-        """`dashboard` is a path, and the handler for this path and all paths below it."""
+        """`dashboard` is a path, and the handler for this path and all paths below it. `admit`
+        raises ApiError if a caller may not read the metrics."""
+        self._admit = admit
         self._running = Running(limits.CALLS_MAX, bodies_bytes_max)
         self._calls: dict[str, Handler] = {}
         for method in methods:
@@ -105,6 +109,8 @@ class WebApp:
         path, verb = request.path, request.method
         try:
             self._rules.check(request)
+            if path == "/metrics" and self._admit is not None:
+                await self._admit(caller_of(request))
         except ApiError as error:
             return refusal(error)
         if verb == "OPTIONS":  # a browser asks whether a web page may send a request

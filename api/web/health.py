@@ -1,4 +1,4 @@
-"""Version, health and metrics: pages for operators' tools, which need no token.
+"""Version, health and metrics: pages for operators' tools, which show no keys or values.
 
 The responses are those of etcd 3.5.21. `/livez` and `/readyz` follow the conventions of Kubernetes.
 """

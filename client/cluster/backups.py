@@ -37,6 +37,7 @@ from metastore.transport.protocol.backup_frames import (
 )
 from metastore.transport.protocol.framing import ErrorCode
 from metastore.transport.request_client import Reply, RequestClient
+from metastore.transport.sockets import use_private_id
 
 WINDOW_PIECES = 4  # pieces that were requested and have not arrived yet
 GREETING_S = 1.0  # between two HELLO frames, which check that a busy node still runs
@@ -67,6 +68,7 @@ def fetch_backup(
     patience_s: float = 60.0,
     progress: Callable[[int, int], None] = lambda done, total: None,
     security: ClientSecurity | None = None,
+    private_id: bytes = b"",
 ) -> BackupFacts:
     """Makes the node at `endpoint` create a backup, and stores the backup in the file `target`.
 
@@ -78,11 +80,12 @@ def fetch_backup(
     patience_s: the seconds to wait until the node has created the backup.
     progress: called with (received bytes, total bytes). Until the backup is ready, the arguments
         are (0, 0) about once a second. The function can raise an exception to stop the download.
+    private_id: for the gateway of a node that serves no other client.
 
     The file gets its name after it was checked and synced. Raises Unavailable, PermissionDenied,
     InvalidRequest or OSError. In these cases, an existing file `target` is unchanged.
     """
-    with _connect(context, endpoint, security, silence_s) as client:
+    with _connect(context, endpoint, security, silence_s, private_id) as client:
         connection = _BackupRequests(client, endpoint, silence_s)
         deadline = time.monotonic() + patience_s
         ready = _wait_until_ready(connection, is_current, deadline, lambda: progress(0, 0))
@@ -151,12 +154,16 @@ def _fetch(
 
 
 def _connect(
-    context: "zmq.Context[Any]", endpoint: str, security: ClientSecurity | None, timeout_s: float
+    context: "zmq.Context[Any]",
+    endpoint: str,
+    security: ClientSecurity | None,
+    timeout_s: float,
+    private_id: bytes,
 ) -> RequestClient:
     """Connects to the endpoint, with the first server key that it accepts. Raises Unavailable if
     there is none."""
     if security is None:
-        return _open(context, endpoint, None, timeout_s)
+        return _open(context, endpoint, None, timeout_s, private_id)
     reason = "it does not answer; is the port of the node right?"
     for curve in security.curves():
         with ExitStack() as unless_accepted:
@@ -172,12 +179,17 @@ def _connect(
 
 
 def _open(
-    context: "zmq.Context[Any]", endpoint: str, curve: CurveClient | None, lookup_s: float
+    context: "zmq.Context[Any]",
+    endpoint: str,
+    curve: CurveClient | None,
+    lookup_s: float,
+    private_id: bytes = b"",
 ) -> RequestClient:
     if not has_room():
         raise Unavailable(NO_ROOM)
     socket = context.socket(zmq.DEALER)
     socket.linger = 1000  # ms, to send the last frame, which lets the node delete the backup
+    use_private_id(socket, private_id)
     client = RequestClient(socket, HANDSHAKE_FAILURES | zmq.EVENT_HANDSHAKE_SUCCEEDED)
     try:
         failure = connect_socket(socket, endpoint, curve, lookup_s=lookup_s)

@@ -61,14 +61,25 @@ def judge(answers: Mapping[int, Answer], now: datetime) -> Verdict:
     """Returns the verdict. `answers` contains the answer of each member by node id. The answer of a
     node that did not answer is {"error": {"code": ..., "message": ...}}."""
     problems = tuple(sorted(_Examination(answers, now).problems(), key=_urgency))
+    # The operator has chosen this, so it must not stop scripts that wait for a healthy cluster.
+    warning = "".join(f"; {found.text}" for found in open_gateways(answers))
     if not problems:
-        return Verdict(Health.HEALTHY, (), f"{Health.HEALTHY.value}: {_praise(answers)}")
+        return Verdict(Health.HEALTHY, (), f"{Health.HEALTHY.value}: {_praise(answers)}{warning}")
     stops = any(problem.stops_writes for problem in problems)
     health = Health.UNAVAILABLE if stops else Health.DEGRADED
     texts = [problem.text for problem in problems[:SHOWN_MAX]]
     if len(problems) > SHOWN_MAX:
         texts.append(f"{len(problems) - SHOWN_MAX} more")
-    return Verdict(health, problems, f"{health.value}: {'; '.join(texts)}")
+    return Verdict(health, problems, f"{health.value}: {'; '.join(texts)}{warning}")
+
+
+def open_gateways(answers: Mapping[int, Answer]) -> Iterator[Problem]:
+    """Yields a problem if a gateway serves anonymous callers although the cluster has a secret."""
+    if ids := [str(node) for node, answer in sorted(answers.items()) if answer.get("open_gateway")]:
+        yield Problem(
+            f"insecure: the gateway of node {', '.join(ids)} serves callers without a credential",
+            "give the clients tokens or certificates, and remove `etcd_insecure_anonymous`",
+        )
 
 
 def _urgency(problem: Problem) -> bool:

@@ -6,9 +6,10 @@ clients can calculate them. If a node was started with other addresses, it sends
 registers.
 """
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
-from metastore.transport.addresses import Address, NodeAddress
+from metastore.transport.addresses import Address, NodeAddress, parse_bind_address
 
 # Distances to the port of the peer URL. Ports above the maximum continue at the lowest one, so that
 # all four ports always exist.
@@ -35,3 +36,11 @@ class Place(NamedTuple):
     @property
     def addresses(self) -> NodeAddress:
         return NodeAddress(*map(self.address, DISTANCES))
+
+
+def has_distances(sockets: Sequence[str]) -> bool:
+    """Returns whether the four sockets of a member follow from its peer address."""
+    if not sockets[0]:  # a restored member that has not registered yet
+        return False
+    peer = parse_bind_address(sockets[0])
+    return tuple(sockets) == Place(peer.host, peer.port).addresses

@@ -23,7 +23,13 @@ from metastore.transport import clock
 from metastore.transport.dialing import Dialing
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.poller import PolledSocket, Source
-from metastore.transport.sockets import close_monitor, open_monitor, receive, set_tcp_limits
+from metastore.transport.sockets import (
+    close_monitor,
+    open_monitor,
+    receive,
+    set_tcp_limits,
+    use_private_id,
+)
 
 ENDINGS = zmq.EVENT_DISCONNECTED | zmq.EVENT_CLOSED | HANDSHAKE_FAILURES
 UNREACHED_S = 1.0  # without a connection for this time, the next attempt uses another IP address
@@ -39,6 +45,7 @@ class SocketChannel:
         context: "zmq.Context[zmq.Socket[bytes]]",
         endpoint: str,
         curve: CurveClient | None,
+        private_id: bytes = b"",
     ) -> None:
         """Starts to connect. Raises CannotConnect if the endpoint is malformed, or if the process
         has too many ZeroMQ sockets."""
@@ -52,6 +59,7 @@ class SocketChannel:
         except zmq.ZMQError as error:
             raise CannotConnect(NO_SOCKET.format(error)) from error
         self.socket.linger = 0
+        use_private_id(self.socket, private_id)
         # Do not reconnect automatically. The client must detect when requests are lost with a
         # connection.
         self.socket.setsockopt(zmq.RECONNECT_IVL, -1)

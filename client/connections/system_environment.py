@@ -35,15 +35,19 @@ RETRY_S = 0.1
 
 class SystemEnvironment:
     """Creates connections and threads for one client. `context` is a ZeroMQ context to share. None
-    means the default context of the process, which a forked process always uses. Raises Unavailable
-    if the process has too few file descriptors left."""
+    means the default context of the process, which a forked process always uses. `private_id` is
+    for the gateway of a node that serves no other client. Raises Unavailable if the process has too
+    few file descriptors left."""
 
     has_threads = True
 
-    def __init__(self, context: "zmq.Context[zmq.Socket[bytes]] | None" = None) -> None:
+    def __init__(
+        self, context: "zmq.Context[zmq.Socket[bytes]] | None" = None, private_id: bytes = b""
+    ) -> None:
         if not has_room():
             raise Unavailable(NO_ROOM)
         self._first_context = context if context is not None else zmq.Context.instance()
+        self._private_id = private_id
         self._process_id = os.getpid()
         self.now: Callable[[], float] = clock.now
         self.randbelow: Callable[[int], int] = secrets.randbelow
@@ -56,7 +60,7 @@ class SystemEnvironment:
     def connect(self, endpoint: str, curve: CurveClient | None) -> SocketChannel:
         if not has_room():
             raise CannotConnect(NO_ROOM)
-        return SocketChannel(self._context, endpoint, curve)
+        return SocketChannel(self._context, endpoint, curve, self._private_id)
 
     def thread_id(self) -> int:
         return threading.get_ident()

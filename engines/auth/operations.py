@@ -241,6 +241,9 @@ class AuthOperations:
     def _token_list(self) -> Result:
         return self._done(self._described(self._tables.tokens))
 
+    def _token_get(self, key: str) -> Result:
+        return self._done(self._described([key] if key in self._tables.tokens else []))
+
     def _keys_of_tokens(self, name: str) -> list[str]:
         return [key for key, token in self._tables.tokens.items() if token.user == name]
 
@@ -285,6 +288,7 @@ _ACTIONS: Mapping[int, Callable[..., Result]] = {
     AuthAction.TOKEN_ADD: AuthOperations._token_add,
     AuthAction.TOKEN_REVOKE: AuthOperations._token_revoke,
     AuthAction.TOKEN_LIST: AuthOperations._token_list,
+    AuthAction.TOKEN_GET: AuthOperations._token_get,
 }
 
 

@@ -1,7 +1,6 @@
 """Nodes that replace etcd: flags of scripts that start etcd, TLS, keys, and separate gateways."""
 
 import http.client
-import json
 import os
 import signal
 import socket
@@ -15,90 +14,27 @@ from typing import Any
 import grpc
 import pytest
 from certificates import Authority
+from etcd_starts import METASTORE, EtcdLike, members, post
+from etcd_tools import done
 from gateways import GatewayCluster, get_json, is_healthy
 from node_keys import Keyring
-from node_processes import LOOPBACK, START_S, eventually
+from node_processes import LOOPBACK, eventually
 
 from metastore.api.protocol.messages import rpc
-from metastore.client.cluster.etcd_endpoints import DISTANCES, Place
-from metastore.testing.ports import PORT_HIGH, free_ports
-from metastore.transport.encryption.secret import begin_rotation, finish_rotation
+from metastore.testing.ports import free_ports
+from metastore.transport.encryption.secret import (
+    begin_rotation,
+    create_secret_file,
+    finish_rotation,
+)
 
-METASTORE = [sys.executable, "-m", "metastore.client.command.main"]
 READY = "ready to serve client requests"
-QUICK = ("--heartbeat-interval", "50", "--election-timeout", "500")
-
-
-def is_free(port: int) -> bool:
-    with socket.socket() as probe:
-        try:
-            probe.bind((LOOPBACK, port))
-        except OSError:
-            return False
-    return True
-
-
-class EtcdLike:
-    """Named processes that are started with etcd's flags. All are ended after the test."""
-
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        self.clients: dict[str, str] = {}
-        self.peers: dict[str, str] = {}
-        self.processes: dict[str, subprocess.Popen[bytes]] = {}
-        self._taken: set[int] = set()  # ports of all nodes
-
-    def place(self, *names: str) -> None:
-        for name in names:
-            self.clients[name] = f"http://{LOOPBACK}:{self.free_port([0])}"
-            self.peers[name] = f"http://{LOOPBACK}:{self.free_port(list(DISTANCES.values()))}"
-
-    def free_port(self, distances: Sequence[int]) -> int:
-        """Returns a port such that the ports at these distances from it are free. `metastore etcd`
-        derives such ports from the port for traffic between nodes."""
-        while True:
-            (port,) = free_ports(1)
-            ports = {port + distance for distance in distances}
-            if max(ports) < PORT_HIGH and not ports & self._taken and all(map(is_free, ports)):
-                self._taken |= ports
-                return port
-
-    def start(self, name: str, *flags: str, environment: Sequence[tuple[str, str]] = ()) -> None:
-        cluster = ",".join(f"{n}={url}" for n, url in self.peers.items())
-        command = [*METASTORE, "etcd", "--name", name, "--data-dir", str(self.folder / name)]
-        command += ["--listen-peer-urls", self.peers[name], "--initial-cluster", cluster]
-        command += ["--initial-advertise-peer-urls", self.peers[name], *flags, *QUICK]
-        variables = {
-            "ETCD_LISTEN_CLIENT_URLS": self.clients[name],
-            "ETCD_ADVERTISE_CLIENT_URLS": self.clients[name],
-            **dict(environment),
-        }
-        ours = {k: v for k, v in os.environ.items() if not k.startswith(("METASTORE_", "ETCD_"))}
-        with (self.folder / f"{name}.log").open("ab") as log:
-            self.processes[name] = subprocess.Popen(
-                command, env=ours | variables, stdout=log, stderr=log
-            )
-
-    def log(self, name: str) -> str:
-        return (self.folder / f"{name}.log").read_text(errors="replace")
-
-    def wait_healthy(self, *names: str) -> None:
-        for name in names:
-            url = self.clients[name]
-            eventually(f"{name} is healthy", lambda url=url: is_healthy(url), START_S)
-
-    def stop(self, name: str, number: int = signal.SIGTERM) -> int:
-        process = self.processes.pop(name)
-        process.send_signal(number)
-        return process.wait(20)
 
 
 @pytest.fixture
 def etcds(tmp_path: Path) -> Iterator[EtcdLike]:
-    made = EtcdLike(tmp_path)
-    yield made
-    for name in list(made.processes):
-        made.stop(name, signal.SIGKILL)
+    with EtcdLike(tmp_path) as made:
+        yield made
 
 
 def service_manager(folder: Path) -> tuple[socket.socket, Sequence[tuple[str, str]]]:
@@ -115,20 +51,6 @@ def wait_ready(notified: socket.socket) -> None:
         pass
 
 
-def post(url: str, path: str, body: Any) -> dict[str, Any]:
-    connection = http.client.HTTPConnection(url.removeprefix("http://"), timeout=10)
-    try:
-        connection.request("POST", path, json.dumps(body))
-        return dict(json.loads(connection.getresponse().read()))
-    finally:
-        connection.close()
-
-
-def members(url: str) -> dict[str, dict[str, Any]]:
-    found = post(url, "/v3/cluster/member/list", {})["members"]
-    return {member.get("name", ""): member for member in found}
-
-
 def test_a_backup_is_restored_into_nodes_that_start_with_etcd_flags(etcds: EtcdLike) -> None:
     """With the flags of `etcdctl snapshot restore`, because etcd chooses the ids of the members."""
     etcds.place("old")
@@ -136,9 +58,8 @@ def test_a_backup_is_restored_into_nodes_that_start_with_etcd_flags(etcds: EtcdL
     etcds.wait_healthy("old")
     body = {"key": "a2V5", "value": "dmFsdWU="}
     post(etcds.clients["old"], "/v3/kv/put", body)
-    address = str(Place(LOOPBACK, int(etcds.peers["old"].rpartition(":")[2])).addresses)
     backup = etcds.folder / "backup"
-    subprocess.run([*METASTORE, "--endpoints", address, "backup", str(backup)], check=True)
+    done("etcdctl", "--endpoints", etcds.clients["old"], "snapshot", "save", backup)
     etcds.stop("old")
     etcds.peers.clear()
     etcds.place("a", "b")
@@ -215,16 +136,22 @@ def test_a_node_serves_clients_although_its_advertised_peer_address_is_unreachab
 ) -> None:
     """Uses encrypted traffic between nodes, and variables that Kubernetes sets for a service."""
     etcds.place("a")
+    create_secret_file(etcds.folder / "secret")
+    variables = {
+        "METASTORE_PORT": "tcp://10.96.0.7:7002",
+        "ETCD_INITIAL_CLUSTER": "",
+        "METASTORE_SECRET_FILE": str(etcds.folder / "secret"),
+        "METASTORE_ETCD_INSECURE_ANONYMOUS": "true",
+    }
     far = "https://192.0.2.1:2380"  # belongs to no machine (RFC 5737)
     etcds.start(
         "a",
         *("--listen-peer-urls", etcds.peers["a"].replace("http", "https"), "--peer-auto-tls"),
         *("--initial-advertise-peer-urls", far, "--initial-cluster", f"a={far}"),
-        environment=[("METASTORE_PORT", "tcp://10.96.0.7:7002"), ("ETCD_INITIAL_CLUSTER", "")],
+        environment=list(variables.items()),
     )
     etcds.wait_healthy("a")
     assert members(etcds.clients["a"])["a"]["clientURLs"] == [etcds.clients["a"]]
-    assert "authenticates no member" in etcds.log("a")
     assert "METASTORE_PORT" in etcds.log("a")
 
 
@@ -235,6 +162,7 @@ def test_invalid_etcd_flags_are_refused_before_the_data_directory_is_created(
     for flags, message in (
         (["--no-such-flag"], "--no-such-flag is not a known flag of etcd"),
         (["--peer-cert-file", "x"], "METASTORE_SECRET_FILE"),
+        (["--listen-peer-urls", "https://127.0.0.1:1", "--peer-auto-tls"], "secret create FILE"),
         (["--initial-cluster-state", "existing"], "names no other member"),
     ):
         etcds.start("a", *flags)
@@ -283,13 +211,17 @@ def test_the_gateway_of_a_node_and_a_separate_gateway_both_work_with_a_node_that
     try:
         wait_ready(notified)
         assert is_healthy(url)
-        post(url, "/v3/kv/put", {"key": "YQ==", "value": "MQ=="})
-        assert post(cluster.urls[1], "/v3/kv/range", {"key": "YQ=="})["kvs"][0]["value"] == "MQ=="
+        keyring.let_in("web", write="a")
+        token = keyring.url("web")
+        assert "needs a token" in post(url, "/v3/kv/put", {"key": "YQ=="})["message"]
+        post(url, "/v3/kv/put", {"key": "YQ==", "value": "MQ=="}, token)
+        (found,) = post(cluster.urls[1], "/v3/kv/range", {"key": "YQ=="}, token)["kvs"]
+        assert found["value"] == "MQ=="
         begin_rotation(keyring.file)
         finish_rotation(keyring.file)
         eventually("the node has the new secret", lambda: "secret replaced" in cluster.log(1))
         for gateway in (url, cluster.urls[1]):
-            assert "header" in post(gateway, "/v3/kv/put", {"key": "YQ==", "value": "Mg=="})
+            assert "header" in post(gateway, "/v3/kv/put", {"key": "YQ==", "value": "Mg=="}, token)
         alone.send_signal(signal.SIGINT)
         assert notified.recv(1000) == b"STOPPING=1"
         assert alone.wait(20) == 0

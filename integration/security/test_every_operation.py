@@ -89,6 +89,7 @@ ACTIONS: dict[AuthAction, Rule] = {
     AuthAction.TOKEN_ADD: Rule(("owner", "k" * 40, ()), NOBODY),
     AuthAction.TOKEN_REVOKE: Rule(("owner", 0), NOBODY),
     AuthAction.TOKEN_LIST: Rule((), NOBODY),
+    AuthAction.TOKEN_GET: Rule(("k" * 40,), NOBODY),
 }
 _GET = schema.encode_request([range_(KEY)])
 FRAMES: dict[Kind, Rule] = {

@@ -28,9 +28,13 @@ def cluster_key(cluster: LocalCluster) -> str:
     return read_secret_file(cluster.secret_file)[0].server.public
 
 
-def client_of(cluster: LocalCluster, keys: Keys, *node_ids: int, **options: Any) -> Client:
+def url_of(cluster: LocalCluster, keys: Keys, *node_ids: int) -> str:
     endpoints = [cluster.endpoint(node_id) for node_id in node_ids or cluster.node_ids]
-    return Client(format_url(Token(keys, (cluster_key(cluster),)), endpoints), **options)
+    return format_url(Token(keys, (cluster_key(cluster),)), endpoints)
+
+
+def client_of(cluster: LocalCluster, keys: Keys, *node_ids: int, **options: Any) -> Client:
+    return Client(url_of(cluster, keys, *node_ids), **options)
 
 
 class RawConnection:

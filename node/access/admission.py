@@ -12,10 +12,11 @@ from itertools import islice
 from typing import Any, Final, TypeVar
 
 from metastore.engines.contract import Store
-from metastore.node.access import token_frames
+from metastore.node.access import strangers, token_frames
 from metastore.node.access.held_frames import HeldFrames
 from metastore.node.forwarding.forwarded import is_forwarded
-from metastore.transport.client_socket import ClientMessage
+from metastore.node.membership.member_record import Membership
+from metastore.transport.client_socket import OWN_GATEWAY, ClientMessage
 from metastore.transport.protocol.auth_ops import UNKNOWN_TOKEN, as_token
 from metastore.transport.protocol.envelope import ClientFrame, encode_error
 from metastore.transport.protocol.framing import ErrorCode
@@ -90,6 +91,8 @@ class RequestAdmission:
         `has_watches(identity)` returns whether a connection has watches. Such a connection is
         always in use."""
         self._is_node = is_node
+        # Set if the node serves only its own gateway. Returns the members; see strangers.py.
+        self.membership: Callable[[], Membership] | None = None
         self._store = store
         self.held = held
         self._limits = limits
@@ -111,11 +114,13 @@ class RequestAdmission:
         identity, frame, key = message
         is_token = self._is_node is not None and not self._is_node(key)
         admitted = self._permitted(message, is_confirmed) if is_token else frame
+        if self.membership is not None and key != OWN_GATEWAY:
+            admitted = self._of_stranger(message, self.membership())
         if admitted is None:
             return None  # before the count, so that unknown tokens cannot use up the connections
         connection, limits = self._connections.get(identity), self._limits
         if connection is None:
-            is_limited = is_token or self._is_node is None
+            is_limited = is_token or (self._is_node is None and key != OWN_GATEWAY)
             if is_limited and len(self._connections) >= limits.connections_max:
                 text = f"this node serves {limits.connections_max} connections at most"
                 self._refuse(message, "connections", f"{text} (setting connections_max)")
@@ -153,6 +158,17 @@ class RequestAdmission:
         elif is_confirmed is not None or not self.held.hold(message):
             self._refuse(message, "unconfirmed", f"{UNCONFIRMED} ({denial})")
         return None
+
+    def _of_stranger(self, message: ClientMessage, membership: Membership) -> ClientFrame | None:
+        try:
+            admitted = strangers.admitted_or_refusal(message.frame, membership)
+        except MalformedRequest as error:
+            self._refuse(message, "malformed", str(error))
+            return None
+        if isinstance(admitted, str):
+            self._refuse(message, "permission", admitted)
+            return None
+        return admitted
 
     def _denial(self, key: str, operations: Sequence[Operation]) -> str:
         refusal = self._store.refusal_or_none(as_token(key), operations)

@@ -6,7 +6,7 @@ a node also finishes when it finds a peer that listens with the next secret. The
 arrive in any order.
 
 Without the setting `secret_file` there is no encryption. Then only loopback addresses can be bound,
-unless the setting `insecure` is true.
+unless `insecure` or `insecure_plaintext` is set.
 """
 
 from collections.abc import Callable, Sequence

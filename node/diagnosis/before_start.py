@@ -16,7 +16,7 @@ from metastore.node.diagnosis.addresses import check_ports, check_reachable
 from metastore.node.diagnosis.concern import ERROR, NOTE, WARNING, Concern
 from metastore.node.diagnosis.data_directory import check_directory, is_used
 from metastore.node.diagnosis.disk import check_disk
-from metastore.node.etcd_gateway import check_installed, is_open_without_certificates
+from metastore.node.etcd_gateway import check_installed
 from metastore.node.offline.directory import held
 from metastore.node.opening import check_engine
 from metastore.node.settings.schema import PackageMissing, Settings, SettingsInvalid
@@ -75,9 +75,9 @@ def _check_keys(settings: Settings) -> Iterator[Concern]:
     if settings.insecure and settings.secret_file is None:
         text = "insecure is true, so everybody who reaches this node can read, write and vote"
         yield Concern(NOTE, text, "set secret_file, unless the network is closed")
-    if is_open_without_certificates(settings):
-        text = "the etcd API accepts clients without a certificate, although the nodes use a secret"
-        advice = "set etcd_client_cert_auth, or enable users with `etcdctl auth enable`"
+    if settings.has_open_gateway:
+        text = "the gateway serves callers without a credential, although the nodes use a secret"
+        advice = "give the clients tokens or certificates, and remove etcd_insecure_anonymous"
         yield Concern(WARNING, text, advice)
 
 

@@ -185,15 +185,18 @@ class StatusBoard:
         self._has_new_details = threading.Event()
         self._members: list[dict[str, Any]] = []
         self.histograms: Callable[[], dict[str, Any]] = dict  # see histograms.py
+        # Strangers can read the status, and the ids prove who is a member (access/strangers.py).
+        self._hides_directories = settings.serves_only_gateway
         self._constant_fields: dict[str, Any] = {
             "version": __version__,
             "cluster_version_max": versions.CLUSTER_VERSION_MAX,
             "cluster_id": settings.cluster_id,
-            "directory_id": identity.directory_id,
+            "directory_id": 0 if self._hides_directories else identity.directory_id,
             "incarnation": identity.incarnation,
             "engine": settings.engine,
             "durability": settings.sync,
             "encrypted": settings.secret_file is not None,
+            "open_gateway": settings.has_open_gateway,
         }
 
     def publish(self, raft: RaftStatus, details: Details | None = None) -> None:
@@ -207,7 +210,8 @@ class StatusBoard:
 
     def show_members(self, members: Sequence[MemberInfo]) -> None:
         """Replaces the published list of members. Only the loop may call this method."""
-        self._members = [member._asdict() for member in members]
+        hidden = {"directory_id": 0} if self._hides_directories else {}
+        self._members = [member._asdict() | hidden for member in members]
 
     def fresh_answer(self, method: str) -> dict[str, Any]:
         """Does the same as `answer`, but first waits a moment for new details. For the thread of
@@ -253,7 +257,8 @@ class StatusBoard:
         return {
             **published.raft.as_dict(),
             **self._constant_fields,
-            "founding": list(details.founding),
+            # The seal of a founding is the id of a directory.
+            "founding": [] if self._hides_directories else list(details.founding),
             "cluster_version": details.cluster_version,
             "members": self._members,
             "uptime_s": round(self._clock() - self._started_s, 3),

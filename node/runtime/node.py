@@ -315,6 +315,8 @@ class Node:
             has_watches=self.watches.has_watches,
             logger=self.log,
         )
+        if settings.serves_only_gateway:
+            self.admission.membership = lambda: self.members.membership
         instance_id = frames.instance_id_of(identity.directory_id, identity.incarnation)
         self.forwarder = Forwarder(
             core, instance_id, self.replies, sockets.peers.send, settings.heartbeat_ticks

@@ -7,6 +7,7 @@ threads, which reach the loop only through its inbox.
 import contextlib
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from secrets import token_hex
 from typing import Any
 
 import zmq
@@ -172,6 +173,7 @@ def bind_sockets(
             context,
             handshakes.curve(CLIENT_DOMAIN),
             handshakes.watch(CLIENT_DOMAIN),
+            token_hex(16).encode() if settings.serves_only_gateway else b"",
         )
         undo.callback(clients.close)
         status_server = _status_server(settings, context, inbox, board, handshakes, security)

@@ -47,22 +47,21 @@ def complete(settings: Settings, origins: Origins) -> Settings:
 
 
 def _check_urls(settings: Settings, origins: Origins, key: str, prefix: str) -> None:
-    """Rejects https without a certificate, and http that other machines can reach. `prefix` is the
-    start of the names of the settings for the certificate."""
+    """Rejects https without a certificate. `prefix` is the start of the names of the settings for
+    the certificate."""
     files = [f"{prefix}_cert_file", f"{prefix}_key_file"]
     for url in getattr(settings, key):
-        parts = urlsplit(url)
-        if parts.scheme == "https" and not all(getattr(settings, name) for name in files):
+        if urlsplit(url).scheme == "https" and not all(getattr(settings, name) for name in files):
             raise invalid(origins, key, url, f"{' and '.join(files)} with https")
-        is_local = is_loopback(f"tcp://{parts.netloc}")
-        if parts.scheme == "http" and not settings.insecure and not is_local:
-            expected = "https, or an address of this machine alone, or insecure = true"
-            raise invalid(origins, key, url, expected)
 
 
 def _check_gateway(settings: Settings, origins: Origins) -> None:
     """Rejects settings that the gateway would reject. The start then fails with a clear error.
     Otherwise the gateway would exit again and again, and the reason would only be in the log."""
+    for url in () if settings.insecure or settings.insecure_plaintext else settings.etcd:
+        if urlsplit(url).scheme == "http" and not is_loopback(f"tcp://{urlsplit(url).netloc}"):
+            expected = "https, or an address of this machine alone, or insecure_plaintext = true"
+            raise invalid(origins, "etcd", url, expected)
     if settings.etcd_client_cert_auth and settings.etcd_trusted_ca_file is None:
         expected = "false without etcd_trusted_ca_file"
         raise invalid(origins, "etcd_client_cert_auth", True, expected)
@@ -140,7 +139,7 @@ def _check_binds(settings: Settings, origins: Origins) -> None:
     fixed = [socket for socket in settings.binds if parse_bind_address(socket).port]
     if len(set(fixed)) < len(fixed):
         raise invalid(origins, key, shown, "a different port for each of the four sockets")
-    allows_remote = settings.insecure or settings.secret_file is not None
+    allows_remote = settings.insecure or settings.insecure_plaintext or settings.secret_file
     if not allows_remote and not all(map(is_loopback, settings.binds)):
         expected = (
             "a loopback address, or secret_file (`metastore secret create` makes one), or "

@@ -108,7 +108,15 @@ class EtcdSettings:
         parse_flag,
         "Accepts only clients with a certificate that `etcd_trusted_ca_file` covers. The common "
         "name of the certificate is the user.",
-        "If it is false, everybody who reaches the port can send requests.",
+        "If it is false, clients need a token or a password, unless the cluster has no secret.",
+        False,
+    )
+    etcd_insecure_anonymous: bool = setting(
+        parse_flag,
+        "Lets the gateway serve callers without a token, a password or a certificate, as etcd "
+        "does, although the cluster has a secret.",
+        "Until `etcdctl auth enable`, everybody who reaches the gateway is an administrator. "
+        "`status`, `doctor` and the dashboard show this setting.",
         False,
     )
     etcd_auth_token: str = setting(

@@ -192,6 +192,15 @@ class Settings(CheckingSettings, MetricsSettings, EtcdSettings):
         "On an open network, everybody can then read, write and vote.",
         False,
     )
+    insecure_plaintext: bool = _setting(
+        parse_flag,
+        "Allows what etcd allows with http URLs: an `etcd` URL with http that other machines can "
+        "reach, and without a `secret_file` unencrypted traffic between the nodes. Unlike with "
+        "`insecure`, a node without a secret then serves clients only through its gateway. "
+        "`metastore etcd` sets this.",
+        "Everybody who can read the traffic sees the data, the passwords and the tokens in it.",
+        False,
+    )
     connections_max: int = _setting(
         number_from(1, 1_000_000),
         "The maximum number of clients. The node refuses further connections with an error.",
@@ -337,6 +346,16 @@ class Settings(CheckingSettings, MetricsSettings, EtcdSettings):
         """Returns this node with its advertised addresses. Valid only after
         checks.complete."""
         return Member(self.node_id, *parse_listen_address(self.address), role=self.role)
+
+    @property
+    def serves_only_gateway(self) -> bool:
+        """Whether the client socket refuses strangers without keys (access/strangers.py)."""
+        return self.insecure_plaintext and not self.insecure and self.secret_file is None
+
+    @property
+    def has_open_gateway(self) -> bool:
+        """Whether the gateway serves anonymous callers although the cluster has a secret."""
+        return bool(self.etcd) and self.etcd_insecure_anonymous and self.secret_file is not None
 
     @property
     def heartbeat_ticks(self) -> int:

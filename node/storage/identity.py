@@ -37,9 +37,8 @@ DIRECTORY_ID_BITS = 64
 # a directory has the highest incarnation. This holds for the first 4,096 starts after the copy.
 INCARNATION_STEP, INCARNATION_RANDOM = 1 << 40, 1 << 28
 FORMAT_VERSION = 2
-PEER_KEYS_FOLDER = "peer-keys"  # created by `metastore etcd` before the node starts
 # A directory that contains only these names counts as empty.
-_IGNORED_NAMES = {LOCK_FILE, PEER_KEYS_FOLDER, "lost+found"}
+_IGNORED_NAMES = {LOCK_FILE, "lost+found"}
 _FIELD_TYPES = {"engine": str, "has_log": bool, "joined": bool}  # all other fields: int
 
 

@@ -20,6 +20,7 @@ from metastore.transport.errors import UrlInvalid
 
 SCHEME = "metastore://"
 _CHECKSUM_BYTES = 4
+_URL_CHARACTERS_MAX = 4096
 _TOKEN = re.compile(r"[A-Za-z0-9_-]{91}|[A-Za-z0-9_-]{134}")  # with one or two public keys
 # No part of a host name is longer, and every token is. So a token is never taken for an address.
 _TOO_LONG_FOR_A_HOST = re.compile(r"[A-Za-z0-9_-]{64}")
@@ -66,6 +67,18 @@ def parse_url(url: str) -> Url:
     if not url.startswith(SCHEME) or not addresses or is_url(hosts):
         raise UrlInvalid(_FORM)
     return Url(_parse_token(text) if at else None, addresses)
+
+
+def public_key_or_none(text: str) -> str | None:
+    """Returns the public key (Z85) of a token, or None if the text is no token. The text can also
+    be the whole URL, or "Bearer TOKEN" as in HTTP."""
+    if len(text) > _URL_CHARACTERS_MAX:
+        return None
+    try:
+        token = text.strip().removeprefix("Bearer ").removeprefix(SCHEME).partition("@")[0]
+        return _parse_token(token).keys.public
+    except UrlInvalid:
+        return None
 
 
 def _parse_token(text: str) -> Token:

@@ -90,7 +90,8 @@ class PeerTransport:
         self._context = context
         self._node_id = node_id
         self._header = Header(cluster_id, node_id, directory_id, incarnation)
-        self._answer_header = encode_header(self._header)
+        # Strangers get verdicts, too. With the id of the directory, they could pose as this node.
+        self._answer_header = encode_header(self._header._replace(directory_id=0))
         self._verifier = PeerVerifier(cluster_id, node_id, {})
         self._secrets = secrets
         self._clock = clock
@@ -271,7 +272,6 @@ class PeerTransport:
     def _set_own_founding(self, founding: Founding) -> None:
         if founding != self._header.founding:
             self._header = self._header._replace(founding=founding)
-            self._answer_header = encode_header(self._header)
             for peer, link in self._links.items():
                 link.set_header(encode_header(self._header._replace(to=peer)))
 

@@ -22,7 +22,7 @@ These operations belong to the table in schema.py. Their second element is the a
                                                the same name, which are created if necessary.
                                                Without permissions, the user must exist.
     [AUTH, TOKEN_REVOKE, user, token_id]       token_id 0: all tokens of the user
-    [AUTH, TOKEN_LIST]
+    [AUTH, TOKEN_LIST]  [AUTH, TOKEN_GET, key]
 
 One of two headers can name the user of a request:
 
@@ -47,7 +47,7 @@ Results:
     ROLE_GET     [OK, revision, [[permission, key, range_end], ...]]      sorted by key
     CREDENTIALS  [OK, revision, is_enabled, auth_revision, password_hash, password_revision,
                   token_secret]      password_revision 0: no such user; hash b"": no password
-    TOKEN_ADD, TOKEN_REVOKE, TOKEN_LIST   [OK, revision, [token, ...]]    sorted by user and id
+    TOKEN_...    [OK, revision, [token, ...]]                             sorted by user and id
                  token = [user, token_id, key, [role, ...], [[permission, key, range_end], ...]]
     others       [OK, revision]
 """
@@ -82,6 +82,7 @@ class AuthAction(IntEnum):
     TOKEN_ADD = 19
     TOKEN_REVOKE = 20
     TOKEN_LIST = 21
+    TOKEN_GET = 22
 
 
 class Need(IntEnum):

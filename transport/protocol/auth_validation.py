@@ -44,6 +44,7 @@ _ARGUMENTS: Mapping[int, tuple[type, ...]] = {
     AuthAction.TOKEN_ADD: (str, str, tuple),
     AuthAction.TOKEN_REVOKE: (str, int),
     AuthAction.TOKEN_LIST: (),
+    AuthAction.TOKEN_GET: (str,),
 }
 _PERMISSIONS = frozenset(map(int, Permission))
 _NEEDS = frozenset(map(int, Need))

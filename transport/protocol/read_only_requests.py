@@ -34,6 +34,7 @@ _READING_ACTIONS = frozenset(
             AuthAction.ROLE_GET,
             AuthAction.ROLE_LIST,
             AuthAction.TOKEN_LIST,
+            AuthAction.TOKEN_GET,
         ),
     )
 )

@@ -84,7 +84,8 @@ class SnapshotReceiver:
         watch: Watch = None,
     ) -> None:
         clean_directory(directory)
-        self._header = encode_header(Header(cluster_id, node_id, directory_id, incarnation))
+        # Strangers get replies, too. With the id of the directory, they could pose as this node.
+        self._header = encode_header(Header(cluster_id, node_id, 0, incarnation))
         self._verifier = PeerVerifier(cluster_id, node_id, {})
         self._members: tuple[Mapping[int, int], Collection[int]] = ({}, ())
         self._founding: Founding | None = UNNAMED

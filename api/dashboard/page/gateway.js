@@ -18,7 +18,7 @@ export class Refused extends Error {
   }
 
   get needsLogin() {
-    const isSecret = this.message.startsWith("metastore:"); // of `metastore dashboard`
+    const isSecret = this.message.includes("`metastore dashboard`"); // the secret in its address
     return (this.code === UNAUTHENTICATED && !isSecret) || this.message === NO_USER;
   }
 }

@@ -102,6 +102,7 @@ export function showFacts(model) {
   );
   const { store, engine, durability, encrypted } = newest.answer;
   const watches = running.reduce((sum, node) => sum + node.answer.store.watches, 0);
+  const isOpen = running.some((node) => node.answer.open_gateway);
   const quota = store.quota_bytes ? ` of ${size(store.quota_bytes)}` : "";
   const facts = {
     Keys: number(store.key_count),
@@ -112,7 +113,7 @@ export function showFacts(model) {
     Watches: number(watches),
     Engine: engine,
     "Sync to disk": durability,
-    Encryption: encrypted ? "on" : "off",
+    Encryption: encrypted ? (isOpen ? "on, but a gateway is open" : "on") : "off",
   };
   const list = $("facts");
   if (!list.children.length)

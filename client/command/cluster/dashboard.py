@@ -5,6 +5,10 @@ The nodes need no etcd gateway. The server is imported only when the command run
 
 import asyncio
 import signal
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
+from pathlib import Path
 
 import click
 import zmq
@@ -66,8 +70,18 @@ async def _serve(ctx: click.Context, node: tuple[str, str], port: int, opens: bo
     try:
         async with StandaloneDashboard(node, port=port, security=find_security(ctx)) as server:
             click.echo(f"{server.url}\nCtrl-C stops the page.")
-            if opens:
-                click.launch(server.url)
-            await stop.wait()
+            with _opened(server.url) if opens else nullcontext():
+                await stop.wait()
     except ApiError as error:
         raise Unavailable(error.message) from None
+
+
+@contextmanager
+def _opened(url: str) -> Iterator[None]:
+    """Opens the page through a private file. The URL contains a secret, and every user of the
+    machine can read the arguments of the browser."""
+    with tempfile.TemporaryDirectory(prefix="metastore-") as folder:
+        page = Path(folder, "dashboard.html")
+        page.write_text(f'<!doctype html><meta http-equiv="refresh" content="0;url={url}">')
+        click.launch(page.as_uri())
+        yield

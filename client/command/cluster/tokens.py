@@ -8,6 +8,7 @@ from collections.abc import Iterable
 
 import click
 
+from metastore.client.client import Client
 from metastore.client.command.addresses import find_endpoints, find_security, open_client
 from metastore.client.command.terminal.formats import TABLE, output_option, write_document
 from metastore.client.command.terminal.printing import write_table
@@ -15,6 +16,7 @@ from metastore.client.tokens import TokenInfo
 from metastore.transport.addresses import address_for_client
 from metastore.transport.encryption.curve_keys import new_keys
 from metastore.transport.encryption.tokens import Token, format_url
+from metastore.transport.protocol.auth_ops import ROOT, AuthAction, auth
 
 NO_SECRET = "tokens need a cluster with a secret; give its file: metastore --secret-file FILE token"
 _COLUMNS = ("name", "id", "read", "write")
@@ -40,12 +42,18 @@ def token() -> None:
 @click.option(
     "--write", multiple=True, metavar="PREFIX", help="Allow reads and writes. Repeatable."
 )
+@click.option("--admin", is_flag=True, help="Give the role root, which allows everything.")
 @click.pass_context
-def create(ctx: click.Context, name: str, read: tuple[str, ...], write: tuple[str, ...]) -> None:
+def create(
+    ctx: click.Context, name: str, read: tuple[str, ...], write: tuple[str, ...], admin: bool
+) -> None:
     """Create a token for the user NAME, and print its URL. The URL cannot be shown again.
 
     A program needs only this URL: Client(url), or the variable METASTORE_URL. The prefixes replace
     the permissions of NAME. Without prefixes, an existing user gets one more token.
+
+    For etcd clients and the dashboard, the token is the password of NAME. With --admin, it can
+    manage the users of the etcd API.
 
     \b
     metastore token create web --read config/ --write jobs/
@@ -53,16 +61,26 @@ def create(ctx: click.Context, name: str, read: tuple[str, ...], write: tuple[st
     security = find_security(ctx)
     if security is None:
         raise click.UsageError(NO_SECRET, ctx)
+    if admin and (read or write):
+        raise click.UsageError("--admin allows all keys; give no --read or --write with it", ctx)
     keys = new_keys()
     with open_client(ctx) as client:
         addresses = [
             address_for_client(node.client) for node in client.known_nodes() if node.client
         ]
+        if admin:
+            _make_admin(client, name)
         client.token_add(
             name, keys.public, read=map(os.fsencode, read), write=map(os.fsencode, write)
         )
     cluster_keys = tuple(curve.server_key for curve in reversed(security.curves()))
     click.echo(format_url(Token(keys, cluster_keys), addresses or find_endpoints(ctx)))
+
+
+def _make_admin(client: Client, name: str) -> None:
+    """Gives the role root to a user. Creates the user, without a password, if necessary."""
+    client.batch([auth(AuthAction.USER_ADD, name, b"")], return_refused=True)  # it may exist
+    client.batch([auth(AuthAction.USER_GRANT, name, ROOT)])
 
 
 @token.command("list")

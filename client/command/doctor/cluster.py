@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 import click
 
 from metastore.client.cluster.certificates import served_ends
-from metastore.client.cluster.cluster_health import Problem
+from metastore.client.cluster.cluster_health import Problem, open_gateways
 from metastore.client.cluster.outlook import certificate_risk_or_none, risks
 from metastore.client.command.cluster.cluster_view import ClusterView, limit_s, view_cluster
 from metastore.client.command.doctor.findings import Finding, Severity
@@ -23,6 +23,7 @@ def check_cluster(ctx: click.Context) -> tuple[str, list[Finding]]:
         for problem in view.verdict.problems
     ]
     found += (_finding(risk) for risk in risks(view.answers, limit_s(ctx)))
+    found += map(_finding, open_gateways(view.answers))
     found += _certificates(view)
     count = len(view.addresses)
     return f"the cluster with {count} member{'s' if count != 1 else ''}", found

@@ -3,7 +3,6 @@
 etcd          `metastore etcd` accepts the flags of etcd and runs a node with a gateway
 etcd_flags    parses the flags and variables of etcd
 etcd_mapping  converts them to the settings of a node and its gateway
-etcd_keys     creates the keys for the traffic between nodes, if the flags request TLS
 gateway       `metastore gateway` serves the etcd API for a node in another process
 import_etcd   `metastore import` copies the keys of a running etcd
 convert       `metastore convert` converts a backup to an etcd snapshot

@@ -22,7 +22,6 @@ from metastore.client.command.etcd.etcd_flags import (
     WITHOUT_EFFECT,
     read_flags,
 )
-from metastore.client.command.etcd.etcd_keys import secret_file_or_none
 from metastore.client.command.etcd.etcd_mapping import Plan, data_dir, node_arguments, plan_of
 from metastore.client.command.terminal.forwarding import (
     FORWARDED,
@@ -32,6 +31,11 @@ from metastore.client.command.terminal.forwarding import (
 from metastore.client.errors import Unavailable
 
 ASK_S = 15.0
+STATUS_S = 3.0  # a member that is down delays the start by this time
+_NEEDS_TOKENS = (
+    "with METASTORE_SECRET_FILE, clients need a token (`metastore token create`), a password or a "
+    "certificate, unless METASTORE_ETCD_INSECURE_ANONYMOUS is true"
+)
 
 
 class Numbers(NamedTuple):
@@ -71,14 +75,11 @@ def etcd(ctx: click.Context, arguments: tuple[str, ...]) -> None:
     flags = read_flags(arguments, os.environ)
     plan = plan_of(flags)
     directory = Path(data_dir(flags))
-    try:
-        secret_file = secret_file_or_none(flags, plan, directory, os.environ)
-    except OSError as error:
-        raise click.UsageError(str(error)) from None
+    secret_file = os.environ.get("METASTORE_SECRET_FILE") or None
     command = [*node_arguments(flags, plan, *_numbers(plan, directory, secret_file))]
     flags.remarks += _replaced_variables(command, os.environ)
-    if secret_file is not None:
-        command += ["--secret-file", str(secret_file)]
+    if secret_file and not flags["trusted-ca-file"]:
+        flags.remarks.append(_NEEDS_TOKENS)
     for remark in flags.remarks:
         click.echo(f"metastore etcd: {remark}", err=True)
     ctx.exit(main(command) or 0)
@@ -93,7 +94,7 @@ def _replaced_variables(command: Sequence[str], environ: Mapping[str, str]) -> I
             yield f"{variable} has no effect: the value follows from etcd's flags"
 
 
-def _numbers(plan: Plan, directory: Path, secret_file: Path | None) -> Numbers:
+def _numbers(plan: Plan, directory: Path, secret_file: str | None) -> Numbers:
     """Returns the ids of the node and the cluster. If the node was started before, these are the
     ids of its last start. As in etcd, the flags about the cluster apply only at the first start."""
     from metastore.node.storage.identity import IDENTITY_FILE, DataDirectoryForeign, read_identity
@@ -110,7 +111,7 @@ def _numbers(plan: Plan, directory: Path, secret_file: Path | None) -> Numbers:
     return _ask_the_cluster(plan, secret_file)
 
 
-def _ask_the_cluster(plan: Plan, secret_file: Path | None) -> Numbers:
+def _ask_the_cluster(plan: Plan, secret_file: str | None) -> Numbers:
     if not plan.others:
         raise click.UsageError(
             "--initial-cluster-state existing: --initial-cluster names no other member"
@@ -118,13 +119,18 @@ def _ask_the_cluster(plan: Plan, secret_file: Path | None) -> Numbers:
     endpoints = [str(place.addresses) for place in plan.others]
     try:
         with Client(endpoints, timeout_s=ASK_S, secret_file=secret_file) as client:
-            members, cluster_id = client.members(), client.cluster_id
+            client.known_nodes()  # waits for a member that is still starting
+            # Without a secret, only the status sockets show the members that were added.
+            answers = client.status(timeout_s=STATUS_S).values()
     except Unavailable as error:
         raise click.UsageError(f"no member of --initial-cluster answers: {error}") from None
+    newest = max(answers, key=lambda answer: int(answer.get("applied", -1)), default={})
+    if "members" not in newest:
+        raise click.UsageError("no member of --initial-cluster answers at its peer port + 6000")
     peer = plan.own.address("peer")
-    for member in members:
-        if member.peer == peer:
-            return Numbers(member.node_id, cluster_id)
+    for member in newest["members"]:
+        if member["peer"] == peer:
+            return Numbers(member["node_id"], newest["cluster_id"])
     raise click.UsageError(
         f"the cluster has no member at {peer.replace('tcp', 'http')}: add it first "
         "(`etcdctl member add`)"
@@ -140,7 +146,7 @@ def _described() -> Sequence[str]:
     lines += [f"  --{name} 'false'" for name in USED_SWITCHES]
     lines += ["", "Taken, without an effect here:", "  " + ", ".join(WITHOUT_EFFECT)]
     lines += ["", "Refused, unless METASTORE_SECRET_FILE encrypts the traffic between nodes:"]
-    lines += ["  " + ", ".join((*PEER_CERTIFICATES, *PEER_SWITCHES))]
+    lines += ["  " + ", ".join(("https peer URLs", *PEER_CERTIFICATES, *PEER_SWITCHES))]
     return [*lines, "", "Refused:", *(f"  --{name}: {reason}" for name, reason in REFUSED.items())]
 
 
@@ -149,7 +155,8 @@ _HELP = """Usage: metastore etcd [flags]
 Starts a node and its gateway where a script would start etcd. Every flag may also be given as a
 variable: ETCD_NAME for --name. --config-file FILE reads all of them from etcd's YAML file.
 Nodes reach each other at the port of the peer URL and at three more
-above it (+3000, +6000, +9000): clients of MetaStore, status, snapshots.
+above it (+3000, +6000, +9000): registration, status, snapshots. With METASTORE_SECRET_FILE, these
+ports are encrypted, and +3000 also serves the clients of MetaStore.
 
 Example:
   metastore etcd --name n1 --data-dir ./n1 \\

@@ -33,7 +33,6 @@ class Plan:
     own: Place
     listen: Place
     is_new: bool
-    is_encrypted: bool  # True if its peer URLs are https
 
     @property
     def others(self) -> Sequence[Place]:
@@ -52,12 +51,10 @@ class Plan:
         ids = sorted(self.node_id(name) for name in self.members)
         return f"{self.token}/{'/'.join(map(str, ids))}"
 
-    @property
-    def founders(self) -> tuple[str, ...]:
-        """The items of `--members`."""
-        return tuple(
-            f"{self.node_id(name)}={place.addresses}" for name, place in self.members.items()
-        )
+    def founders(self, own_id: int) -> tuple[str, ...]:
+        """Returns the items of `--members`. A member keeps its id when its peer URL changes."""
+        ids = {name: self.node_id(name) for name in self.members} | {self.name: own_id}
+        return tuple(f"{ids[name]}={place.addresses}" for name, place in self.members.items())
 
 
 def plan_of(flags: EtcdFlags) -> Plan:
@@ -81,9 +78,7 @@ def plan_of(flags: EtcdFlags) -> Plan:
     state = flags["initial-cluster-state"]
     if state not in ("new", "existing"):
         raise click.UsageError(f"--initial-cluster-state {state!r}: expected new or existing")
-    is_encrypted = "https://" in flags["listen-peer-urls"] + urls
-    if flags.is_on("peer-auto-tls") and not is_encrypted:
-        flags.remarks.append("--peer-auto-tls has no effect: the peer URLs are http, not https")
+    _check_peer_tls(flags, "https://" in (flags["listen-peer-urls"] + urls + text).lower())
     return Plan(
         name,
         flags["initial-cluster-token"],
@@ -91,8 +86,21 @@ def plan_of(flags: EtcdFlags) -> Plan:
         members[name],
         _places("listen-peer-urls", flags["listen-peer-urls"])[0],
         state == "new",
-        is_encrypted,
     )
+
+
+def _check_peer_tls(flags: EtcdFlags, has_https: bool) -> None:
+    """Raises click.UsageError if the flags request encryption between nodes that have no secret."""
+    if has_https and not flags.has_keys:
+        raise click.UsageError(
+            "https peer URLs: nodes encrypt their traffic with a shared secret, not with TLS. Run "
+            "`metastore secret create FILE`, copy the file to all members, and set "
+            "METASTORE_SECRET_FILE"
+        )
+    if has_https:
+        flags.remarks.append("https peer URLs: nodes encrypt with METASTORE_SECRET_FILE, not TLS")
+    elif flags.is_on("peer-auto-tls"):
+        flags.remarks.append("--peer-auto-tls has no effect: the peer URLs are http, not https")
 
 
 def founders_of(name: str, initial_cluster: str, token: str) -> tuple[int, str, tuple[str, ...]]:
@@ -103,8 +111,8 @@ def founders_of(name: str, initial_cluster: str, token: str) -> tuple[int, str, 
     if name not in members:
         raise click.UsageError(f"--initial-cluster has no member of this node's --name, {name!r}")
     own = members[name]
-    plan = Plan(name, token, members, own, own, is_new=True, is_encrypted=False)
-    return plan.node_id(name), plan.cluster_name, plan.founders
+    plan = Plan(name, token, members, own, own, is_new=True)
+    return plan.node_id(name), plan.cluster_name, plan.founders(plan.node_id(name))
 
 
 def _advertised_peer_urls(flags: EtcdFlags) -> str:
@@ -155,7 +163,7 @@ def node_arguments(
     if plan.own.port:  # otherwise the node advertises the ports that the system assigns
         arguments += ["--address", str(plan.own.addresses)]
     if plan.is_new and plan.own.port:
-        arguments += ["--members", ",".join(plan.founders)]
+        arguments += ["--members", ",".join(plan.founders(node_id))]
     elif not plan.is_new:
         arguments += ["--join", ",".join(str(place.addresses) for place in plan.others)]
     return [*arguments, *_gateway_arguments(flags), *_limits(flags)]
@@ -189,7 +197,7 @@ def _gateway_arguments(flags: EtcdFlags) -> Sequence[str]:
     if flags.is_on("client-cert-auth"):
         arguments += ["--etcd-client-cert-auth", "true"]
     # As with etcd, http URLs are not encrypted.
-    return [*arguments, "--etcd-auth-token", flags["auth-token"], "--insecure", "true"]
+    return [*arguments, "--etcd-auth-token", flags["auth-token"], "--insecure-plaintext", "true"]
 
 
 def _limits(flags: EtcdFlags) -> Sequence[str]:

@@ -190,6 +190,9 @@ def _next_steps(directory: Path, layout: ClusterLayout) -> str:
     command = f"  {tool()} --cluster {directory}"
     secret_file = shlex.quote(layout.secret_file)
     urls = ",".join(node.etcd for node in layout.nodes if node.etcd)
+    login = (
+        f"  export ETCDCTL_USER=me ETCDCTL_PASSWORD=$({command.strip()} token create me --admin)"
+    )
     return "\n".join(
         (
             "Try next, in another terminal:",
@@ -198,6 +201,7 @@ def _next_steps(directory: Path, layout: ClusterLayout) -> str:
             f"{command} put greeting hello",
             f"{command} get greeting",
             f"{command} status",
+            *([login] if urls and layout.secret_file else []),
             *([f"  etcdctl --endpoints={urls} endpoint status -w table"] if urls else []),
             *([f"Dashboard: {urls.partition(',')[0]}/dashboard/"] if urls else []),
             f"Logs: {directory}/node-*.log   Everything else: {directory}/cluster.json",

@@ -5,7 +5,6 @@ The session owns the processes that it started. Nodes that a later --start added
 in cluster.json. The session stops those nodes together with its own.
 """
 
-import json
 import shutil
 import signal
 import subprocess
@@ -22,7 +21,7 @@ import click
 from metastore.client.command.local import layout as layouts
 from metastore.client.command.local import processes, status
 from metastore.client.command.local.layout import ClusterLayout, NodeLayout
-from metastore.client.connections.client_keys import read_security
+from metastore.client.connections.client_keys import ClientSecurity, read_security
 
 LEADER_SECONDS_MAX = 30.0
 REMOVED = 7  # exit code of a node that was removed from the cluster
@@ -33,14 +32,14 @@ _ANSWER_SECONDS = 5.0
 Child = subprocess.Popen[bytes]
 
 
-def _lists(url: str, urls: Collection[str]) -> bool:
-    """Returns whether the gateway answers and its member list contains all URLs in `urls`."""
+def _lists(node: NodeLayout, urls: Collection[str], security: ClientSecurity | None) -> bool:
+    """Returns whether the gateway answers, and the member list of its node contains all `urls`."""
     try:
-        with urlopen(f"{url}/v3/cluster/member/list", b"{}", _ANSWER_SECONDS) as answer:
-            members = json.load(answer)["members"]
-    except (OSError, ValueError, KeyError, HTTPException):
+        urlopen(f"{node.etcd}/version", timeout=_ANSWER_SECONDS).close()
+    except (OSError, HTTPException):
         return False
-    return set(urls) <= {listed for member in members for listed in member.get("clientURLs", ())}
+    (answer,) = status.ask_all([node.status], "status", _ANSWER_SECONDS, security)
+    return set(urls) <= {member["client_urls"] for member in answer.status.get("members", ())}
 
 
 class LaunchFailed(Exception):
@@ -113,7 +112,7 @@ class Session:
         gateways = [node for node in self.laid.nodes if node.etcd and node.node_id in self.children]
         urls = [node.etcd for node in gateways]
         for node in gateways:
-            while not _lists(node.etcd, urls):
+            while not _lists(node, urls, read_security(self.laid.secret_file)):
                 if time.monotonic() >= deadline:
                     log = processes.log_tail(Path(node.log))
                     raise LaunchFailed(f"{node.etcd} is not served; the end of {node.log}:\n{log}")

@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 from operator_tools.browser import CHROMIUM, running_browser
+from tenants import add_token, url_of
 
 from metastore.testing import LocalCluster
 
@@ -219,6 +220,18 @@ def test_with_users_the_page_shows_nothing_before_the_login(open_page: Open) -> 
         headline(page, "^The only node runs. Node 1 leads.$")
         stored = "[localStorage.length, sessionStorage.length, document.cookie]"
         assert page.evaluate(stored) == [0, 0, ""]
+
+
+def test_with_a_secret_the_page_asks_for_a_token(open_page: Open) -> None:
+    with LocalCluster(1, etcd=True, secret=True, settings={"sync": "never"}) as cluster:
+        token = url_of(cluster, add_token(cluster.client(), "ann", read="a/"))
+        page = open_page(cluster.etcd_endpoints[0])
+        headline(page, "^Sign in to see the cluster.$")
+        page.get_by_label("Password or token").fill(token)
+        page.get_by_role("button", name="Sign in").click()
+        headline(page, "^The only node runs. Node 1 leads.$")
+        cluster.client().token_revoke("ann")
+        headline(page, "^Sign in to see the cluster.$")
 
 
 def test_the_headline_reports_a_full_store(open_page: Open) -> None:

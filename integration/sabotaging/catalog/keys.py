@@ -21,7 +21,9 @@ KEYS: tuple[Fault, ...] = (
     Fault(
         name="a client with a key can choose its connection id",
         file="transport/client_socket.py",
-        before="has_chosen_id = self._has_keys and not identity.startswith(_ASSIGNED_IDS)",
+        before=(
+            "has_chosen_id = len(identity) != _ASSIGNED_ID_BYTES if is_reserved else self._has_keys"
+        ),
         after="has_chosen_id = False",
         breaks=(
             "Another client can use the same id later and receive the replies to the first client."

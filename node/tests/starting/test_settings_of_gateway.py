@@ -2,13 +2,15 @@
 
 import sys
 from collections.abc import Sequence
+from dataclasses import replace
 from itertools import pairwise
 from pathlib import Path
 
 import pytest
 
+from metastore.api.settings import GatewaySettings, check
 from metastore.node import etcd_gateway
-from metastore.node.etcd_gateway import check_installed, command_of, is_open_without_certificates
+from metastore.node.etcd_gateway import check_installed, command_of, environment_of
 from metastore.node.settings.schema import Settings, SettingsInvalid
 from metastore.node.settings.sources import load
 
@@ -49,10 +51,9 @@ def test_gateway_urls_can_be_separated_by_commas_repeated_or_without_http(
         (["--etcd", "2379"], "URLs like http://HOST:PORT"),
         (["--etcd", "ftp://127.0.0.1:1"], "URLs like http://HOST:PORT"),
         (["--etcd", "http://127.0.0.1"], "URLs like http://HOST:PORT"),
-        (["--etcd", "http://10.0.0.1:1"], "insecure = true"),
-        (["--etcd", LOCAL, "--etcd-metrics", "http://0.0.0.0:1"], "insecure = true"),
+        (["--etcd", "http://10.0.0.1:1"], "insecure_plaintext = true"),
+        (["--etcd", "http://10.0.0.1:1", "--secret-file", "s"], "insecure_plaintext = true"),
         (["--etcd", "https://127.0.0.1:1"], "etcd_cert_file and etcd_key_file"),
-        (["--metrics", "http://0.0.0.0:1"], "insecure = true"),
         (["--metrics", "https://127.0.0.1:1", *TLS], "metrics_cert_file and metrics_key_file"),
         (["--etcd", LOCAL, "--etcd-client-cert-auth"], "false without etcd_trusted_ca_file"),
     ],
@@ -111,11 +112,16 @@ def test_the_settings_of_the_gateway_can_be_in_a_file(tmp_path: Path) -> None:
     assert flags("--config", str(file)).etcd == (LOCAL,)
 
 
-def test_an_etcd_api_that_is_open_to_other_machines_without_certificates_is_detected() -> None:
-    keys = ["--secret-file", "secret"]
-    outside = ["--etcd", "https://0.0.0.0:1", *TLS]
-    demanding = ["--etcd-client-cert-auth", "true", "--etcd-trusted-ca-file", "ca.pem"]
-    assert is_open_without_certificates(flags(*outside, *keys))
-    assert not is_open_without_certificates(flags("--etcd", LOCAL, *keys))
-    assert not is_open_without_certificates(flags(*outside, *keys, *demanding))
-    assert not is_open_without_certificates(flags(*keys))
+def test_metrics_over_http_need_no_insecure_setting() -> None:
+    url = "http://0.0.0.0:1"
+    settings = flags("--etcd", LOCAL, "--etcd-metrics", url, "--metrics", url)
+    assert settings.metrics == settings.etcd_metrics == (url,)
+    check(GatewaySettings(node="a", listen_metrics=[url]))
+
+
+def test_a_variable_cannot_open_the_gateway_without_the_knowledge_of_its_node(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    variable = "METASTORE_GATEWAY_INSECURE_ANONYMOUS"
+    monkeypatch.setenv(variable, "true")
+    assert not environment_of(replace(flags(), data_dir=tmp_path))[variable]

@@ -13,7 +13,6 @@ import pytest
 
 from metastore.node.storage import identity
 from metastore.node.storage.identity import (
-    PEER_KEYS_FOLDER,
     DataDirectoryForeign,
     DataDirectoryLocked,
     DataDirectoryUnusable,
@@ -46,11 +45,6 @@ def test_two_copies_of_a_directory_get_different_incarnations(tmp_path: Path) ->
     older = [start(tmp_path / "other") for _ in range(5)][-1]
     assert [start(tmp_path / "one") for _ in range(5)][-1] != older
     assert start(tmp_path / "one") > older, "one more start wins"
-
-
-def test_a_first_start_accepts_a_directory_that_already_contains_peer_keys(tmp_path: Path) -> None:
-    (tmp_path / PEER_KEYS_FOLDER).mkdir()
-    assert start(tmp_path) == 1
 
 
 def test_the_identity_file_contains_the_cluster_the_node_and_the_engine(tmp_path: Path) -> None:

@@ -23,6 +23,7 @@ READING: dict[AuthAction, Operation] = {
     AuthAction.CREDENTIALS: auth(AuthAction.CREDENTIALS, "u"),
     AuthAction.CHECK: auth(AuthAction.CHECK, 3, b"", b""),
     AuthAction.TOKEN_LIST: auth(AuthAction.TOKEN_LIST),
+    AuthAction.TOKEN_GET: auth(AuthAction.TOKEN_GET, "k" * 40),
 }
 CHANGING: dict[AuthAction, Operation] = {
     AuthAction.ENABLE: auth(AuthAction.ENABLE, SECRET),

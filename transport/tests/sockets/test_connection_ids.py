@@ -45,3 +45,15 @@ def test_with_keys_a_client_that_sets_its_own_routing_id_is_refused_with_the_rea
     assert [message.frame.request_id for message in eventually(lambda: server.drain(10))] == [2]
     server.close()
     zap.close()
+
+
+def test_no_client_can_use_the_id_of_a_forwarded_client(
+    context: zmq.Context[Any], eventually: Eventually
+) -> None:
+    server = ClientSocket(keyed.ANY_PORT, context)
+    with context.socket(zmq.DEALER) as chooser:
+        chooser.linger, chooser.routing_id = 0, b"\0forwarded"
+        chooser.connect(server.address)
+        chooser.send(encode_hello(1))
+        assert eventually(lambda: server.drain(10) or server.counters()["dropped"]) == {OWN_ID: 1}
+    server.close()

@@ -1,0 +1,144 @@
+"""Checks the caller before a call begins, and ends the streams of a token that has lost rights.
+
+Many methods need no permission in etcd, or do not reach the state machine. The guard wraps all
+methods, so a new one cannot serve a stranger by mistake.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import aclosing, suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+from metastore.api.access.authenticator import Authenticator
+from metastore.api.calls import ApiError, Caller, Method, Status
+from metastore.api.protocol.messages import rpc
+from metastore.transport.protocol.auth_ops import ROOT
+from metastore.transport.protocol.envelope import ReadLevel
+
+LOOK_S = 0.5  # between two checks of the streams that send nothing
+# The code is UNAVAILABLE, so clients open the stream again, and keep the watches that are allowed.
+RIGHTS_CHANGED = "metastore: the permissions of this token have changed; open the stream again"
+_LOGIN = "/etcdserverpb.Auth/Authenticate"
+# Each of its calls is an operation with the caller's header. A second check would only cost time.
+_KV = "etcdserverpb.KV"
+
+
+@dataclass(eq=False, slots=True)
+class _Stream:
+    """A stream of a token. `rights` were confirmed for all events up to `revision`."""
+
+    token: str
+    rights: frozenset[Any] = frozenset()
+    revision: int = 0
+    fault: ApiError | None = None
+    waiting: asyncio.Timeout | None = None  # set while the stream waits for its next response
+
+
+class Guard:
+    """For one event loop. `follow_streams` must run as a task while calls are served."""
+
+    def __init__(self, authenticator: Authenticator) -> None:
+        self._authenticator = authenticator
+        self._streams: set[_Stream] = set()
+
+    def guarded(self, method: Method) -> Method:
+        """Returns the method with the checks."""
+        if method.path == _LOGIN or method.service == _KV:
+            return method
+        serve = self._serve_stream if method.sends_stream else self._serve_once
+        return method._replace(handler=partial(serve, method), start=None)
+
+    async def admit(self, caller: Caller) -> None:
+        """Raises ApiError if the caller needs a credential and has none, or if its token is not
+        valid. The own node decides, so a known caller needs no leader."""
+        access = self._authenticator
+        if access.is_cluster_token(caller.token):
+            await access.confirm_token(caller.token)
+        elif access.needs_credential and (caller.token or not caller.has_certificate):
+            await access.refresh(ReadLevel.LOCAL)
+            await access.identity_of(caller, ReadLevel.LOCAL)
+
+    async def _serve_once(self, method: Method, request: Any, caller: Caller) -> Any:
+        await self.admit(caller)
+        return await method.handler(request, caller)
+
+    def _serve_stream(self, method: Method, request: Any, caller: Caller) -> Any:
+        if self._authenticator.is_cluster_token(caller.token):
+            return self._serve_token(method, request, caller)
+        if self._authenticator.needs_credential:
+            return self._serve_admitted(method, request, caller)
+        return method.handler(request, caller)
+
+    async def _serve_admitted(
+        self, method: Method, request: Any, caller: Caller
+    ) -> AsyncIterator[Any]:
+        await self.admit(caller)
+        async with aclosing(method.handler(request, caller)) as replies:
+            async for reply in replies:
+                yield reply
+
+    async def _serve_token(
+        self, method: Method, request: Any, caller: Caller
+    ) -> AsyncIterator[Any]:
+        """Sends a response only if the token still had its rights after the response was made."""
+        stream = _Stream(caller.token)
+        await self._confirm(stream)
+        self._streams.add(stream)
+        try:
+            async with aclosing(method.handler(request, caller)) as replies:
+                while (reply := await _next_or_none(stream, replies)) is not None:
+                    if not _has_only_events_up_to(reply, stream.revision):
+                        await self._confirm(stream)
+                    yield reply
+        finally:
+            self._streams.discard(stream)
+
+    async def _confirm(self, stream: _Stream) -> None:
+        """Raises ApiError if the token was revoked, or has lost a right since the last check."""
+        token = await self._authenticator.confirm_token(stream.token)
+        if not (stream.rights <= token.rights or ROOT in token.rights):
+            raise ApiError(Status.UNAVAILABLE, RIGHTS_CHANGED)
+        stream.rights, stream.revision = token.rights, token.revision
+
+    async def follow_streams(self) -> None:
+        """Checks all streams after each change of users, roles or tokens. Never returns."""
+        checked_revision = 0
+        while True:
+            await asyncio.sleep(LOOK_S)
+            with suppress(ApiError):  # no node replies, so no stream can send a response
+                if not self._streams:
+                    continue
+                revision = await self._authenticator.local_auth_revision()
+                if revision != checked_revision:
+                    await asyncio.gather(*map(self._end_if_denied, self._streams))
+                    checked_revision = revision
+
+    async def _end_if_denied(self, stream: _Stream) -> None:
+        try:
+            await self._confirm(stream)
+        except ApiError as fault:
+            stream.fault = fault
+            if stream.waiting is not None and not stream.waiting.expired():
+                stream.waiting.reschedule(0)
+
+
+async def _next_or_none(stream: _Stream, replies: AsyncIterator[Any]) -> Any:
+    """Returns the next response, or None at the end. Raises the fault of the stream."""
+    try:
+        if stream.fault is None:
+            async with asyncio.timeout(None) as stream.waiting:
+                return await anext(replies, None)
+    except TimeoutError:
+        if stream.fault is None:
+            raise
+    finally:
+        stream.waiting = None
+    raise stream.fault
+
+
+def _has_only_events_up_to(reply: Any, revision: int) -> bool:
+    """A watch that catches up sends many such responses, and they need no check of their own."""
+    has_events = isinstance(reply, rpc.WatchResponse) and bool(reply.events)
+    return has_events and reply.header.revision <= revision

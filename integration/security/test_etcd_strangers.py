@@ -1,0 +1,91 @@
+"""`metastore etcd` without a secret: the nodes register with each other, and a stranger cannot."""
+
+import shutil
+import signal
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from etcd_starts import METASTORE, EtcdLike, members, post
+from etcd_tools import done, run
+from node_processes import eventually
+
+from metastore.client import Client
+from metastore.client.errors import PermissionDenied
+from metastore.node.access.strangers import NOT_ADDED
+
+KEY = {"key": "YQ=="}
+
+
+@pytest.fixture
+def etcds(tmp_path: Path) -> Iterator[EtcdLike]:
+    with EtcdLike(tmp_path) as made:
+        yield made
+
+
+def test_the_native_commands_show_the_status_but_no_keys(etcds: EtcdLike) -> None:
+    """The second gateway reaches the leader only through its own node."""
+    etcds.place("a", "b")
+    etcds.start("a")
+    etcds.start("b")
+    etcds.wait_healthy("a", "b")
+    for url in etcds.clients.values():
+        lease = post(url, "/v3/lease/grant", {"TTL": 60})["ID"]
+        assert "header" in post(url, "/v3/kv/put", {**KEY, "lease": lease})
+        assert post(url, "/v3/lease/timetolive", {"ID": lease, "keys": True})["keys"] == ["YQ=="]
+    for name in etcds.peers:
+        assert "client refused" not in etcds.log(name)
+        with Client([str(etcds.sockets(name))], is_pinned=True) as stranger:
+            for call in (
+                stranger.members,
+                lambda: stranger.get("a"),
+                lambda: stranger.put("a", ""),
+            ):
+                with pytest.raises(PermissionDenied, match="METASTORE_SECRET_FILE"):
+                    call()
+    assert "healthy" in done("metastore", "--endpoints", etcds.sockets("a"), "status")
+
+
+def test_a_node_joins_only_after_member_add(etcds: EtcdLike) -> None:
+    etcds.place("a")
+    etcds.start("a")
+    etcds.wait_healthy("a")
+    url = etcds.clients["a"]
+    etcds.place("b")
+    serve = [*METASTORE, "serve", "--data-dir", str(etcds.folder / "stranger")]
+    with (etcds.folder / "stranger.log").open("wb") as log:
+        options = ["--join", str(etcds.sockets("a")), "--address", str(etcds.sockets("b"))]
+        cluster_id = post(url, "/v3/maintenance/status", {})["header"]["cluster_id"]
+        command = [*serve, *options, "--cluster-id", cluster_id]
+        etcds.processes["stranger"] = subprocess.Popen(command, stderr=log)
+    eventually("the stranger is refused", lambda: NOT_ADDED in etcds.log("a"))
+    etcds.stop("stranger", signal.SIGKILL)
+    assert list(members(url)) == ["a"]
+    post(url, "/v3/cluster/member/add", {"peerURLs": [etcds.peers["b"]]})
+    etcds.start("b", "--initial-cluster-state", "existing")
+    etcds.wait_healthy("b")
+    assert "header" in post(etcds.clients["b"], "/v3/kv/put", KEY)
+
+
+@pytest.mark.long
+def test_a_member_moves_with_member_update_and_needs_member_add_after_a_lost_disk(
+    etcds: EtcdLike,
+) -> None:
+    etcds.place("a", "b", "c")
+    for name in "abc":
+        etcds.start(name)
+    etcds.wait_healthy(*"abc")
+    url = etcds.clients["a"]
+    etcds.stop("c")
+    etcds.place("c")
+    update = {"ID": members(url)["c"]["ID"], "peerURLs": [etcds.peers["c"]]}
+    assert "members" in post(url, "/v3/cluster/member/update", update)
+    etcds.start("c")
+    etcds.wait_healthy("c")
+    status = ("metastore", "--endpoints", etcds.sockets("a"), "status")
+    eventually("all members answer", lambda: "all 3 members answer" in run(*status).stdout)
+    etcds.stop("c")
+    shutil.rmtree(etcds.folder / "c")
+    etcds.start("c", "--initial-cluster-state", "existing")
+    eventually("the node logs what to do", lambda: "etcdctl member remove" in etcds.log("c"))

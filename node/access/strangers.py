@@ -1,0 +1,71 @@
+"""What a stranger may do at a client socket that serves only the node's own gateway.
+
+Such a node runs in the place of an etcd with http peer URLs (setting `insecure_plaintext`). It has
+no secret, so the other nodes are strangers, too. They must be able to register, as far as etcd
+allows that: a new node needs `member add` first, and no member can move or replace another one.
+
+A member proves itself by the random id of its data directory. So the node shows this id to no
+stranger. Only between `member add` and the first start can anybody claim a member, as in etcd.
+"""
+
+from metastore.node.membership.enrollment import Applicant, id_for
+from metastore.node.membership.member_record import Membership
+from metastore.node.requests.pending_proposals import is_about_members, may_be_read
+from metastore.transport.protocol import member_ops, schema
+from metastore.transport.protocol.envelope import ClientFrame, Hello, Request
+from metastore.transport.protocol.member_ops import JOINS, Change, ChangeKind
+
+ONLY_THE_GATEWAY = (
+    "this node serves clients only through its etcd API; for this protocol, give all members a "
+    "secret (METASTORE_SECRET_FILE)"
+)
+NOT_ADDED = (
+    "no added member waits at this address; run `etcdctl member add` first. If a member has lost "
+    "its data, run `etcdctl member remove` before that"
+)
+_ADDRESSES = slice(3, 7)  # of a change that registers a node; the directory id follows
+
+
+def admitted_or_refusal(frame: ClientFrame, membership: Membership) -> ClientFrame | str:
+    """Returns the frame that the node carries out, or why it is refused. Raises
+    MalformedRequest."""
+    if isinstance(frame, Hello):  # etcd's peer port also shows the members
+        return frame
+    if not (
+        isinstance(frame, Request)
+        and may_be_read(frame.request)
+        and is_about_members(frame.request)
+    ):
+        return ONLY_THE_GATEWAY
+    changes = member_ops.decode_member_request(frame.request).changes
+    if len(changes) != 1 or changes[0][0] not in (ChangeKind.ENROLL, *JOINS):
+        return ONLY_THE_GATEWAY
+    change = _registration_or_none(changes[0], membership)
+    if change is None:
+        return NOT_ADDED
+    request = schema.encode_request((member_ops.member_change((change,)),))
+    return Request(frame.request_id, frame.read_level, request)
+
+
+def _registration_or_none(change: Change, membership: Membership) -> Change | None:
+    kind, node_id = change[:2]
+    addresses, directory_id = change[_ADDRESSES], change[_ADDRESSES.stop]
+    if not membership.index:
+        return change  # a bootstrap uses the addresses in the settings
+    if kind == ChangeKind.ENROLL:
+        if any(member.directory_id == directory_id != 0 for member in membership.members):
+            return change  # only asks for the id
+        node_id = id_for(Applicant.of(change), membership)
+    if node_id in membership.removed:
+        return change  # the leader refuses it, and the node learns that it must stop
+    member = membership.get(node_id)
+    if member is None:
+        return None
+    if kind in JOINS and member.directory_id == directory_id != 0:
+        # As in etcd, only `member update` moves a member. A sole one registers with itself.
+        kept = addresses if len(membership.members) == 1 else member.addresses
+        return (*change[: _ADDRESSES.start], *kept, *change[_ADDRESSES.stop :])
+    # A restored member is active, but has no directory until it registers.
+    is_restored = kind in JOINS and not member.directory_id
+    is_free = is_restored or node_id not in membership.active_ids
+    return change if is_free and addresses == member.addresses else None

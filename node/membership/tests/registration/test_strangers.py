@@ -1,0 +1,100 @@
+"""Registrations at a node that serves only its gateway (node/access/strangers.py)."""
+
+from dataclasses import replace
+
+import pytest
+from member_records import (
+    add,
+    awaiting,
+    directory,
+    founded,
+    join,
+    places,
+    promote,
+    record,
+    remove,
+    three,
+    update,
+)
+
+from metastore.node.access.strangers import NOT_ADDED, ONLY_THE_GATEWAY, admitted_or_refusal
+from metastore.node.membership.member_record import Membership
+from metastore.transport.protocol import member_ops, schema
+from metastore.transport.protocol.envelope import ReadLevel, Request
+from metastore.transport.protocol.member_ops import Change, ChangeKind
+
+OTHER = 666  # the directory of the stranger
+ADDED = awaiting(three(), record(4, directory_id=0))
+
+
+def enroll(node_id: int, addresses: tuple[str, ...], directory_id: int = OTHER) -> Change:
+    return (ChangeKind.ENROLL, node_id, "voter", *addresses, directory_id, 0, 0)
+
+
+def outcome(membership: Membership, *changes: Change) -> Change | str:
+    """Returns the change that the node carries out, or the refusal."""
+    request = schema.encode_request([member_ops.member_change(changes)])
+    admitted = admitted_or_refusal(Request(1, ReadLevel.LINEARIZABLE, request), membership)
+    if isinstance(admitted, str):
+        return admitted
+    assert isinstance(admitted, Request)
+    (change,) = member_ops.decode_member_request(admitted.request).changes
+    return change
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        join(2, name="new name"),
+        join(4),
+        enroll(0, places(4)),
+        enroll(4, places(4)),
+        enroll(0, places(2), directory(2)),
+    ],
+)
+def test_a_member_and_an_added_node_register(change: Change) -> None:
+    assert outcome(ADDED, change) == change
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        join(5),
+        enroll(0, places(5)),
+        enroll(5, places(5)),
+        join(4, host="elsewhere"),
+        join(4, host="elsewhere", directory_id=0),
+        enroll(4, places(4, "elsewhere")),
+        enroll(0, (*places(4)[:3], "tcp://elsewhere:1")),  # would get a snapshot
+        join(2, directory_id=OTHER),
+        enroll(2, places(2)),
+        enroll(0, places(2)),
+        enroll(2, places(2, "elsewhere")),
+        enroll(5, places(5), directory_id=0),
+    ],
+)
+def test_a_stranger_neither_joins_nor_takes_the_place_of_a_member(change: Change) -> None:
+    assert outcome(ADDED, change) == NOT_ADDED
+
+
+@pytest.mark.parametrize(
+    "changes", [[add(5)], [promote(4)], [remove(2)], [update(2)], [join(2), remove(3)]]
+)
+def test_a_stranger_makes_no_other_change(changes: list[Change]) -> None:
+    assert outcome(ADDED, *changes) == ONLY_THE_GATEWAY
+
+
+def test_only_a_sole_member_moves_by_its_registration() -> None:
+    moved = join(1, host="elsewhere")
+    assert outcome(three(), moved) == join(1)
+    assert outcome(founded(record(1)), moved) == moved
+
+
+def test_a_restored_member_registers_at_its_address() -> None:
+    restored = founded(record(1), record(2, directory_id=0))
+    assert outcome(restored, join(2)) == join(2)
+    assert outcome(restored, join(2, host="elsewhere")) == NOT_ADDED
+
+
+def test_a_removed_node_reaches_the_leader_which_stops_it() -> None:
+    assert outcome(replace(three(), removed=(5,)), join(5)) == join(5)
