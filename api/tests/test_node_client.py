@@ -299,10 +299,11 @@ def test_calls_after_close_fail_with_server_stopped() -> None:
         play(cluster, body)
 
 
-def test_the_status_is_read_from_the_node_and_times_out_if_the_node_is_stopped() -> None:
+def test_the_status_is_read_from_the_node_and_times_out_if_the_node_is_silent() -> None:
     async def body(link: NodeClient) -> None:
         assert (await link.status())["term"] == 7
-        cluster[1].stop()
+        # The port of a stopped node could go to a node of another test, which would answer.
+        cluster[1]._answer_status = cluster[1]._status.recv_multipart
         with pytest.raises(ApiError) as caught:
             await link.status()
         assert caught.value.message == failures.TIMED_OUT

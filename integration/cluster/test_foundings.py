@@ -13,7 +13,7 @@ from node_processes import NodeProcesses, eventually
 from replicas import details
 
 from metastore import Client, Node
-from metastore.client.command.main import main
+from metastore.client.command.main import cli
 from metastore.node.exit_codes import ExitCode
 
 MakeCluster = Callable[..., NodeProcesses]
@@ -28,9 +28,9 @@ def voters(client: Client) -> dict[int, int]:
 def test_a_new_cluster_waits_for_its_last_member_and_says_so(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(3)
     cluster.start(1, 2)
-    reason = f"the first member waits for {cluster.address(3, 'peer')}"
+    reason = f"the first member waits for {cluster.endpoint(3)}"
     eventually("node 2 says why", lambda: reason in details(cluster, 2).get("waits_for", ""))
-    shown = CliRunner().invoke(main, ["--endpoints", cluster.endpoint(1), "status"])
+    shown = CliRunner().invoke(cli, ["--endpoints", cluster.endpoint(1), "status"])
     assert "a new cluster begins when all its members run" in shown.output
     assert "node 3 does not answer" in shown.output
     cluster.start(3)

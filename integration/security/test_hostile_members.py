@@ -92,11 +92,13 @@ def test_a_node_accepts_a_high_term_from_a_member_but_refuses_an_extremely_high_
     make_cluster: Callable[..., NodeProcesses],
 ) -> None:
     cluster = make_cluster(3)
-    cluster.start(1, 2)
-    cluster.leader([1, 2])
+    cluster.start()
+    cluster.leader()
+    directory_id = details(cluster, 3)["directory_id"]
+    cluster.kill(3)
     with cluster.client(timeout_s=20) as client:
         client.put("before", "it")
-        with speaker(cluster, 3, 12345, cluster.address(3, "peer")) as transport:
+        with speaker(cluster, 3, directory_id, cluster.address(3, "peer")) as transport:
             # A commit index beyond the node's log would stop the node, because the end of its log
             # would seem to be lost.
             send_to(transport, 1, 3, HUGE, commit_index=0)

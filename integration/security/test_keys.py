@@ -73,7 +73,7 @@ def test_only_nodes_with_keys_can_connect_to_the_sockets_between_nodes(
                         )
                     )
                     and all(
-                        ring.counter(n, "keys.peer.it does not use a key")
+                        ring.counter(n, "keys.client.it does not use a key")
                         for n in cluster.others(4)
                     )
                 ),
@@ -93,14 +93,15 @@ def test_a_follower_that_lost_its_disk_can_be_replaced_in_a_cluster_with_keys(
     with cluster.client(timeout_s=20) as admin:
         admin.put("k", "v")
         victim = cluster.others(cluster.leader())[0]
-        eventually("all are registered", lambda: all(m.directory_id for m in admin.members()))
+        lost = {m.directory_id for m in admin.members() if m.node_id == victim}
         cluster.kill(victim)
         shutil.rmtree(cluster.data_dir(victim))
-        admin.member_replace(victim)
-        cluster.join(victim)
+        cluster.start(victim)
         eventually(
             "it is a member again",
-            lambda: {m.node_id: m.state for m in admin.members()}[victim] == "member",
+            lambda: all(
+                m.state == "member" and m.directory_id not in lost for m in admin.members()
+            ),
         )
         wait_for_same_hash(cluster, admin.put("last", "one").revision)
         eventually("it came by a snapshot", lambda: snapshots_received(cluster, victim))

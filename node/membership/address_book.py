@@ -139,7 +139,10 @@ class AddressBook:
         hint, move = self._hints.get(member.node_id), self._moves.get(member.node_id)
         has_moved = move is not None and move.before == member.peer
         moved_to = move.after if move is not None and has_moved else ""
-        return _distinct(moved_to, member.peer, hint.peer if hint else "")
+        # A place in `members` can differ from the id, so a hint can be another member's address.
+        taken = {other.peer for other in self._members}
+        hinted = hint.peer if hint is not None and hint.peer not in taken else ""
+        return _distinct(moved_to, member.peer, hinted)
 
     def note_move(self, node_id: int, directory_id: int, peer: str) -> bool:
         """Records that a member is now at the address `peer`. Returns whether this address is new.

@@ -28,6 +28,12 @@ def test_recorded_peer_addresses_are_tried_before_configured_ones() -> None:
     }
 
 
+def test_a_configured_address_that_another_member_has_is_not_tried() -> None:
+    shifted = [replace(record(3), node_id=2), replace(record(1), node_id=3)]
+    addresses = AddressBook(1, THREE, shifted, dial={}).peer_addresses()
+    assert addresses == {2: ["tcp://here:20"], 3: ["tcp://here:30"]}
+
+
 def test_a_dial_setting_replaces_all_other_addresses_of_a_peer() -> None:
     address_book = AddressBook(1, THREE, [record(2, place="moved")], dial={2: "tcp://tunnel:1"})
     assert address_book.peer_addresses()[2] == ["tcp://tunnel:1"]

@@ -25,3 +25,16 @@ def test_a_cluster_of_two_voters_elects_a_leader_after_one_voter_changed_its_add
     simulation.run_for(5.0)  # the leader gives up
     moved.start()
     cluster.settle()
+
+
+def test_stopped_nodes_that_exchange_their_addresses_find_each_other() -> None:
+    cluster = SimulatedCluster(Simulation(1), size=3)
+    cluster.start()
+    cluster.settle()
+    members = tuple(replace(member_of(n % 3 + 1), node_id=n) for n in cluster.nodes)
+    for node, member in zip(cluster.nodes.values(), members, strict=True):
+        node.kill()
+        address = str(member.addresses)
+        node.settings = replace(node.settings, members=members, address=address, listen=address)
+    cluster.start()
+    cluster.settle()
