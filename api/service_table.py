@@ -21,12 +21,13 @@ def services_of(
     link: NodeClient, authenticator: Authenticator, snapshots: Snapshots
 ) -> Sequence[tuple[str, object]]:
     """Returns (full name, object) pairs for calls.methods."""
+    maintenance = Maintenance(link, snapshots, moves_need_root=authenticator.needs_credential)
     return (
         ("etcdserverpb.KV", Kv(link)),
         ("etcdserverpb.Watch", Watch(link)),
         ("etcdserverpb.Lease", Lease(link)),
         ("etcdserverpb.Cluster", Cluster(link)),
-        ("etcdserverpb.Maintenance", Maintenance(link, snapshots)),
+        ("etcdserverpb.Maintenance", maintenance),
         ("etcdserverpb.Auth", Auth(link, authenticator)),
         ("v3lockpb.Lock", Lock(link)),
         ("v3electionpb.Election", Election(link)),

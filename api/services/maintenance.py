@@ -36,9 +36,13 @@ Snapshots = Callable[[Caller], AsyncIterator[Any]]
 
 
 class Maintenance:
-    """Implements `etcdserverpb.Maintenance`. `snapshots` returns the messages of one snapshot."""
+    """Implements `etcdserverpb.Maintenance`. `snapshots` returns the messages of one snapshot.
+    `moves_need_root` is for a cluster with a secret. etcd lets everybody move the leader."""
 
-    def __init__(self, link: NodeClient, snapshots: Snapshots) -> None:
+    def __init__(
+        self, link: NodeClient, snapshots: Snapshots, *, moves_need_root: bool = False
+    ) -> None:
+        self._moves_need_root = moves_need_root
         self._link = link
         self._snapshots = snapshots
 
@@ -120,7 +124,8 @@ class Maintenance:
     async def move_leader(self, request: Any, caller: Caller) -> Any:
         """Moves the leadership to another node. As in etcd, only the leader's own gateway can do
         this."""
-        await self._check_admin(caller)
+        if self._moves_need_root:
+            await self._check_admin(caller)
         status = await self._link.status()
         if not status["leader_id"]:
             raise ApiError(Status.UNAVAILABLE, NO_LEADER)

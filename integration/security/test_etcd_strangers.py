@@ -4,6 +4,7 @@ import shutil
 import signal
 import subprocess
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -66,6 +67,29 @@ def test_a_node_joins_only_after_member_add(etcds: EtcdLike) -> None:
     etcds.start("b", "--initial-cluster-state", "existing")
     etcds.wait_healthy("b")
     assert "header" in post(etcds.clients["b"], "/v3/kv/put", KEY)
+
+
+@pytest.mark.long
+def test_writes_and_locks_at_the_gateway_of_a_follower_survive_the_loss_of_the_leader(
+    etcds: EtcdLike,
+) -> None:
+    etcds.place("a", "b", "c")
+    for name in "abc":
+        etcds.start(name)
+    etcds.wait_healthy(*"abc")
+    leader_id = post(etcds.clients["a"], "/v3/maintenance/status", {})["leader"]
+    known = members(etcds.clients["a"])
+    (leader,) = (name for name in "abc" if known[name]["ID"] == leader_id)
+    first, second = (etcds.clients[name] for name in "abc" if name != leader)
+    held = post(first, "/v3/lock/lock", {"name": "bA=="})["key"]
+    with ThreadPoolExecutor(1) as pool:
+        waiting = pool.submit(post, second, "/v3/lock/lock", {"name": "bA=="})
+        etcds.stop(leader, signal.SIGKILL)
+        assert all("header" in post(url, "/v3/kv/put", KEY) for url in (first, second))
+        assert not waiting.done()
+        post(first, "/v3/lock/unlock", {"key": held})
+        assert "key" in waiting.result()
+    assert post(first, "/v3/kv/range", KEY)["kvs"][0]["version"] == "2"
 
 
 @pytest.mark.long

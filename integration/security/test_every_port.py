@@ -88,7 +88,7 @@ METHODS = {
     "Maintenance.Hash": Rule({}),
     "Maintenance.HashKV": Rule({}),
     "Maintenance.Snapshot": Rule({}),
-    "Maintenance.MoveLeader": Rule({"targetID": "1"}),
+    "Maintenance.MoveLeader": Rule({"targetID": "1"}, NOBODY, AS_IN_ETCD),
     "Maintenance.Downgrade": Rule({}, USERS, AS_IN_ETCD),  # never changes anything
     "Auth.Authenticate": Rule({"name": "owner", "password": "wrong"}, ALL),
     "Auth.AuthEnable": Rule({}),

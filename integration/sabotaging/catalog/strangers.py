@@ -65,8 +65,8 @@ OPEN_PORTS: tuple[Fault, ...] = (
     Fault(
         name="strangers: every user moves the leader",
         file="api/services/maintenance.py",
-        before="await self._check_admin(caller)",
-        inside="Maintenance.move_leader",
+        before="if self._moves_need_root:",
+        after="if False:",
         breaks="A reader makes the writes of all users wait.",
         caught_by=METHODS,
     ),
