@@ -116,7 +116,7 @@ class NodeClient:
         # Set once, before the first call. If it is None, callers are not checked.
         self.access: Access | None = None
         self._context = context
-        self._security = security
+        self.security = security
         self._timeout_s = timeout_s
         self._discovery = OwnNode(client_address, is_pinned=bool(private_id))
         environment = SystemEnvironment(context, private_id)
@@ -345,7 +345,7 @@ class NodeClient:
         time, its value is {"error": …}."""
         request = asyncio.ensure_future(
             asyncio.to_thread(
-                ask_statuses, self._context, tuple(addresses), timeout_s, self._security
+                ask_statuses, self._context, tuple(addresses), timeout_s, self.security
             )
         )
         # A thread that waits for a status cannot be cancelled. `close` waits for the thread,

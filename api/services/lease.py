@@ -13,7 +13,7 @@ from metastore.api.calls import ApiError, Caller, Status
 from metastore.api.node_client import NodeClient
 from metastore.api.protocol.messages import rpc
 from metastore.api.shared_requests import Outcome, SharedRequests
-from metastore.transport.encryption.tokens import public_key_or_none
+from metastore.transport.encryption.tokens import token_or_none
 from metastore.transport.protocol import validation
 from metastore.transport.protocol.schema import LEASE_EXISTS, Operation, Result
 
@@ -109,7 +109,7 @@ class _Renewing:
         self._link = link
         self._renewals = renewals
         self._caller = caller
-        self._has_cluster_token = public_key_or_none(caller.token) is not None
+        self._has_cluster_token = token_or_none(caller.token) is not None
         self._room = asyncio.Semaphore(UNANSWERED_MAX)
         # None or an error marks the end.
         self._under_way: asyncio.Queue[Any] = asyncio.Queue()

@@ -131,6 +131,10 @@ class LazyGroup(click.Group):
                 raise
             example = f"metastore {name} … {ctx.invoked_subcommand} …"
             raise click.UsageError(f"put {name} before the command: {example}", error.ctx) from None
+        except click.UsageError as error:
+            if (hidden := _without_tokens(error.message)) != error.message:
+                raise click.UsageError(hidden, error.ctx) from None
+            raise
         except MetastoreError as error:
             # Messages of a node can already begin with this prefix.
             _complain(str(error).removeprefix("metastore: "))
@@ -216,10 +220,16 @@ def main() -> None:
         _flush_or_abandon(sys.stderr)
 
 
+def _without_tokens(text: str) -> str:
+    from metastore.transport.encryption.tokens import without_tokens  # imports zmq, which is slow
+
+    return without_tokens(text)
+
+
 def _complain(text: str) -> None:
     """Prints an error. If the standard error is closed, only the exit code reports the error."""
     with contextlib.suppress(OSError):
-        click.echo(f"metastore: {text}", err=True)
+        click.echo(f"metastore: {_without_tokens(text)}", err=True)
 
 
 def _flush_or_abandon(stream: TextIO) -> None:

@@ -28,7 +28,7 @@ def voters(client: Client) -> dict[int, int]:
 def test_a_new_cluster_waits_for_its_last_member_and_says_so(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(3)
     cluster.start(1, 2)
-    reason = f"the first member waits for {cluster.endpoint(3)}"
+    reason = f"a new cluster would need {cluster.endpoint(3)}"
     eventually("node 2 says why", lambda: reason in details(cluster, 2).get("waits_for", ""))
     shown = CliRunner().invoke(cli, ["--endpoints", cluster.endpoint(1), "status"])
     assert "a new cluster begins when all its members run" in shown.output

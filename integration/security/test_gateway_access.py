@@ -3,6 +3,7 @@
 import http.client
 import json
 import os
+import shutil
 import ssl
 import subprocess
 from collections.abc import Iterator
@@ -23,7 +24,11 @@ from metastore.api.access.guard import RIGHTS_CHANGED
 from metastore.api.protocol.messages import rpc
 from metastore.testing import LocalCluster
 from metastore.transport.encryption.curve_keys import new_keys
-from metastore.transport.encryption.secret import create_secret_file
+from metastore.transport.encryption.secret import (
+    begin_rotation,
+    create_secret_file,
+    finish_rotation,
+)
 
 RANGE, PUT = "etcdserverpb.KV.Range", "etcdserverpb.KV.Put"
 WATCH, KEEP_ALIVE = "etcdserverpb.Watch.Watch", "etcdserverpb.Lease.LeaseKeepAlive"
@@ -228,3 +233,36 @@ def test_a_trusted_certificate_has_all_rights_until_auth_is_enabled(tmp_path: Pa
         ask("auth/user/grant", {"user": "root", "role": "root"})
         ask("auth/enable", {})
         assert ask("kv/range", {"key": "YQ=="})["message"] == DENIED["message"]
+
+
+def test_a_url_from_before_a_rotation_ends_at_the_gateway_too(tmp_path: Path) -> None:
+    with LocalCluster(1, etcd=True, secret=True) as cluster:
+        calls, body = Calls(cluster.etcd_endpoints[0]), {"key": b64("web/k")}
+        old = token_for(cluster, "web", write="web/")
+        older_file = shutil.copy2(cluster.secret_file, tmp_path)
+        begin_rotation(cluster.secret_file)
+        create = ("token", "create", "web")
+
+        def is_older_file_refused() -> bool:
+            return "are rotating" in run(*as_admin(cluster)[:-1], older_file, *create).stderr
+
+        eventually("no URL comes from the older file", is_older_file_refused)
+        new = run(*as_admin(cluster), *create).stdout.strip()
+        assert "header" in calls.call(PUT, body, old)
+        finish_rotation(cluster.secret_file)
+        eventually("the old URL ends", lambda: calls.call(RANGE, body, old) == INVALID)
+        assert calls.call(PUT, body, old) == INVALID
+        eventually("the new one works", lambda: "kvs" in calls.call(RANGE, body, new))
+        calls.close()
+
+
+def test_no_error_repeats_a_url_that_was_given_in_the_wrong_place(cluster: LocalCluster) -> None:
+    url = url_of(cluster, new_keys())
+    for arguments in (
+        ("metastore", url, "get", "k"),
+        ("metastore", "--endpoints", cluster.endpoint(1), "--secret-file", url, "get", "k"),
+        (*as_admin(cluster), "token", "revoke", url),
+    ):
+        shown = run(*arguments).stderr
+        assert "<token>" in shown
+        assert url[12:50] not in shown

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 from node_processes import NodeProcesses, eventually
-from replicas import wait_applied
+from replicas import details, wait_applied
 
 from metastore.client import Client, Compacted, aio
 from metastore.testing import LocalCluster
@@ -166,10 +166,8 @@ def test_an_empty_node_in_a_restored_cluster_gets_the_data_from_the_others(
     new.start(1, 2)
     new.leader([1, 2])
     new.start(3)
-    eventually(
-        "the empty member has everything",
-        lambda: contents(new.endpoint(3), is_pinned=True) == expected,
-    )
+    eventually("it has the data", lambda: details(new, 3).get("waits_for") == "")
+    assert contents(new.endpoint(3), is_pinned=True) == expected
 
 
 @pytest.mark.long

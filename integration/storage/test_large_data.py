@@ -191,7 +191,9 @@ def test_an_empty_node_joins_under_write_load_and_catches_up(
         options += ["--snapshot-entries", "100", "--snapshot-trailing-entries", "10"]
     options += ["--snapshot-bytes", str(64 * MIB if IS_LONG else MIB // 4)]
     cluster = make_cluster(3, tuple(options))
-    cluster.start(1, 2)
+    cluster.start()
+    cluster.leader()
+    cluster.kill(3)
     leader = cluster.leader([1, 2])
     with cluster.client() as client:
         fill(client, count, SMALL_VALUE_BYTES)

@@ -148,6 +148,6 @@ class Founders:
         founders = with_directories(self._listed, directories | {own.node_id: own.directory_id})
         if missing := [member for member in founders if not member.directory_id]:
             addresses = ", ".join(str(NodeAddress(*member.addresses)) for member in missing)
-            return f"the first member waits for {addresses} to bootstrap a cluster"
+            return f"a new cluster would need {addresses} without data, says the first member"
         self._on_complete(Enrolled(own.node_id, founders))
         return "the first member bootstraps the cluster"

@@ -6,6 +6,7 @@ here.
 """
 
 import argparse
+import re
 import tomllib
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import MISSING, Field
@@ -103,6 +104,7 @@ class _HelpFormatter(argparse.HelpFormatter):
 
 class _Parser(argparse.ArgumentParser):
     def error(self, message: str) -> NoReturn:
+        message = re.sub(r"\b[0-9a-fA-F]{64}\b", "<secret>", message)  # in place of its file
         raise SettingsInvalid("flag", "command line", message, "flags as --help lists them")
 
 

@@ -23,6 +23,7 @@ from metastore.transport.encryption.curve_keys import (
     Keys,
     keys_of,
 )
+from metastore.transport.encryption.tokens import without_tokens
 from metastore.transport.errors import SecretFileInvalid
 from metastore.transport.files.atomic_files import sync_directory, written_aside
 from metastore.transport.files.private_files import opener
@@ -65,12 +66,17 @@ class Secret:
 
     @cached_property
     def fingerprint(self) -> str:
-        """A short name for logs and the status, which reveals nothing about the secret."""
-        return hkdf_sha256(self.value, _SALT, b"fingerprint", 4).hex()
+        return fingerprint_of(self.server.public)
 
     def as_server(self, domain: str) -> CurveServer:
         """Returns the encryption options of a listening socket. `domain` is its ZAP domain."""
         return CurveServer(self.server, domain)
+
+
+def fingerprint_of(cluster_key: str) -> str:
+    """Returns a short name of a secret for logs and the status, from the cluster's public key. It
+    reveals neither of them."""
+    return hkdf_sha256(cluster_key.encode(), _SALT, b"fingerprint", 4).hex()
 
 
 def new_secret() -> Secret:
@@ -183,7 +189,8 @@ def _read(path: Path) -> bytes:
         finally:
             os.close(descriptor)
     except OSError as error:
-        raise SecretFileInvalid(path, error.strerror or str(error)) from None
+        shown = without_tokens(str(path))  # a URL can be given here by mistake
+        raise SecretFileInvalid(shown, error.strerror or str(error)) from None
 
 
 def _check_access(path: Path, status: os.stat_result) -> None:

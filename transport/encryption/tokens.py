@@ -56,7 +56,10 @@ def is_url(text: str) -> bool:
 
 def without_tokens(message: str) -> str:
     """Returns the message with a placeholder for each token, for errors that quote their input."""
-    return re.sub(rf"(?<={SCHEME}){_TOO_LONG_FOR_A_HOST.pattern}[^@]*", "<token>", message)
+    # A URL that was taken for a path has only one slash.
+    return re.sub(
+        rf"(?<={SCHEME[:-1]})(/?){_TOO_LONG_FOR_A_HOST.pattern}[\w-]*", r"\1<token>", message
+    )
 
 
 def parse_url(url: str) -> Url:
@@ -69,14 +72,14 @@ def parse_url(url: str) -> Url:
     return Url(_parse_token(text) if at else None, addresses)
 
 
-def public_key_or_none(text: str) -> str | None:
-    """Returns the public key (Z85) of a token, or None if the text is no token. The text can also
-    be the whole URL, or "Bearer TOKEN" as in HTTP."""
+def token_or_none(text: str) -> Token | None:
+    """Returns the token, or None if the text is no token. The text can also be the whole URL, or
+    "Bearer TOKEN" as in HTTP."""
     if len(text) > _URL_CHARACTERS_MAX:
         return None
     try:
         token = text.strip().removeprefix("Bearer ").removeprefix(SCHEME).partition("@")[0]
-        return _parse_token(token).keys.public
+        return _parse_token(token)
     except UrlInvalid:
         return None
 

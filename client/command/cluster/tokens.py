@@ -4,21 +4,31 @@ The command creates the key pair of a token, and sends only the public half to t
 """
 
 import os
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
+from typing import Any
 
 import click
+import zmq
 
 from metastore.client.client import Client
+from metastore.client.cluster.status_client import ask_statuses
 from metastore.client.command.addresses import find_endpoints, find_security, open_client
+from metastore.client.command.cluster.cluster_view import ANSWER_S
 from metastore.client.command.terminal.formats import TABLE, output_option, write_document
 from metastore.client.command.terminal.printing import write_table
+from metastore.client.errors import MetastoreError
 from metastore.client.tokens import TokenInfo
 from metastore.transport.addresses import address_for_client
 from metastore.transport.encryption.curve_keys import new_keys
+from metastore.transport.encryption.secret import fingerprint_of
 from metastore.transport.encryption.tokens import Token, format_url
 from metastore.transport.protocol.auth_ops import ROOT, AuthAction, auth
 
 NO_SECRET = "tokens need a cluster with a secret; give its file: metastore --secret-file FILE token"
+OUTDATED = (
+    "the nodes are rotating the secret, and a URL from this older secret would soon stop working; "
+    "use a copy of their secret file"
+)
 _COLUMNS = ("name", "id", "read", "write")
 
 
@@ -64,17 +74,27 @@ def create(
     if admin and (read or write):
         raise click.UsageError("--admin allows all keys; give no --read or --write with it", ctx)
     keys = new_keys()
+    cluster_keys = tuple(curve.server_key for curve in reversed(security.curves()))
     with open_client(ctx) as client:
-        addresses = [
-            address_for_client(node.client) for node in client.known_nodes() if node.client
-        ]
+        nodes = client.known_nodes()
+        addresses = [address_for_client(node.client) for node in nodes if node.client]
+        places = [node.status for node in nodes]
+        _check_newest(
+            cluster_keys, ask_statuses(zmq.Context.instance(), places, ANSWER_S, security)
+        )
         if admin:
             _make_admin(client, name)
         client.token_add(
             name, keys.public, read=map(os.fsencode, read), write=map(os.fsencode, write)
         )
-    cluster_keys = tuple(curve.server_key for curve in reversed(security.curves()))
     click.echo(format_url(Token(keys, cluster_keys), addresses or find_endpoints(ctx)))
+
+
+def _check_newest(cluster_keys: Iterable[str], statuses: Mapping[str, Mapping[str, Any]]) -> None:
+    """Raises MetastoreError if a URL with these keys would stop working when a rotation ends."""
+    known = set(map(fingerprint_of, cluster_keys))
+    if any(not known.issuperset(status.get("secrets", ())[-1:]) for status in statuses.values()):
+        raise MetastoreError(OUTDATED)
 
 
 def _make_admin(client: Client, name: str) -> None:

@@ -15,6 +15,14 @@ STRANGER = STRANGERS + "test_a_stranger_neither_joins_nor_takes_the_place_of_a_m
 
 OPEN_PORTS: tuple[Fault, ...] = (
     Fault(
+        name="strangers: the gateway accepts a URL from before a rotation",
+        file="api/access/cluster_tokens.py",
+        before="return self._cluster_keys.isdisjoint(cluster_keys)",
+        after="return False",
+        breaks="A URL that a thief has made with the old secret keeps its rights.",
+        caught_by=ACCESS + "test_a_url_from_before_a_rotation_ends_at_the_gateway_too",
+    ),
+    Fault(
         name="strangers: a secret does not close the gateway",
         file="api/settings.py",
         before="return self.secret_file is not None and not self.insecure_anonymous",

@@ -63,7 +63,7 @@ def test_a_secret_gives_the_same_keys_in_every_release() -> None:
     assert found == (
         "Au=F*g!3R=?.hUr..S}qB#lp6L&Z?M(dNgH.=]en",
         "?[/>PGQk=!{D@!wD:zeJSXdM&{G=&OuCI2h<Wct7",
-        "4c7fafb4",
+        "184cf6a3",
     )
     assert secret.client.server_key == secret.server.public
 

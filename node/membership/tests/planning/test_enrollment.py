@@ -49,7 +49,7 @@ class Waiting:
 
 def test_the_first_member_bootstraps_when_all_others_have_applied() -> None:
     first = Waiting(1)
-    assert first.hears(2) == "the first member waits for here:30 to bootstrap a cluster"
+    assert first.hears(2).startswith("a new cluster would need here:30 without data")
     assert not first.enrolled
     first.hears(3)
     assert first.enrolled == [Enrolled(1, FOUNDERS)]
