@@ -21,6 +21,7 @@ class AuthLink(EngineLink):
     ask = NodeClient.ask
     ask_as_gateway = NodeClient.ask_as_gateway
     check = NodeClient.check
+    security = None
 
     def __init__(self) -> None:
         super().__init__()

@@ -40,6 +40,7 @@ def write_backup(path: Path, value_bytes: int = 100_000) -> None:
 class OneNode:
     """A link to a node whose cluster may have no leader."""
 
+    private_id = b""
     client_address = "tcp://127.0.0.1:1"
 
     def __init__(self, *, has_leader: bool = True) -> None:
