@@ -63,6 +63,8 @@ class StandingCheckers:
         """Drops the stored votes of a node, because its disk was replaced with an empty one."""
         self._durable.pop(node_id, None)
         self.emptied.add(node_id)
+        if not self.elections:
+            self._states.clear()  # the only copy of a bootstrap can be lost, and another follows
 
     # Checks of the node
 
