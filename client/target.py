@@ -1,4 +1,4 @@
-"""Which cluster a client talks to: that of the arguments, or that of the environment.
+"""Selects the cluster of a client, from the arguments or from the environment.
 
 Opens no socket.
 """

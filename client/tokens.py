@@ -34,7 +34,7 @@ ALL_KEYS = KeyRange(b"\0", b"\0")
 
 @dataclass(frozen=True, slots=True)
 class TokenInfo:
-    """What the cluster stores about a token. The token itself cannot be computed from this.
+    """The stored record of a token. The token itself cannot be computed from this record.
 
     id: distinguishes the tokens of a user. A later token has a higher id.
     public_key: the public half of the token, in Z85.

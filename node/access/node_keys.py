@@ -59,7 +59,7 @@ class NodeSecurity:
 
     @property
     def problem(self) -> str:
-        """What an operator must do about the secret file, or ""."""
+        """Returns the problem with the secret file and its remedy, or ""."""
         return self.file.problem and f"{self.file.problem}; the previous secret stays in force"
 
     def reload(self) -> None:

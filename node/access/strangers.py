@@ -1,4 +1,4 @@
-"""What a stranger may do at a client socket that serves only the node's own gateway.
+"""Checks the frames of strangers at a client socket that serves only the node's own gateway.
 
 Such a node runs in the place of an etcd with http peer URLs (setting `insecure_plaintext`). It has
 no secret, so the other nodes are strangers, too. They must be able to register, as far as etcd

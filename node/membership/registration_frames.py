@@ -45,7 +45,7 @@ class Registered:
 
 
 class Application:
-    """What a node asks of the cluster, and how it understands the answers.
+    """Encodes the request of a node to the cluster, and interprets the answers.
 
     `listed` is None for a node that has its place. Otherwise, the node asks for a place, and
     `listed` contains the members with which it may bootstrap a cluster. `own.node_id` is then the

@@ -1,4 +1,4 @@
-"""Which hosts mean this machine, and at which address other machines reach it.
+"""Finds the names of this machine, and the address at which other machines reach it.
 
 These functions use the host name, the resolver and the routes of the machine. They send nothing to
 other nodes. placement.py uses them.
