@@ -63,7 +63,8 @@ class StandingCheckers:
         """Drops the stored votes of a node, because its disk was replaced with an empty one."""
         self._durable.pop(node_id, None)
         self.emptied.add(node_id)
-        if not self.elections:
+        others = (progress for other, progress in self._progress.items() if other != node_id)
+        if not self.elections and not any(progress.last_applied for progress in others):
             self._states.clear()  # the only copy of a bootstrap can be lost, and another follows
 
     # Checks of the node
