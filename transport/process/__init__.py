@@ -2,5 +2,6 @@
 
 service_manager   reports the state of the process to its service manager, usually systemd
 standard_streams  replaces standard streams that the caller has closed
+system            the calls that differ between Linux and macOS
 warning_levels    the thresholds for the warnings of `metastore doctor`
 """
