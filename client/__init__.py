@@ -26,7 +26,9 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from metastore.client import aio, members, ops
+    from metastore.client.calls.admin import Admin
     from metastore.client.client import Client
+    from metastore.client.cluster.node_status import NodeStatus, RaftStatus
     from metastore.client.comparisons import (
         Comparison,
         create_revision,
@@ -74,13 +76,14 @@ if TYPE_CHECKING:
     from metastore.client.recipes.leader import Leader, Leadership
     from metastore.client.recipes.lease import Lease
     from metastore.client.recipes.lock import Lock, Semaphore
-    from metastore.client.recipes.mirror import Mirror
+    from metastore.client.recipes.mirror import Mirror, MirrorEvent
     from metastore.client.recipes.registry import Registration, Registry
     from metastore.client.recipes.work_queue import Queue
     from metastore.client.replicas.machine import StateMachine
     from metastore.client.replicas.replica import Replica
     from metastore.client.results import (
         AddResult,
+        AlarmList,
         ClaimResult,
         DeleteResult,
         HashResult,
@@ -98,6 +101,8 @@ if TYPE_CHECKING:
 __all__ = [
     "ALL_KEYS",
     "AddResult",
+    "Admin",
+    "AlarmList",
     "AnswerTooLarge",
     "Barrier",
     "BindFailed",
@@ -129,7 +134,9 @@ __all__ = [
     "Member",
     "MetastoreError",
     "Mirror",
+    "MirrorEvent",
     "Node",
+    "NodeStatus",
     "NodeStopped",
     "NotLeader",
     "OperationalError",
@@ -139,6 +146,7 @@ __all__ = [
     "ProgrammingError",
     "PutResult",
     "Queue",
+    "RaftStatus",
     "RangeResult",
     "Refused",
     "Registration",
@@ -180,6 +188,8 @@ _MODULES = (
     "comparisons",
     "client",
     "futures",
+    "calls.admin",
+    "cluster.node_status",
     "recipes.lease",
     "recipes.lock",
     "recipes.election",

@@ -4,7 +4,9 @@ Every function raises InvalidRequest if the argument is not valid. The message c
 the argument, the allowed values and the given value.
 """
 
+import enum
 import inspect
+import json
 import math
 from collections.abc import Sequence
 from typing import Any
@@ -14,6 +16,16 @@ from metastore.client.errors import InvalidRequest
 INT64_MAX = (1 << 63) - 1  # the largest number that the protocol allows
 TTL_MAX_S = 9_000_000_000  # the longest time to live of a lease that the cluster accepts
 SHOWN_CHARACTERS_MAX = 60
+
+
+class _Default(enum.Enum):
+    NOT_GIVEN = enum.auto()
+
+    def __repr__(self) -> str:
+        return self.name
+
+
+NOT_GIVEN = _Default.NOT_GIVEN  # the default of an argument for which None is a value
 
 
 def to_bytes(text: str | bytes, name: str) -> bytes:
@@ -28,6 +40,22 @@ def to_bytes(text: str | bytes, name: str) -> bytes:
                 f"{name} must be text that UTF-8 can encode, not {_as_text(text)}"
             ) from None
     raise InvalidRequest(f"{name} must be bytes or str, not {_as_text(text)}")
+
+
+def to_value(value: str | bytes | None, as_json: object) -> bytes:
+    """Returns the bytes to store, given the arguments `value` and `json` of a call."""
+    if as_json is NOT_GIVEN:
+        if isinstance(value, str | bytes):
+            return to_bytes(value, "value")
+        text = f"value must be bytes or str, not {_as_text(value)}"
+        raise InvalidRequest(f"{text}; json=... stores other objects")
+    if value is not None:
+        raise InvalidRequest("value and json exclude each other; give one of them")
+    try:
+        # NaN is not JSON, so programs in other languages could not read it.
+        return json.dumps(as_json, ensure_ascii=False, allow_nan=False).encode()
+    except (TypeError, ValueError, RecursionError) as error:
+        raise InvalidRequest(f"json cannot be stored: {error}") from None
 
 
 def to_name(name: str | bytes, argument: str = "name") -> bytes:

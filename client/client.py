@@ -2,32 +2,30 @@
 
 Users start here. Every call waits for its result for at most `timeout_s` seconds. The module
 errors.py explains the errors, and routing.py decides which requests are sent again. The calls are
-defined in key_calls.py, coordination.py, member_calls.py and token_calls.py.
+defined in calls/key_calls.py and coordination.py, and those of `admin` in calls/admin.py.
 """
 
 import os
 import threading
 from collections.abc import Sequence
-from typing import Any
 
 import zmq
 
 from metastore.client.arguments import check_default_timeout
-from metastore.client.calls.member_calls import MemberCalls
-from metastore.client.calls.token_calls import TokenCalls
+from metastore.client.calls.admin import Admin
 from metastore.client.connections.discovery import Discovery
 from metastore.client.connections.driver import Driver
 from metastore.client.connections.pending_request import PendingRequest
 from metastore.client.connections.sessions import HEADER_BYTES_MAX
 from metastore.client.connections.system_environment import SystemEnvironment
-from metastore.client.coordination import Coordination
-from metastore.client.errors import InvalidRequest, Unavailable
+from metastore.client.coordination import BlockingSteps, Coordination
+from metastore.client.errors import InvalidRequest
 from metastore.client.futures import WINDOW_COUNT, Pipeline
 from metastore.client.leases.background import BackgroundEnvironment
 from metastore.client.leases.keeper import RELEASE_S, Keeper, in_use_except_by
 from metastore.client.target import find_target
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.envelope import MemberAddresses, ReadLevel
+from metastore.transport.protocol.envelope import ReadLevel
 
 TIMEOUT_S = 5.0
 # Each request has room for a session header, which counts as one operation.
@@ -35,7 +33,7 @@ OPERATIONS_MAX = schema.OPERATIONS_MAX - 1
 REQUEST_BYTES_MAX = schema.REQUEST_BYTES_MAX - HEADER_BYTES_MAX
 
 
-class Client(Coordination, MemberCalls, TokenCalls):
+class Client(Coordination):
     """A client of one cluster. One address is enough, because the nodes report the addresses of the
     other nodes.
 
@@ -89,6 +87,11 @@ class Client(Coordination, MemberCalls, TokenCalls):
         self._driver = Driver(self._environment, self._discovery, self._security)
         self._keeper = Keeper(self._driver, environment, timeout_s)
 
+    @property
+    def admin(self) -> Admin:
+        """The administration of the cluster: status, members, tokens, compaction and alarms."""
+        return Admin(BlockingSteps(self))
+
     def pipeline(self, *, window: int = WINDOW_COUNT, timeout_s: float | None = None) -> Pipeline:
         """Returns a pipeline, which sends requests without waiting for each reply. The end of its
         `with` block waits for all replies.
@@ -104,36 +107,6 @@ class Client(Coordination, MemberCalls, TokenCalls):
             return self._make_call(operations, timeout_s, level)
 
         return Pipeline(self._driver, make_call, window)
-
-    def known_nodes(self, *, timeout_s: float | None = None) -> tuple[MemberAddresses, ...]:
-        """Returns the nodes of the cluster, sorted by node id, as last reported by a node.
-
-        This call needs no leader, and the list can be outdated. `client` is "" for a node that
-        serves no clients (a witness). Raises Unavailable if no node answers within `timeout_s`
-        seconds.
-        """
-        discovery = self._discovery
-        deadline = self._driver.now() + self._limit(timeout_s)
-        if not self._driver.wait(lambda: bool(discovery.members), deadline, asks=True):
-            raise Unavailable(f"no node answered; {discovery.reason}")
-        return tuple(discovery.members[node_id] for node_id in sorted(discovery.members))
-
-    @property
-    def cluster_id(self) -> int:
-        """The id of the cluster, or 0 if the client has not reached a node yet."""
-        return self._discovery.cluster_id
-
-    def status(self, *, timeout_s: float | None = None) -> dict[int, dict[str, Any]]:
-        """Returns the status of every member by node id, as reported by its status socket.
-
-        If a node does not answer within `timeout_s` seconds, its status is {"error": {"code": ...,
-        "message": ...}}. Raises Unavailable if the client has no member list and no node answers.
-        """
-        nodes = self.known_nodes(timeout_s=timeout_s)
-        limit_s = self._limit(timeout_s)
-        addresses = [node.status for node in nodes]
-        answers = self._environment.ask_statuses(addresses, limit_s, self._security)
-        return {node.node_id: answers[node.status] for node in nodes}
 
     def close(self, timeout_s: float | None = None) -> None:
         """Releases the locks, leaderships, jobs, registrations and renewed leases of this client,

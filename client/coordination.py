@@ -13,7 +13,7 @@ from metastore.client import ops
 from metastore.client.arguments import check_callback
 from metastore.client.calls.key_calls import KeyCalls
 from metastore.client.comparisons import Comparison
-from metastore.client.connections.pending_request import to_level
+from metastore.client.connections.driver import Predicate
 from metastore.client.leases.keeper import Keeper
 from metastore.client.recipes.barrier import Barrier
 from metastore.client.recipes.contender import TTL_S
@@ -30,14 +30,13 @@ from metastore.client.recipes.work_queue import ATTEMPTS_MAX, RETRY_DELAY_S, Que
 from metastore.client.replicas.replica import GivenMachine, Replica
 from metastore.client.results import (
     BatchResult,
-    Done,
-    LeaseList,
     RangeResult,
     TimeToLive,
     TxnResult,
     decode_only,
 )
 from metastore.client.watches.watch import Event, Feed, Watch, make_stream, open_watch
+from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import Operation
 
 T = TypeVar("T")
@@ -71,18 +70,9 @@ class Coordination(KeyCalls):
         Raises RequestRefused if a lease with this id already exists.
         """
         check_callback("on_lost", on_lost)
-        return run(Lease._grant(self.lock_steps(), ttl_s, lease_id, keep_alive, on_lost, timeout_s))
-
-    def leases(
-        self, *, level: str = "linearizable", timeout_s: float | None = None
-    ) -> tuple[int, ...]:
-        """Returns the ids of all leases."""
-        return decode_only(self._do([ops.leases()], timeout_s, to_level(level)), LeaseList).leases
-
-    def revoke(self, lease: ops.LeaseLike, *, timeout_s: float | None = None) -> int:
-        """Ends a lease at once, for example one from `leases`, and deletes its keys. Returns the
-        revision of the store. Raises RequestRefused if the lease does not exist."""
-        return decode_only(self._do([ops.lease_revoke(lease)], timeout_s), Done).revision
+        return run(
+            Lease._grant(self._lock_steps(), ttl_s, lease_id, keep_alive, on_lost, timeout_s)
+        )
 
     def time_to_live(
         self, lease: ops.LeaseLike, *, keys: bool = False, timeout_s: float | None = None
@@ -128,7 +118,7 @@ class Coordination(KeyCalls):
         )
         return open_watch(self._driver, stream, self._limit(timeout_s))
 
-    def lock_steps(self) -> Steps:
+    def _lock_steps(self) -> Steps:
         """Returns the steps of locks and elections; see recipes/steps.py."""
         return BlockingSteps(self)
 
@@ -254,17 +244,18 @@ class Coordination(KeyCalls):
         return Replica(self, name, machine)
 
     def mirror(self, prefix: str | bytes) -> Mirror:
-        """Returns a dict of all keys that start with `prefix`, which follows the cluster."""
+        """Returns a dict of the keys below `prefix`, without it, which follows the cluster."""
         return Mirror(self, prefix)
 
 
 class BlockingSteps:
-    """The steps of locks and elections for the threaded client. Each step blocks the thread and
-    never suspends the coroutine (see recipes/coroutine_runner.py)."""
+    """The steps of the recipes and of `admin` for the threaded client. Each step blocks the thread
+    and never suspends the coroutine (see recipes/coroutine_runner.py)."""
 
     def __init__(self, client: Coordination) -> None:
         self._client = client
         self.keeper = client._keeper
+        self.discovery = client._discovery
 
     async def txn(
         self,
@@ -291,9 +282,21 @@ class BlockingSteps:
         self._client._driver.pump()
 
     async def perform(
-        self, operations: Sequence[Operation], timeout_s: float | None = None
+        self,
+        operations: Sequence[Operation],
+        timeout_s: float | None = None,
+        level: ReadLevel = ReadLevel.LINEARIZABLE,
     ) -> list[BatchResult]:
-        return self._client._do(operations, timeout_s)
+        return self._client._do(operations, timeout_s, level)
+
+    async def greet_nodes(self, is_done: Predicate, limit_s: float) -> bool:
+        return self._client._driver.wait(is_done, self.now() + limit_s, asks=True)
+
+    async def ask_statuses(
+        self, addresses: Sequence[str], limit_s: float
+    ) -> dict[str, dict[str, Any]]:
+        client = self._client
+        return client._environment.ask_statuses(addresses, limit_s, client._security)
 
     def caller(self) -> object:
         return threading.current_thread()

@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import Any, Generic, TypeVar
 
 from metastore.client import ops
-from metastore.client.arguments import check_operations
+from metastore.client.arguments import NOT_GIVEN, check_operations
 from metastore.client.comparisons import Comparison
 from metastore.client.connections.driver import Driver
 from metastore.client.connections.pending_request import PendingRequest, to_level
@@ -131,14 +131,15 @@ class Pipeline(ProcessBound):
     def put(
         self,
         key: str | bytes,
-        value: str | bytes,
+        value: str | bytes | None = None,
         *,
+        json: object = NOT_GIVEN,
         lease: ops.LeaseLike = None,
         ttl_s: int | None = None,
         if_absent: bool = False,
     ) -> "Future[PutResult]":
         """Adds a request that stores a value, see Client.put."""
-        operation = ops.put(key, value, lease=lease, ttl_s=ttl_s, if_absent=if_absent)
+        operation = ops.put(key, value, json=json, lease=lease, ttl_s=ttl_s, if_absent=if_absent)
         return self._add([operation], decode_put)
 
     def get(self, key: str | bytes, *, level: str = "linearizable") -> "Future[KeyValue | None]":

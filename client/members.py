@@ -1,13 +1,14 @@
 """Membership changes as values, for example to apply several of them at once:
 
-    from metastore.client import members
-    client.member_change([members.remove(2), members.remove(3)])
+    from metastore import members
+    client.admin.member_change([members.remove(2), members.remove(3)])
 
 All functions are pure. A function raises InvalidRequest if an argument is invalid. The leader
 checks everything that depends on the cluster.
 """
 
 from collections.abc import Sequence
+from typing import TypeAlias
 
 from metastore.client.arguments import check_number
 from metastore.client.errors import InvalidRequest
@@ -17,13 +18,14 @@ from metastore.transport.protocol import member_ops
 from metastore.transport.protocol.member_ops import (
     CHANGES_MAX,
     PRIORITY_MAX,
-    Change,
     ChangeKind,
     Role,
 )
 from metastore.transport.protocol.schema import Operation
 
 NODE_ID_MAX = (1 << 64) - 1
+
+Change: TypeAlias = tuple[object, ...]
 
 
 def add(node_id: int, address: str, *, role: str = "voter", priority: int = 0) -> Change:

@@ -11,11 +11,13 @@ from typing import Protocol, TypeAlias, TypeVar
 
 from metastore.client.arguments import (
     INT64_MAX,
+    NOT_GIVEN,
     check_number,
     check_numbers,
     check_operations,
     check_ttl,
     to_name,
+    to_value,
 )
 from metastore.client.comparisons import Comparison
 from metastore.client.errors import InvalidRequest
@@ -47,6 +49,7 @@ def put(
     key: str | bytes,
     value: str | bytes | None = None,
     *,
+    json: object = NOT_GIVEN,
     lease: LeaseLike = None,
     ttl_s: int | None = None,
     if_absent: bool = False,
@@ -56,6 +59,7 @@ def put(
 ) -> Operation:
     """Sets the value of a key.
 
+    json: an object to store as JSON in place of `value`.
     lease: the key is deleted when this lease ends. None attaches the key to no lease.
     ttl_s: the key is deleted after this number of seconds, at least 2. It gets a lease of its own.
     if_absent: stores nothing if the key exists. The result is then false.
@@ -64,13 +68,14 @@ def put(
 
     Raises InvalidRequest if the value is missing and `ignore_value` is False.
     """
-    if value is None and not ignore_value:
+    has_value = value is not None or json is not NOT_GIVEN
+    if not has_value and not ignore_value:
         raise InvalidRequest(
             "value is missing; give one, or ignore_value=True to keep the present one"
         )
     plain = schema.put(
         to_bytes(key, "key"),
-        b"" if value is None else to_bytes(value, "value"),
+        to_value(value, json) if has_value else b"",
         lease=lease_id_of(lease),
         prev_kv=bool(prev_kv),
         ignore_value=bool(ignore_value),
@@ -84,12 +89,17 @@ def put(
 
 
 def put_next(
-    prefix: str | bytes, value: str | bytes, *, lease: LeaseLike = None, ttl_s: int | None = None
+    prefix: str | bytes,
+    value: str | bytes | None = None,
+    *,
+    json: object = NOT_GIVEN,
+    lease: LeaseLike = None,
+    ttl_s: int | None = None,
 ) -> Operation:
     """Creates a key that consists of `prefix` and a number with 20 digits, like a sequential node
     of ZooKeeper. The result contains the key. The numbers have gaps. Each one is greater than all
-    earlier ones, even if their keys were deleted. `put` describes `lease` and `ttl_s`."""
-    return _extended(put(prefix, value, lease=lease), Flag.SEQUENTIAL, ttl_s)
+    earlier ones, even if their keys were deleted. `put` describes the other arguments."""
+    return _extended(put(prefix, to_value(value, json), lease=lease), Flag.SEQUENTIAL, ttl_s)
 
 
 def _extended(plain: Operation, flags: int, ttl_s: int | None) -> Operation:
@@ -207,7 +217,7 @@ def txn(
 
 
 def compact(revision: int, *, physical: bool = False) -> Operation:
-    """Removes the history before `revision` (see Client.compact)."""
+    """Removes the history before `revision` (see Admin.compact)."""
     check_number("revision", revision)
     return (int(Op.COMPACT), revision, bool(physical))
 

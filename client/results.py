@@ -4,9 +4,9 @@ transport.schema describes the arrays that nodes send as results.
 """
 
 import json
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
-from typing import Any, TypeAlias, TypeVar
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Any, TypeAlias, TypeVar, cast, overload
 
 from metastore.client.connections.pending_request import PendingRequest
 from metastore.client.errors import (
@@ -29,13 +29,46 @@ from metastore.client.member_results import (
 from metastore.client.member_results import Member as Member
 from metastore.client.tokens import TokenList, decode_tokens
 from metastore.transport.protocol import member_ops, schema
-from metastore.transport.protocol.schema import Code, Op, Operation
+from metastore.transport.protocol.schema import Code, Flag, Op, Operation
+
+_COUNT_ONLY = int(Flag.COUNT_ONLY)
 
 Value = TypeVar("Value")
+Step = TypeVar("Step", bound="TxnStepResult")
+Json: TypeAlias = "dict[str, Json] | list[Json] | str | int | float | bool | None"
+
+
+class HasValue:
+    """Reads `value` as text or as JSON."""
+
+    __slots__ = ()
+    value: bytes
+
+    @property
+    def text(self) -> str:
+        """The value as text. Raises UnicodeDecodeError if it is not UTF-8."""
+        return self.value.decode()
+
+    @overload
+    def json(self) -> Json: ...
+    @overload
+    def json(self, kind: type[Value]) -> Value: ...
+    def json(self, kind: type[object] = object) -> object:
+        """Parses the value as JSON. Raises ValueError if it is not valid JSON.
+
+        kind: the expected type, such as `dict`, which a type checker then takes as the type of the
+            result. Raises ValueError if the value has another type.
+        """
+        found = json.loads(self.value)
+        if kind is float and type(found) is int:  # JSON has only one kind of number
+            return float(found)
+        if not isinstance(found, kind) or (kind is int and type(found) is bool):
+            raise ValueError(f"the value is no {kind.__name__}, but {found!r:.60}")
+        return found
 
 
 @dataclass(frozen=True, slots=True)
-class KeyValue:
+class KeyValue(HasValue):
     """One key with its value. The revisions and `version` have the same meaning as in etcd. `lease`
     is the id of a lease, or 0 if the key has none."""
 
@@ -45,15 +78,6 @@ class KeyValue:
     mod_revision: int
     version: int
     lease: int
-
-    @property
-    def text(self) -> str:
-        """The value as text. Raises UnicodeDecodeError if it is not UTF-8."""
-        return self.value.decode()
-
-    def json(self) -> Any:
-        """Parses the value as JSON. Raises ValueError if it is not valid JSON."""
-        return json.loads(self.value)
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,26 +107,35 @@ class AddResult:
 @dataclass(frozen=True, slots=True)
 class ClaimResult:
     """The result of `ops.claim`. `item` is the claimed key, or None if no key was free. `count` is
-    how often the key has been claimed, or 0 if the claims are not counted."""
+    how often the key has been claimed, or 0 if the claims are not counted. The result is false if no
+    key was free."""
 
     revision: int
     item: KeyValue | None
     count: int
 
+    def __bool__(self) -> bool:
+        return self.item is not None
+
 
 @dataclass(frozen=True, slots=True)
 class DeleteResult:
     """The result of a delete. `deleted` is the number of deleted keys. `previous` contains the
-    deleted keys, but only if they were requested."""
+    deleted keys, but only if they were requested. The result is false if nothing was deleted."""
 
     revision: int
     deleted: int
     previous: tuple[KeyValue, ...]
 
+    def __bool__(self) -> bool:
+        return self.deleted > 0
+
 
 @dataclass(frozen=True, slots=True)
 class RangeResult:
-    """The keys of a range, in the requested order.
+    """The keys of a range, in the requested order. Like a tuple of its `items`, the result can be
+    iterated, indexed and counted with `len`, and it is false if it is empty. With `count_only`
+    there are no items, so `len` and the truth value are those of `count`.
 
     `more` is True if the range contains more keys than the limit allowed. `count` is the number of
     keys in the whole range. If the request had `no_count`, `count` is the number of `items`.
@@ -112,19 +145,47 @@ class RangeResult:
     items: tuple[KeyValue, ...]
     more: bool
     count: int
+    is_count_only: bool = field(default=False, repr=False, compare=False)
+
+    def __iter__(self) -> Iterator[KeyValue]:
+        return iter(self.items)
+
+    def __len__(self) -> int:
+        return self.count if self.is_count_only else len(self.items)
+
+    @overload
+    def __getitem__(self, position: int) -> KeyValue: ...
+    @overload
+    def __getitem__(self, position: slice) -> tuple[KeyValue, ...]: ...
+    def __getitem__(self, position: int | slice) -> KeyValue | tuple[KeyValue, ...]:
+        return self.items[position]
 
 
 @dataclass(frozen=True, slots=True)
 class TxnResult:
-    """The result of a transaction. `succeeded` is True if all comparisons held. `results` contains
-    the results of the applied operations, in their order."""
+    """The result of a transaction. `succeeded`, and the result itself, are true if all comparisons
+    held. `results` contains the results of the applied operations, in their order."""
 
     revision: int
     succeeded: bool
-    results: "tuple[BatchResult, ...]"
+    results: "tuple[TxnStepResult, ...]"
 
     def __bool__(self) -> bool:
         return self.succeeded
+
+    def result(self, position: int, kind: type[Step]) -> Step:
+        """Returns `results[position]` with its exact type, for example `result(0, RangeResult)`.
+        Raises TypeError if the operation at this position has another kind of result."""
+        found = self.results[position]
+        if not isinstance(found, kind):
+            raise TypeError(f"result {position} is a {type(found).__name__}, not a {kind.__name__}")
+        return found
+
+
+# The results of the operations that a transaction can contain.
+TxnStepResult: TypeAlias = (
+    PutResult | AddResult | ClaimResult | DeleteResult | RangeResult | TxnResult
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -158,14 +219,17 @@ class KeepAlive:
 class TimeToLive:
     """The remaining time of a lease (`ttl_s`) and its granted time to live, both in seconds.
 
-    `ttl_s` is -1 if the lease does not exist. `keys` contains the keys attached to the lease, but
-    only if they were requested.
+    If the lease does not exist, `ttl_s` is -1 and the result is false. `keys` contains the keys
+    attached to the lease, but only if they were requested.
     """
 
     revision: int
     ttl_s: int
     granted_ttl_s: int
     keys: tuple[bytes, ...]
+
+    def __bool__(self) -> bool:
+        return self.ttl_s >= 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -191,12 +255,15 @@ class AlarmList:
     replicas differ (CORRUPT).
 
     `fenced` contains (node id, directory id) of each replica that serves no clients because its
-    data differ from those of the other replicas.
+    data differ from those of the other replicas. The result is false if both are empty.
     """
 
     revision: int
     alarms: tuple[int, ...]
     fenced: tuple[tuple[int, int], ...] = ()
+
+    def __bool__(self) -> bool:
+        return bool(self.alarms or self.fenced)
 
 
 @dataclass(frozen=True, slots=True)
@@ -209,12 +276,7 @@ class Refused:
 
 
 BatchResult: TypeAlias = (
-    PutResult
-    | AddResult
-    | ClaimResult
-    | DeleteResult
-    | RangeResult
-    | TxnResult
+    TxnStepResult
     | Done
     | LeaseGrant
     | KeepAlive
@@ -244,12 +306,14 @@ def _delete(operation: Operation, result: Sequence[Any]) -> BatchResult:
 
 
 def _range(operation: Operation, result: Sequence[Any]) -> BatchResult:
-    return RangeResult(result[1], tuple(KeyValue(*kv) for kv in result[2]), result[3], result[4])
+    items = tuple(KeyValue(*kv) for kv in result[2])
+    return RangeResult(result[1], items, result[3], result[4], bool(operation[5] & _COUNT_ONLY))
 
 
 def _txn(operation: Operation, result: Sequence[Any]) -> BatchResult:
     pairs = zip(operation[2] if result[2] else operation[3], result[3], strict=True)
-    return TxnResult(result[1], result[2], tuple(decode_result(*pair) for pair in pairs))
+    results = tuple(decode_result(*pair) for pair in pairs)
+    return TxnResult(result[1], result[2], cast("tuple[TxnStepResult, ...]", results))
 
 
 def _done(operation: Operation, result: Sequence[Any]) -> BatchResult:

@@ -56,7 +56,7 @@ class TokenList:
 
 
 def add(user: str, public_key: str, read: Prefixes, write: Prefixes) -> Operation:
-    """Returns the operation of `Client.token_add`. Raises InvalidRequest."""
+    """Returns the operation of `admin.token_add`. Raises InvalidRequest."""
     if not isinstance(user, str) or not isinstance(public_key, str):
         raise InvalidRequest("the user and the public key of a token must be text")
     permissions = dict.fromkeys(_ranges(read), Permission.READ)
@@ -66,7 +66,7 @@ def add(user: str, public_key: str, read: Prefixes, write: Prefixes) -> Operatio
 
 
 def revoke(user: str, token_id: int | None) -> Operation:
-    """Returns the operation of `Client.token_revoke`. Raises InvalidRequest."""
+    """Returns the operation of `admin.token_revoke`. Raises InvalidRequest."""
     if not isinstance(user, str):
         raise InvalidRequest("the user of a token must be text")
     if token_id is not None and not (type(token_id) is int and 0 < token_id < 1 << 63):

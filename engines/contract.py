@@ -5,30 +5,16 @@ of the node match these protocols structurally.
 """
 
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Protocol, TypeAlias, runtime_checkable
 
 from metastore.engines.reading.response_budget import ResponseBudget
 from metastore.engines.records import KeyValue, Sliced
+from metastore.transport.protocol.raft_status import RaftStatus as RaftStatus
 from metastore.transport.protocol.schema import Operation, Result
 
 STANDALONE = "standalone"
-
-
-@dataclass(frozen=True, slots=True)
-class RaftStatus:
-    """The Raft status of one node. The status socket returns these fields under the same names."""
-
-    node_id: int
-    term: int
-    leader_id: int  # 0 if the leader is unknown
-    state: str  # "leader" | "follower" | "candidate" | "pre-candidate" | "standalone"
-    applied: int  # last applied index
-    commit: int  # commit index
-
-    def as_dict(self) -> dict[str, Any]:
-        return asdict(self)
 
 
 @runtime_checkable

@@ -57,6 +57,7 @@ MAY_IMPORT = {
         "metastore.engines",
         "metastore.transport.protocol.schema",
         "metastore.transport.protocol.auth_ops",
+        "metastore.transport.protocol.raft_status",
     ),
     "transport": ("metastore.transport",),
     "client": ("metastore.__version__", "metastore.client", "metastore.transport"),

@@ -2,8 +2,7 @@
 
 The names, the results and the errors are those of the threaded client.
 
-    client                     the class Client; more of its methods are in key_calls.py,
-                               member_calls.py and token_calls.py
+    client                     the class Client; more of its methods are in key_calls.py
     leader                     runs a coroutine while this process leads; the others are in recipes/
     watch                      watches
     bridge                     passes calls from the event loop to the thread, and results back
@@ -14,6 +13,7 @@ The names, the results and the errors are those of the threaded client.
 from metastore.client.aio.client import Client
 from metastore.client.aio.leader import Leader, Leadership
 from metastore.client.aio.watch import Watch
+from metastore.client.calls.admin import AsyncAdmin as Admin
 from metastore.client.recipes.barrier import AsyncBarrier as Barrier
 from metastore.client.recipes.counter import AsyncCounter as Counter
 from metastore.client.recipes.election import AsyncElection as Election
@@ -28,6 +28,7 @@ from metastore.client.recipes.work_queue import AsyncQueue as Queue
 from metastore.client.replicas.replica import AsyncReplica as Replica
 
 __all__ = [
+    "Admin",
     "Barrier",
     "Client",
     "Counter",

@@ -19,15 +19,14 @@ from metastore.client import ops
 from metastore.client.aio.bridge import Bridge
 from metastore.client.aio.key_calls import KeyCalls
 from metastore.client.aio.leader import AsyncCampaign, Leader, Work, start_task
-from metastore.client.aio.member_calls import MemberCalls
-from metastore.client.aio.token_calls import TokenCalls
 from metastore.client.aio.watch import Watch
 from metastore.client.arguments import check_default_timeout, check_timeout
+from metastore.client.calls.admin import AsyncAdmin
 from metastore.client.client import TIMEOUT_S, make_call
 from metastore.client.comparisons import Comparison
 from metastore.client.connections.discovery import Discovery
-from metastore.client.connections.driver import Driver
-from metastore.client.connections.pending_request import PendingRequest, to_level
+from metastore.client.connections.driver import Driver, Predicate
+from metastore.client.connections.pending_request import PendingRequest
 from metastore.client.connections.system_environment import SystemEnvironment
 from metastore.client.errors import Unavailable
 from metastore.client.leases.keeper import RELEASE_S, Keeper, in_use_except_by
@@ -46,8 +45,6 @@ from metastore.client.recipes.work_queue import ATTEMPTS_MAX, RETRY_DELAY_S, Asy
 from metastore.client.replicas.replica import AsyncReplica, GivenMachine
 from metastore.client.results import (
     BatchResult,
-    Done,
-    LeaseList,
     RangeResult,
     TimeToLive,
     TxnResult,
@@ -57,13 +54,13 @@ from metastore.client.results import (
 from metastore.client.target import find_target
 from metastore.client.watches.watch import Feed, make_stream
 from metastore.transport import clock
-from metastore.transport.protocol.envelope import MemberAddresses, ReadLevel
+from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import Operation
 
 T = TypeVar("T")
 
 
-class Client(ProcessBound, KeyCalls, MemberCalls, TokenCalls):
+class Client(ProcessBound, KeyCalls):
     """The client of one cluster. The arguments are those of the threaded client.
 
     The client belongs to the first event loop that uses it. Another loop can use the client after
@@ -94,29 +91,10 @@ class Client(ProcessBound, KeyCalls, MemberCalls, TokenCalls):
         self._bridge = Bridge(driver)
         self._keeper = Keeper(driver, self._environment, timeout_s)
 
-    async def known_nodes(self, *, timeout_s: float | None = None) -> tuple[MemberAddresses, ...]:
-        """Returns the addresses of the members; see the threaded client. Needs no leader, and the
-        result may be outdated. Raises Unavailable if no node answers."""
-        discovery = self._discovery
-        limit_s = self._limit(timeout_s)
-        if not await self._bridge.wait(lambda: bool(discovery.members), limit_s, asks=True):
-            raise Unavailable(f"no node answered; {discovery.reason}")
-        return tuple(discovery.members[node_id] for node_id in sorted(discovery.members))
-
     @property
-    def cluster_id(self) -> int:
-        """The id of the cluster, or 0 if no node has been reached yet."""
-        return self._discovery.cluster_id
-
-    async def status(self, *, timeout_s: float | None = None) -> dict[int, dict[str, Any]]:
-        """Returns the reply of each member's status socket, by node id. For a node that does not
-        answer, the value is {"error": {"code", "message"}}."""
-        nodes = await self.known_nodes(timeout_s=timeout_s)
-        addresses = [node.status for node in nodes]
-        answers = await asyncio.to_thread(
-            self._environment.ask_statuses, addresses, self._limit(timeout_s), self._security
-        )
-        return {node.node_id: answers[node.status] for node in nodes}
+    def admin(self) -> AsyncAdmin:
+        """The administration of the cluster: status, members, tokens, compaction and alarms."""
+        return AsyncAdmin(AsyncSteps(self))
 
     def lease(
         self,
@@ -139,19 +117,7 @@ class Client(ProcessBound, KeyCalls, MemberCalls, TokenCalls):
         """
         ops.lease_grant(ttl_s, lease_id)  # raises here instead of at the `await`
         arguments = (ttl_s, lease_id, keep_alive, on_lost, timeout_s)
-        return Opening(partial(AsyncLease._grant, self.lock_steps(), *arguments))
-
-    async def leases(
-        self, *, level: str = "linearizable", timeout_s: float | None = None
-    ) -> tuple[int, ...]:
-        """Returns the ids of all leases."""
-        results = await self._do([ops.leases()], timeout_s, to_level(level))
-        return decode_only(results, LeaseList).leases
-
-    async def revoke(self, lease: ops.LeaseLike, *, timeout_s: float | None = None) -> int:
-        """Ends a lease at once, for example one from `leases`, and deletes its keys. Returns the
-        revision of the store. Raises RequestRefused if the lease does not exist."""
-        return decode_only(await self._do([ops.lease_revoke(lease)], timeout_s), Done).revision
+        return Opening(partial(AsyncLease._grant, self._lock_steps(), *arguments))
 
     async def time_to_live(
         self, lease: ops.LeaseLike, *, keys: bool = False, timeout_s: float | None = None
@@ -190,7 +156,7 @@ class Client(ProcessBound, KeyCalls, MemberCalls, TokenCalls):
         )
         return Watch(self._bridge, stream, self._limit(timeout_s))
 
-    def lock_steps(self) -> Steps:
+    def _lock_steps(self) -> Steps:
         """Returns the steps of locks and elections; see recipes/steps.py."""
         return AsyncSteps(self)
 
@@ -287,15 +253,15 @@ class Client(ProcessBound, KeyCalls, MemberCalls, TokenCalls):
         return AsyncReplica(self, name, machine)
 
     def mirror(self, prefix: str | bytes) -> AsyncMirror:
-        """Returns a dict of all keys that start with `prefix`, which follows the cluster. Use it in
-        an `async with` block."""
+        """Returns a dict of the keys below `prefix`, without it, which follows the cluster. Use it
+        in an `async with` block."""
         return AsyncMirror(self, prefix)
 
     async def close(self, timeout_s: float | None = None) -> None:
         """Releases what the client holds, and ends running calls with an error; see the threaded
         client. In use is whatever an `async with` block or another task holds."""
         limit_s = self._limit(timeout_s)
-        closed = self._keeper.close(in_use_except_by(self.lock_steps().caller()), limit_s)
+        closed = self._keeper.close(in_use_except_by(self._lock_steps().caller()), limit_s)
         try:
             if closed is not None and not closed.is_set():
                 with suppress(Unavailable):  # the thread of the client has failed
@@ -339,11 +305,12 @@ class Client(ProcessBound, KeyCalls, MemberCalls, TokenCalls):
 
 
 class AsyncSteps:
-    """The steps of locks and elections. Each step suspends the coroutine while it waits."""
+    """The steps of the recipes and of `admin`. Each step suspends the coroutine while it waits."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
         self.keeper = client._keeper
+        self.discovery = client._discovery
 
     async def txn(
         self,
@@ -369,9 +336,23 @@ class AsyncSteps:
         await asyncio.sleep(0)  # the thread of the client receives them
 
     async def perform(
-        self, operations: Sequence[Operation], timeout_s: float | None = None
+        self,
+        operations: Sequence[Operation],
+        timeout_s: float | None = None,
+        level: ReadLevel = ReadLevel.LINEARIZABLE,
     ) -> list[BatchResult]:
-        return await self._client._do(operations, timeout_s)
+        return await self._client._do(operations, timeout_s, level)
+
+    async def greet_nodes(self, is_done: Predicate, limit_s: float) -> bool:
+        return await self._client._bridge.wait(is_done, limit_s, asks=True)
+
+    async def ask_statuses(
+        self, addresses: Sequence[str], limit_s: float
+    ) -> dict[str, dict[str, Any]]:
+        client = self._client
+        return await asyncio.to_thread(
+            client._environment.ask_statuses, addresses, limit_s, client._security
+        )
 
     def caller(self) -> object:
         # A weak reference, because a task keeps its result in memory, which can be a job.

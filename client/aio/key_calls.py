@@ -9,7 +9,7 @@ from collections.abc import AsyncGenerator, Sequence
 from functools import partial
 
 from metastore.client import ops
-from metastore.client.arguments import check_number, check_operations, check_timeout
+from metastore.client.arguments import NOT_GIVEN, check_number, check_operations, check_timeout
 from metastore.client.calls.paging import scan_pages
 from metastore.client.comparisons import Comparison
 from metastore.client.connections.pending_request import to_level
@@ -23,16 +23,12 @@ from metastore.client.futures import (
 )
 from metastore.client.keys import key_range
 from metastore.client.results import (
-    AlarmList,
     BatchResult,
     DeleteResult,
-    Done,
-    HashResult,
     KeyValue,
     PutResult,
     RangeResult,
     TxnResult,
-    decode_only,
 )
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import Operation
@@ -55,6 +51,7 @@ class KeyCalls(ABC):
         key: str | bytes,
         value: str | bytes | None = None,
         *,
+        json: object = NOT_GIVEN,
         lease: ops.LeaseLike = None,
         ttl_s: int | None = None,
         if_absent: bool = False,
@@ -67,6 +64,7 @@ class KeyCalls(ABC):
         operation = ops.put(
             key,
             value,
+            json=json,
             lease=lease,
             ttl_s=ttl_s,
             if_absent=if_absent,
@@ -200,43 +198,6 @@ class KeyCalls(ABC):
         check_operations("operations", operations)
         results = await self._do(operations, timeout_s, to_level(level))
         return results if return_refused else check_batch(operations, results)
-
-    async def compact(
-        self, revision: int, *, physical: bool = False, timeout_s: float | None = None
-    ) -> int:
-        """Removes the history before `revision`, and returns the current revision of the store. See
-        metastore.Client.compact."""
-        operation = ops.compact(revision, physical=physical)
-        return decode_only(await self._do([operation], timeout_s), Done).revision
-
-    async def hash(
-        self, revision: int = 0, *, level: str = "linearizable", timeout_s: float | None = None
-    ) -> HashResult:
-        """Returns a hash of all data that is visible at `revision`. See metastore.Client.hash."""
-        results = await self._do([ops.hash(revision)], timeout_s, to_level(level))
-        return decode_only(results, HashResult)
-
-    async def alarms(
-        self, *, level: str = "linearizable", timeout_s: float | None = None
-    ) -> tuple[int, ...]:
-        """Returns the active alarms, or () if there are none. See metastore.Client.alarms."""
-        return (await self.alarm_list(level=level, timeout_s=timeout_s)).alarms
-
-    async def alarm_list(
-        self, *, level: str = "linearizable", timeout_s: float | None = None
-    ) -> AlarmList:
-        """Returns the active alarms and the fenced replicas. See metastore.Client.alarm_list."""
-        results = await self._do([ops.alarms()], timeout_s, to_level(level))
-        return decode_only(results, AlarmList)
-
-    async def disarm(self, *, timeout_s: float | None = None) -> AlarmList:
-        """Clears all alarms and fences, and returns those that were active. See
-        metastore.Client.disarm."""
-        found = await self.alarm_list(timeout_s=timeout_s)
-        operations = ops.clearing(found.alarms, found.fenced)
-        if operations:
-            await self.batch(operations, timeout_s=timeout_s)
-        return found
 
 
 async def _each(

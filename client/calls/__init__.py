@@ -1,8 +1,7 @@
-"""The calls about keys, members and tokens. The class Client inherits from these classes.
+"""The calls of the client about keys and about the cluster.
 
-caller        the base class: sends a request and waits for its result
-key_calls     put, get, range, delete, transactions and compaction
-paging        reads many keys in pages, all at the same revision
-member_calls  lists and changes the members, and moves the leadership
-token_calls   adds, lists and revokes tokens
+caller      the base class of Client: sends a request and waits for its result
+key_calls   put, get, range, delete and transactions
+paging      reads many keys in pages, all at the same revision
+admin       the calls of `client.admin`, for both clients
 """

@@ -1,13 +1,15 @@
 """The base class of all groups of calls: sends a request and waits for its result.
 
-The groups are in key_calls.py, coordination.py and member_calls.py. Client (client.py) inherits
-from all of them and implements `_perform`.
+The groups are in key_calls.py and coordination.py. Client (client.py) inherits from both, and
+implements `_perform`.
 """
 
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 
 from metastore.client.arguments import check_timeout
+from metastore.client.connections.client_keys import ClientSecurity
+from metastore.client.connections.discovery import Discovery
 from metastore.client.connections.driver import Driver
 from metastore.client.connections.environment import Environment
 from metastore.client.connections.pending_request import PendingRequest
@@ -21,8 +23,10 @@ class Caller(ProcessBound, ABC):
     """Sends requests and waits for their results. `timeout_s` is the time limit of a call in
     seconds. If it is None, the limit of the client applies."""
 
+    _discovery: Discovery
     _driver: Driver
     _environment: Environment
+    _security: ClientSecurity | None
     _timeout_s: float
 
     @abstractmethod

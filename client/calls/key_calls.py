@@ -1,4 +1,4 @@
-"""Calls that read and change keys: put, get, range, delete, transactions and compaction.
+"""Calls that read and change keys: put, get, range, delete and transactions.
 
 Client inherits from KeyCalls. The module ops.py encodes the operations.
 """
@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from metastore.client import ops
-from metastore.client.arguments import check_number, check_operations, check_timeout
+from metastore.client.arguments import NOT_GIVEN, check_number, check_operations, check_timeout
 from metastore.client.calls.caller import Caller
 from metastore.client.calls.paging import scan_pages
 from metastore.client.comparisons import Comparison
@@ -23,16 +23,12 @@ from metastore.client.futures import (
 from metastore.client.keys import key_range
 from metastore.client.recipes.coroutine_runner import SharedIterator, run_each
 from metastore.client.results import (
-    AlarmList,
     BatchResult,
     DeleteResult,
-    Done,
-    HashResult,
     KeyValue,
     PutResult,
     RangeResult,
     TxnResult,
-    decode_only,
 )
 from metastore.transport.protocol.schema import Operation
 
@@ -54,6 +50,7 @@ class KeyCalls(Caller):
         key: str | bytes,
         value: str | bytes | None = None,
         *,
+        json: object = NOT_GIVEN,
         lease: ops.LeaseLike = None,
         ttl_s: int | None = None,
         if_absent: bool = False,
@@ -64,18 +61,20 @@ class KeyCalls(Caller):
     ) -> PutResult:
         """Stores a value under a key. With `prev_kv`, the result contains the previous value.
 
+        json: an object to store as JSON in place of `value`. `KeyValue.json` reads it.
         lease: a Lease or its id. The cluster deletes the key when this lease ends.
         ttl_s: the cluster deletes the key after this number of seconds, at least 2, also if the
             program has ended. A later put of the key replaces this time.
         if_absent: stores nothing if the key exists. The result is then false.
         ignore_value, ignore_lease: the key keeps its current value or lease. The key must exist.
 
-        Raises InvalidRequest if `value` is missing without `ignore_value`. Raises RequestRefused if
-        the lease does not exist, or if a key that must exist does not.
+        Raises InvalidRequest if the value is missing without `ignore_value`. Raises RequestRefused
+        if the lease does not exist, or if a key that must exist does not.
         """
         operation = ops.put(
             key,
             value,
+            json=json,
             lease=lease,
             ttl_s=ttl_s,
             if_absent=if_absent,
@@ -244,47 +243,3 @@ class KeyCalls(Caller):
         check_operations("operations", operations)
         results = self._do(operations, timeout_s, to_level(level))
         return results if return_refused else check_batch(operations, results)
-
-    def compact(
-        self, revision: int, *, physical: bool = False, timeout_s: float | None = None
-    ) -> int:
-        """Removes the history before `revision`, and returns the current revision of the store.
-
-        Reads and watches of earlier revisions then raise Compacted. With `physical`, the call also
-        waits until the old versions of up to 1,000 changes are deleted.
-        """
-        operation = ops.compact(revision, physical=physical)
-        return decode_only(self._do([operation], timeout_s), Done).revision
-
-    def hash(
-        self, revision: int = 0, *, level: str = "linearizable", timeout_s: float | None = None
-    ) -> HashResult:
-        """Returns a hash of all data that is visible at `revision`. 0 means the newest one. With
-        level="local", the hash covers the data of the node that answers."""
-        return decode_only(self._do([ops.hash(revision)], timeout_s, to_level(level)), HashResult)
-
-    def alarms(
-        self, *, level: str = "linearizable", timeout_s: float | None = None
-    ) -> tuple[int, ...]:
-        """Returns the active alarms, or () if there are none: 1 if the store is full (NOSPACE), and
-        2 if the replicas differ (CORRUPT)."""
-        return self.alarm_list(level=level, timeout_s=timeout_s).alarms
-
-    def alarm_list(
-        self, *, level: str = "linearizable", timeout_s: float | None = None
-    ) -> AlarmList:
-        """Returns the active alarms and the fenced replicas. A fenced replica serves no clients,
-        because its data differ from those of the other replicas."""
-        return decode_only(self._do([ops.alarms()], timeout_s, to_level(level)), AlarmList)
-
-    def disarm(self, *, timeout_s: float | None = None) -> AlarmList:
-        """Clears all alarms and fences, and returns those that were active.
-
-        If the cause still exists, the alarm or fence returns. NOSPACE returns at once, and the
-        fence of a replica that differs returns at the next comparison of all replicas.
-        """
-        found = self.alarm_list(timeout_s=timeout_s)
-        operations = ops.clearing(found.alarms, found.fenced)
-        if operations:
-            self.batch(operations, timeout_s=timeout_s)
-        return found

@@ -156,7 +156,7 @@ def list_(ctx: click.Context, output: str) -> None:
     metastore lease list
     """
     with open_client(ctx) as client:
-        lease_ids = client.leases()
+        lease_ids = client.admin.leases()
     if output != TABLE:
         write_document([f"{lease_id:x}" for lease_id in lease_ids], output)
         return

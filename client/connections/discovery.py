@@ -70,6 +70,11 @@ class Discovery:
         self._refusing: set[str] = set()  # endpoints that refused this client at the last attempt
         self._silent_leaders: set[str] = set()  # endpoints of leaders that stopped answering
 
+    @property
+    def addresses(self) -> str:
+        """The given endpoints as the program has written them, with commas."""
+        return ",".join(map(address_for_client, self.given))
+
     def endpoints(self) -> tuple[str, ...]:
         """Returns all endpoints that the client can try: first the given ones, then those that
         nodes have reported."""

@@ -86,7 +86,7 @@ class AsyncBarrier(ProcessBound):
     async def reset(self) -> None:
         key = self._name + b"/state"
         is_passed = [value(key) == OPEN, mod_revision(key) < (self._passed or INT64_MAX - 1) + 1]
-        await self._client.lock_steps().txn(is_passed, [from_reserve(ops.put(key, CLOSED))])
+        await self._client._lock_steps().txn(is_passed, [from_reserve(ops.put(key, CLOSED))])
 
 
 class Barrier(ProcessBound):

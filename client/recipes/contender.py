@@ -53,7 +53,7 @@ class Contender(Holder):
         timeout_s: float | None = None,
         on_lost: Callable[[], object] | None = None,
     ) -> None:
-        super().__init__(client.lock_steps(), on_lost)
+        super().__init__(client._lock_steps(), on_lost)
         check_ttl(ttl_s)
         check_timeout(timeout_s)
         if lease is not None and not isinstance(lease, BaseLease):

@@ -13,7 +13,7 @@ class AsyncCounter(ProcessBound):
     """The counter of the asyncio client, which has the methods of Counter as coroutines."""
 
     def __init__(self, client: LockingClient, key: str | bytes) -> None:
-        self._steps = client.lock_steps()
+        self._steps = client._lock_steps()
         self._key = to_name(key, "key")
 
     async def value(self) -> int:

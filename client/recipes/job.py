@@ -19,7 +19,7 @@ from metastore.client.leases.lease_state import Entry
 from metastore.client.recipes.coroutine_runner import run
 from metastore.client.recipes.holder import Holder, deletion_of, from_reserve
 from metastore.client.recipes.steps import Steps
-from metastore.client.results import ClaimResult, decode_only
+from metastore.client.results import ClaimResult, HasValue, decode_only
 from metastore.transport.protocol.schema import Operation
 
 RETRY_DELAY_S_MAX = 3600  # the delay stops growing here
@@ -46,7 +46,7 @@ class QueueRules:
 
 
 @dataclass(frozen=True, slots=True)
-class DeadJob:
+class DeadJob(HasValue):
     """A job that has used up its attempts. `reason` describes the last failure."""
 
     key: bytes
@@ -54,13 +54,8 @@ class DeadJob:
     attempts: int
     reason: str
 
-    @property
-    def text(self) -> str:
-        """The value, decoded as UTF-8."""
-        return self.value.decode()
 
-
-class BaseJob(Holder):
+class BaseJob(Holder, HasValue):
     """The part that the jobs of the threaded and the asyncio client share."""
 
     _kind = "job"
@@ -75,11 +70,6 @@ class BaseJob(Holder):
         super().__init__(steps)
         self._rules = rules
         self._revision = 0  # of the store, after the claim
-
-    @property
-    def text(self) -> str:
-        """The value, decoded as UTF-8."""
-        return self.value.decode()
 
     @property
     def is_held(self) -> bool:

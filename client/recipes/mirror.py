@@ -20,11 +20,17 @@ from collections.abc import (
 )
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any, TypeVar, overload
 
 from metastore.client.arguments import check_timeout, to_bytes
 from metastore.client.calls.paging import scan_pages
-from metastore.client.errors import ClientMisused, Compacted, MetastoreError, Unavailable
+from metastore.client.errors import (
+    ClientMisused,
+    Compacted,
+    InvalidRequest,
+    MetastoreError,
+    Unavailable,
+)
 from metastore.client.keys import prefix_range
 from metastore.client.process_bound import ForkAware, ProcessBound, abandon
 from metastore.client.recipes.coroutine_runner import run, run_each
@@ -41,7 +47,14 @@ UPDATE_S_MAX = 1.0  # ends an update if the keys change too fast, or the watch f
 UNSEEN_MAX = 1000  # applied changes that a mirror keeps for an iteration that has not begun
 
 T = TypeVar("T")
-Items = dict[bytes, KeyValue]
+Items = dict[str, KeyValue]
+
+
+@dataclass(frozen=True, slots=True)
+class MirrorEvent(Event):
+    """A change of a mirror. `key` is the key in the mirror: text, without the prefix."""
+
+    key: str
 
 
 @dataclass(slots=True, eq=False)
@@ -50,35 +63,42 @@ class _Position:
     its own, and Python frees the changes that all iterations have passed."""
 
     count: int
-    next: "tuple[Event, _Position] | None" = None
+    next: "tuple[MirrorEvent, _Position] | None" = None
 
 
-class _Copy(ProcessBound, ForkAware, Mapping[bytes, KeyValue]):
+class _Copy(ProcessBound, ForkAware, Mapping[str, KeyValue]):
     """The part that the threaded and the asyncio mirror share."""
 
     def __init__(self, client: LockingClient, prefix: str | bytes) -> None:
         super().__init__()
-        self._steps = client.lock_steps()
-        self._range = prefix_range(prefix)
+        self._steps = client._lock_steps()
+        self._prefix = to_bytes(prefix, "prefix")
+        self._range = prefix_range(self._prefix)
         self._items: Items = {}
         self._feed: Feed | None = None  # without one, the next update reads all keys
         self._is_read = self._is_closed = self._was_current = False
         self._seen = self._newest = _Position(0)  # the next iteration begins at `_seen`
 
-    def __getitem__(self, key: str | bytes) -> KeyValue:
-        return self._access(lambda items: items[to_bytes(key, "key")])
+    def __getitem__(self, key: str) -> KeyValue:
+        _check_key(key)
+        return self._access(lambda items: items[key])
 
-    def get(self, key: str | bytes, default: Any = None) -> Any:
+    @overload
+    def get(self, key: str, /) -> KeyValue | None: ...
+    @overload
+    def get(self, key: str, /, default: KeyValue | T) -> KeyValue | T: ...
+    def get(self, key: str, /, default: object = None) -> object:
         """Returns the KeyValue of the key, or `default`."""
-        return self._access(lambda items: items.get(to_bytes(key, "key"), default))
+        _check_key(key)
+        return self._access(lambda items: items.get(key, default))
 
-    def __iter__(self) -> Iterator[bytes]:
+    def __iter__(self) -> Iterator[str]:
         return iter(self._access(sorted))
 
     def __len__(self) -> int:
         return self._access(len)
 
-    def items(self) -> ItemsView[bytes, KeyValue]:
+    def items(self) -> ItemsView[str, KeyValue]:
         """Returns all keys as of one moment."""
         return dict(sorted(self._access(dict.copy).items())).items()
 
@@ -99,11 +119,13 @@ class _Copy(ProcessBound, ForkAware, Mapping[bytes, KeyValue]):
         self._seen = self._newest
         return read(self._items)
 
-    def _iterate(self, timeout_s: float | None) -> AsyncGenerator[Event, None]:
+    def _iterate(self, timeout_s: float | None) -> AsyncGenerator[MirrorEvent, None]:
         check_timeout(timeout_s)
         return self._changes(self._seen, math.inf if timeout_s is None else timeout_s)
 
-    async def _changes(self, position: _Position, limit_s: float) -> AsyncGenerator[Event, None]:
+    async def _changes(
+        self, position: _Position, limit_s: float
+    ) -> AsyncGenerator[MirrorEvent, None]:
         deadline = self._steps.now() + limit_s
         while not self._is_closed:
             if position.next is None:
@@ -171,7 +193,7 @@ class _Copy(ProcessBound, ForkAware, Mapping[bytes, KeyValue]):
         pages = scan_pages(
             read_page, *self._range, revision=0, keys_only=False, level="linearizable"
         )
-        items = {item.key: item async for page in pages for item in page}
+        items = {self._key_of(item): item async for page in pages for item in page}
         feed = self._feed = await self._steps.feed(*self._range, revision + 1)
         if self._is_read:
             self._apply(list(_differences(self._items, items, revision)))
@@ -180,12 +202,18 @@ class _Copy(ProcessBound, ForkAware, Mapping[bytes, KeyValue]):
 
     def _apply(self, events: Iterable[Event]) -> None:
         for event in events:
+            key = self._key_of(event.item)
+            change = MirrorEvent(event.kind, event.item, event.previous, key)
             after = _Position(self._newest.count + 1)
-            self._newest.next, self._newest = (event, after), after
+            self._newest.next, self._newest = (change, after), after
             if event.kind == "put":
-                self._items[event.item.key] = event.item
+                self._items[key] = event.item
             else:
-                self._items.pop(event.item.key, None)
+                self._items.pop(key, None)
+
+    def _key_of(self, item: KeyValue) -> str:
+        # As in file names, bytes that are not UTF-8 become surrogates, so that no two keys collide.
+        return item.key[len(self._prefix) :].decode(errors="surrogateescape")
 
     def _drop_feed(self) -> None:
         feed, self._feed = self._feed, None
@@ -198,10 +226,11 @@ class Mirror(_Copy):
     changes that have arrived, and never shows a part of a transaction.
 
         with client.mirror("config/") as config:
-            print(config["config/port"].text)
+            print(config["port"].text)
             for event in config.changes(timeout_s=60): ...
 
-    A key can be text or bytes. Any number of threads can use a mirror, and so can a forked process.
+    The keys are text, without the prefix. Each value is a KeyValue as `get` of the client returns
+    it, with the whole key. Any number of threads can use a mirror, and so can a forked process.
     The mirror can be some milliseconds behind the cluster, or longer while `is_current` is False.
     For a copy, use `dict(mirror.items())`: between two accesses, a key can disappear.
     """
@@ -226,7 +255,7 @@ class Mirror(_Copy):
         """Applies the changes that have arrived. Raises ClientMisused if the mirror is closed."""
         self._access(len)
 
-    def changes(self, timeout_s: float | None = None) -> Iterator[Event]:
+    def changes(self, timeout_s: float | None = None) -> Iterator[MirrorEvent]:
         """Yields every change after it was applied. Begins with the changes since the last access
         or iteration, of which the mirror keeps 1,000. The dict can already contain later changes,
         which stay in memory until the iteration has read them. Ends at `close`, or after
@@ -275,7 +304,7 @@ class AsyncMirror(_Copy):
     """The mirror of the asyncio client; see Mirror. A task applies the changes until `close`.
 
         async with client.mirror("config/") as config:
-            print(config["config/port"].text)
+            print(config["port"].text)
             async for event in config.changes(): ...
 
     In another event loop or a forked process, `async with` or `update` opens the mirror again.
@@ -298,7 +327,7 @@ class AsyncMirror(_Copy):
         await self._update()
         self._access(len)
 
-    def changes(self, timeout_s: float | None = None) -> AsyncGenerator[Event, None]:
+    def changes(self, timeout_s: float | None = None) -> AsyncGenerator[MirrorEvent, None]:
         """See Mirror."""
         return self._iterate(timeout_s)
 
@@ -352,10 +381,16 @@ class AsyncMirror(_Copy):
         self._drop_feed()
 
 
+def _check_key(key: str) -> None:
+    """Without this check, a key in bytes would only seem to be missing."""
+    if not isinstance(key, str):
+        raise InvalidRequest(f"the key of a mirror is text without the prefix, not {key!r:.60}")
+
+
 def _differences(old: Items, new: Items, revision: int) -> Iterator[Event]:
     """Yields one event for each key that has changed. The events between are lost."""
     for key, item in new.items():
         if old.get(key) != item:
             yield Event("put", item, old.get(key))
     for key in old.keys() - new.keys():
-        yield Event("delete", KeyValue(key, b"", 0, revision, 0, 0), old[key])
+        yield Event("delete", KeyValue(old[key].key, b"", 0, revision, 0, 0), old[key])

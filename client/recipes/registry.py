@@ -169,7 +169,7 @@ class BaseRegistry(ProcessBound):
 
     def __init__(self, client: LockingClient, name: str | bytes) -> None:
         self._client = client
-        self._steps = client.lock_steps()
+        self._steps = client._lock_steps()
         self._prefix = to_name(name) + b"/workers/"
 
     def _checked(
@@ -216,7 +216,7 @@ class Registry(BaseRegistry):
         return run(self._workers())
 
     def mirror(self) -> Mirror:
-        """Returns a dict of the workers that follows the registry, with their keys. See Mirror."""
+        """Returns a dict of the workers by name, which follows the registry. See Mirror."""
         return Mirror(self._client, self._prefix)
 
 

@@ -8,19 +8,19 @@
 Adding, taking and ending a job are one request each, however many clients do so at the same time.
 """
 
-import json
 import math
 from contextlib import suppress
 from typing import Generic, TypeVar
 
 from metastore.client import ops
 from metastore.client.arguments import (
+    NOT_GIVEN,
     TTL_MAX_S,
     check_number,
     check_timeout,
     check_ttl,
-    to_bytes,
     to_name,
+    to_value,
 )
 from metastore.client.calls.paging import scan_pages
 from metastore.client.comparisons import create_revision
@@ -63,12 +63,11 @@ class BaseQueue(ProcessBound, Generic[AnyJob]):
         check_number("retry_delay_s", retry_delay_s, maximum=TTL_MAX_S, of="seconds")
         if max_attempts is not None:
             check_number("max_attempts", max_attempts, minimum=1)
-        self._steps = client.lock_steps()
+        self._steps = client._lock_steps()
         self._rules = QueueRules(to_name(name), ttl_s, max_attempts, retry_delay_s)
         self._jobs, self._taken = self._rules.prefix("jobs"), self._rules.prefix("taken")
 
-    async def _put(self, value: str | bytes) -> bytes:
-        data = to_bytes(value, "value")
+    async def _put(self, data: bytes) -> bytes:
         if len(data) > JOB_BYTES_MAX:
             text = f"the job has {len(data)} bytes, and at most {JOB_BYTES_MAX} are allowed; "
             raise InvalidRequest(text + "store the data elsewhere, and put its name into the queue")
@@ -131,7 +130,7 @@ class BaseQueue(ProcessBound, Generic[AnyJob]):
     async def _dead_jobs(self) -> list[DeadJob]:
         jobs, reports = await self._read("dead"), await self._read("errors")
         return [
-            DeadJob(item.key, item.value, **json.loads(reports[job_id].value))
+            DeadJob(item.key, item.value, **reports[job_id].json(dict))
             for job_id, item in jobs.items()
             if job_id in reports  # otherwise it was put back in between
         ]
@@ -166,9 +165,10 @@ class Queue(BaseQueue[Job]):
 
     _job_class = Job
 
-    def put(self, value: str | bytes) -> bytes:
-        """Adds a job at the end of the queue. Returns the key of the job."""
-        return run(self._put(value))
+    def put(self, value: str | bytes | None = None, *, json: object = NOT_GIVEN) -> bytes:
+        """Adds a job at the end of the queue, and returns its key. `json` is an object to store as
+        JSON in place of `value`."""
+        return run(self._put(to_value(value, json)))
 
     def take(self, timeout_s: float | None = None) -> Job | None:
         """Waits for a job and takes it. Returns None if there is no job within `timeout_s` seconds.
@@ -198,8 +198,8 @@ class AsyncQueue(BaseQueue[AsyncJob]):
 
     _job_class = AsyncJob
 
-    async def put(self, value: str | bytes) -> bytes:
-        return await self._put(value)
+    async def put(self, value: str | bytes | None = None, *, json: object = NOT_GIVEN) -> bytes:
+        return await self._put(to_value(value, json))
 
     async def take(self, timeout_s: float | None = None) -> AsyncJob | None:
         return await self._take(timeout_s)

@@ -43,7 +43,7 @@ class BaseReplica(ProcessBound, ForkAware):
 
     def __init__(self, client: LockingClient, name: str | bytes, machine: object) -> None:
         super().__init__()
-        self._steps = client.lock_steps()
+        self._steps = client._lock_steps()
         self._follower = Follower(self._steps, to_name(name), machine)
         self._current_s = -math.inf  # the state has all commands that were acknowledged before
         # False while the follower works, so that an exception or a fork leaves it False.

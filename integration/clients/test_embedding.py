@@ -48,7 +48,7 @@ def test_healthy_joins_log_no_warning(tmp_path: Path, caplog: pytest.LogCaptureF
         client = stack.enter_context(first.client(timeout_s=30))
         for n in (2, 3, 4):
             stack.enter_context(metastore.Node(tmp_path / str(n), node_id=n, join=[first.endpoint]))
-        eventually("all vote", lambda: [m.role for m in client.members()] == ["voter"] * 4)
+        eventually("all vote", lambda: [m.role for m in client.admin.members()] == ["voter"] * 4)
         assert not [line for line in caplog.messages if re.search("refuse|failed", line)]
 
 
@@ -64,7 +64,7 @@ def test_three_nodes_of_one_program_form_a_cluster_that_survives_one_of_them(
         node.start()
     with metastore.Client([node.endpoint for node in others]) as client:
         client.put("key", "value")
-        while sum(member.state == "member" for member in client.members()) < 3:
+        while sum(member.state == "member" for member in client.admin.members()) < 3:
             threading.Event().wait(0.02)
         first.stop()
         client.put("key", "next")
@@ -324,8 +324,8 @@ def test_the_client_of_a_node_with_a_secret_is_its_administrator(tmp_path: Path)
     create_secret_file(tmp_path / "secret")
     node = metastore.Node(tmp_path / "data", secret_file=tmp_path / "secret", **FAST)
     with node, node.client() as client:
-        assert client.tokens() == ()
-        assert client.status()[1]["encrypted"]
+        assert client.admin.tokens() == ()
+        assert client.admin.status()[1].details["encrypted"]
 
 
 def test_a_node_on_the_loopback_interface_cannot_join_a_cluster_on_other_machines(

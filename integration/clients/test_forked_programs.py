@@ -28,9 +28,9 @@ for number in range(12):
         if number % 3:  # the others end without any use of the client
             client.put(f"forks/worker/{number}", "")
             changes = mirror.changes()
-            while f"forks/worker/{number}" not in mirror:
+            while f"worker/{number}" not in mirror:
                 next(changes)
-            assert mirror["forks/round"].text == str(number)
+            assert mirror["round"].text == str(number)
             del changes
         if number % 3 == 2:
             client.close()

@@ -11,6 +11,7 @@ import pytest
 from shared_cluster import SharedCluster
 
 from metastore.client import (
+    InvalidRequest,
     Client,
     ClientMisused,
     aio,
@@ -31,26 +32,38 @@ def test_a_mirror_follows_the_cluster(simulated: SimulatedCluster) -> None:
     other.put("config/port", "80")
     other.put("other", "x")
     with client.mirror("config/") as mirror:
-        assert {key: item.text for key, item in mirror.items()} == {b"config/port": "80"}
+        assert {key: item.text for key, item in mirror.items()} == {"port": "80"}
         other.put("config/port", "81")
         other.put("config/host", "a")
         changes = mirror.changes(timeout_s=5)
         assert next(changes).item.text == "81"
         simulated.run_for(1)
-        assert "config/host" in mirror, "an iteration must not delay other readers"
+        assert "host" in mirror, "an iteration must not delay other readers"
         assert [event.item.text for event in changes] == ["a"]
-        assert mirror["config/port"].text == "81"
+        assert mirror["port"].text == "81"
         for number in range(100):  # more than the node sends in advance
             other.put("config/port", str(number))
         simulated.run_for(60)
-        assert mirror["config/port"].text == "99"
+        assert mirror["port"].text == "99"
         other.delete("config/port")
         simulated.run_for(1)
-        assert "config/port" not in mirror
+        assert "port" not in mirror
         assert [item.text for item in mirror.values()] == ["a"]
     assert not mirror.is_current
     with pytest.raises(ClientMisused, match="closed"):
-        mirror.get("config/host")
+        mirror.get("host")
+
+
+def test_the_keys_of_a_mirror_are_text_without_the_prefix(simulated: SimulatedCluster) -> None:
+    client = simulated.client()
+    keys = [b"config/", "config/größe".encode(), b"config/\xfe", b"config/\xff"]
+    client.batch([ops.put(key, "") for key in keys])
+    with client.mirror(b"config/") as mirror:
+        assert list(mirror) == ["", "größe", "\udcfe", "\udcff"]
+        assert [mirror[key] for key in mirror] == [client.get(key) for key in keys]
+        assert (mirror.get("config/größe"), mirror.get("port", 80)) == (None, 80)
+        with pytest.raises(InvalidRequest, match="text without the prefix"):
+            mirror.get(keys[1])
 
 
 def test_a_mirror_that_missed_compacted_changes_returns_the_differences(
@@ -64,13 +77,14 @@ def test_a_mirror_that_missed_compacted_changes_returns_the_differences(
     other.put("config/a", "2")
     other.delete("config/b")
     revision = other.put("config/c", "1").revision
-    other.compact(revision)
+    other.admin.compact(revision)
     found = set()
     for event in mirror.changes(timeout_s=30):
-        found.add((event.kind, event.item.key))
-        assert b"config/c" in mirror
-    assert found == {("put", b"config/a"), ("put", b"config/c"), ("delete", b"config/b")}
-    assert sorted(mirror) == [b"config/a", b"config/c"]
+        assert event.item.key == f"config/{event.key}".encode()
+        found.add((event.kind, event.key))
+        assert "c" in mirror
+    assert found == {("put", "a"), ("put", "c"), ("delete", "b")}
+    assert sorted(mirror) == ["a", "c"]
 
 
 def test_an_access_to_a_mirror_returns_while_the_keys_change_all_the_time(
@@ -90,7 +104,7 @@ def test_an_access_to_a_mirror_returns_while_the_keys_change_all_the_time(
     other.put("config/port", "80")
     simulated.run_for(1)
     monkeypatch.setattr(feed, "wait", wait_while_another_client_writes)
-    assert "config/port" in mirror
+    assert "port" in mirror
 
 
 def test_an_update_of_a_mirror_that_takes_too_long_ends_between_two_transactions(
@@ -123,7 +137,7 @@ def test_a_mirror_loses_no_change_when_ctrl_c_interrupts_an_access(
     with pytest.raises(KeyboardInterrupt):
         mirror.update()
     monkeypatch.undo()
-    assert "config/port" in mirror
+    assert "port" in mirror
 
 
 def test_a_mirror_that_is_closed_while_it_reads_the_keys_keeps_no_watch(
@@ -149,18 +163,18 @@ def test_a_mirror_leaves_a_node_that_is_cut_off_and_answers_at_once_without_a_le
     simulated.isolate(1)
     other.put("config/port", "80")
     simulated.run_for(10)
-    assert mirror["config/port"].text == "80", "the first access after the cut is current"
+    assert mirror["port"].text == "80", "the first access after the cut is current"
     simulated.partition([1], [2], [3])
     simulated.run_for(10)
     assert not mirror.is_current
     began = simulated.now
-    assert mirror["config/port"].text == "80"
+    assert mirror["port"].text == "80"
     assert simulated.now - began < 0.01
     simulated.heal()
     other.put("config/port", "81")
     simulated.run_for(10)
     assert mirror.is_current
-    assert mirror["config/port"].text == "81"
+    assert mirror["port"].text == "81"
 
 
 def test_a_thread_that_reads_a_mirror_waits_for_the_transaction_that_another_one_applies(

@@ -33,7 +33,7 @@ def running() -> Iterator[LocalCluster]:
 def node(running: LocalCluster) -> LocalCluster:
     """Returns a cluster without keys and leases."""
     with running.client() as client:
-        revocations = [ops.lease_revoke(lease) for lease in client.leases()]
+        revocations = [ops.lease_revoke(lease) for lease in client.admin.leases()]
         client.batch([*revocations, ops.delete("", prefix=True)], return_refused=True)
     return running
 
@@ -66,7 +66,7 @@ def test_threads_of_one_client_exclude_each_other_and_meet_in_rounds(
 
     with node.client(timeout_s=WAIT_S) as client, ThreadPoolExecutor(8) as pool:
         list(pool.map(work, range(8)))
-        assert (client.counter("number").value(), len(client.leases())) == (40, 1)
+        assert (client.counter("number").value(), len(client.admin.leases())) == (40, 1)
 
 
 def test_a_burst_of_coroutines_needs_one_request_for_each_call(
@@ -80,7 +80,7 @@ def test_a_burst_of_coroutines_needs_one_request_for_each_call(
         jobs = await asyncio.gather(*(queue.take() for _ in burst))
         await asyncio.gather(*(job.done() for job in jobs))
         assert sorted(int(job.text) for job in jobs) == [number + 1 for number in burst]
-        assert (perform.call_count, len(await client.leases())) == (4 * len(burst), 1)
+        assert (perform.call_count, len(await client.admin.leases())) == (4 * len(burst), 1)
 
     in_asyncio(node, main)
 
@@ -203,7 +203,7 @@ def test_an_asyncio_leader_is_cancelled_before_the_next_one_leads(
             )
             await has_begun.wait()
             if ending == "revoke":
-                await client.revoke((await client.leases())[0])
+                await client.admin.revoke((await client.admin.leases())[0])
                 await leader._task
             else:
                 await (leader.stop() if ending == "stop" else leaving.close())

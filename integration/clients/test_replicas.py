@@ -158,7 +158,7 @@ def test_a_process_that_was_far_behind_continues_although_each_read_meets_a_comp
     read = BlockingSteps.range
 
     async def compact_and_read(*arguments: Any, **options: Any) -> Any:
-        client.compact(client.put("other", "").revision)
+        client.admin.compact(client.put("other", "").revision)
         return await read(*arguments, **options)
 
     monkeypatch.setattr(BlockingSteps, "range", compact_and_read)

@@ -173,7 +173,7 @@ def test_blocking_and_asyncio_clients_work_if_only_one_follower_is_reachable(
             assert counter(client).version == 3
             with client.lock("nightly"):
                 pass
-            assert len(client.members()) == 3
+            assert len(client.admin.members()) == 3
 
         async def put_and_watch() -> int:
             async with aio.Client(endpoint, timeout_s=20) as other, other.watch("counter") as watch:

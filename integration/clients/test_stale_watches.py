@@ -32,7 +32,7 @@ def test_a_watch_leaves_nodes_that_are_cut_off_and_misses_nothing(
 ) -> None:
     with SimulatedCluster(5) as cluster:
         client = cluster.client(timeout_s=30)
-        client.move_leader(leader)
+        client.admin.move_leader(leader)
         watch = client.watch("k")
         client.put("k", "before")
         cut(cluster)
@@ -47,7 +47,7 @@ def test_a_watch_leaves_nodes_that_are_cut_off_and_misses_nothing(
 def test_a_watch_leaves_a_node_that_gets_heartbeats_but_cannot_reply() -> None:
     with SimulatedCluster(3) as cluster:
         client = cluster.client(timeout_s=30)
-        client.move_leader(3)
+        client.admin.move_leader(3)
         watch = client.watch("k")
         cluster.cut(1, 3)
         for _ in range(INFLIGHT_COUNT_MAX):  # until the leader waits for a reply
@@ -97,7 +97,7 @@ def test_the_watch_of_a_pinned_client_waits_until_its_node_is_back() -> None:
 def test_a_lock_is_passed_on_while_the_node_of_the_waiter_is_cut_off() -> None:
     with SimulatedCluster(3) as cluster:
         client = cluster.client()
-        client.move_leader(3)
+        client.admin.move_leader(3)
         lease = client.lease(3, keep_alive=False)
         client.put(f"nightly/{lease.id:x}", "", lease=lease)  # a holder that has failed
         cluster.at(1.0, lambda: cluster.isolate(1))

@@ -130,7 +130,7 @@ def test_only_slow_watches_miss_revisions_and_they_receive_the_compacted_revisio
         # Compacts at a revision that deletes a key. etcd once lost the deletion in this case.
         written.put_all(client, KEYS)
         deleted = written.delete(client, KEYS[3])
-        client.compact(deleted.revision, physical=True)
+        client.admin.compact(deleted.revision, physical=True)
         written.write(client, 40)
         written.touch_everything(client)
         for reader in readers:
@@ -160,7 +160,7 @@ def test_a_watch_can_start_at_any_uncompacted_revision_on_every_node(
         written.put_all(client, KEYS)
         with paused(cluster, sleeping):
             deleted = written.delete(client, KEYS[5]).revision
-            client.compact(deleted, physical=True)
+            client.admin.compact(deleted, physical=True)
             write_past_the_log(cluster, written, client, sleeping)
             written.touch_everything(client)
         wait_for_same_hash(cluster, written.revision)

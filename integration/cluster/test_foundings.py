@@ -22,7 +22,7 @@ QUICK = {"heartbeat_ms": 50, "election_timeout_ms": 500}
 
 def voters(client: Client) -> dict[int, int]:
     """Returns the data directories of the voters, by id."""
-    return {m.node_id: m.directory_id for m in client.members() if m.state == "member"}
+    return {m.node_id: m.directory_id for m in client.admin.members() if m.state == "member"}
 
 
 def test_a_new_cluster_waits_for_its_last_member_and_says_so(make_cluster: MakeCluster) -> None:

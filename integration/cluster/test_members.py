@@ -19,7 +19,7 @@ MakeCluster = Callable[..., NodeProcesses]
 
 def member(cluster: NodeProcesses, node_id: int) -> Member | None:
     with cluster.client() as client:
-        return next((m for m in client.members() if m.node_id == node_id), None)
+        return next((m for m in client.admin.members() if m.node_id == node_id), None)
 
 
 def wait_until_gone(cluster: NodeProcesses, node_id: int) -> int:
@@ -45,18 +45,18 @@ def test_a_cluster_grows_from_one_node_to_five_and_back_without_failed_or_lost_w
     for node_id in (2, 3, 4, 5):
         cluster.join(node_id)
         wait_for_state(client, node_id, "member")
-    assert {m.node_id for m in client.members() if m.role == "voter"} == {1, 2, 3, 4, 5}
+    assert {m.node_id for m in client.admin.members() if m.role == "voter"} == {1, 2, 3, 4, 5}
     wait_for_same_hash(cluster, client.put("r-five", "1").revision)
     # Removes two members at once, which needs a joint configuration. Then removes the current
     # leader repeatedly.
     leader = cluster.leader()
     first = [node_id for node_id in cluster.node_ids if node_id != leader][:2]
-    client.member_remove(*first)
+    client.admin.member_remove(*first)
     for node_id in first:
         assert wait_until_gone(cluster, node_id) == REMOVED
     while len(cluster.node_ids) > 1:
         leader = cluster.leader()
-        client.member_remove(leader)
+        client.admin.member_remove(leader)
         assert wait_until_gone(cluster, leader) == REMOVED
     cluster.leader()
     written.stop(writers)
@@ -74,14 +74,14 @@ def test_a_node_that_lost_its_disk_comes_back_with_the_same_command(
             client.put(f"k{number}", "v")
         victim = cluster.others(cluster.leader())[0]
         wait_registered(client, victim)
-        old = next(m for m in client.members() if m.node_id == victim)
+        old = next(m for m in client.admin.members() if m.node_id == victim)
         cluster.kill(victim)
         shutil.rmtree(cluster.data_dir(victim))
         cluster.start(victim)
         client.put("meanwhile", "written")
 
         def is_back() -> bool:
-            new = next(m for m in client.members() if m.node_id == victim)
+            new = next(m for m in client.admin.members() if m.node_id == victim)
             return new.state == "member" and new.directory_id != old.directory_id
 
         eventually("the node votes with its new directory", is_back)
@@ -104,7 +104,7 @@ def test_a_cluster_of_two_nodes_works_after_one_node_changed_its_addresses(
         client.put("after", "the move")
 
         def is_recorded() -> bool:
-            peers = {m.node_id: m.peer for m in client.members()}
+            peers = {m.node_id: m.peer for m in client.admin.members()}
             return peers[moved] == cluster.address(moved, "peer")
 
         eventually("the record has its new place", is_recorded)
@@ -115,7 +115,7 @@ def test_a_removed_member_stays_removed(cluster: NodeProcesses) -> None:
         leader = cluster.leader()
         victim = cluster.others(leader)[0]
         wait_registered(client, *cluster.node_ids)
-        client.member_remove(victim)
+        client.admin.member_remove(victim)
         assert cluster.wait_gone(victim) == REMOVED
         assert "was removed from the cluster" in cluster.log(victim)
         cluster.start(victim)
@@ -130,10 +130,10 @@ def test_a_removed_member_stays_removed(cluster: NodeProcesses) -> None:
         cluster.kill(*rest)
         cluster.start(*rest)
         cluster.leader(rest)
-        assert victim not in {m.node_id for m in client.members()}
+        assert victim not in {m.node_id for m in client.admin.members()}
         assert client.put("still", "here").revision
         with pytest.raises(MetastoreError, match="removed"):
-            client.member_add(victim, cluster.endpoint(victim))
+            client.admin.member_add(victim, cluster.endpoint(victim))
 
 
 @pytest.mark.long
@@ -153,7 +153,7 @@ def test_a_cluster_keeps_its_data_after_all_nodes_changed_their_addresses(
         assert kv.value == b"before"
 
         def have_moved() -> bool:
-            places = {m.node_id: m.client for m in client.members()}
+            places = {m.node_id: m.client for m in client.admin.members()}
             return places == {n: cluster.address(n, "client") for n in cluster.node_ids}
 
         eventually("the record has the new addresses", have_moved)
@@ -183,10 +183,10 @@ def test_removing_a_member_is_refused_if_the_cluster_would_lose_its_quorum(
             lambda: dead not in details(cluster, leader).get("alive", [dead]),
         )
         with pytest.raises(MetastoreError, match=rf"lose the quorum.*missing: {dead}"):
-            client.member_remove(alive)
-        assert {m.node_id for m in client.members()} == {1, 2, 3}
-        client.member_remove(dead)
-        assert {m.node_id for m in client.members()} == {leader, alive}
+            client.admin.member_remove(alive)
+        assert {m.node_id for m in client.admin.members()} == {1, 2, 3}
+        client.admin.member_remove(dead)
+        assert {m.node_id for m in client.admin.members()} == {leader, alive}
 
 
 @pytest.mark.long
@@ -225,7 +225,7 @@ def test_the_leadership_moves_on_request_and_to_the_node_with_the_highest_priori
         cluster.move_leader(client, target)
         assert cluster.leader() == target
         preferred = cluster.others(first, target)[0]
-        client.member_update(preferred, priority=10)
+        client.admin.member_update(preferred, priority=10)
         eventually("who has priority leads", lambda: cluster.leader() == preferred)
         term = cluster.status(preferred)["term"]
         client.put("k", "v")

@@ -112,7 +112,7 @@ def test_an_import_into_a_cluster_with_keys_is_refused_unless_forced(
         assert here[b"mine"] == b"stays"
         assert here[b"key/a"] == b"value of a"
         assert len(here) == 9
-        assert client.leases() == (LEASE,)
+        assert client.admin.leases() == (LEASE,)
 
 
 def add_users(to: tuple[object, ...]) -> None:

@@ -85,7 +85,7 @@ class Damage:
         """Waits until the node votes with another directory, and returns that directory."""
 
         def directory() -> int | None:
-            members = {one.node_id: one for one in self._client.members(timeout_s=WAIT_S)}
+            members = {one.node_id: one for one in self._client.admin.members(timeout_s=WAIT_S)}
             own = members[self.victim]
             is_back = own.state == "member" and own.directory_id != lost_directory
             return own.directory_id if is_back else None

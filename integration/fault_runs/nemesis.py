@@ -283,7 +283,7 @@ class Nemesis:
         self._record("a transfer of the leadership")
         self.counts["transfers"] += 1
         with suppress(MetastoreError):
-            self._client.move_leader(timeout_s=3)
+            self._client.admin.move_leader(timeout_s=3)
         return _nothing
 
     def _restart_all(self, fault: Fault) -> Undo:

@@ -43,7 +43,7 @@ def test_captured_network_traffic_contains_stored_data_only_without_encryption(
             # Node 2 received the earlier data in a snapshot. This write reaches it as an entry.
             wait_for_same_hash(cluster, client.put(key, value).revision)
         with cluster.client() as client:
-            assert set(client.status()) == {1, 2}
+            assert set(client.admin.status()) == {1, 2}
         eventually("it came by a snapshot", lambda: snapshots_received(cluster, 2))
         seen = eyes.stop()
 
@@ -73,14 +73,14 @@ def use(client: Client, key: str, value: str) -> None:
     kv = client.get(key)
     assert kv is not None
     assert len(client.range(*prefix_range(key.encode())).items) == 121
-    client.status()
+    client.admin.status()
 
 
 def join(cluster: NodeProcesses, client: Client, node_id: int) -> None:
     cluster.join(node_id)
     eventually(
         f"node {node_id} belongs to them",
-        lambda: {m.node_id: m.state for m in client.members()}.get(node_id) == "member",
+        lambda: {m.node_id: m.state for m in client.admin.members()}.get(node_id) == "member",
     )
 
 

@@ -78,7 +78,7 @@ def test_a_token_works_as_a_password_and_as_a_header(cluster: LocalCluster, call
         assert b64("v") in calls.fetch("/v3/kv/range", body, header)[1]
     wrong = calls.call(LOG_IN, {"name": "root", "password": token})
     assert "authentication failed" in wrong["message"]
-    cluster.client().token_revoke("web")
+    cluster.client().admin.token_revoke("web")
     assert calls.call(PUT, body, token) == calls.call(RANGE, body, token) == INVALID
     revoked = calls.call(LOG_IN, {"name": "web", "password": token})
     assert "authentication failed" in revoked["message"]
@@ -136,14 +136,14 @@ def test_a_watch_gets_no_event_from_after_the_revocation(
     token_for(cluster, "somebody", read="x")  # other changes do not end the stream
     admin.put("w", "before")
     assert next(stream)["events"][0]["kv"]["value"] == b64("before")
-    admin.token_revoke("watcher")
+    admin.admin.token_revoke("watcher")
     admin.put("w", "after")
     assert list(stream) == [INVALID]
 
 
 def test_a_revocation_ends_streams_that_send_nothing(cluster: LocalCluster, calls: Calls) -> None:
     stream = watch(calls, "idle", token_for(cluster, "idler", read="idle"))
-    cluster.client().token_revoke("idler")
+    cluster.client().admin.token_revoke("idler")
     assert list(stream) == [INVALID]
 
 

@@ -59,7 +59,7 @@ def test_only_nodes_with_keys_can_connect_to_the_sockets_between_nodes(
             for socket in ("peer", "snapshot")
             for key in (ring.keys("peerless"), None)
         ]
-        before = cluster.leader(), cluster.status(1)["term"], client.members()
+        before = cluster.leader(), cluster.status(1)["term"], client.admin.members()
         with plaintext_member(cluster, 4):
             eventually(
                 "each is refused, and so is a node without keys",
@@ -79,7 +79,7 @@ def test_only_nodes_with_keys_can_connect_to_the_sockets_between_nodes(
                 ),
             )
         client.put("after", "strangers")
-        assert (cluster.leader(), cluster.status(1)["term"], client.members()) == before
+        assert (cluster.leader(), cluster.status(1)["term"], client.admin.members()) == before
         assert not any(dealer.poll(0, zmq.POLLOUT) for dealer in dealers)
         for dealer in dealers:
             dealer.close(0)
@@ -93,14 +93,14 @@ def test_a_follower_that_lost_its_disk_can_be_replaced_in_a_cluster_with_keys(
     with cluster.client(timeout_s=20) as admin:
         admin.put("k", "v")
         victim = cluster.others(cluster.leader())[0]
-        lost = {m.directory_id for m in admin.members() if m.node_id == victim}
+        lost = {m.directory_id for m in admin.admin.members() if m.node_id == victim}
         cluster.kill(victim)
         shutil.rmtree(cluster.data_dir(victim))
         cluster.start(victim)
         eventually(
             "it is a member again",
             lambda: all(
-                m.state == "member" and m.directory_id not in lost for m in admin.members()
+                m.state == "member" and m.directory_id not in lost for m in admin.admin.members()
             ),
         )
         wait_for_same_hash(cluster, admin.put("last", "one").revision)

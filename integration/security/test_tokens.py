@@ -44,20 +44,20 @@ def follower_of(cluster: LocalCluster) -> int:
 def test_tokens_can_be_added_listed_and_revoked_with_both_clients(
     cluster: LocalCluster, admin: Client
 ) -> None:
-    first = admin.token_add("both", new_keys().public, read=["", "x/"], write="x/")
+    first = admin.admin.token_add("both", new_keys().public, read=["", "x/"], write="x/")
     assert [list(map(str, keys)) for keys in (first.read, first.write)] == [["*", "x/*"], ["x/*"]]
 
     async def rotate() -> None:
         async with cluster.aio_client() as client:
-            second = await client.token_add("both", new_keys().public)
-            assert await client.token_revoke("both", first.id) == (first,)
-            assert second in await client.tokens()
+            second = await client.admin.token_add("both", new_keys().public)
+            assert await client.admin.token_revoke("both", first.id) == (first,)
+            assert second in await client.admin.tokens()
 
     asyncio.run(rotate())
-    assert first not in admin.tokens()
-    assert [token.write for token in admin.token_revoke("both")] == [first.write]
+    assert first not in admin.admin.tokens()
+    assert [token.write for token in admin.admin.token_revoke("both")] == [first.write]
     with pytest.raises(RequestRefused, match="the user 'both' has no token"):
-        admin.token_revoke("both")
+        admin.admin.token_revoke("both")
 
 
 def _lock(client: Client, name: str) -> None:
@@ -160,7 +160,7 @@ def test_a_tenant_can_neither_keep_alive_nor_block_the_lease_of_another_tenant(
         ):
             with pytest.raises(PermissionDenied, match="the user 'b' may not use the lease"):
                 b.batch([attempt])
-        a.revoke(lease)
+        a.admin.revoke(lease)
         assert a.get("a/lock") is None
 
 
@@ -187,7 +187,7 @@ def test_a_node_that_is_cut_off_serves_local_reads_by_what_it_knows(
     with client_of(cluster, add_token(admin, "cut", read="cut/"), node, is_pinned=True) as client:
         assert client.get("cut/k") is not None
         cluster.isolate(node)
-        admin.token_revoke("cut")
+        admin.admin.token_revoke("cut")
         eventually("it has no leader", lambda: not cluster.status(node)["leader_id"])
         assert client.get("cut/k", level="local") is not None
         with pytest.raises(Unavailable, match="may not read 'other'"):
@@ -233,7 +233,7 @@ def test_the_holder_of_a_lock_notices_the_revocation_of_its_token(
     with client_of(cluster, add_token(admin, "holder", write="held/")) as client:
         lock = client.lock("held/lock", ttl_s=2)
         lock.acquire()
-        admin.token_revoke("holder")
+        admin.admin.token_revoke("holder")
         eventually("the lock is lost", lambda: not lock.is_held)
         _lock(admin, "held/lock")
 
@@ -245,10 +245,10 @@ def test_a_token_reads_the_status_until_it_is_revoked_and_appears_in_no_log(
     with client_of(cluster, keys) as client:
 
         def errors() -> int:
-            return sum("error" in status for status in client.status().values())
+            return sum(bool(status.error) for status in client.admin.status().values())
 
         eventually("all nodes answer", lambda: errors() == 0)
-        admin.token_revoke("monitor")
+        admin.admin.token_revoke("monitor")
         eventually("no node answers", lambda: errors() == 3)
     with client_of(cluster, keys) as client, pytest.raises(PermissionDenied) as refused:
         client.get("none/k", timeout_s=WAIT_S)
@@ -259,10 +259,10 @@ def test_only_a_token_of_root_may_administer_the_cluster(
     cluster: LocalCluster, admin: Client
 ) -> None:
     with client_of(cluster, add_token(admin, "all", write="")) as client:
-        assert client.leases() is not None
+        assert client.admin.leases() is not None
         with pytest.raises(PermissionDenied, match="needs the cluster secret or the role root"):
-            client.tokens()
+            client.admin.tokens()
         admin.batch([auth(AuthAction.USER_GRANT, "all", "root")])
-        assert client.tokens() == admin.tokens()
-        assert client.check_replicas().is_alike
+        assert client.admin.tokens() == admin.admin.tokens()
+        assert client.admin.check_replicas().is_alike
         assert client.batch([(int(schema.Op.HASH), 0)])[0].hash

@@ -56,7 +56,7 @@ def checked(client: Client, *away: int) -> dict[int, str]:
     """
 
     def all_answered() -> dict[int, str] | None:
-        found = verdicts(client.check_replicas(timeout_s=20))
+        found = verdicts(client.admin.check_replicas(timeout_s=20))
         silent = {node_id for node_id, verdict in found.items() if verdict == "silent"}
         return found if silent <= set(away) else None
 
@@ -93,7 +93,7 @@ def test_a_replica_whose_data_was_changed_on_disk_is_fenced_until_replaced(
 
         check_the_fence(cluster, victim)
         # A leader with wrong data detects this itself and transfers the leadership.
-        client.disarm()
+        client.admin.disarm()
         cluster.move_leader(client, victim)
         assert checked(client)[victim] == "differs"
         others = cluster.others(victim)
@@ -104,7 +104,7 @@ def test_a_replica_whose_data_was_changed_on_disk_is_fenced_until_replaced(
 
         replace(cluster, client, victim)
         assert set(checked(client).values()) == {"agrees"}
-        assert client.alarm_list().fenced == ()
+        assert client.admin.alarms().fenced == ()
         with at_node(cluster, victim) as pinned:
             assert pinned.get(ALTERED, level="local").value == TRUE
 
@@ -116,7 +116,7 @@ def check_the_fence(cluster: NodeProcesses, victim: int) -> None:
                 pinned.get(ALTERED, level=level)
         with pytest.raises(ReplicaCorrupt):
             pinned.put(ALTERED, "more")
-        assert pinned.members(), "what tells of the cluster is still told"
+        assert pinned.admin.members(), "what tells of the cluster is still told"
     endpoints = [cluster.endpoint(victim), *cluster.endpoints]
     with Client(endpoints, timeout_s=20) as roaming:
         assert roaming.get(ALTERED, level="local").value == TRUE, "by another one"
@@ -138,13 +138,13 @@ def post(url: str, path: str, body: dict[str, Any]) -> dict[str, Any]:
 
 
 def replace(cluster: NodeProcesses, client: Client, victim: int) -> None:
-    old = next(m.directory_id for m in client.members() if m.node_id == victim)
+    old = next(m.directory_id for m in client.admin.members() if m.node_id == victim)
     cluster.kill(victim)
     shutil.rmtree(cluster.data_dir(victim))
     cluster.start(victim)
 
     def is_back() -> bool:
-        own = next(m for m in client.members() if m.node_id == victim)
+        own = next(m for m in client.admin.members() if m.node_id == victim)
         return own.state == "member" and own.directory_id != old
 
     eventually("it is a member again", is_back)
@@ -186,5 +186,5 @@ def test_etcd_clients_receive_the_alarm_of_a_corrupt_replica_and_data_of_the_oth
             client.put("k", "v")
         assert client.get(ALTERED).value == TRUE
         eventually("the gateway is unhealthy", lambda: not is_healthy(url))
-        client.disarm()
+        client.admin.disarm()
         client.put("k", "v")

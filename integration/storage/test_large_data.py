@@ -265,5 +265,5 @@ def all_hold_the_same(cluster: NodeProcesses) -> None:
     hashes = set()
     for node_id in cluster.node_ids:
         with Client(cluster.endpoint(node_id), is_pinned=True, timeout_s=60.0) as client:
-            hashes.add(client.hash(revision, level="local").hash)
+            hashes.add(client.admin.hash(revision, level="local").hash)
     assert len(hashes) == 1

@@ -39,7 +39,7 @@ def check_refusals(client: Client) -> None:
 def alarms_at(cluster: NodeProcesses, node_id: int) -> tuple[int, ...] | None:
     with at_node(cluster, node_id) as client:
         try:
-            return client.alarms(level="local")
+            return client.admin.alarms(level="local").alarms
         except MetastoreError:
             return None
 
@@ -100,4 +100,4 @@ def test_a_burst_of_many_times_the_quota_does_not_fill_a_store_with_one_key(
     with cluster.client() as client:
         for _ in range(50):
             client.put("key", bytes(QUOTA_BYTES // 5))
-        assert client.alarms() == ()
+        assert client.admin.alarms().alarms == ()

@@ -316,7 +316,7 @@ class NodeProcesses:
 
         def has_moved() -> bool:
             with suppress(RequestRefused):
-                return client.move_leader(node_id) == node_id
+                return client.admin.move_leader(node_id) == node_id
             return False
 
         eventually(f"node {node_id} leads", has_moved)

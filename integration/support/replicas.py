@@ -49,7 +49,7 @@ def hash_at(cluster: NodeProcesses, node_id: int, revision: int = 0) -> Hash | N
     """Returns the hash of this node's own data, or None if the node cannot answer."""
     with at_node(cluster, node_id) as client:
         try:
-            found: HashResult = client.hash(revision, level="local")
+            found: HashResult = client.admin.hash(revision, level="local")
         except MetastoreError:
             return None
     return found.hash_revision, found.hash, found.compact_revision

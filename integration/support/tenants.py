@@ -19,7 +19,7 @@ REPLY_MS = 10_000
 
 def add_token(admin: Client, user: str, *, read: Prefixes = (), write: Prefixes = ()) -> Keys:
     keys = new_keys()
-    admin.token_add(user, keys.public, read=read, write=write)
+    admin.admin.token_add(user, keys.public, read=read, write=write)
     return keys
 
 

@@ -87,7 +87,7 @@ class Asking(Nodes):
         return {n: answers[place] for place, n in nodes.items() if "error" not in answers[place]}
 
     def status(self, node_id: int, limit_s: float = 2.0) -> Mapping[str, Any]:
-        """Returns the status of one node in the format of metastore.client.Client.status. Raises
+        """Returns the status of one node in the format of `metastore status -o json`. Raises
         RuntimeError if the node does not run. Raises TimeoutError if the node does not reply within
         `limit_s` seconds, for example because it is paused."""
         self._check([node_id])

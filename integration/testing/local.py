@@ -141,7 +141,7 @@ class LocalCluster(Asking):
         self.start()
         self.leader()
         with Client(self.endpoints, timeout_s=START_S_MAX, secret_file=self.secret_file) as client:
-            leases = client.leases()
+            leases = client.admin.leases()
             for at in range(0, len(leases), _REVOKED_AT_ONCE):
                 # A lease that has expired in the meantime is refused, which is fine.
                 revokes = [ops.lease_revoke(lease) for lease in leases[at : at + _REVOKED_AT_ONCE]]
@@ -175,10 +175,10 @@ class LocalCluster(Asking):
 
     def remove_node(self, node_id: int) -> None:
         """Removes a node from the cluster permanently. Returns when its process has exited. Raises
-        the errors of metastore.client.Client.member_remove."""
+        the errors of metastore.Admin.member_remove."""
         self._check([node_id])
         with Client(self.endpoints, secret_file=self.secret_file) as client:
-            client.member_remove(node_id)
+            client.admin.member_remove(node_id)
         if node_id in self.running:
             self.resume(node_id)
             self.wait_until_gone(node_id)

@@ -35,7 +35,7 @@ def check(ctx: click.Context, output: str, disarm: bool) -> None:
         _disarm(ctx)
         return
     with open_client(ctx) as client:
-        found = client.check_replicas(timeout_s=given_timeout(ctx))
+        found = client.admin.check_replicas(timeout_s=given_timeout(ctx))
     if output == TABLE:
         _print(found)
     else:
@@ -76,7 +76,7 @@ def _advice(replica: ReplicaState) -> str:
 
 def _disarm(ctx: click.Context) -> None:
     with open_client(ctx) as client:
-        found = client.disarm(timeout_s=given_timeout(ctx))
+        found = client.admin.disarm(timeout_s=given_timeout(ctx))
     for alarm in found.alarms:
         name = Alarm(alarm).name if alarm in tuple(Alarm) else str(alarm)
         click.echo(f"the alarm {name} is cleared")

@@ -67,7 +67,7 @@ def _find_nodes(ctx: click.Context) -> dict[int, str]:
     if cluster is not None:
         return cluster.status
     with open_client(ctx) as client:
-        nodes = client.known_nodes(timeout_s=limit_s(ctx))
+        nodes = client.admin.known_nodes(timeout_s=limit_s(ctx))
     return {node.node_id: node.status for node in nodes}
 
 

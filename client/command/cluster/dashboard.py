@@ -51,7 +51,7 @@ def _find_node(ctx: click.Context) -> tuple[str, str]:
     Unavailable."""
     limit_s = given_timeout(ctx) or ANSWER_S
     with open_client(ctx) as client:
-        nodes = [node for node in client.known_nodes() if node.client]
+        nodes = [node for node in client.admin.known_nodes() if node.client]
     addresses = [node.status for node in nodes]
     answers = ask_statuses(zmq.Context.instance(), addresses, limit_s, find_security(ctx))
     for node in nodes:

@@ -41,7 +41,7 @@ def compact(ctx: click.Context, revision: int, physical: bool) -> None:
     metastore compact 100000
     """
     with open_client(ctx) as client:
-        client.compact(revision, physical=physical)
+        client.admin.compact(revision, physical=physical)
     write_line(b"compacted %d" % revision)
 
 
@@ -65,8 +65,10 @@ def hash_(ctx: click.Context, revision: int, output: str) -> None:
     Exits with 1 if two nodes differ, and with 3 if a node does not answer.
     """
     with open_client(ctx) as client:
-        nodes = [node for node in client.known_nodes() if node.client]  # a witness has no data
-        revision = revision or client.hash().hash_revision
+        nodes = [
+            node for node in client.admin.known_nodes() if node.client
+        ]  # a witness has no data
+        revision = revision or client.admin.hash().hash_revision
     answers = [_ask(ctx, node, revision) for node in nodes]
     if output == TABLE:
         _print_table(answers)
@@ -92,7 +94,7 @@ def _ask(ctx: click.Context, node: MemberAddresses, revision: int) -> Answer:
     with open_client(ctx, is_pinned=True, endpoint=address_for_client(node.client)) as client:
         while True:
             try:
-                return Answer(node, client.hash(revision, level="local"))
+                return Answer(node, client.admin.hash(revision, level="local"))
             except Unavailable as error:
                 return Answer(node, None, str(error))
             except RequestRefused as error:

@@ -46,8 +46,8 @@ def list_(ctx: click.Context, level: str, output: str) -> None:
     metastore member list
     """
     with open_client(ctx) as client:
-        found = client.members(level=level)
-        cluster_id = client.cluster_id
+        found = client.admin.members(level=level)
+        cluster_id = client.admin.cluster_id
     if output != TABLE:
         write_document([asdict(member) | {"address": member.address} for member in found], output)
         return
@@ -84,10 +84,10 @@ def add(ctx: click.Context, node_id: int, address: str, role: str, priority: int
     The node receives all data before it votes. The id of a removed node is refused.
     """
     with open_client(ctx) as opened:
-        members = opened.member_add(
+        members = opened.admin.member_add(
             node_id, address, role=role, priority=priority, timeout_s=given_timeout(ctx)
         )
-        cluster_id = opened.cluster_id
+        cluster_id = opened.admin.cluster_id
     added = _find(members, node_id)
     if added.state != MemberState.AWAITED:
         click.echo(f"node {node_id} is here already, as a {added.role}")
@@ -107,7 +107,7 @@ def promote(ctx: click.Context, node_id: int, force: bool) -> None:
     metastore member promote 4
     """
     with open_client(ctx) as client:
-        members = client.member_promote(node_id, force=force, timeout_s=given_timeout(ctx))
+        members = client.admin.member_promote(node_id, force=force, timeout_s=given_timeout(ctx))
     click.echo(f"node {node_id} votes; {member_text.voters(members)}")
 
 
@@ -126,7 +126,7 @@ def remove(ctx: click.Context, node_ids: tuple[int, ...], force: bool) -> None:
     """
     chosen = tuple(dict.fromkeys(node_ids))
     with open_client(ctx) as client:
-        members = client.member_remove(*chosen, force=force, timeout_s=given_timeout(ctx))
+        members = client.admin.member_remove(*chosen, force=force, timeout_s=given_timeout(ctx))
     for line in member_text.removed(chosen, members):
         click.echo(line)
 
@@ -153,7 +153,7 @@ def update(ctx: click.Context, node_id: int, address: str | None, priority: int 
         raise click.UsageError("nothing to update; give --address or --priority", ctx)
     with open_client(ctx) as opened:
         limit_s = given_timeout(ctx)
-        members = opened.member_update(
+        members = opened.admin.member_update(
             node_id, address=address, priority=priority, timeout_s=limit_s
         )
     updated = _find(members, node_id)
@@ -179,7 +179,7 @@ def transfer(ctx: click.Context, node_id: int | None) -> None:
     metastore member update 2 --priority 10
     """
     with open_client(ctx) as client:
-        leader_id = client.move_leader(node_id or 0, timeout_s=given_timeout(ctx))
+        leader_id = client.admin.move_leader(node_id or 0, timeout_s=given_timeout(ctx))
     click.echo(f"node {leader_id} leads")
 
 

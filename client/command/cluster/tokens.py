@@ -76,7 +76,7 @@ def create(
     keys = new_keys()
     cluster_keys = tuple(curve.server_key for curve in reversed(security.curves()))
     with open_client(ctx) as client:
-        nodes = client.known_nodes()
+        nodes = client.admin.known_nodes()
         addresses = [address_for_client(node.client) for node in nodes if node.client]
         places = [node.status for node in nodes]
         _check_newest(
@@ -84,7 +84,7 @@ def create(
         )
         if admin:
             _make_admin(client, name)
-        client.token_add(
+        client.admin.token_add(
             name, keys.public, read=map(os.fsencode, read), write=map(os.fsencode, write)
         )
     click.echo(format_url(Token(keys, cluster_keys), addresses or find_endpoints(ctx)))
@@ -113,7 +113,7 @@ def list_(ctx: click.Context, output: str) -> None:
     metastore token list
     """
     with open_client(ctx) as client:
-        found = client.tokens()
+        found = client.admin.tokens()
     if output == TABLE:
         _print_table(found)
         return
@@ -134,7 +134,7 @@ def revoke(ctx: click.Context, name: str, token_id: int | None) -> None:
     metastore token revoke web
     """
     with open_client(ctx) as client:
-        for revoked in client.token_revoke(name, token_id):
+        for revoked in client.admin.token_revoke(name, token_id):
             click.echo(f"revoked token {revoked.id} of {revoked.user}")
 
 

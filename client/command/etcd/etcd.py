@@ -119,13 +119,13 @@ def _ask_the_cluster(plan: Plan, secret_file: str | None) -> Numbers:
     endpoints = [str(place.addresses) for place in plan.others]
     try:
         with Client(endpoints, timeout_s=ASK_S, secret_file=secret_file) as client:
-            client.known_nodes()  # waits for a member that is still starting
+            client.admin.known_nodes()  # waits for a member that is still starting
             # Without a secret, only the status sockets show the members that were added.
-            answers = client.status(timeout_s=STATUS_S).values()
+            answers = client.admin.status(timeout_s=STATUS_S).values()
     except Unavailable as error:
         raise click.UsageError(f"no member of --initial-cluster answers: {error}") from None
-    newest = max(answers, key=lambda answer: int(answer.get("applied", -1)), default={})
-    if "members" not in newest:
+    newest = max(answers, key=lambda answer: (not answer.error, answer.applied)).details
+    if newest is None:
         raise click.UsageError("no member of --initial-cluster answers at its peer port + 6000")
     peer = plan.own.address("peer")
     for member in newest["members"]:

@@ -74,8 +74,8 @@ def test_put_get_range_and_delete(cluster: Any) -> None:
         results = await client.batch([ops.put("c", "3"), ops.get("c")])
         assert len(results) == 2
         assert (await client.delete_range("a", "z", prev_kv=True)).deleted == 2
-        assert [member.node_id for member in await client.known_nodes()] == [1]
-        assert (await client.status())[1]["state"] == "leader"
+        assert [member.node_id for member in await client.admin.known_nodes()] == [1]
+        assert (await client.admin.status())[1].state == "leader"
 
     run(cluster, body)
 
@@ -94,10 +94,10 @@ def test_the_results_of_txn_compact_hash_alarms_and_leases_are_decoded(cluster: 
 
     async def body(client: aio.Client) -> None:
         assert (await client.txn(value("a") == b"1", [ops.put("a", "2")])).succeeded
-        assert await client.compact(2) == 3
-        assert (await client.hash()).hash == 99
-        assert await client.alarms() == (1,)
-        assert await client.leases() == (5,)
+        assert await client.admin.compact(2) == 3
+        assert (await client.admin.hash()).hash == 99
+        assert (await client.admin.alarms()).alarms == (1,)
+        assert await client.admin.leases() == (5,)
         assert (await client.time_to_live(5, keys=True)).keys == (b"a",)
 
     run(cluster, body)
@@ -157,7 +157,7 @@ def test_the_asyncio_client_raises_the_same_errors_as_the_threaded_client(
     async def nowhere() -> None:
         async with aio.Client(unused_address, timeout_s=0.1) as client:
             with pytest.raises(Unavailable, match=unused_address):
-                await client.known_nodes()
+                await client.admin.known_nodes()
 
     asyncio.run(nowhere())
 

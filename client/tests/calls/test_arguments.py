@@ -43,7 +43,7 @@ BLOCKING_CALLS = [
     (lambda client: client.get("a\ud800"), r"key must be text that UTF-8 can encode"),
     (lambda client: client.range("a", prefix=UNCHECKED), r"prefix must be True or False, not 'no'"),
     (lambda client: client.delete("a", prefix=UNCHECKED), r"prefix must be True or False"),
-    (lambda client: client.move_leader("2"), r"node_id must be .* not '2' \(str\)"),
+    (lambda client: client.admin.move_leader("2"), r"node_id must be .* not '2' \(str\)"),
     (lambda client: client.put("a"), "value is missing; give one, or ignore_value=True"),
     (lambda client: client.pipeline().put("a", None), "value is missing"),
     (lambda client: client.put("a", 1), r"value must be bytes or str, not 1 \(int\)"),
@@ -55,7 +55,7 @@ BLOCKING_CALLS = [
     (lambda client: client.range("a", max_mod_revision=1 << 63), "max_mod_revision must be"),
     (lambda client: client.range("a", sort_order="up"), "sort_order must be one of none"),
     (lambda client: client.delete_range("a", "b", prefix=True), "prefix and range_end exclude"),
-    (lambda client: client.compact("3"), "revision must be"),
+    (lambda client: client.admin.compact("3"), "revision must be"),
     (
         lambda client: client.txn(version("a") == 0, ops.put("a", "1")),
         "success must be a list of operations, not one",

@@ -16,7 +16,7 @@ from metastore.client import (
     aio,
 )
 from metastore.client import members as m
-from metastore.client.calls.member_calls import CHANGE_S_MIN, change_limit
+from metastore.client.calls.admin import CHANGE_S_MIN
 from metastore.client.errors import PermissionDenied, WrongVersion
 from metastore.transport.protocol.member_ops import (
     CHANGES_MAX,
@@ -48,13 +48,13 @@ def test_the_member_list_comes_from_the_leader_and_marks_the_leader(make_cluster
     awaited = MemberInfo(1, "witness", "awaited", "q", "d", "t", "o", 0, 0)
     cluster.infos = [leading, awaited]
     with client_of(cluster[1]) as client:
-        assert client.members() == (
+        assert client.admin.members() == (
             Member(*awaited[:-2], "", (), is_leader=False),
             Member(*leading[:-2], "b", ("http://b:1", "https://b:2"), is_leader=True),
         )
-        assert client.cluster_id == cluster.cluster_id
+        assert client.admin.cluster_id == cluster.cluster_id
         cluster[1].requests.clear()
-        assert client.members(level="local")[1].is_leader
+        assert client.admin.members(level="local")[1].is_leader
     assert [level for level, _ in cluster[1].requests] == [2]
 
 
@@ -62,8 +62,8 @@ def test_the_member_list_needs_a_leader_but_the_known_nodes_do_not(make_cluster:
     cluster = make_cluster(2, leader_id=0)
     with client_of(cluster[1]) as client:
         with pytest.raises(Unavailable):
-            client.members(timeout_s=0.2)
-        known = client.known_nodes()
+            client.admin.members(timeout_s=0.2)
+        known = client.admin.known_nodes()
     assert [(node.node_id, node.client) for node in known] == [
         (node.node_id, node.client_address) for node in cluster.nodes
     ]
@@ -71,13 +71,13 @@ def test_the_member_list_needs_a_leader_but_the_known_nodes_do_not(make_cluster:
 
 def test_every_member_change_is_encoded_as_the_protocol_requires(cluster: Any) -> None:
     with client_of(cluster.leader) as client:
-        after = client.member_add(4, "h4:1", role="witness", priority=3)
-        client.member_promote(4)
-        client.member_remove(4, 5, force=True)
-        client.member_update(4, priority=0)
-        client.member_update(4, address="h4:1")
-        client.member_change([m.remove(1), m.add(4, "h4:1")])
-        assert after == client.members()
+        after = client.admin.member_add(4, "h4:1", role="witness", priority=3)
+        client.admin.member_promote(4)
+        client.admin.member_remove(4, 5, force=True)
+        client.admin.member_update(4, priority=0)
+        client.admin.member_update(4, address="h4:1")
+        client.admin.member_change([m.remove(1), m.add(4, "h4:1")])
+        assert after == client.admin.members()
     assert [
         ([list(change) for change in some], forced) for some, forced in changes_of(cluster)
     ] == [
@@ -94,15 +94,15 @@ def test_every_member_change_is_encoded_as_the_protocol_requires(cluster: Any) -
 def test_move_leader_moves_the_leadership_to_the_given_or_another_node(make_cluster: Any) -> None:
     cluster = make_cluster(3, leader_id=1)
     with client_of(cluster[1]) as client:
-        assert client.move_leader(3) == 3
-        assert client.move_leader() == 1
+        assert client.admin.move_leader(3) == 3
+        assert client.admin.move_leader() == 1
 
 
 def test_a_member_change_is_repeated_until_it_is_answered(make_cluster: Any) -> None:
     cluster = make_cluster(2, leader_id=1)
     cluster[1].script.extend(["unavailable", "not_leader", "serve_and_hang_up", "outcome_unknown"])
     with client_of(cluster[1]) as client:
-        client.member_promote(2)
+        client.admin.member_promote(2)
     assert len(cluster[1].requests) == 5
     assert len(changes_of(cluster)) == 2  # a real leader gives the same reply to both
 
@@ -113,10 +113,10 @@ def test_a_leadership_move_with_a_lost_reply_is_repeated_only_if_it_names_a_node
     cluster = make_cluster(2, leader_id=1)
     cluster[1].script.extend(["hang_up", "serve", "not_leader", "serve_and_hang_up"])
     with client_of(cluster[1]) as client:
-        assert client.move_leader(1) == 1
+        assert client.admin.move_leader(1) == 1
         # A repeated move could transfer the leadership back.
         with pytest.raises(OutcomeUnknown, match="went away before the answer; the members or the"):
-            client.move_leader()
+            client.admin.move_leader()
     assert [op for op in cluster.applied if op[0] == MOVE_LEADER] == [(50, 1), (50, 0)]
     assert cluster[1].headers == []
 
@@ -125,9 +125,9 @@ def test_a_member_change_without_a_reply_has_an_unknown_outcome(cluster: Any) ->
     cluster.leader.default_act = "ignore"
     with client_of(cluster.leader) as client:
         with pytest.raises(OutcomeUnknown, match="look at the list of the members"):
-            client.member_remove(2, timeout_s=ARRIVES_S)
+            client.admin.member_remove(2, timeout_s=ARRIVES_S)
         with pytest.raises(Unavailable):
-            client.members(timeout_s=0.2)
+            client.admin.members(timeout_s=0.2)
 
 
 @pytest.mark.parametrize("code", [Code.NOT_FOUND, Code.FAILED_PRECONDITION])
@@ -135,7 +135,7 @@ def test_a_refused_member_change_raises_the_message_of_the_leader(cluster: Any, 
     cluster.answers[MEMBER_CHANGE] = [int(code), "metastore: only 1 answers"]
     with client_of(cluster.leader) as client:
         with pytest.raises(RequestRefused, match="only 1 answers") as caught:
-            client.member_remove(2)
+            client.admin.member_remove(2)
         assert caught.value.code == code
     assert len(cluster.leader.requests) == 1
 
@@ -143,7 +143,11 @@ def test_a_refused_member_change_raises_the_message_of_the_leader(cluster: Any, 
 def test_calls_without_permission_fail_and_are_not_repeated(cluster: Any) -> None:
     cluster.leader.default_act = "permission_denied"
     with client_of(cluster.leader) as client:
-        for call in (client.members, lambda: client.put("a", "1"), lambda: client.move_leader(1)):
+        for call in (
+            client.admin.members,
+            lambda: client.put("a", "1"),
+            lambda: client.admin.move_leader(1),
+        ):
             with pytest.raises(PermissionDenied, match="so it says") as caught:
                 call()
             assert caught.value.code == 7
@@ -171,13 +175,13 @@ GOOD = (1, "voter", "member", "a", "b", "c", "d", 5, 0)
 def test_a_malformed_member_list_is_refused(cluster: Any, answer: Any) -> None:
     cluster.answers[MEMBERS] = answer
     with client_of(cluster.leader) as client, pytest.raises(WrongVersion, match="cannot be read"):
-        client.members()
+        client.admin.members()
 
 
 def test_a_malformed_reply_to_move_leader_is_refused(cluster: Any) -> None:
     cluster.answers[MOVE_LEADER] = [0, "2"]
     with client_of(cluster.leader) as client, pytest.raises(WrongVersion, match="cannot be read"):
-        client.move_leader()
+        client.admin.move_leader()
 
 
 @pytest.mark.parametrize(
@@ -203,12 +207,6 @@ def test_invalid_member_changes_are_refused_before_sending(make: Any, words: str
         make()
 
 
-def test_a_member_change_has_a_minimum_time_limit_unless_the_caller_gives_one() -> None:
-    assert change_limit(5.0, None) == CHANGE_S_MIN
-    assert change_limit(60.0, None) == 60.0
-    assert change_limit(60.0, 0.5) == 0.5
-
-
 def test_member_changes_have_a_longer_time_limit_than_ordinary_calls(
     cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -221,9 +219,9 @@ def test_member_changes_have_a_longer_time_limit_than_ordinary_calls(
             return perform(operations, timeout_s, *rest)
 
         monkeypatch.setattr(client, "_perform", noted)
-        client.member_promote(2)
-        client.members()
-        client.move_leader(timeout_s=3.0)
+        client.admin.member_promote(2)
+        client.admin.members()
+        client.admin.move_leader(timeout_s=3.0)
     assert limits == [CHANGE_S_MIN, None, 3.0]
 
 
@@ -232,15 +230,15 @@ def test_the_asyncio_client_supports_the_same_member_calls(make_cluster: Any) ->
 
     async def body() -> None:
         async with aio.Client(cluster[1].address) as client:
-            assert [found.node_id for found in await client.members()] == [1, 2]
-            assert client.cluster_id == cluster.cluster_id
-            await client.member_add(4, "h4:1")
-            await client.member_promote(4)
-            await client.member_remove(4, 5, force=True)
-            await client.member_update(4, priority=9)
-            await client.member_change([m.remove(1)])
-            assert await client.move_leader(2) == 2
-            assert await client.move_leader() == 1
+            assert [found.node_id for found in await client.admin.members()] == [1, 2]
+            assert client.admin.cluster_id == cluster.cluster_id
+            await client.admin.member_add(4, "h4:1")
+            await client.admin.member_promote(4)
+            await client.admin.member_remove(4, 5, force=True)
+            await client.admin.member_update(4, priority=9)
+            await client.admin.member_change([m.remove(1)])
+            assert await client.admin.move_leader(2) == 2
+            assert await client.admin.move_leader() == 1
 
     asyncio.run(body())
     kinds = [some[0][0] for some, _ in changes_of(cluster)]

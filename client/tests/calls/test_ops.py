@@ -210,9 +210,9 @@ def test_a_client_supports_txn_compact_hash_and_alarms(cluster: Any) -> None:
         with client.pipeline() as pipeline:
             future = pipeline.txn([version("a") == 0], [ops.put("a", "1")])
         assert future.result().results == (PutResult(3, None, b"a"),)
-        assert client.compact(2, physical=True) == 3
-        assert client.hash(level="local").hash == 77
-        assert client.alarms() == (1,)
+        assert client.admin.compact(2, physical=True) == 3
+        assert client.admin.hash(level="local").hash == 77
+        assert client.admin.alarms().alarms == (1,)
     assert (Op.COMPACT, 2, True) in [operations[0] for _, operations in cluster.leader.requests]
 
 

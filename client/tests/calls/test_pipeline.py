@@ -104,7 +104,7 @@ def put_all(client: Client, keys: Iterable[str], window: int = 128) -> None:
 def test_a_pipeline_block_raises_at_its_end_and_names_the_failed_requests(cluster: Any) -> None:
     cluster.leader.script.extend(["serve", "outcome_unknown", "invalid"])
     with Client(cluster.leader.address, use_sessions=False) as client:
-        client.known_nodes()
+        client.admin.known_nodes()
         keys = ["jobs/0", "jobs/1", "jobs/2", "jobs/3", ""]  # the store refuses the last one
         with pytest.raises(RequestsFailed) as caught:
             put_all(client, keys, window=2)
@@ -196,7 +196,7 @@ def test_an_error_inside_a_failed_batch_of_a_pipeline_can_be_split_off() -> None
 def test_without_sessions_a_broken_connection_fails_writes_and_repeats_reads(cluster: Any) -> None:
     cluster.leader.script.extend(["ignore", "ignore", "hang_up"])
     with Client(cluster.leader.address, use_sessions=False) as client:
-        client.known_nodes()
+        client.admin.known_nodes()
         pipeline = client.pipeline()
         write, read, last = pipeline.put("a", "1"), pipeline.get("a"), pipeline.delete("a")
         assert isinstance(write.exception(), OutcomeUnknown)

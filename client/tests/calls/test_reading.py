@@ -18,15 +18,17 @@ def test_known_nodes_and_their_statuses_are_available_without_a_leader(
 ) -> None:
     cluster = make_cluster(2, leader_id=0)
     with client_of(cluster[1]) as client:
-        assert [member.node_id for member in client.known_nodes()] == [1, 2]
-        assert {node: answer["term"] for node, answer in client.status().items()} == {1: 7, 2: 7}
+        assert [member.node_id for member in client.admin.known_nodes()] == [1, 2]
+        assert {node: answer.term for node, answer in client.admin.status().items()} == {1: 7, 2: 7}
         cluster[2].stop()
-        assert client.status(timeout_s=0.3)[2]["error"]["code"] == "no_answer"
+        silent = client.admin.status(timeout_s=0.3)[2]
+        assert (silent.node_id, silent.state, silent.details) == (2, "unreachable", None)
+        assert "no answer within 0.3 s" in silent.error
 
 
 def test_known_nodes_raises_unavailable_if_no_node_answers(unused_address: str) -> None:
     with Client(unused_address) as client, pytest.raises(Unavailable, match="no node answered"):
-        client.known_nodes(timeout_s=0.2)
+        client.admin.known_nodes(timeout_s=0.2)
 
 
 def test_a_scan_reads_every_key_once_in_order_over_many_pages(cluster: Any) -> None:

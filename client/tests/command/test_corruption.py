@@ -17,7 +17,6 @@ from metastore.client import (
     Unavailable,
     aio,
 )
-from metastore.client.calls.member_calls import CHECK_S_MIN, check_limit
 from metastore.client.connections.discovery import FENCED_S, Discovery
 from metastore.client.errors import WrongVersion
 from metastore.client.member_results import ReplicaCheck, ReplicaState, decode_check
@@ -124,15 +123,15 @@ def alarmed(cluster: Any, *alarms: int, fenced: Any = ()) -> list[Any]:
 def test_alarms_and_fenced_replicas_are_listed_and_cleared_together(cluster: Any) -> None:
     cleared = alarmed(cluster, 1, 2, fenced=((3, 33), (3, 34), (2, 22)))
     with Client(cluster.leader.address) as client:
-        assert client.alarms() == (1, 2)
-        assert client.alarm_list().fenced == ((3, 33), (3, 34), (2, 22))
-        assert client.disarm().alarms == (1, 2)
+        assert client.admin.alarms().alarms == (1, 2)
+        assert client.admin.alarms().fenced == ((3, 33), (3, 34), (2, 22))
+        assert client.admin.disarm().alarms == (1, 2)
     expected = [(ALARM_CHANGE, 1, False), (ALARM_CHANGE, 2, False), (UNFENCE, 2), (UNFENCE, 3)]
     assert cleared == expected
     alarmed(cluster)
     before = len(cluster.leader.requests)
     with Client(cluster.leader.address) as client:
-        assert client.disarm().fenced == ()
+        assert client.admin.disarm().fenced == ()
     assert len(cluster.leader.requests) == before + 1, "there is nothing to clear"
 
 
@@ -145,12 +144,9 @@ def test_a_replica_check_is_repeated_until_the_leader_answers(make_cluster: Any)
     compared(cluster, (1, "agrees", ONE), (2, "differs", OTHER))
     cluster[1].script.extend(["unavailable", "not_leader", "serve_and_hang_up"])
     with both(cluster) as client:
-        assert client.check_replicas() == ReplicaCheck(
+        assert client.admin.check_replicas() == ReplicaCheck(
             1, 40, (ReplicaState(1, "agrees", ONE), ReplicaState(2, "differs", OTHER))
         )
-    assert check_limit(5.0, None) == CHECK_S_MIN
-    assert check_limit(500.0, None) == 500.0
-    assert check_limit(5.0, 0.1) == 0.1
 
 
 def test_the_asyncio_client_supports_replica_checks_and_alarms(make_cluster: Any) -> None:
@@ -160,10 +156,10 @@ def test_the_asyncio_client_supports_replica_checks_and_alarms(make_cluster: Any
 
     async def main() -> None:
         async with aio.Client(cluster[1].address) as client:
-            assert (await client.check_replicas()).is_alike
-            assert (await client.alarm_list()).fenced == ((3, 33),)
-            assert await client.alarms() == ()
-            await client.disarm()
+            assert (await client.admin.check_replicas()).is_alike
+            assert (await client.admin.alarms()).fenced == ((3, 33),)
+            assert (await client.admin.alarms()).alarms == ()
+            await client.admin.disarm()
 
     asyncio.run(main())
     assert cleared == [(UNFENCE, 3)]

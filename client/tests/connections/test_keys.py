@@ -57,7 +57,7 @@ def test_a_url_of_a_rotation_works_with_nodes_of_either_secret(
     monkeypatch.setenv("METASTORE_URL", url(keyed, OLD, NEW))
     with Client() as client:
         assert client.put("a", "1").revision == 2
-        assert {n: answer["term"] for n, answer in client.status().items()} == {1: 7, 2: 7}
+        assert {n: answer.term for n, answer in client.admin.status().items()} == {1: 7, 2: 7}
     assert set(keyed.asked_keys) == {OURS.public}
 
 
@@ -65,8 +65,8 @@ def test_the_asyncio_client_takes_a_url_too(keyed: FakeCluster) -> None:
     async def body() -> None:
         async with aio.Client(url(keyed, OLD, NEW)) as client:
             assert (await client.put("a", "1")).revision == 2
-            answers = await client.status()
-            assert {n: answer["term"] for n, answer in answers.items()} == {1: 7, 2: 7}
+            answers = await client.admin.status()
+            assert {n: answer.term for n, answer in answers.items()} == {1: 7, 2: 7}
 
     asyncio.run(body())
 

@@ -19,7 +19,7 @@ def restore(cluster: Any) -> None:
 
 def read_until_found(client: Client, cluster: Any) -> None:
     """Reads until the client uses the restored cluster, or until the time limit of pytest."""
-    while client.cluster_id != cluster.cluster_id:
+    while client.admin.cluster_id != cluster.cluster_id:
         client.get("a")
 
 

@@ -167,7 +167,7 @@ def short_patience(monkeypatch: pytest.MonkeyPatch) -> None:
 def fall_silent(cluster: Any, client: Client) -> None:
     """Stops all answers of node 1, which the client uses as the leader. Node 2 becomes leader."""
     client.put("a", "1")
-    assert client.known_nodes()
+    assert client.admin.known_nodes()
     cluster[1].default_act = "ignore"
     cluster[1].answers_greetings = False
     cluster.leader_id = 2
@@ -245,7 +245,7 @@ def test_a_watch_created_on_a_doubtful_node_moves_to_another_node(
     cluster = make_cluster(2, leader_id=1)
     first = cluster[1]
     with Client(first.address, timeout_s=WAIT_S) as client:
-        assert client.known_nodes()
+        assert client.admin.known_nodes()
         first.default_act, first.answers_greetings, first.answers_watches = "ignore", False, False
         reader = in_background(lambda: client.get("a"))
         wait_for_greetings(first, 1)

@@ -100,7 +100,7 @@ def test_a_write_that_arrives_after_its_caller_has_given_up_is_deleted(
 ) -> None:
     lease = client.lease(10) if has_own_lease else None
     with client.lock("other", lease=lease) as other:
-        (lease_id,) = client.leases()
+        (lease_id,) = client.admin.leases()
         client.put(b"r/%x-99" % lease_id, "", lease=lease_id)
         client.put("of the program", "", lease=lease)
         simulated.run_for(4)
@@ -174,18 +174,18 @@ def test_a_shared_lease_without_entries_is_dropped_after_one_ttl(
 ) -> None:
     with client.lock("a"), client.registry("r").register("a"), client.lock("b", ttl_s=30):
         simulated.run_for(100)
-        assert (len(client.leases()), len(held(client))) == (2, 3)
+        assert (len(client.admin.leases()), len(held(client))) == (2, 3)
     simulated.run_for(9)
-    assert len(client.leases()) == 2
+    assert len(client.admin.leases()) == 2
     simulated.run_for(5)
-    assert len(client.leases()) == 1
+    assert len(client.admin.leases()) == 1
 
 
 @EACH_RECIPE
 def test_a_revoked_shared_lease_is_replaced_without_an_error(client: Client, recipe: Any) -> None:
     with client.lock("other"):
         pass
-    client.revoke(client.leases()[0])
+    client.admin.revoke(client.admin.leases()[0])
     with recipe(client):
         assert len(held(client)) == 1
 
@@ -196,7 +196,7 @@ def test_close_releases_everything_at_once(
 ) -> None:
     kept = hold(client, recipe)
     client.close()
-    assert (held(simulated.client()), simulated.client().leases()) == ([], ()), kept
+    assert (held(simulated.client()), simulated.client().admin.leases()) == ([], ()), kept
     with pytest.raises(ClientClosed):
         hold(client, recipe)
 

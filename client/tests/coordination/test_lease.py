@@ -59,7 +59,7 @@ def test_the_program_can_renew_a_lease_itself(simulated: SimulatedCluster) -> No
     assert lease.is_alive
     lease.stop_keep_alive()
     simulated.run_for(5)
-    assert (lease.is_alive, client.leases()) == (False, ())
+    assert (lease.is_alive, client.admin.leases()) == (False, ())
 
 
 def test_a_lease_survives_an_outage_that_is_shorter_than_its_ttl(
@@ -82,7 +82,7 @@ def test_a_callback_reports_once_that_a_lease_is_lost(
     lease = client.lease(6, on_lost=lambda: lost_at.append(simulated.now))
     client.lease(6, on_lost=pytest.fail).revoke()  # its own end is no loss
     if "revoked" in reason:
-        client.revoke(lease)
+        client.admin.revoke(lease)
     else:
         simulated.kill(1)
     simulated.run_for(20)
@@ -104,7 +104,7 @@ def test_a_lease_ends_if_the_end_of_its_block_fails(
         simulated.run_for(0.1)
     else:
         simulated.run_for(4)
-    assert client.leases() == ()
+    assert client.admin.leases() == ()
 
 
 def test_a_key_with_a_ttl_outlives_its_client(simulated: SimulatedCluster) -> None:

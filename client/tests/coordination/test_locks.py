@@ -42,7 +42,7 @@ def test_two_locks_of_one_client_share_a_lease_and_exclude_each_other(
     first.release()
     assert second.acquire(timeout_s=0)
     assert second.fencing_token > item.create_revision
-    assert client.leases() == (item.lease,)
+    assert client.admin.leases() == (item.lease,)
     second.release()
 
 

@@ -94,7 +94,7 @@ def test_a_worker_that_lost_its_key_returns_with_its_newest_value(
                 simulated.start(1)
             else:
                 lease = registry.workers()["host-a"].lease
-                client.delete(worker.key) if loss == "delete" else client.revoke(lease)
+                client.delete(worker.key) if loss == "delete" else client.admin.revoke(lease)
             simulated.run_for(3)
             assert "host-a" in registry.workers()
         client.delete(worker.key)
@@ -169,7 +169,7 @@ def test_a_leader_that_loses_its_lease_works_again_after_its_next_election(
         assert not leadership.lost.wait(60)
         assert simulated.now - began_at == pytest.approx(60)
         if len(tokens) == 1:
-            client.revoke(client.leases()[0])
+            client.admin.revoke(client.admin.leases()[0])
             if does_notice:
                 assert leadership.lost.wait(10)
                 leadership.check()
@@ -219,7 +219,7 @@ def test_the_first_access_to_an_idle_mirror_gets_the_changes_that_the_node_held_
         mirror, writer = slow.client().mirror("config/"), slow.client()
         for number in range(100):
             writer.put("config/port", str(number))
-        assert mirror["config/port"].text == "99"
+        assert mirror["port"].text == "99"
 
 
 def test_a_client_that_only_reads_leaves_a_leader_that_is_cut_off() -> None:

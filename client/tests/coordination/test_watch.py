@@ -69,7 +69,7 @@ def test_a_watch_resumes_after_the_last_revision_when_its_connection_breaks(clus
 def test_a_watch_resumes_at_another_node_when_its_node_fails(make_cluster: Any) -> None:
     cluster = make_cluster(2, leader_id=2)
     with client_of(cluster[1]) as client, client.watch("a", "z") as watch:
-        client.known_nodes()
+        client.admin.known_nodes()
         send_events(cluster[1], 4, put(b"b", 4))
         assert keys(watch, 1) == [b"b"]
         cluster[1].stop()
@@ -97,7 +97,7 @@ def test_a_watch_omits_changes_that_the_client_has_already_seen_in_a_reply(
     node = cluster.leader
     with client_of(node) as client:
         known = client.put("a", "old").revision
-        client.members()  # this reply contains no revision
+        client.admin.members()  # this reply contains no revision
         cluster.revision = known - 1  # the node that serves the watch is behind
         with client.watch("a") as watch:
             send_events(node, known, put(b"a", known))
@@ -152,7 +152,7 @@ def test_an_event_that_arrives_together_with_a_compaction_is_read_first(
 def test_a_watch_moves_to_another_node_when_its_node_cancels_the_watch(make_cluster: Any) -> None:
     cluster = make_cluster(2, leader_id=2)
     with client_of(cluster[1]) as client, client.watch("a", start_revision=3) as watch:
-        client.known_nodes()
+        client.admin.known_nodes()
         request_id = watches(cluster[1])[-1].request_id
         cluster[1].push(watch_frames.encode_canceled(request_id, 0, "the node is stopping"))
         wait_until(client, lambda: "the node is stopping" in watch.trouble)
@@ -165,7 +165,7 @@ def test_a_watch_moves_to_another_node_if_its_node_sends_nothing(
 ) -> None:
     cluster = make_cluster(2, leader_id=2)
     with client_of(cluster[1]) as client, client.watch("a", start_revision=3):
-        client.known_nodes()
+        client.admin.known_nodes()
         monkeypatch.setattr(watch_manager, "SILENCE_S_MAX", 0.1)
         wait_until(client, lambda: len(watches(cluster[2])) > 0)
     assert watches(cluster[2])[0].start_revision == 3
@@ -191,7 +191,7 @@ def test_a_watch_moves_to_another_node_if_the_first_node_does_not_accept_the_wat
     cluster = make_cluster(2, leader_id=2)
     cluster[1].answers_watches = False
     with client_of(cluster[1]) as client:
-        client.known_nodes()
+        client.admin.known_nodes()
         client.watch("a").close()
     assert len(watches(cluster[2])) == 1
 

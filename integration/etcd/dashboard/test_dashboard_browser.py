@@ -230,7 +230,7 @@ def test_with_a_secret_the_page_asks_for_a_token(open_page: Open) -> None:
         page.get_by_label("Password or token").fill(token)
         page.get_by_role("button", name="Sign in").click()
         headline(page, "^The only node runs. Node 1 leads.$")
-        cluster.client().token_revoke("ann")
+        cluster.client().admin.token_revoke("ann")
         headline(page, "^Sign in to see the cluster.$")
 
 

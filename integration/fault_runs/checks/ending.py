@@ -42,7 +42,7 @@ def final_state(machines: Machines, client: Client) -> list[str]:
 
     def leases_ended() -> bool:
         with suppress(MetastoreError):
-            return not client.range(start, end, count_only=True).count and not client.leases()
+            return not client.range(start, end, count_only=True).count and not client.admin.leases()
         return False
 
     try:

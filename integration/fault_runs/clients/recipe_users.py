@@ -159,7 +159,7 @@ class Member(Worker):
                 self.shared.problems.append(f"the registry does not show {self.name}")
 
     def _is_shown(self) -> bool:
-        item = self._mirror.get(self._registration.key)
+        item = self._mirror.get(self.name)
         return item is not None and item.text == str(self._count)
 
 

@@ -30,7 +30,7 @@ class SimulatedSteps:
         self._waiting: dict[asyncio.Event, Predicate] = {}
         turning.on_turn = self._wake
 
-    def lock_steps(self) -> "SimulatedSteps":
+    def _lock_steps(self) -> "SimulatedSteps":
         return self
 
     async def until(self, is_done: Predicate, deadline: float) -> bool:

@@ -162,7 +162,7 @@ def test_a_reset_removes_the_data_leases_and_faults_of_the_previous_test(
     assert cluster.running == [1, 2, 3]
     with cluster.client() as after:
         assert after.range(*ALL_KEYS).items == ()
-        assert after.leases() == ()
+        assert after.admin.leases() == ()
 
     # The status shows the store as of the last tick.
     def is_alike() -> bool:

@@ -32,7 +32,7 @@ def test_writes_are_applied_once_if_a_client_can_reach_only_one_follower(seed: i
         assert (item.value, item.version) == (b"19", 20)
         with client.lock("nightly") as lock:
             assert lock.fencing_token
-        assert len(client.members()) == 3
+        assert len(client.admin.members()) == 3
 
 
 def test_a_client_that_can_reach_only_one_follower_can_write_after_the_leader_is_killed() -> None:
@@ -55,7 +55,7 @@ def test_a_paused_node_delays_its_watches_by_at_most_an_election_and_one_second(
     with SimulatedCluster(seed=12) as cluster:
         writer = cluster.client(timeout_s=60)
         if cluster.leader() != leader:
-            writer.move_leader(leader)
+            writer.admin.move_leader(leader)
         # The first node of the list serves the watch.
         with cluster.client(timeout_s=60).watch("a") as watch:
             assert watch.get(timeout_s=1) is None

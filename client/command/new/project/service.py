@@ -65,7 +65,7 @@ class Service:
             while not (self.stopping.is_set() or leadership.lost.is_set()):
                 number = self.client.counter("service/job_count").add()
                 self.client.queue("service/jobs").put(f"job {number}")
-                self.stopping.wait(interval_s(config.get("service/config/interval_s")))
+                self.stopping.wait(interval_s(config.get("interval_s")))
 
 
 def interval_s(setting: KeyValue | None) -> float:

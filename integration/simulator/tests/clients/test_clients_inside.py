@@ -210,9 +210,9 @@ def test_a_blocking_client_call_in_a_simulated_event_raises_an_error(nodes: Sing
 
 def test_a_simulated_client_refuses_status_requests_with_the_reason(nodes: SingleNodes) -> None:
     with client_of(nodes) as client:
-        assert [node.node_id for node in client.known_nodes()] == [1, 2, 3]
+        assert [node.node_id for node in client.admin.known_nodes()] == [1, 2, 3]
         with pytest.raises(ClientMisused, match="not simulated"):
-            client.status()
+            client.admin.status()
 
 
 def test_the_seed_and_the_client_name_determine_the_session_id(tmp_path: Path) -> None:

@@ -8,8 +8,8 @@ def test_a_stopping_leader_transfers_the_leadership_to_the_node_with_the_highest
         first = cluster.leader()
         second, third = (node_id for node_id in cluster.node_ids if node_id != first)
         client = cluster.client()
-        client.member_update(first, priority=10)
-        client.member_update(third, priority=5)  # equal logs alone would favour the lower id
+        client.admin.member_update(first, priority=10)
+        client.admin.member_update(third, priority=5)  # equal logs alone would favour the lower id
         term = cluster.status(first)["term"]
         cluster.stop(first)
         cluster.wait_for("another leader", lambda: cluster.leader() not in (0, first))

@@ -1,0 +1,118 @@
+"""The status of a node as a typed record, and the types of the whole reply of its status socket.
+
+node/monitoring/status_board.py makes the reply. Sizes are in bytes.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any, NotRequired, TypedDict, cast
+
+from metastore.transport.protocol.raft_status import RaftStatus as RaftStatus
+
+UNREACHABLE = "unreachable"
+
+
+class MemberReply(TypedDict):
+    node_id: int
+    role: str
+    state: str
+    peer: str
+    client: str
+    status: str
+    snapshot: str
+    directory_id: int
+    priority: int
+    name: str
+    client_urls: str
+
+
+class StatusReply(TypedDict):
+    """Everything that a node reports, as in `metastore status -o json`."""
+
+    node_id: int
+    term: int
+    leader_id: int
+    state: str
+    applied: int
+    commit: int
+    version: str
+    cluster_version: int
+    cluster_version_max: int
+    cluster_id: int
+    directory_id: int
+    incarnation: int
+    engine: str
+    durability: str
+    encrypted: bool
+    open_gateway: bool
+    founding: list[int]
+    members: list[MemberReply]
+    uptime_s: float
+    age_s: float
+    waits_for: str
+    configuration: dict[str, list[int]]
+    alive: list[int]
+    silent: list[dict[str, float]]
+    leaderless_s: float
+    progress: list[dict[str, int | str]]
+    log: dict[str, int]
+    store: dict[str, int]
+    engine_limits: list[str]
+    sync_latency_ms: dict[str, float]
+    secrets: list[str]
+    fenced: list[int]
+    alarms: list[str]
+    counters: dict[str, int]
+    histograms: dict[str, object]
+    process: NotRequired[dict[str, float]]  # a simulated node has no process
+
+
+@dataclass(frozen=True, slots=True)
+class NodeStatus(RaftStatus):
+    """The RaftStatus of a node, and the facts that operators need most often.
+
+    error: why the node has not answered, or "" if it has. With an error, `state` is "unreachable",
+        and all other fields except `node_id` are empty or 0.
+    version: the release of MetaStore that the node runs.
+    revision, key_count: of the data of this node.
+    used_bytes, quota_bytes: the store refuses new data when it has used its quota.
+    alarms: sentences about the problems of the node, the most urgent one first.
+    details: the whole reply of the node, or None if there is an error.
+    """
+
+    error: str = ""
+    version: str = ""
+    engine: str = ""
+    uptime_s: float = 0.0
+    revision: int = 0
+    key_count: int = 0
+    used_bytes: int = 0
+    quota_bytes: int = 0
+    alarms: tuple[str, ...] = ()
+    details: StatusReply | None = field(default=None, repr=False, compare=False)
+
+
+def decode_status(node_id: int, reply: Mapping[str, Any]) -> NodeStatus:
+    """Returns the record for a reply of status_client.py, which can be an error."""
+    try:
+        if "error" in reply:
+            return _unreachable(node_id, reply["error"]["message"])
+        store = reply.get("store", {})
+        return NodeStatus(
+            **{name: reply[name] for name in RaftStatus.__annotations__},
+            version=reply.get("version", ""),
+            engine=reply.get("engine", ""),
+            uptime_s=reply.get("uptime_s", 0.0),
+            revision=store.get("revision", 0),
+            key_count=store.get("key_count", 0),
+            used_bytes=store.get("used_bytes", 0),
+            quota_bytes=store.get("quota_bytes", 0),
+            alarms=tuple(reply.get("alarms", ())),
+            details=cast(StatusReply, reply),
+        )
+    except (AttributeError, KeyError, TypeError):
+        return _unreachable(node_id, "the answer is no status; is the port of the node right?")
+
+
+def _unreachable(node_id: int, error: str) -> NodeStatus:
+    return NodeStatus(node_id, 0, 0, UNREACHABLE, 0, 0, error)

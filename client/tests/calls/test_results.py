@@ -1,0 +1,90 @@
+"""Values as JSON, and results that behave as a Python programmer expects."""
+
+from dataclasses import asdict
+from typing import Any
+
+import pytest
+
+from metastore.client import InvalidRequest, PutResult, RaftStatus, RangeResult, ops, version
+from metastore.client.cluster.node_status import MemberReply, StatusReply, decode_status
+from metastore.testing import SimulatedCluster
+
+
+@pytest.mark.parametrize("value", [None, False, 0, "", "größe", [], {"a": [1, 2.5, None]}])
+def test_every_way_to_store_a_value_takes_json(simulated: SimulatedCluster, value: Any) -> None:
+    client = simulated.client()
+    client.put("a", json=value)
+    client.batch([ops.put("b", json=value), ops.put_next("c", json=value)])
+    with client.pipeline() as pipeline:
+        pipeline.put("d", json=value)
+    assert [item.json() for item in client.range("", prefix=True)] == [value] * 4
+    client.queue("jobs").put(json=value)
+    with client.queue("jobs").take(timeout_s=1) as job:
+        assert job.json() == value
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ({"json": {1, 2}}, "json cannot be stored: .*set"),
+        ({"json": float("nan")}, "json cannot be stored"),
+        ({"json": "\udcff"}, "json cannot be stored"),
+        ({"json": None, "value": ""}, "exclude each other"),
+        ({"value": {"a": 1}}, r"json=\.\.\. stores other objects"),
+    ],
+)
+def test_a_value_that_cannot_be_stored_is_refused(arguments: Any, message: str) -> None:
+    with pytest.raises(InvalidRequest, match=message):
+        ops.put("a", **arguments)
+
+
+def test_json_checks_the_expected_type(simulated: SimulatedCluster) -> None:
+    client = simulated.client()
+    client.batch([ops.put("number", json=3), ops.put("flag", json=True)])
+    assert repr((client.get("number").json(int), client.get("number").json(float))) == "(3, 3.0)"
+    for key, kind in (("number", dict), ("flag", int)):
+        with pytest.raises(ValueError, match=f"the value is no {kind.__name__}"):
+            client.get(key).json(kind)
+
+
+def test_a_range_can_be_iterated_indexed_and_counted(simulated: SimulatedCluster) -> None:
+    client = simulated.client()
+    client.batch([ops.put(key, "") for key in "abc"])
+    found = client.range("", prefix=True, limit=2)
+    assert [item.key for item in found] == [b"a", b"b"]
+    assert (len(found), found.count, found[-1].key, found[:1]) == (2, 3, b"b", (client.get("a"),))
+    assert len(client.range("", prefix=True, count_only=True)) == 3
+
+
+def test_a_result_is_false_if_the_call_has_found_nothing(simulated: SimulatedCluster) -> None:
+    client = simulated.client()
+
+    def truth() -> list[bool]:
+        reads = [ops.get("a"), ops.range("a", count_only=True), ops.lease_time_to_live(7)]
+        return list(map(bool, client.batch([*reads, ops.claim("a", "taken/"), ops.delete("a")])))
+
+    assert truth() == [False] * 5
+    client.put("a", "", lease=client.lease(60, 7))
+    assert not client.range("a", min_mod_revision=100), "although `count` includes the key"
+    assert truth() == [True] * 5
+    assert not client.admin.alarms()
+
+
+def test_a_transaction_returns_a_result_with_its_exact_type(simulated: SimulatedCluster) -> None:
+    done = simulated.client().txn(version("a") == 0, [ops.put("a", "1"), ops.get("a")])
+    assert done.result(1, RangeResult)[0].text == "1"
+    with pytest.raises(TypeError, match="result 1 is a RangeResult, not a PutResult"):
+        done.result(1, PutResult)
+
+
+def test_the_status_record_has_the_fields_that_a_node_sends(simulated: SimulatedCluster) -> None:
+    simulated.client().put("a", "1")
+    simulated.run_for(2)
+    reply = simulated.status(1)
+    assert reply.keys() == StatusReply.__required_keys__
+    assert reply["members"][0].keys() == MemberReply.__required_keys__
+    status = decode_status(1, reply)
+    assert isinstance(status, RaftStatus)
+    assert (status.state, status.key_count, status.revision) == ("leader", 1, 2)
+    assert {name for name, value in asdict(status).items() if not value} == {"error", "alarms"}
+    assert "no status" in decode_status(1, {"error": "of another program"}).error
