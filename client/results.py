@@ -107,8 +107,8 @@ class AddResult:
 @dataclass(frozen=True, slots=True)
 class ClaimResult:
     """The result of `ops.claim`. `item` is the claimed key, or None if no key was free. `count` is
-    how often the key has been claimed, or 0 if the claims are not counted. The result is false if no
-    key was free."""
+    how often the key has been claimed, or 0 if the claims are not counted. The result is false if
+    no key was free."""
 
     revision: int
     item: KeyValue | None

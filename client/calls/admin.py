@@ -184,7 +184,7 @@ class AsyncAdmin(ProcessBound):
         return decode_only(done, MemberList).members
 
     async def move_leader(self, node_id: int = 0, *, timeout_s: float | None = None) -> int:
-        """Transfers the Raft leadership to another member, and returns the id of the new Raft leader. If
+        """Makes another member the Raft leader, and returns the id of this member. If
         `node_id` is 0, the cluster chooses the most suitable member."""
         done = await self._change(members.move_of(node_id), timeout_s)
         return decode_only(done, LeaderMoved).leader_id

@@ -11,9 +11,9 @@ import pytest
 from shared_cluster import SharedCluster
 
 from metastore.client import (
-    InvalidRequest,
     Client,
     ClientMisused,
+    InvalidRequest,
     aio,
     ops,
 )

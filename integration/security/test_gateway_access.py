@@ -131,13 +131,13 @@ def test_a_token_renews_its_own_lease(cluster: LocalCluster, calls: Calls) -> No
 def test_a_watch_gets_no_event_from_after_the_revocation(
     cluster: LocalCluster, calls: Calls
 ) -> None:
-    admin = cluster.client()
+    operator = cluster.client()
     stream = watch(calls, "w", token_for(cluster, "watcher", read="w"))
     token_for(cluster, "somebody", read="x")  # other changes do not end the stream
-    admin.put("w", "before")
+    operator.put("w", "before")
     assert next(stream)["events"][0]["kv"]["value"] == b64("before")
-    admin.admin.token_revoke("watcher")
-    admin.put("w", "after")
+    operator.admin.token_revoke("watcher")
+    operator.put("w", "after")
     assert list(stream) == [INVALID]
 
 

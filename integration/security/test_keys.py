@@ -90,20 +90,20 @@ def test_only_nodes_with_keys_can_connect_to_the_sockets_between_nodes(
 def test_a_follower_that_lost_its_disk_can_be_replaced_in_a_cluster_with_keys(
     ring: Keyring, cluster: NodeProcesses
 ) -> None:
-    with cluster.client(timeout_s=20) as admin:
-        admin.put("k", "v")
+    with cluster.client(timeout_s=20) as operator:
+        operator.put("k", "v")
         victim = cluster.others(cluster.leader())[0]
-        lost = {m.directory_id for m in admin.admin.members() if m.node_id == victim}
+        lost = {m.directory_id for m in operator.admin.members() if m.node_id == victim}
         cluster.kill(victim)
         shutil.rmtree(cluster.data_dir(victim))
         cluster.start(victim)
         eventually(
             "it is a member again",
             lambda: all(
-                m.state == "member" and m.directory_id not in lost for m in admin.admin.members()
+                m.state == "member" and m.directory_id not in lost for m in operator.admin.members()
             ),
         )
-        wait_for_same_hash(cluster, admin.put("last", "one").revision)
+        wait_for_same_hash(cluster, operator.put("last", "one").revision)
         eventually("it came by a snapshot", lambda: snapshots_received(cluster, victim))
 
 

@@ -32,7 +32,7 @@ def cluster(shared: LocalCluster) -> Iterator[LocalCluster]:
 
 
 @pytest.fixture
-def admin(cluster: LocalCluster) -> Iterator[Client]:
+def operator(cluster: LocalCluster) -> Iterator[Client]:
     with cluster.client(timeout_s=WAIT_S) as client:
         yield client
 
@@ -42,9 +42,9 @@ def follower_of(cluster: LocalCluster) -> int:
 
 
 def test_tokens_can_be_added_listed_and_revoked_with_both_clients(
-    cluster: LocalCluster, admin: Client
+    cluster: LocalCluster, operator: Client
 ) -> None:
-    first = admin.admin.token_add("both", new_keys().public, read=["", "x/"], write="x/")
+    first = operator.admin.token_add("both", new_keys().public, read=["", "x/"], write="x/")
     assert [list(map(str, keys)) for keys in (first.read, first.write)] == [["*", "x/*"], ["x/*"]]
 
     async def rotate() -> None:
@@ -54,10 +54,10 @@ def test_tokens_can_be_added_listed_and_revoked_with_both_clients(
             assert second in await client.admin.tokens()
 
     asyncio.run(rotate())
-    assert first not in admin.admin.tokens()
-    assert [token.write for token in admin.admin.token_revoke("both")] == [first.write]
+    assert first not in operator.admin.tokens()
+    assert [token.write for token in operator.admin.token_revoke("both")] == [first.write]
     with pytest.raises(RequestRefused, match="the user 'both' has no token"):
-        admin.admin.token_revoke("both")
+        operator.admin.token_revoke("both")
 
 
 def _lock(client: Client, name: str) -> None:
@@ -120,23 +120,23 @@ RECIPES: dict[str, Callable[[Client, str], object]] = {
 
 @pytest.mark.parametrize("recipe", RECIPES)
 def test_a_recipe_needs_the_permission_to_write_its_own_prefix_and_no_other(
-    cluster: LocalCluster, admin: Client, recipe: str
+    cluster: LocalCluster, operator: Client, recipe: str
 ) -> None:
     use, name = RECIPES[recipe], f"own/{recipe}/"
-    with client_of(cluster, add_token(admin, "worker", write=name)) as worker:
+    with client_of(cluster, add_token(operator, "worker", write=name)) as worker:
         with pytest.raises(PermissionDenied, match=r"the user 'worker' may not .*'foreign/"):
             use(worker, "foreign/")
         use(worker, name)
-    viewer = client_of(cluster, add_token(admin, "viewer", read=name))
+    viewer = client_of(cluster, add_token(operator, "viewer", read=name))
     with viewer, pytest.raises(PermissionDenied, match="the user 'viewer' may not write"):
         use(viewer, name)
-    assert not admin.range("foreign/", prefix=True).items
+    assert not operator.range("foreign/", prefix=True).items
 
 
 def test_two_users_of_one_prefix_take_turns_at_a_lock_and_share_a_queue(
-    cluster: LocalCluster, admin: Client
+    cluster: LocalCluster, operator: Client
 ) -> None:
-    one, two = (client_of(cluster, add_token(admin, user, write="turns/")) for user in "12")
+    one, two = (client_of(cluster, add_token(operator, user, write="turns/")) for user in "12")
     with one, two, ThreadPoolExecutor(1) as threads:
         with one.lock("turns/lock"):
             waiting = threads.submit(_lock, two, "turns/lock")
@@ -147,9 +147,9 @@ def test_two_users_of_one_prefix_take_turns_at_a_lock_and_share_a_queue(
 
 
 def test_a_tenant_can_neither_keep_alive_nor_block_the_lease_of_another_tenant(
-    cluster: LocalCluster, admin: Client
+    cluster: LocalCluster, operator: Client
 ) -> None:
-    a, b = (client_of(cluster, add_token(admin, user, write=f"{user}/")) for user in "ab")
+    a, b = (client_of(cluster, add_token(operator, user, write=f"{user}/")) for user in "ab")
     with a, b:
         lease = a.lease(60, keep_alive=False)
         a.put("a/lock", "held", lease=lease)
@@ -165,12 +165,12 @@ def test_a_tenant_can_neither_keep_alive_nor_block_the_lease_of_another_tenant(
 
 
 def test_a_new_token_works_at_a_node_that_has_not_applied_it_yet(
-    cluster: LocalCluster, admin: Client
+    cluster: LocalCluster, operator: Client
 ) -> None:
     leader, lagging = cluster.leader(), follower_of(cluster)
-    admin.put("new/k", "v")
+    operator.put("new/k", "v")
     cluster.cut(leader, lagging)
-    keys = add_token(admin, "new", read="new/")
+    keys = add_token(operator, "new", read="new/")
     with RawConnection(cluster, keys, lagging) as connection:
         connection.send(encode_hello(1))
         assert connection.receive()[:3] == (Kind.ERROR, 1, ErrorCode.UNAVAILABLE)
@@ -180,14 +180,16 @@ def test_a_new_token_works_at_a_node_that_has_not_applied_it_yet(
 
 
 def test_a_node_that_is_cut_off_serves_local_reads_by_what_it_knows(
-    cluster: LocalCluster, admin: Client
+    cluster: LocalCluster, operator: Client
 ) -> None:
     node = follower_of(cluster)
-    admin.put("cut/k", "v")
-    with client_of(cluster, add_token(admin, "cut", read="cut/"), node, is_pinned=True) as client:
+    operator.put("cut/k", "v")
+    with client_of(
+        cluster, add_token(operator, "cut", read="cut/"), node, is_pinned=True
+    ) as client:
         assert client.get("cut/k") is not None
         cluster.isolate(node)
-        admin.admin.token_revoke("cut")
+        operator.admin.token_revoke("cut")
         eventually("it has no leader", lambda: not cluster.status(node)["leader_id"])
         assert client.get("cut/k", level="local") is not None
         with pytest.raises(Unavailable, match="may not read 'other'"):
@@ -198,9 +200,9 @@ def test_a_node_that_is_cut_off_serves_local_reads_by_what_it_knows(
 
 
 def test_a_forwarded_request_has_the_permissions_and_the_user_of_its_token(
-    cluster: LocalCluster, admin: Client
+    cluster: LocalCluster, operator: Client
 ) -> None:
-    keys = add_token(admin, "far", write="far/")
+    keys = add_token(operator, "far", write="far/")
     with RawConnection(cluster, keys, follower_of(cluster)) as connection:
         ((_, _, lease, _),) = connection.ask(ops.lease_grant(60), forward=True)
         assert connection.ask(schema.put(b"far/k", b"", lease=lease), forward=True)[0][0] == 0
@@ -209,17 +211,17 @@ def test_a_forwarded_request_has_the_permissions_and_the_user_of_its_token(
 
 @pytest.mark.parametrize("change", ["revocation", "permission"])
 def test_a_change_reaches_open_connections_and_watches_before_any_later_event(
-    cluster: LocalCluster, admin: Client, change: str
+    cluster: LocalCluster, operator: Client, change: str
 ) -> None:
-    client = client_of(cluster, add_token(admin, change, write=["w/", "x/"]), timeout_s=WAIT_S)
+    client = client_of(cluster, add_token(operator, change, write=["w/", "x/"]), timeout_s=WAIT_S)
     taking = {
         "revocation": auth(AuthAction.TOKEN_REVOKE, change, 0),
         "permission": auth(AuthAction.ROLE_REVOKE, change, b"w/", b"w0"),
     }
-    with client, client.watch("w/", prefix=True) as watch, admin.watch("w/k") as of_admin:
+    with client, client.watch("w/", prefix=True) as watch, operator.watch("w/k") as of_admin:
         client.put("w/k", "before")
         assert watch.get(timeout_s=WAIT_S) is not None
-        admin.batch([taking[change], ops.put("w/k", "after")])
+        operator.batch([taking[change], ops.put("w/k", "after")])
         with pytest.raises(PermissionDenied):
             client.put("w/k", "again")
         with pytest.raises(PermissionDenied):
@@ -228,27 +230,27 @@ def test_a_change_reaches_open_connections_and_watches_before_any_later_event(
 
 
 def test_the_holder_of_a_lock_notices_the_revocation_of_its_token(
-    cluster: LocalCluster, admin: Client
+    cluster: LocalCluster, operator: Client
 ) -> None:
-    with client_of(cluster, add_token(admin, "holder", write="held/")) as client:
+    with client_of(cluster, add_token(operator, "holder", write="held/")) as client:
         lock = client.lock("held/lock", ttl_s=2)
         lock.acquire()
-        admin.admin.token_revoke("holder")
+        operator.admin.token_revoke("holder")
         eventually("the lock is lost", lambda: not lock.is_held)
-        _lock(admin, "held/lock")
+        _lock(operator, "held/lock")
 
 
 def test_a_token_reads_the_status_until_it_is_revoked_and_appears_in_no_log(
-    cluster: LocalCluster, admin: Client
+    cluster: LocalCluster, operator: Client
 ) -> None:
-    keys = add_token(admin, "monitor", read="none/")
+    keys = add_token(operator, "monitor", read="none/")
     with client_of(cluster, keys) as client:
 
         def errors() -> int:
             return sum(bool(status.error) for status in client.admin.status().values())
 
         eventually("all nodes answer", lambda: errors() == 0)
-        admin.admin.token_revoke("monitor")
+        operator.admin.token_revoke("monitor")
         eventually("no node answers", lambda: errors() == 3)
     with client_of(cluster, keys) as client, pytest.raises(PermissionDenied) as refused:
         client.get("none/k", timeout_s=WAIT_S)
@@ -256,13 +258,13 @@ def test_a_token_reads_the_status_until_it_is_revoked_and_appears_in_no_log(
 
 
 def test_only_a_token_of_root_may_administer_the_cluster(
-    cluster: LocalCluster, admin: Client
+    cluster: LocalCluster, operator: Client
 ) -> None:
-    with client_of(cluster, add_token(admin, "all", write="")) as client:
+    with client_of(cluster, add_token(operator, "all", write="")) as client:
         assert client.admin.leases() is not None
         with pytest.raises(PermissionDenied, match="needs the cluster secret or the role root"):
             client.admin.tokens()
-        admin.batch([auth(AuthAction.USER_GRANT, "all", "root")])
-        assert client.admin.tokens() == admin.admin.tokens()
+        operator.batch([auth(AuthAction.USER_GRANT, "all", "root")])
+        assert client.admin.tokens() == operator.admin.tokens()
         assert client.admin.check_replicas().is_alike
         assert client.batch([(int(schema.Op.HASH), 0)])[0].hash

@@ -35,8 +35,8 @@ class Keyring:
 
     def let_in(self, name: str, *, read: Prefixes = (), write: Prefixes = ()) -> None:
         """Adds the token with this name, for a user of the same name."""
-        with self.cluster.client(timeout_s=20) as admin:
-            admin.admin.token_add(name, self.keys(name).public, read=read, write=write)
+        with self.cluster.client(timeout_s=20) as operator:
+            operator.admin.token_add(name, self.keys(name).public, read=read, write=write)
 
     def url(self, name: str) -> str:
         token = Token(self.keys(name), (self.secret.server.public,))

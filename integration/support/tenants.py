@@ -17,9 +17,9 @@ from metastore.transport.protocol.framing import Kind, decode_array
 REPLY_MS = 10_000
 
 
-def add_token(admin: Client, user: str, *, read: Prefixes = (), write: Prefixes = ()) -> Keys:
+def add_token(operator: Client, user: str, *, read: Prefixes = (), write: Prefixes = ()) -> Keys:
     keys = new_keys()
-    admin.admin.token_add(user, keys.public, read=read, write=write)
+    operator.admin.token_add(user, keys.public, read=read, write=write)
     return keys
 
 

@@ -16,10 +16,11 @@ from metastore.client import (
     aio,
 )
 from metastore.client import members as m
-from metastore.client.calls.admin import CHANGE_S_MIN
+from metastore.client.calls.admin import CHANGE_S_MIN, CHECK_S_MIN
 from metastore.client.errors import PermissionDenied, WrongVersion
 from metastore.transport.protocol.member_ops import (
     CHANGES_MAX,
+    CHECK_REPLICAS,
     MEMBER_CHANGE,
     MEMBERS,
     MOVE_LEADER,
@@ -207,11 +208,13 @@ def test_invalid_member_changes_are_refused_before_sending(make: Any, words: str
         make()
 
 
-def test_member_changes_have_a_longer_time_limit_than_ordinary_calls(
-    cluster: Any, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("client_s", [2.0, 100.0])
+def test_member_changes_and_checks_have_a_longer_time_limit_than_ordinary_calls(
+    client_s: float, cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     limits: list[float | None] = []
-    with client_of(cluster.leader, timeout_s=2.0) as client:
+    cluster.answers[CHECK_REPLICAS] = [0, 1, 40, []]
+    with client_of(cluster.leader, timeout_s=client_s) as client:
         perform = client._perform
 
         def noted(operations: Any, timeout_s: float | None, *rest: Any) -> Any:
@@ -222,7 +225,8 @@ def test_member_changes_have_a_longer_time_limit_than_ordinary_calls(
         client.admin.member_promote(2)
         client.admin.members()
         client.admin.move_leader(timeout_s=3.0)
-    assert limits == [CHANGE_S_MIN, None, 3.0]
+        client.admin.check_replicas()
+    assert limits == [max(client_s, CHANGE_S_MIN), None, 3.0, max(client_s, CHECK_S_MIN)]
 
 
 def test_the_asyncio_client_supports_the_same_member_calls(make_cluster: Any) -> None:

@@ -121,7 +121,7 @@ CLIENT: tuple[Fault, ...] = (
     Fault(
         name="a put without a value stores an empty value",
         file="client/ops.py",
-        before="if value is None and not ignore_value:",
+        before="if not has_value and not ignore_value:",
         after="if False:",
         breaks="If a program omits the value by mistake, the stored value is lost.",
         caught_by=ARGUMENTS + "test_an_asyncio_put_without_a_value_is_refused",
