@@ -184,7 +184,8 @@ def test_a_node_that_is_cut_off_serves_local_reads_by_what_it_knows(
 ) -> None:
     node = follower_of(cluster)
     operator.put("cut/k", "v")
-    with client_of(
+    keys = add_token(operator, "cut", read="cut/")
+    with client_of(cluster, keys, node, is_pinned=True) as client:
         cluster, add_token(operator, "cut", read="cut/"), node, is_pinned=True
     ) as client:
         assert client.get("cut/k") is not None

@@ -95,7 +95,7 @@ class SingleNode:
     def _answer(self, identity: bytes, frame: Any) -> list[bytes]:
         owner = self.owner
         if isinstance(frame, envelope.Hello):
-            members = owner.admin.members()
+            members = owner.members()
             welcome = (frame.request_id, 1, self.node_id, owner.leader_id, members)
             return [envelope.encode_welcome(*welcome)]
         if isinstance(frame, watch_frames.Watch):
