@@ -186,8 +186,6 @@ def test_a_node_that_is_cut_off_serves_local_reads_by_what_it_knows(
     operator.put("cut/k", "v")
     keys = add_token(operator, "cut", read="cut/")
     with client_of(cluster, keys, node, is_pinned=True) as client:
-        cluster, add_token(operator, "cut", read="cut/"), node, is_pinned=True
-    ) as client:
         assert client.get("cut/k") is not None
         cluster.isolate(node)
         operator.admin.token_revoke("cut")
