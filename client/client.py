@@ -106,7 +106,7 @@ class Client(Coordination):
         def make_call(operations: Sequence[schema.Operation], level: ReadLevel) -> PendingRequest:
             return self._make_call(operations, timeout_s, level)
 
-        return Pipeline(self._driver, make_call, window)
+        return Pipeline(self._driver, make_call, window, self._namespace)
 
     def close(self, timeout_s: float | None = None) -> None:
         """Releases the locks, leaderships, jobs, registrations and renewed leases of this client,
@@ -120,7 +120,11 @@ class Client(Coordination):
         Emits a ResourceWarning if requests of a pipeline are among them. Any thread and any signal
         handler can call this method. If it has interrupted this client or the work of `lead`, it
         returns at once, and the client is closed in the background.
+
+        In a namespace, `close` does nothing, because other code may use the same connections.
         """
+        if self._origin is not None:
+            return
         limit_s, thread = self._limit(timeout_s), threading.current_thread()
         keeper, driver = self._keeper, self._driver
         if driver.is_interrupted() or keeper.has_work_of(thread):

@@ -115,8 +115,9 @@ class Coordination(KeyCalls):
             prev_kv=prev_kv,
             filters=filters,
             progress=progress,
+            namespace=self._namespace,
         )
-        return open_watch(self._driver, stream, self._limit(timeout_s))
+        return open_watch(self._driver, stream, self._limit(timeout_s), self._namespace)
 
     def _lock_steps(self) -> Steps:
         """Returns the steps of locks and elections; see recipes/steps.py."""
@@ -128,6 +129,7 @@ class Coordination(KeyCalls):
         *,
         ttl_s: int = TTL_S,
         lease: Lease | None = None,
+        blocking: bool = True,
         timeout_s: float | None = None,
         on_lost: Callable[[], object] | None = None,
     ) -> Lock:
@@ -136,12 +138,22 @@ class Coordination(KeyCalls):
         ttl_s: if this process fails, another client gets the lock after this number of seconds.
         lease: a lease of the program to use in place of `ttl_s`. By default, all locks, jobs and
             registrations of this client with the same `ttl_s` share one lease.
+        blocking: if False, nothing waits for another holder. If the lock is taken, `acquire`
+            returns False, and `with` raises TimedOut without running its block.
         timeout_s: the seconds that `acquire` and a `with` block wait for the lock. None means no
             limit. After this time, a `with` block raises TimedOut.
         on_lost: called once, by another thread, if the lock is lost while it is held.
         """
         check_callback("on_lost", on_lost)
-        return Lock(self, name, ttl_s=ttl_s, lease=lease, timeout_s=timeout_s, on_lost=on_lost)
+        return Lock(
+            self,
+            name,
+            ttl_s=ttl_s,
+            lease=lease,
+            blocking=blocking,
+            timeout_s=timeout_s,
+            on_lost=on_lost,
+        )
 
     def election(
         self,
@@ -166,11 +178,30 @@ class Coordination(KeyCalls):
             on_lost=on_lost,
         )
 
-    def semaphore(self, name: str | bytes, limit: int, **options: Any) -> Semaphore:
+    def semaphore(
+        self,
+        name: str | bytes,
+        limit: int,
+        *,
+        ttl_s: int = TTL_S,
+        lease: Lease | None = None,
+        blocking: bool = True,
+        timeout_s: float | None = None,
+        on_lost: Callable[[], object] | None = None,
+    ) -> Semaphore:
         """Returns a lock that up to `limit` clients hold at the same time. The options are those of
         `lock`."""
-        check_callback("on_lost", options.get("on_lost"))
-        return Semaphore(self, name, limit, **options)
+        check_callback("on_lost", on_lost)
+        return Semaphore(
+            self,
+            name,
+            limit,
+            ttl_s=ttl_s,
+            lease=lease,
+            blocking=blocking,
+            timeout_s=timeout_s,
+            on_lost=on_lost,
+        )
 
     def lead(
         self,
@@ -253,7 +284,8 @@ class BlockingSteps:
     and never suspends the coroutine (see recipes/coroutine_runner.py)."""
 
     def __init__(self, client: Coordination) -> None:
-        self._client = client
+        self._client = client._origin or client
+        self.namespace = client._namespace
         self.keeper = client._keeper
         self.discovery = client._discovery
 

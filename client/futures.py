@@ -8,10 +8,12 @@ import threading
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Generic, TypeVar
 
 from metastore.client import ops
 from metastore.client.arguments import NOT_GIVEN, check_operations
+from metastore.client.calls.namespace import WHOLE_STORE, Namespace
 from metastore.client.comparisons import Comparison
 from metastore.client.connections.driver import Driver
 from metastore.client.connections.pending_request import PendingRequest, to_level
@@ -110,12 +112,15 @@ class Pipeline(ProcessBound):
     Any number of threads can share a pipeline. In a forked process, it raises ClientMisused.
     """
 
-    def __init__(self, driver: Driver, make_call: MakeCall, window: int) -> None:
+    def __init__(
+        self, driver: Driver, make_call: MakeCall, window: int, namespace: Namespace
+    ) -> None:
         if window < 1:
             raise InvalidRequest(f"a window of {window} lets nothing through; give at least 1")
         self._driver = driver
         self._make_call = make_call
         self._window = window
+        self._namespace = namespace
         self._process_id = os.getpid()
         self._lock = threading.RLock()
         self._under_way: deque[PipelinedFuture[Any]] = deque()
@@ -214,16 +219,22 @@ class Pipeline(ProcessBound):
         level: ReadLevel = ReadLevel.LINEARIZABLE,
     ) -> "Future[Value]":
         check_process(self._process_id)
+        sent = operations
+        if self._namespace is not WHOLE_STORE:
+            sent = self._namespace.whole_operations(operations)
+            decode = partial(_decode_short, self._namespace, decode)
         with self._lock:  # the time limit starts afterwards, because another thread may wait here
-            return self._add_call(self._make_call(operations, level), decode)
+            call = self._make_call(sent, level)
+            future = PipelinedFuture(self._driver, call, decode, self._added_count, operations)
+            return self._add_future(future)
 
-    def _add_call(self, call: PendingRequest, decode: "Decoder[Value]") -> "Future[Value]":
+    def _add_future(self, future: "PipelinedFuture[Value]") -> "Future[Value]":
+        call = future.call
         if self._has_block_ended:
             raise ClientMisused("the `with` block of this pipeline has ended; make a new pipeline")
         size = len(call.plain_request)
         if len(self._under_way) >= self._window or self._size_bytes + size > PIPELINE_BYTES_MAX:
             self._wait_for_room(call)
-        future = PipelinedFuture(self._driver, call, decode, self._added_count)
         if self._driver.now() < self._refuses_until:
             call.fail(Unavailable("not sent, because earlier requests were not served in time"))
             self._failed.append(future)
@@ -297,15 +308,22 @@ class Pipeline(ProcessBound):
 
 
 class PipelinedFuture(Future[Value]):
-    """A future of a pipeline. `number` is the position of the request, starting at 0."""
+    """A future of a pipeline. `number` is the position of the request, starting at 0.
+    `operations` are those of the program, without the prefix of a namespace."""
 
-    __slots__ = ("_number", "is_failure_received")
+    __slots__ = ("_number", "_operations", "is_failure_received")
 
     def __init__(
-        self, driver: Driver, call: PendingRequest, decode: "Decoder[Value]", number: int
+        self,
+        driver: Driver,
+        call: PendingRequest,
+        decode: "Decoder[Value]",
+        number: int,
+        operations: Sequence[schema.Operation],
     ) -> None:
         super().__init__(driver, call, decode)
         self._number = number
+        self._operations = operations
         self.is_failure_received = False  # whether `result` has raised the error
 
     def result(self, timeout_s: float | None = None) -> Value:
@@ -329,7 +347,7 @@ class PipelinedFuture(Future[Value]):
         if error is None:
             return None
         # Remove the traceback, which shows only internal functions of this client.
-        return FailedRequest(self._number, self._call.operations, error.with_traceback(None))
+        return FailedRequest(self._number, self._operations, error.with_traceback(None))
 
 
 def check_batch(
@@ -346,6 +364,12 @@ def check_batch(
     if failures:
         raise RequestsFailed(f"{len(failures)} of {len(results)} operations failed", failures)
     return results
+
+
+def _decode_short(
+    namespace: Namespace, decode: Decoder[Value], results: list[BatchResult]
+) -> Value:
+    return decode(namespace.short_results(results))
 
 
 def decode_put(results: list[BatchResult]) -> PutResult:

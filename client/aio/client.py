@@ -22,6 +22,7 @@ from metastore.client.aio.leader import AsyncCampaign, Leader, Work, start_task
 from metastore.client.aio.watch import Watch
 from metastore.client.arguments import check_default_timeout, check_timeout
 from metastore.client.calls.admin import AsyncAdmin
+from metastore.client.calls.namespace import WHOLE_STORE, Scoped
 from metastore.client.client import TIMEOUT_S, make_call
 from metastore.client.comparisons import Comparison
 from metastore.client.connections.discovery import Discovery
@@ -60,7 +61,7 @@ from metastore.transport.protocol.schema import Operation
 T = TypeVar("T")
 
 
-class Client(ProcessBound, KeyCalls):
+class Client(ProcessBound, Scoped, KeyCalls):
     """The client of one cluster. The arguments are those of the threaded client.
 
     The client belongs to the first event loop that uses it. Another loop can use the client after
@@ -153,8 +154,9 @@ class Client(ProcessBound, KeyCalls):
             prev_kv=prev_kv,
             filters=filters,
             progress=progress,
+            namespace=self._namespace,
         )
-        return Watch(self._bridge, stream, self._limit(timeout_s))
+        return Watch(self._bridge, stream, self._limit(timeout_s), self._namespace)
 
     def _lock_steps(self) -> Steps:
         """Returns the steps of locks and elections; see recipes/steps.py."""
@@ -166,12 +168,21 @@ class Client(ProcessBound, KeyCalls):
         *,
         ttl_s: int = TTL_S,
         lease: AsyncLease | None = None,
+        blocking: bool = True,
         timeout_s: float | None = None,
         on_lost: Callable[[], object] | None = None,
     ) -> AsyncLock:
         """Returns a lock with this name, which is not acquired yet. The arguments are those of the
         threaded client, but the event loop calls `on_lost`, which can be a coroutine function."""
-        return AsyncLock(self, name, ttl_s=ttl_s, lease=lease, timeout_s=timeout_s, on_lost=on_lost)
+        return AsyncLock(
+            self,
+            name,
+            ttl_s=ttl_s,
+            lease=lease,
+            blocking=blocking,
+            timeout_s=timeout_s,
+            on_lost=on_lost,
+        )
 
     def election(
         self,
@@ -195,9 +206,28 @@ class Client(ProcessBound, KeyCalls):
             on_lost=on_lost,
         )
 
-    def semaphore(self, name: str | bytes, limit: int, **options: Any) -> AsyncSemaphore:
+    def semaphore(
+        self,
+        name: str | bytes,
+        limit: int,
+        *,
+        ttl_s: int = TTL_S,
+        lease: AsyncLease | None = None,
+        blocking: bool = True,
+        timeout_s: float | None = None,
+        on_lost: Callable[[], object] | None = None,
+    ) -> AsyncSemaphore:
         """Returns a lock that up to `limit` clients hold at the same time."""
-        return AsyncSemaphore(self, name, limit, **options)
+        return AsyncSemaphore(
+            self,
+            name,
+            limit,
+            ttl_s=ttl_s,
+            lease=lease,
+            blocking=blocking,
+            timeout_s=timeout_s,
+            on_lost=on_lost,
+        )
 
     async def lead(
         self,
@@ -260,6 +290,8 @@ class Client(ProcessBound, KeyCalls):
     async def close(self, timeout_s: float | None = None) -> None:
         """Releases what the client holds, and ends running calls with an error; see the threaded
         client. In use is whatever an `async with` block or another task holds."""
+        if self._origin is not None:
+            return
         limit_s = self._limit(timeout_s)
         closed = self._keeper.close(in_use_except_by(self._lock_steps().caller()), limit_s)
         try:
@@ -281,7 +313,10 @@ class Client(ProcessBound, KeyCalls):
         timeout_s: float | None,
         level: ReadLevel = ReadLevel.LINEARIZABLE,
     ) -> list[BatchResult]:
-        return decode_call(await self._perform(operations, timeout_s, level))
+        if (namespace := self._namespace) is WHOLE_STORE:
+            return decode_call(await self._perform(operations, timeout_s, level))
+        call = await self._perform(namespace.whole_operations(operations), timeout_s, level)
+        return namespace.short_results(decode_call(call))
 
     async def _perform(
         self,
@@ -308,7 +343,8 @@ class AsyncSteps:
     """The steps of the recipes and of `admin`. Each step suspends the coroutine while it waits."""
 
     def __init__(self, client: Client) -> None:
-        self._client = client
+        self._client = client._origin or client
+        self.namespace = client._namespace
         self.keeper = client._keeper
         self.discovery = client._discovery
 

@@ -9,6 +9,7 @@ from collections import deque
 from collections.abc import AsyncGenerator
 
 from metastore.client.aio.bridge import Bridge, Waiting
+from metastore.client.calls.namespace import Namespace
 from metastore.client.connections.driver import FOREVER_S, Predicate
 from metastore.client.errors import ClientMisused, Unavailable
 from metastore.client.watches.watch import Event, Reader, Revision
@@ -27,10 +28,12 @@ class Watch(Reader):
     event is lost.
     """
 
-    def __init__(self, bridge: Bridge, stream: WatchState, timeout_s: float) -> None:
+    def __init__(
+        self, bridge: Bridge, stream: WatchState, timeout_s: float, namespace: Namespace
+    ) -> None:
         """`timeout_s` is the time in seconds in which a node must accept the watch. After this
         time, the first use of the watch raises Unavailable."""
-        super().__init__(stream, clock.now)
+        super().__init__(stream, clock.now, namespace)
         self._bridge = bridge
         self._timeout_s = timeout_s
         self._batches: deque[Batch] = deque()

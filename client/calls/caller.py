@@ -8,6 +8,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Sequence
 
 from metastore.client.arguments import check_timeout
+from metastore.client.calls.namespace import WHOLE_STORE, Scoped
 from metastore.client.connections.client_keys import ClientSecurity
 from metastore.client.connections.discovery import Discovery
 from metastore.client.connections.driver import Driver
@@ -19,7 +20,7 @@ from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import Operation
 
 
-class Caller(ProcessBound, ABC):
+class Caller(ProcessBound, Scoped, ABC):
     """Sends requests and waits for their results. `timeout_s` is the time limit of a call in
     seconds. If it is None, the limit of the client applies."""
 
@@ -52,4 +53,7 @@ class Caller(ProcessBound, ABC):
         timeout_s: float | None,
         level: ReadLevel = ReadLevel.LINEARIZABLE,
     ) -> list[BatchResult]:
-        return decode_call(self._perform(operations, timeout_s, level))
+        if (namespace := self._namespace) is WHOLE_STORE:
+            return decode_call(self._perform(operations, timeout_s, level))
+        call = self._perform(namespace.whole_operations(operations), timeout_s, level)
+        return namespace.short_results(decode_call(call))

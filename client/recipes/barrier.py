@@ -31,7 +31,7 @@ class _Party(Contender):
 
     def __init__(self, client: LockingClient, name: bytes, parties: int, ttl_s: int) -> None:
         super().__init__(client, name, ttl_s=ttl_s)
-        self._state_key = name + b"/state"
+        self._state_key = self._queue.prefix + b"state"
         self._parties = self._holders_max = parties
         self.passed = 0  # a revision of the state; only an opening up to it has let this party pass
 
@@ -84,9 +84,10 @@ class AsyncBarrier(ProcessBound):
         return has_passed
 
     async def reset(self) -> None:
-        key = self._name + b"/state"
+        steps = self._client._lock_steps()
+        key = steps.namespace.whole_key(self._name + b"/state")
         is_passed = [value(key) == OPEN, mod_revision(key) < (self._passed or INT64_MAX - 1) + 1]
-        await self._client._lock_steps().txn(is_passed, [from_reserve(ops.put(key, CLOSED))])
+        await steps.txn(is_passed, [from_reserve(ops.put(key, CLOSED))])
 
 
 class Barrier(ProcessBound):

@@ -10,7 +10,7 @@ from contextlib import suppress
 from functools import partial
 
 from metastore.client import ops
-from metastore.client.arguments import check_timeout, check_ttl, to_name
+from metastore.client.arguments import check_timeout, check_ttl
 from metastore.client.errors import (
     ClientClosed,
     Compacted,
@@ -58,7 +58,7 @@ class Contender(Holder):
         check_timeout(timeout_s)
         if lease is not None and not isinstance(lease, BaseLease):
             raise InvalidRequest(f"lease must be the result of client.lease(), not {lease!r}")
-        self._queue = LockQueue(self._steps, to_name(name))
+        self._queue = LockQueue(self._steps, self._steps.namespace.whole_key(name, "name"))
         self._name = name
         self._ttl_s = ttl_s
         self._lease = lease
@@ -75,7 +75,7 @@ class Contender(Holder):
         """The key of this acquisition. A transaction that compares its create revision with the
         fencing token succeeds only while this object is the holder. Raises ClientMisused unless
         this object is the holder."""
-        return self._held.key
+        return self._steps.namespace.short_key(self._held.key)
 
     def check(self) -> None:
         """Raises LeaseLost if another client may be the holder by now. Raises ClientMisused if this
@@ -200,8 +200,8 @@ class Contender(Holder):
 
     async def _begin_block(self, value: bytes) -> None:
         if not await self._obtain(value, None, is_in_block=True):
-            text = f"{self._name!r} was not free within {self._timeout_s:g} s; try again later"
-            raise TimedOut(text)
+            wait = f" within {self._timeout_s:g} s" if self._timeout_s else ""
+            raise TimedOut(f"{self._name!r} was not free{wait}; try again later")
 
     async def _end_block(self, entry: Entry | None, error: object) -> None:
         """If the block has failed, its error goes before one of the release."""

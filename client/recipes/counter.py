@@ -1,7 +1,6 @@
 """Counters: numbers that many clients change at the same time, with one request for each change."""
 
 from metastore.client import ops
-from metastore.client.arguments import to_name
 from metastore.client.errors import InvalidRequest
 from metastore.client.process_bound import ProcessBound
 from metastore.client.recipes.coroutine_runner import run
@@ -14,7 +13,7 @@ class AsyncCounter(ProcessBound):
 
     def __init__(self, client: LockingClient, key: str | bytes) -> None:
         self._steps = client._lock_steps()
-        self._key = to_name(key, "key")
+        self._key = self._steps.namespace.whole_key(key)
 
     async def value(self) -> int:
         items = (await self._steps.range(self._key, b"")).items

@@ -49,12 +49,12 @@ class BaseElection(Contender):
             entry.check()
 
     async def _leader(self) -> KeyValue | None:
-        return (await self._queue.first())[1]
+        return self._steps.namespace.short_item((await self._queue.first())[1])
 
     async def _observe(self, timeout_s: float | None) -> AsyncGenerator[KeyValue, None]:
         check_timeout(timeout_s)
         async for _, leader in observe(self._queue, math.inf if timeout_s is None else timeout_s):
-            yield leader
+            yield self._steps.namespace.short_item(leader)
 
 
 class Election(BaseElection):

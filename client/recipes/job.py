@@ -69,6 +69,7 @@ class BaseJob(Holder, HasValue):
     def __init__(self, steps: Steps, rules: QueueRules) -> None:
         super().__init__(steps)
         self._rules = rules
+        self._id = b""
         self._revision = 0  # of the store, after the claim
 
     @property
@@ -95,11 +96,9 @@ class BaseJob(Holder, HasValue):
             if claimed.item is None:
                 entry.forget()
                 return False
-            self.key, self.value, self.attempts = (
-                claimed.item.key,
-                claimed.item.value,
-                claimed.count,
-            )
+            self._id = claimed.item.key.removeprefix(jobs)
+            self.key = self._steps.namespace.short_key(claimed.item.key)
+            self.value, self.attempts = claimed.item.value, claimed.count
             entry.confirm(self._key_of("taken"), claimed.revision)
             entry.ending = deletion_of(entry)  # from now on, the attempt counts
             return True
@@ -107,7 +106,7 @@ class BaseJob(Holder, HasValue):
         return await self._take(self._keeper.shared_lease(self._rules.ttl_s), claim)
 
     def _key_of(self, kind: str) -> bytes:
-        return self._rules.prefix(kind) + self.key.removeprefix(self._rules.prefix("jobs"))
+        return self._rules.prefix(kind) + self._id
 
     async def _finish(self, entry: Entry, changes: Sequence[Operation]) -> None:
         if not await self._end(entry, ops.txn(entry.ownership, changes)):

@@ -9,11 +9,15 @@ the `fencing_token` of the lock with every change. The resource must refuse each
 than one it has received before. Tokens only grow.
 """
 
-from typing import Any, Self
+import math
+from collections.abc import Callable
+from typing import Self
 
-from metastore.client.arguments import check_number
-from metastore.client.recipes.contender import Contender
+from metastore.client.arguments import check_flag, check_number
+from metastore.client.errors import InvalidRequest
+from metastore.client.recipes.contender import TTL_S, Contender
 from metastore.client.recipes.coroutine_runner import run
+from metastore.client.recipes.lease import BaseLease
 from metastore.client.recipes.steps import LockingClient
 
 
@@ -22,12 +26,41 @@ class BaseLock(Contender):
 
     _kind = "lock"
 
+    def __init__(
+        self,
+        client: LockingClient,
+        name: str | bytes,
+        *,
+        ttl_s: int = TTL_S,
+        lease: BaseLease | None = None,
+        blocking: bool = True,
+        timeout_s: float | None = None,
+        on_lost: Callable[[], object] | None = None,
+    ) -> None:
+        limit_s = _wait_limit(blocking, timeout_s)
+        super().__init__(client, name, ttl_s=ttl_s, lease=lease, timeout_s=limit_s, on_lost=on_lost)
+        self._is_blocking = blocking
+
     @property
     def is_held(self) -> bool:
         """True from `acquire` to `release`, while the lease is valid by the clock of this machine.
         If the process was paused for too long, the value is False as soon as the process
         continues."""
         return self._is_valid
+
+    async def _acquire(self, timeout_s: float | None, blocking: bool | None) -> bool:
+        if blocking is not None:
+            timeout_s = _wait_limit(blocking, timeout_s)
+            if timeout_s is None and not self._is_blocking:
+                timeout_s = math.inf
+        return await self._obtain(b"", timeout_s)
+
+
+def _wait_limit(blocking: bool, timeout_s: float | None) -> float | None:
+    check_flag("blocking", blocking)
+    if not blocking and timeout_s is not None:
+        raise InvalidRequest("blocking=False and timeout_s exclude each other; give one of them")
+    return timeout_s if blocking else 0
 
 
 class Lock(BaseLock):
@@ -37,14 +70,14 @@ class Lock(BaseLock):
     lock is not reentrant. Other objects of the same client and clients of etcd are excluded, too.
     """
 
-    def acquire(self, timeout_s: float | None = None) -> bool:
-        """Waits for the lock for at most `timeout_s` seconds. Returns False if the lock was not
-        free in time.
+    def acquire(self, timeout_s: float | None = None, *, blocking: bool | None = None) -> bool:
+        """Waits for the lock for at most `timeout_s` seconds, or not at all with blocking=False.
+        Returns False if the lock was not free in time.
 
-        If `timeout_s` is None, the limit of the Lock applies. Raises LeaseLost if the lease ended
-        during the wait. Raises ClientMisused if this object is already in use.
+        If both arguments are None, those of `client.lock` apply. Raises LeaseLost if the lease
+        ended during the wait. Raises ClientMisused if this object is already in use.
         """
-        return run(self._obtain(b"", timeout_s))
+        return run(self._acquire(timeout_s, blocking))
 
     def release(self) -> None:
         """Releases the lock.
@@ -68,8 +101,10 @@ class AsyncLock(BaseLock):
     """The lock of the asyncio client, which has the methods of Lock as coroutines. If a waiting
     coroutine is cancelled, it leaves the queue of the lock."""
 
-    async def acquire(self, timeout_s: float | None = None) -> bool:
-        return await self._obtain(b"", timeout_s)
+    async def acquire(
+        self, timeout_s: float | None = None, *, blocking: bool | None = None
+    ) -> bool:
+        return await self._acquire(timeout_s, blocking)
 
     async def release(self) -> None:
         await self._release(self._detach())
@@ -87,9 +122,26 @@ class BaseSemaphore(BaseLock):
     """The part that the semaphores of the threaded and the asyncio client share."""
 
     def __init__(
-        self, client: LockingClient, name: str | bytes, limit: int, **options: Any
+        self,
+        client: LockingClient,
+        name: str | bytes,
+        limit: int,
+        *,
+        ttl_s: int = TTL_S,
+        lease: BaseLease | None = None,
+        blocking: bool = True,
+        timeout_s: float | None = None,
+        on_lost: Callable[[], object] | None = None,
     ) -> None:
-        super().__init__(client, name, **options)
+        super().__init__(
+            client,
+            name,
+            ttl_s=ttl_s,
+            lease=lease,
+            blocking=blocking,
+            timeout_s=timeout_s,
+            on_lost=on_lost,
+        )
         check_number("limit", limit, minimum=1)
         self._holders_max = limit
 

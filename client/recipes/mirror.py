@@ -36,7 +36,7 @@ from metastore.client.process_bound import ForkAware, ProcessBound, abandon
 from metastore.client.recipes.coroutine_runner import run, run_each
 from metastore.client.recipes.steps import LockingClient
 from metastore.client.results import KeyValue, RangeResult
-from metastore.client.watches.watch import Event, Feed
+from metastore.client.watches.watch import Event, Feed, short_event
 from metastore.client.watches.watch_state import CREDIT_FRAMES
 
 SETTLE_S = 0.01  # until the next message of the node, if there is one
@@ -73,7 +73,8 @@ class _Copy(ProcessBound, ForkAware, Mapping[str, KeyValue]):
         super().__init__()
         self._steps = client._lock_steps()
         self._prefix = to_bytes(prefix, "prefix")
-        self._range = prefix_range(self._prefix)
+        self._namespace = self._steps.namespace
+        self._range = self._namespace.whole_range(*prefix_range(self._prefix))
         self._items: Items = {}
         self._feed: Feed | None = None  # without one, the next update reads all keys
         self._is_read = self._is_closed = self._was_current = False
@@ -157,7 +158,7 @@ class _Copy(ProcessBound, ForkAware, Mapping[str, KeyValue]):
             try:
                 feed = self._feed or await self._open()
                 if (found := feed.take()) is not None:
-                    self._apply(found.events)
+                    self._apply([short_event(event, self._namespace) for event in found.events])
                     wait_s, count = 0.0, count + 1
                     if is_behind and not found.events:
                         is_behind = False
@@ -193,7 +194,8 @@ class _Copy(ProcessBound, ForkAware, Mapping[str, KeyValue]):
         pages = scan_pages(
             read_page, *self._range, revision=0, keys_only=False, level="linearizable"
         )
-        items = {self._key_of(item): item async for page in pages for item in page}
+        found = [self._namespace.short_item(item) async for page in pages for item in page]
+        items = {self._key_of(item): item for item in found}
         feed = self._feed = await self._steps.feed(*self._range, revision + 1)
         if self._is_read:
             self._apply(list(_differences(self._items, items, revision)))

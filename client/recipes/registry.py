@@ -46,7 +46,8 @@ class BaseRegistration(Holder):
 
     def __init__(self, steps: Steps, key: bytes, value: bytes, ttl_s: int) -> None:
         super().__init__(steps)
-        self.key = key
+        self.key = steps.namespace.short_key(key)
+        self._key = key
         self._value = value
         self._ttl_s = ttl_s
         self._is_replaced = False  # by another worker of the same name
@@ -61,22 +62,22 @@ class BaseRegistration(Holder):
         """Writes the key if it is missing or has `former_lease`, or in any case for None."""
 
         def make() -> list[Operation]:
-            put = [from_reserve(ops.put(self.key, self._value, lease=entry.lease))]
+            put = [from_reserve(ops.put(self._key, self._value, lease=entry.lease))]
             if former_lease is None:
                 return [ops.txn([], put)]
-            takeover = [ops.txn(lease_of(self.key) == former_lease, put)] if former_lease else []
-            return [ops.txn(create_revision(self.key) == 0, put, takeover)]
+            takeover = [ops.txn(lease_of(self._key) == former_lease, put)] if former_lease else []
+            return [ops.txn(create_revision(self._key) == 0, put, takeover)]
 
         done = decode_only(await self._keeper.write(entry, make, perform), TxnResult)
         if is_written := done.succeeded or any(done.results):
-            entry.confirm(self.key, done.revision)
+            entry.confirm(self._key, done.revision)
             entry.ending = deletion_of(entry)
         return is_written
 
     def _on_loss(self, entry: Entry) -> None:
         if not (self._is_returning or self._keeper.is_closing):
             self._is_returning = True
-            LOG.warning("a worker has lost its registration and will return key=%r", self.key)
+            LOG.warning("a worker has lost its registration and will return key=%r", self._key)
             # A weak reference, so that a worker whose object is gone does not return.
             self._keeper.start(partial(_return, weakref.ref(self), entry))
 
@@ -100,13 +101,13 @@ class BaseRegistration(Holder):
     async def _set_value(self, value: str | bytes) -> None:
         entry, self._value = self._held, to_bytes(value, "value")
         if not (self._is_returning or entry.is_lost):
-            put = ops.put(self.key, self._value, lease=entry.lease)
-            done = await self._steps.txn(entry.ownership, [put], [ops.get(self.key)])
+            put = ops.put(self._key, self._value, lease=entry.lease)
+            done = await self._steps.txn(entry.ownership, [put], [ops.get(self._key)])
             if isinstance(found := done.results[0], RangeResult):
                 self._is_replaced = bool(found.items)
                 entry.lose()
         if self._is_replaced:
-            raise LeaseLost(entry.lease.id, f"another worker has registered {self.key!r}")
+            raise LeaseLost(entry.lease.id, f"another worker has registered {self._key!r}")
 
     async def _close(self, entry: Entry | None) -> None:
         if (entry := self._own(entry)) is not None and not entry.lost_reason:
@@ -120,7 +121,7 @@ async def _return(reference: "weakref.ref[BaseRegistration]", entry: Entry) -> N
     former_lease = entry.lease.id if entry.lease.lost_reason else 0
     while (worker := reference()) and entry.is_wanted and not worker._keeper.is_closing:
         if await worker._try_to_return(entry, former_lease):
-            LOG.warning("a worker has announced itself again key=%r", worker.key)
+            LOG.warning("a worker has announced itself again key=%r", worker._key)
             return
         del worker
         await pause(entry.lease.now() + RETRY_S)
@@ -179,16 +180,18 @@ class BaseRegistry(ProcessBound):
         check_ttl(ttl_s)
         if not isinstance(worker, str) or "/" in worker:
             raise InvalidRequest(f"worker must be text without a slash, not {worker!r:.60}")
-        key = self._prefix + to_name(worker, "worker")
+        key = self._steps.namespace.whole_key(self._prefix + to_name(worker, "worker"))
         return self._steps, key, to_bytes(value, "value"), ttl_s
 
     async def _workers(self) -> Mapping[str, KeyValue]:
-        found = await self._steps.range(*prefix_range(self._prefix))
-        names = [item.key.removeprefix(self._prefix) for item in found.items]
+        namespace = self._steps.namespace
+        found = await self._steps.range(*prefix_range(namespace.whole_key(self._prefix)))
+        items = [namespace.short_item(item) for item in found]
+        names = [item.key.removeprefix(self._prefix) for item in items]
         # A key with another slash belongs to a registry whose name begins like this one.
         return {
             name.decode(errors="replace"): item
-            for name, item in zip(names, found.items, strict=True)
+            for name, item in zip(names, items, strict=True)
             if b"/" not in name
         }
 

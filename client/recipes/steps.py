@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Protocol
 
+from metastore.client.calls.namespace import Namespace
 from metastore.client.comparisons import Comparison
 from metastore.client.leases.keeper import Keeper
 from metastore.client.results import BatchResult, RangeResult, TxnResult
@@ -41,9 +42,11 @@ class QueueSteps(Protocol):
 
 
 class Steps(QueueSteps, Protocol):
-    """All steps that the recipes need."""
+    """All steps that the recipes need. They take and return whole keys, so a recipe must put its
+    name into the `namespace` of its client."""
 
     keeper: Keeper
+    namespace: Namespace
 
     async def perform(
         self, operations: Sequence[Operation], timeout_s: float | None = None

@@ -19,7 +19,6 @@ from metastore.client.arguments import (
     check_number,
     check_timeout,
     check_ttl,
-    to_name,
     to_value,
 )
 from metastore.client.calls.paging import scan_pages
@@ -64,7 +63,8 @@ class BaseQueue(ProcessBound, Generic[AnyJob]):
         if max_attempts is not None:
             check_number("max_attempts", max_attempts, minimum=1)
         self._steps = client._lock_steps()
-        self._rules = QueueRules(to_name(name), ttl_s, max_attempts, retry_delay_s)
+        whole_name = self._steps.namespace.whole_key(name, "name")
+        self._rules = QueueRules(whole_name, ttl_s, max_attempts, retry_delay_s)
         self._jobs, self._taken = self._rules.prefix("jobs"), self._rules.prefix("taken")
 
     async def _put(self, data: bytes) -> bytes:
@@ -72,7 +72,7 @@ class BaseQueue(ProcessBound, Generic[AnyJob]):
             text = f"the job has {len(data)} bytes, and at most {JOB_BYTES_MAX} are allowed; "
             raise InvalidRequest(text + "store the data elsewhere, and put its name into the queue")
         results = await self._steps.perform([ops.put_next(self._jobs, data)])
-        return decode_only(results, PutResult).key or b""
+        return self._steps.namespace.short_key(decode_only(results, PutResult).key or b"")
 
     async def _take(self, timeout_s: float | None) -> AnyJob | None:
         check_timeout(timeout_s)
@@ -130,7 +130,9 @@ class BaseQueue(ProcessBound, Generic[AnyJob]):
     async def _dead_jobs(self) -> list[DeadJob]:
         jobs, reports = await self._read("dead"), await self._read("errors")
         return [
-            DeadJob(item.key, item.value, **reports[job_id].json(dict))
+            DeadJob(
+                self._steps.namespace.short_key(item.key), item.value, **reports[job_id].json(dict)
+            )
             for job_id, item in jobs.items()
             if job_id in reports  # otherwise it was put back in between
         ]
@@ -144,12 +146,13 @@ class BaseQueue(ProcessBound, Generic[AnyJob]):
 
     async def _end_dead(self, job: DeadJob, *, is_put_back: bool) -> bool:
         dead = self._rules.prefix("dead")
-        if not isinstance(job, DeadJob) or not job.key.startswith(dead):
+        key = self._steps.namespace.whole_key(job.key) if isinstance(job, DeadJob) else b""
+        if not key.startswith(dead):
             raise InvalidRequest(f"job must be one of dead_jobs() of this queue, not {job!r:.60}")
-        report = self._rules.prefix("errors") + job.key.removeprefix(dead)
-        changes: list[Operation] = [ops.delete(job.key), ops.delete(report)]
+        report = self._rules.prefix("errors") + key.removeprefix(dead)
+        changes: list[Operation] = [ops.delete(key), ops.delete(report)]
         changes += [ops.put_next(self._jobs, job.value)] * is_put_back
-        return (await self._steps.txn(create_revision(job.key) > 0, changes)).succeeded
+        return (await self._steps.txn(create_revision(key) > 0, changes)).succeeded
 
 
 class Queue(BaseQueue[Job]):

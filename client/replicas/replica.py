@@ -13,7 +13,7 @@ from abc import abstractmethod
 from collections.abc import Awaitable, Callable
 from typing import Any, Generic, Literal, TypeVar, get_args
 
-from metastore.client.arguments import check_number, to_name
+from metastore.client.arguments import check_number
 from metastore.client.errors import (
     ClientMisused,
     InvalidRequest,
@@ -44,7 +44,9 @@ class BaseReplica(ProcessBound, ForkAware):
     def __init__(self, client: LockingClient, name: str | bytes, machine: object) -> None:
         super().__init__()
         self._steps = client._lock_steps()
-        self._follower = Follower(self._steps, to_name(name), machine)
+        self._follower = Follower(
+            self._steps, self._steps.namespace.whole_key(name, "name"), machine
+        )
         self._current_s = -math.inf  # the state has all commands that were acknowledged before
         # False while the follower works, so that an exception or a fork leaves it False.
         self._is_whole = True

@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 from metastore.client.arguments import check_number, check_timeout
+from metastore.client.calls.namespace import WHOLE_STORE, Namespace
 from metastore.client.connections.driver import Driver, Predicate
 from metastore.client.errors import ClientClosed, InvalidRequest, MetastoreError, Unavailable
 from metastore.client.keys import key_range
@@ -52,10 +53,13 @@ class Reader(ProcessBound, ForkAware):
     """The part that the watches of the threaded and the asyncio client share: converts batches into
     events and revisions."""
 
-    def __init__(self, stream: WatchState, now: Callable[[], float]) -> None:
+    def __init__(
+        self, stream: WatchState, now: Callable[[], float], namespace: Namespace = WHOLE_STORE
+    ) -> None:
         """`now` is the clock of all deadlines, in seconds."""
         super().__init__()
         self._now = now
+        self._namespace = namespace
         # The program has read all changes up to this revision.
         self.revision = max(0, stream.first_revision - 1)
         self._stream = stream
@@ -145,6 +149,8 @@ class Reader(ProcessBound, ForkAware):
         if batch is None:
             return False
         events = list(map(_to_event, batch.events))
+        if self._namespace is not WHOLE_STORE:
+            events = [short_event(event, self._namespace) for event in events]
         # No call separates these two changes, so neither a fork nor a signal can.
         self._batch_revision = batch.revision
         self._unread += events
@@ -179,8 +185,8 @@ class Watch(Reader):
     forked process, the watch continues with the first unread event, independently of the parent.
     """
 
-    def __init__(self, driver: Driver, stream: WatchState) -> None:
-        super().__init__(stream, driver.now)
+    def __init__(self, driver: Driver, stream: WatchState, namespace: Namespace) -> None:
+        super().__init__(stream, driver.now, namespace)
         self._driver = driver
 
     @property
@@ -275,7 +281,7 @@ class Watch(Reader):
         return has_news
 
 
-def open_watch(driver: Driver, stream: WatchState, timeout_s: float) -> Watch:
+def open_watch(driver: Driver, stream: WatchState, timeout_s: float, namespace: Namespace) -> Watch:
     """Returns the watch when a node has accepted it. Raises Unavailable if no node accepts it
     within `timeout_s` seconds, or the error of the node if it refuses the watch."""
     stream.known_revision = driver.known_revision
@@ -290,7 +296,7 @@ def open_watch(driver: Driver, stream: WatchState, timeout_s: float) -> Watch:
     finally:
         if not is_open:
             driver.close_stream(stream)
-    return Watch(driver, stream)
+    return Watch(driver, stream, namespace)
 
 
 def make_stream(
@@ -302,6 +308,7 @@ def make_stream(
     prev_kv: bool,
     filters: str | Sequence[str],
     progress: bool,
+    namespace: Namespace = WHOLE_STORE,
 ) -> WatchState:
     """Returns the state of a new watch. Raises InvalidRequest if no node would accept the
     arguments."""
@@ -317,7 +324,12 @@ def make_stream(
         if name not in FILTERS:
             raise InvalidRequest(f"filters must be of {', '.join(FILTERS)}, not {name!r}")
         flags |= FILTERS[name]
-    return WatchState(start, end, start_revision, flags)
+    return WatchState(*namespace.whole_range(start, end), start_revision, flags)
+
+
+def short_event(event: Event, namespace: Namespace) -> Event:
+    """Returns the event with its keys as a program in this namespace sees them."""
+    return Event(event.kind, namespace.short_item(event.item), namespace.short_item(event.previous))
 
 
 def _to_event(event: WatchEvent) -> Event:

@@ -133,6 +133,19 @@ def test_a_recipe_needs_the_permission_to_write_its_own_prefix_and_no_other(
     assert not operator.range("foreign/", prefix=True).items
 
 
+def test_all_recipes_work_in_a_namespace_with_a_token_for_its_prefix(
+    cluster: LocalCluster, operator: Client
+) -> None:
+    with client_of(cluster, add_token(operator, "tenant", write="tenant/")) as client:
+        own = client.namespace("tenant/")
+        for name, use in RECIPES.items():
+            use(own, name)
+        with own.watch("", prefix=True) as watch:
+            assert own.delete("", prefix=True)
+            assert watch.get(WAIT_S) is not None
+        assert not own.range("a", b"\0")
+
+
 def test_two_users_of_one_prefix_take_turns_at_a_lock_and_share_a_queue(
     cluster: LocalCluster, operator: Client
 ) -> None:

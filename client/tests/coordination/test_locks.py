@@ -1,5 +1,6 @@
 """Locks and elections: the holder, the order of waiting clients, and the loss of a lock."""
 
+from functools import partial
 from typing import Any
 
 import pytest
@@ -234,3 +235,33 @@ def test_a_waiter_does_not_read_a_long_queue_page_by_page(
     assert semaphore.acquire(timeout_s=0) == is_free
     assert requests() <= 3
     client.close()
+
+
+@pytest.mark.parametrize("kind", ["lock", "semaphore"])
+def test_a_lock_that_does_not_block_returns_at_once_and_never_runs_its_block(
+    simulated: SimulatedCluster, kind: str
+) -> None:
+    client, holder = simulated.client(), simulated.client().lock("a")
+    make = partial(client.lock, "a") if kind == "lock" else partial(client.semaphore, "a", 1)
+    holder.acquire()
+    began = simulated.now
+    assert not make(blocking=False).acquire()
+    assert not make(timeout_s=60).acquire(blocking=False)
+    with pytest.raises(TimedOut, match="'a' was not free; try"), make(blocking=False):
+        pytest.fail("the block has run without the lock")
+    assert simulated.now - began < 0.5
+    assert [item.key for item in client.range("a/", prefix=True)] == [holder.key]
+    holder.release()
+    with make(blocking=False) as lock:
+        assert lock.is_held
+    with pytest.raises(InvalidRequest, match="exclude each other"):
+        make(blocking=False, timeout_s=1)
+
+
+def test_the_arguments_of_acquire_replace_those_of_the_lock(simulated: SimulatedCluster) -> None:
+    client, lease = simulated.client(), simulated.client().lease(3, keep_alive=False)
+    lock = client.lock("a", blocking=False)
+    client.put(b"a/%x" % lease.id, "", lease=lease)  # a holder that ends with its lease
+    assert not lock.acquire()
+    assert lock.acquire(blocking=True)
+    lock.release()

@@ -7,6 +7,7 @@ from functools import partial
 from typing import Any
 
 from metastore.client import ops
+from metastore.client.calls.namespace import WHOLE_STORE
 from metastore.client.client import TIMEOUT_S, make_call
 from metastore.client.comparisons import Comparison
 from metastore.client.connections.driver import FOREVER_S, Predicate
@@ -26,6 +27,7 @@ class SimulatedSteps:
     def __init__(self, turning: Turning, keeper: Keeper, on_request: Callable[[], None]) -> None:
         self.turning = turning
         self.keeper = keeper
+        self.namespace = WHOLE_STORE
         self._on_request = on_request
         self._waiting: dict[asyncio.Event, Predicate] = {}
         turning.on_turn = self._wake

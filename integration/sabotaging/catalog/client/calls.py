@@ -6,6 +6,7 @@ Letters with a number, such as G1, are scenarios in integration/README.md.
 from sabotaging.faults import Fault
 
 ARGUMENTS = "client/tests/calls/test_arguments.py::"
+NAMESPACES = "client/tests/calls/test_namespaces.py::"
 DROPPING = "client/tests/connections/test_dropping.py::"
 FORKS = "client/tests/connections/test_forks.py::"
 PICKLING = "client/tests/calls/test_pickling.py::"
@@ -132,5 +133,29 @@ CLIENT: tuple[Fault, ...] = (
         before='check_flag("prefix", prefix)',
         breaks='`delete("jobs", prefix="no")` deletes many keys.',
         caught_by=ARGUMENTS + "test_the_error_for_a_wrong_argument_names_it_and_its_valid_values",
+    ),
+    Fault(
+        name="a range without an end leaves its namespace",
+        file="client/calls/namespace.py",
+        before="return self.whole_key(key), prefix_end(self.prefix)",
+        after="return self.whole_key(key), range_end",
+        breaks="A delete of all keys of a namespace also deletes the keys behind it.",
+        caught_by=NAMESPACES + "test_a_namespace_gives_the_results_of_a_store_of_its_own",
+    ),
+    Fault(
+        name="a namespace passes on operations that it does not know",
+        file="client/calls/namespace.py",
+        before="elif kind not in _OF_LEASES:",
+        after="elif False:",
+        breaks="A new operation changes keys outside of the namespace.",
+        caught_by=NAMESPACES + "test_a_namespace_refuses_an_operation_that_could_leave_it",
+    ),
+    Fault(
+        name="a pipeline ignores its namespace",
+        file="client/futures.py",
+        before="sent = self._namespace.whole_operations(operations)",
+        after="pass",
+        breaks="A program overwrites the keys of another one.",
+        caught_by=NAMESPACES + "test_a_namespace_gives_the_results_of_a_store_of_its_own",
     ),
 )
