@@ -1,6 +1,11 @@
 """Settings for all tests of this repository."""
 
+import os
+
+import pytest
 from hypothesis import settings
+
+from metastore.transport.process import system
 
 # client/tests/launchers/test_new_project.py runs the tests of this project in a copy.
 collect_ignore = ["client/command/new/project"]
@@ -8,3 +13,10 @@ collect_ignore = ["client/command/new/project"]
 # hangs.
 settings.register_profile("metastore", deadline=None)
 settings.load_profile("metastore")
+system.allow_descriptors(1024)  # as on Linux; macOS starts with 256
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    # Not sys.platform, so that these tests are also skipped while the calls of Linux are hidden.
+    if item.get_closest_marker("linux") and not hasattr(os, "eventfd"):
+        pytest.skip("this test needs Linux")

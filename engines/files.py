@@ -12,6 +12,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import BinaryIO, ParamSpec, TypeVar
 
+from metastore.transport.process import system
+
 _READ_BYTES = 1 << 20
 DESCRIPTOR_WAIT_S = 5.0  # longer than an unfinished connection can hold a descriptor
 
@@ -104,7 +106,7 @@ class Files:
             os.close(descriptor)
 
     def sync(self, descriptor: int) -> None:
-        os.fdatasync(descriptor)
+        system.sync_data(descriptor)
 
     def truncate(self, descriptor: int, size_bytes: int) -> None:
         os.ftruncate(descriptor, size_bytes)
@@ -131,6 +133,6 @@ class Files:
             os.open, directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
         )
         try:
-            os.fsync(descriptor)
+            system.sync_file(descriptor)
         finally:
             os.close(descriptor)

@@ -1,7 +1,7 @@
 """Configures logging: structured lines on standard error, including the events of the Raft core.
 
 process.py calls `configure`. All other modules get a logger from `get_logger`. The thread that logs
-writes each line completely or drops it. So a full pipe whose reader is paused cannot block the
+writes each line at once or drops it. So a full pipe whose reader is paused cannot block the
 node.
 """
 
@@ -11,6 +11,7 @@ import os
 import select
 import sys
 from collections.abc import MutableMapping
+from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any, TextIO
 
@@ -19,6 +20,7 @@ from structlog.typing import FilteringBoundLogger
 
 from metastore.node.raft.events import EventKind, Tracer
 
+LINE_BYTES_MAX = 4096  # PIPE_BUF of Linux, where a line is therefore one write
 _LEVELS = {"debug": 10, "info": 20, "warning": 30, "error": 40}
 _uses_standard_logging = ContextVar("uses_standard_logging", default=False)
 # Events of the core that are logged for operators: the event name and the fields of each line.
@@ -32,29 +34,33 @@ class LossyWriter:
     counted.
 
     If poll() reports a pipe as writable, select.PIPE_BUF bytes can be written without waiting. So
-    no write is longer. The descriptor stays in blocking mode, because all processes that share the
-    pipe share that flag."""
+    no write is longer, which is only 512 bytes on macOS. The descriptor stays in blocking mode,
+    because all processes that share the pipe share that flag."""
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
         self._poller = select.poll()
         self._poller.register(descriptor, select.POLLOUT)
+        self._is_line_cut = False
         self.lost = 0
 
     def write(self, text: str) -> int:
         if self.lost:
             text = f"({self.lost} log lines were lost before this one)\n{text}"
-        data = text.encode(errors="backslashreplace")
-        if len(data) > select.PIPE_BUF:
-            data = data[: select.PIPE_BUF - 4] + b"...\n"
-        try:
-            is_writable = any(events & select.POLLOUT for _, events in self._poller.poll(0))
-            if is_writable:
-                os.write(self._descriptor, data)
-        except OSError:  # the stream is closed or its disk is full; nothing can be reported
-            is_writable = False
-        self.lost = 0 if is_writable else self.lost + 1
+        data = b"\n" * self._is_line_cut + text.encode(errors="backslashreplace")
+        if len(data) > LINE_BYTES_MAX:
+            data = data[: LINE_BYTES_MAX - 4] + b"...\n"
+        with suppress(OSError):  # the stream is closed or its disk is full; nothing can be reported
+            while data and self._is_writable():
+                data = data[os.write(self._descriptor, data[: select.PIPE_BUF]) :]
+                self._is_line_cut = bool(data)
+        self.lost = self.lost + 1 if data else 0
         return len(text)
+
+    def _is_writable(self) -> bool:
+        # macOS cannot poll devices such as /dev/tty, and reports POLLNVAL for them.
+        wanted = select.POLLOUT | select.POLLNVAL
+        return any(events & wanted for _, events in self._poller.poll(0))
 
     def flush(self) -> None:
         """Does nothing, because there is no buffer."""

@@ -8,7 +8,6 @@ anything, because retries are the task of the supervisor.
 import faulthandler
 import json
 import os
-import resource
 import signal
 import sys
 import traceback
@@ -24,6 +23,7 @@ from metastore.node.failures import describe
 from metastore.node.monitoring.service_state import ServiceState
 from metastore.node.settings.schema import Settings
 from metastore.node.settings.sources import load, unknown_variables
+from metastore.transport.process import system
 from metastore.transport.process.service_manager import ServiceManager
 
 if TYPE_CHECKING:
@@ -62,7 +62,8 @@ def _run(settings: Settings, manager: ServiceManager) -> ExitCode:
     if ignored := unknown_variables(os.environ):
         logger.warning("variables ignored, no setting has their names", names=list(ignored))
     security = opening.check_start(settings)
-    _allow_many_connections()
+    # Without a free descriptor, a listening socket would try to accept in a busy loop.
+    system.allow_descriptors()
     with opening.open_directory(settings) as directory, StopSignals() as signals:
         for number, loop in enumerate(opening.open_loops(settings, directory, security)):
             own_settings, logger = loop.node.settings, loop.node.log
@@ -85,15 +86,6 @@ def _on_turn(
 ) -> None:
     service.on_turn(node)
     check_directory(node)
-
-
-def _allow_many_connections() -> None:
-    """Increases the limit of open files, because every connection needs a file descriptor.
-
-    Without a free descriptor, a listening socket would try to accept connections in a busy loop."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft != hard:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
 
 
 class StopSignals:

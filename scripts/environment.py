@@ -12,6 +12,10 @@ if sys.version_info < (3, 11):  # noqa: UP036 - before any syntax or module that
     raise SystemExit(
         f"metastore needs Python 3.11 or newer; {sys.executable} is {sys.version.split()[0]}"
     )
+if sys.platform == "win32":
+    raise SystemExit(
+        "MetaStore needs Linux or macOS, so on Windows, run it in WSL (`wsl --install`)."
+    )
 
 import fcntl
 import hashlib

@@ -1,6 +1,6 @@
 """All limits of the port, and the number of file descriptors for its connections."""
 
-import resource
+from metastore.transport.process import system
 
 CONNECTIONS_MAX = 10_000
 BACKLOG = 1024  # connections that wait to be accepted
@@ -21,11 +21,4 @@ DESCRIPTORS_KEPT = 128  # for all other files of the process
 def connections_possible(wanted: int) -> int:
     """Returns for how many of the `wanted` connections the process has file descriptors. Raises the
     soft limit of open files first if necessary and allowed."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    needed = wanted + DESCRIPTORS_KEPT
-    if soft != resource.RLIM_INFINITY and soft < needed:
-        soft = needed if hard == resource.RLIM_INFINITY else min(needed, hard)
-        resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
-    if soft == resource.RLIM_INFINITY:
-        return wanted
-    return min(wanted, max(1, soft - DESCRIPTORS_KEPT))
+    return max(1, system.allow_descriptors(wanted + DESCRIPTORS_KEPT) - DESCRIPTORS_KEPT)

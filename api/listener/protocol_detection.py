@@ -7,10 +7,9 @@ client that sends nothing, or neither protocol, is disconnected.
 
 import asyncio
 import logging
-import select
 import socket
-import struct
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from functools import partial
 from typing import Any, Protocol
 
@@ -19,12 +18,10 @@ from metastore.api.listener import limits
 from metastore.api.listener.limits import FIRST_BYTES_S, KEEPALIVE_COUNT, KEEPALIVE_IDLE_S
 from metastore.api.listener.peers import Peer
 from metastore.transport.encryption.tls import Tls
+from metastore.transport.process import system
 
 PREFACE_ENOUGH = PREFACE[:16]  # its first line; the gRPC server checks the rest
 _METHOD_STARTS = {bytes((letter,)) for letter in range(ord("A"), ord("Z") + 1)}
-
-# The fields tcpi_unacked and tcpi_last_ack_recv (in milliseconds) of Linux's struct tcp_info.
-_TCP_INFO = struct.Struct("=24xI28xI")
 
 _log = logging.getLogger("metastore.api.listener")
 
@@ -88,11 +85,8 @@ class Connection(asyncio.Protocol):
         detect this, because the kernel sends no probes while data are unacknowledged."""
         if self._transport is None or self._transport.is_closing():
             return False
-        # Not TCP_USER_TIMEOUT, which would also end the connections of clients that pause reading.
         connection = self._transport.get_extra_info("socket")
-        info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
-        unacknowledged_count, silence_ms = _TCP_INFO.unpack(info)
-        return bool(unacknowledged_count) and silence_ms >= limits.UNACKNOWLEDGED_S * 1000
+        return system.unacknowledged_s(connection) >= limits.UNACKNOWLEDGED_S
 
     def abort(self) -> None:
         if self._transport is not None:
@@ -201,26 +195,15 @@ class _HttpSide(asyncio.Protocol):
         self._timer = None
         if self._transport.is_closing() or self._transport.is_reading():
             return
-        if _has_left(self._transport.get_extra_info("socket")):
+        if system.has_peer_closed(self._transport.get_extra_info("socket")):
             self._transport.abort()
         else:
             self._check_later()
 
 
-def _has_left(connection: Any) -> bool:
-    """Returns whether the client has closed the connection, even if earlier data have not been read
-    yet."""
-    poll = select.poll()
-    # HUP and ERR are always reported.
-    poll.register(connection.fileno(), getattr(select, "POLLRDHUP", 0))
-    return bool(poll.poll(0))
-
-
 def _tune(connection: Any) -> None:
     """Sends data without delay, and enables TCP keepalive, which detects clients that disappeared
     without closing the connection."""
-    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_IDLE_S)
-    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, KEEPALIVE_IDLE_S)
-    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, KEEPALIVE_COUNT)
+    with suppress(OSError):  # macOS refuses options for a connection that the client has reset
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        system.keep_alive(connection, KEEPALIVE_IDLE_S, KEEPALIVE_COUNT)

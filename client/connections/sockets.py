@@ -23,6 +23,7 @@ from metastore.transport import clock
 from metastore.transport.dialing import Dialing
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.poller import PolledSocket, Source
+from metastore.transport.process.system import WAKE_UP, open_wake_channel
 from metastore.transport.sockets import (
     close_monitor,
     open_monitor,
@@ -118,13 +119,13 @@ class SocketChannel:
 
 
 class SocketPoll:
-    """Polls the sockets of all connections, and a pipe that ends the wait."""
+    """Polls the sockets of all connections, and a descriptor that ends the wait."""
 
     def __init__(self) -> None:
         self._is_closed = False
-        # Prevents writes to the pipe after it was closed. Reentrant for finalizers.
+        # Prevents writes after the descriptor was closed. Reentrant for finalizers.
         self._waking = threading.RLock()
-        self._wake_reader, self._wake_writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        self._wake_reader, self._wake_writer = open_wake_channel()
         self._poller = CooperativePoller([self._wake_reader])
         self._channels: Sequence[SocketChannel] = ()
         self._by_socket: dict[Source, SocketChannel] = {}
@@ -163,7 +164,7 @@ class SocketPoll:
         # A full pipe raises BlockingIOError, but ends the wait, too.
         with self._waking, contextlib.suppress(BlockingIOError):
             if not self._is_closed:
-                os.write(self._wake_writer, b"\0")
+                os.write(self._wake_writer, WAKE_UP)
 
     def close(self) -> None:
         with self._waking:

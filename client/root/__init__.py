@@ -10,6 +10,11 @@ from importlib import import_module
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
+if find_spec("fcntl") is None:
+    raise ImportError(
+        "MetaStore needs Linux or macOS, so on Windows, run it in WSL (`wsl --install`)."
+    )
+
 _CLIENT_MODULES = ("aio", "members", "ops")  # the files beside this one
 
 if TYPE_CHECKING:

@@ -5,7 +5,6 @@ module never rewrites a byte, never retries a failed write or sync, and never re
 recovery still needs.
 """
 
-import os
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
@@ -47,7 +46,7 @@ class WriteAheadLog:
         self._directory = Path(directory)
         self._segment_bytes_max = segment_bytes_max
         self._files = files if files is not None else Files()
-        self._sync = sync if sync is not None else (os.fdatasync if files is None else files.sync)
+        self._sync = sync or self._files.sync
         self._segments: list[Segment] = []
         self._descriptor = -1
         self._synced = 0  # durable bytes of the newest segment

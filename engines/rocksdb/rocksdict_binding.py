@@ -29,6 +29,7 @@ from rocksdict import (
     WriteOptions,
 )
 
+from metastore.engines.files import with_descriptor
 from metastore.engines.rocksdb.binding import (
     BACKGROUND_JOBS_MAX,
     BLOCK_BYTES,
@@ -47,12 +48,14 @@ from metastore.engines.rocksdb.binding import (
     files_bytes,
     translated,
 )
+from metastore.transport.process import system
 
 # RocksDB's log does not record how much of it was synced.
 LIMITS = (
     "damage to the last write in RocksDB's log cannot be told from a write that was cut off",
     "a log of RocksDB's that is missing altogether goes unnoticed",
 )
+WEAK_FSYNC = "a power loss while RocksDB merges its files can damage the database on macOS"
 FEW_ROWS = 8  # read one by one; for more rows, a second and faster iterator is worth its creation
 SKIPPED_MAX = 250  # deleted rows that a scan visits at one place before it reports a gap
 LAST_SKIPPED_MAX = 100  # deleted rows that `last` visits before it scans from `start` instead
@@ -63,7 +66,7 @@ GAVE_UP = "Result incomplete"
 class RocksdictBinding(FailStop):
     """Implements Binding. Raises the exceptions of Rdict if the database cannot be opened."""
 
-    limits: Sequence[str] = LIMITS
+    limits: Sequence[str] = (*LIMITS, WEAK_FSYNC) if system.HAS_WEAK_FSYNC else LIMITS
 
     def __init__(
         self, path: Path, read_only: bool, cache_bytes: int, write_buffer_bytes: int
@@ -193,6 +196,7 @@ class RocksdictBinding(FailStop):
         self._refuse_if_failed()
         try:
             self._database.flush_wal(True)
+            self._complete_syncs()
         except Exception as error:
             raise self._failed("syncing", error) from error
 
@@ -201,6 +205,7 @@ class RocksdictBinding(FailStop):
         try:
             for family in families:
                 self._tables[family].flush(True)
+            self._complete_syncs()
         except Exception as error:
             raise self._failed("flushing", error) from error
 
@@ -233,6 +238,7 @@ class RocksdictBinding(FailStop):
                 with suppress(Exception):  # dropped meanwhile, or the checkpoint fails as well
                     table.flush(True)
             Checkpoint(self._database).create_checkpoint(str(path))
+            self._complete_syncs()
         except Exception as error:
             raise translated(f"making the checkpoint {path}", error) from error
 
@@ -251,6 +257,12 @@ class RocksdictBinding(FailStop):
         self._tables.clear()
         self._handles.clear()
         self._end(self._database.close, failure)
+
+    def _complete_syncs(self) -> None:
+        """Makes RocksDB's syncs durable on macOS, where the binding is built to call only fsync
+        (rust-rocksdb#1105)."""
+        if system.HAS_WEAK_FSYNC:
+            with_descriptor(system.sync_path, self.path)
 
 
 class _Scan:

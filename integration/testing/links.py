@@ -111,7 +111,8 @@ class Link:
                 self._openings[target] = b""
             for sock, partner in ((client, target), (target, client)):
                 sock.setblocking(False)
-                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                with contextlib.suppress(OSError):  # macOS refuses this after a reset
+                    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 self._pairs[sock] = partner
                 self._selector.register(sock, selectors.EVENT_READ)
 

@@ -10,6 +10,8 @@ import subprocess
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+import psutil
+
 from metastore.testing.guardian import GUARDIAN, end_group
 from metastore.transport.files.private_files import opener
 
@@ -71,14 +73,11 @@ class NodeProcess:
             return f"was ended by signal {-code} ({signal.strsignal(-code)})"
         return f"ended with exit code {code}"
 
-    def is_in_state(self, letter: str) -> bool:
-        """Returns whether the kernel reports this state for the process. "T" is paused. "Z" is a
-        process that has ended, but whose exit code was not read yet."""
+    def is_paused(self) -> bool:
         try:
-            stat = Path(f"/proc/{self.pid}/stat").read_text()
-        except OSError:
+            return self.is_running and psutil.Process(self.pid).status() == psutil.STATUS_STOPPED
+        except psutil.NoSuchProcess:
             return False
-        return stat.rpartition(")")[2].split()[0] == letter
 
     def signal(self, number: int) -> None:
         """Sends a signal. Raises RuntimeError if the process does not run."""

@@ -10,7 +10,6 @@ import shutil
 import signal
 import tempfile
 from collections.abc import Mapping, Sequence
-from functools import partial
 from pathlib import Path
 
 from metastore.client import Client
@@ -136,7 +135,7 @@ class Nodes:
 
     def is_paused(self, node_id: int) -> bool:
         self._check([node_id])
-        return self._processes[node_id].is_in_state("T")
+        return self._processes[node_id].is_paused()
 
     def logs(self, node_id: int, *, of_this_start: bool = False) -> str:
         """Returns the output of a node since its first start. With `of_this_start`, returns only
@@ -196,7 +195,7 @@ class Nodes:
         self.signal(signal.SIGSTOP, *node_ids)
         for node_id in node_ids:
             process = self._processes[node_id]
-            eventually(f"node {node_id} is paused", partial(process.is_in_state, "T"))
+            eventually(f"node {node_id} is paused", process.is_paused)
 
     def resume(self, *node_ids: int) -> None:
         """Sends SIGCONT to the given nodes, or to all running nodes if none are given."""

@@ -1,8 +1,8 @@
 """Free ports of the loopback interface, and ports that stay reserved while a node is stopped.
 
-This module does not depend on nodes or clusters. A port is reserved by a socket that is bound but
-never listens. A server that sets SO_REUSEADDR, as libzmq and asyncio do, can still listen on this
-port. A process that searches for a free port does not get it.
+This module does not depend on nodes or clusters. A port is reserved by a UDP socket with the same
+number, which this module respects in all processes. A TCP socket would keep out other programs too,
+but on macOS, it would also keep out the node.
 
 A port seems free until its node listens there, and again while the node restarts. Therefore each
 process takes its ports from blocks that it has claimed, and takes each port of a block once. To
@@ -18,13 +18,13 @@ from collections import deque
 from collections.abc import Sequence
 
 LOOPBACK = "127.0.0.1"
-# Above the registered services, and below the range that Linux uses for outgoing connections (32768
-# and up). An outgoing connection must not take a port before its node listens there.
+# Above the registered services, and below the range for outgoing connections (32768 and up on
+# Linux, 49152 on macOS). An outgoing connection must not take a port before its node listens there.
 # `metastore local` and metastore.Node take lower ports.
 PORT_LOW, PORT_HIGH = 16_000, 32_000
 _ATTEMPTS_MAX = 20_000
-# A block contains every 300th port, 53 or 54 in total. So the ports that `metastore etcd` derives
-# from a port, by adding multiples of 3,000, are in the same block.
+# A block contains every 300th port: its claim, and 52 or 53 more. So the ports that
+# `metastore etcd` derives from a port, by adding multiples of 3,000, are in the same block.
 _BLOCKS = 300
 # A test needs fewer than 100 ports, which three blocks always cover. There are enough blocks for
 # almost a hundred test workers.
@@ -57,7 +57,7 @@ class _ClaimedBlocks:
             except OSError:
                 return
             self._claims.append(claim.detach())
-        self._unused = list(range(first, PORT_HIGH, _BLOCKS))
+        self._unused = list(range(first + _BLOCKS, PORT_HIGH, _BLOCKS))
         secrets.SystemRandom().shuffle(self._unused)
         if len(self._claims) > _CLAIMS_MAX:
             os.close(self._claims.popleft())
@@ -95,11 +95,12 @@ class HeldPorts:
             self._sockets.popitem()[1].close()
 
     def _maybe_hold(self, port: int) -> None:
-        holder = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
+        holder = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
         try:
-            # Without SO_REUSEADDR, so that bind fails if any socket uses the port.
             holder.bind((LOOPBACK, port))
-            holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            with socket.socket(socket.AF_INET, socket.SOCK_STREAM) as probe:
+                # Without SO_REUSEADDR, so that bind fails if any socket uses the port.
+                probe.bind((LOOPBACK, port))
         except OSError:
             holder.close()
         else:
@@ -107,7 +108,7 @@ class HeldPorts:
 
 
 def free_ports(count: int) -> list[int]:
-    """Returns `count` ports that are free now, for servers that cannot listen on a reserved port.
+    """Returns `count` ports that are free now, without reserving them.
     This module does not return them again, in any process, until this process has tried 100 more
     ports or has ended. Raises NoFreePorts if there are not enough free ports."""
     held = HeldPorts(count)

@@ -4,7 +4,6 @@ The checks use the code that a start uses. They change nothing, except for a tem
 disk of the data directory.
 """
 
-import resource
 import ssl
 import stat
 from collections.abc import Iterator, Mapping, Sequence
@@ -24,6 +23,7 @@ from metastore.node.settings.sources import load, unknown_variables
 from metastore.node.storage.identity import DataDirectoryLocked, DataDirectoryUnusable
 from metastore.transport.encryption.certificates import can_read_certificates, end_of_certificate
 from metastore.transport.errors import SecretFileInvalid
+from metastore.transport.process import system
 from metastore.transport.process.warning_levels import CERTIFICATE_DAYS_MIN
 
 # Descriptors for other nodes, files, and the threads of the node; RocksDB needs most of them.
@@ -103,9 +103,9 @@ def _check_certificate(file: Path | None, key_file: Path | None) -> Iterator[Con
 
 
 def _check_descriptors(settings: Settings) -> Iterator[Concern]:
-    _, limit = resource.getrlimit(resource.RLIMIT_NOFILE)  # the node raises its limit to this one
+    limit = system.descriptors_max()  # the node raises its limit to this one
     wanted = settings.connections_max + DESCRIPTORS_BESIDE_CLIENTS
-    if limit != resource.RLIM_INFINITY and limit < wanted:
+    if limit < wanted:
         yield Concern(
             WARNING,
             f"a process may open {limit} files here, but connections_max = "

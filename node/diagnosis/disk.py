@@ -7,15 +7,28 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
+import psutil
+
 from metastore.node.diagnosis.concern import ERROR, WARNING, Concern
+from metastore.transport.process import system
 from metastore.transport.process.warning_levels import FREE_BYTES_MIN, SYNC_MS_MAX
 
-MOUNTS = Path("/proc/self/mountinfo")
 SYNCS_COUNT = 5
 _BLOCK = bytes(4096)
 _IN_MEMORY = ("tmpfs", "ramfs")
 _IN_CONTAINER = ("overlay", "aufs")
-_ON_NETWORK = ("nfs", "nfs4", "cifs", "smb3", "9p", "fuse.sshfs", "fuse.s3fs")
+_ON_NETWORK = (
+    "nfs",
+    "nfs4",
+    "cifs",
+    "smb3",
+    "smbfs",
+    "afpfs",
+    "webdav",
+    "9p",
+    "fuse.sshfs",
+    "fuse.s3fs",
+)
 
 
 def check_disk(data_dir: Path) -> Iterator[Concern]:
@@ -26,7 +39,7 @@ def check_disk(data_dir: Path) -> Iterator[Concern]:
     if not folder.is_dir():
         yield Concern(ERROR, f"{folder} is not a directory", "choose another data_dir")
         return
-    yield from _check_kind(data_dir, filesystem_of(folder, MOUNTS))
+    yield from _check_kind(data_dir, filesystem_of(folder))
     try:
         disk = os.statvfs(folder)
         free_bytes = disk.f_bavail * disk.f_frsize
@@ -44,20 +57,18 @@ def check_disk(data_dir: Path) -> Iterator[Concern]:
         yield Concern(WARNING, text, "use a faster disk, because every write waits for syncs")
 
 
-def filesystem_of(folder: Path, mounts: Path) -> str:
+def filesystem_of(folder: Path) -> str:
     """Returns the type of the file system of the folder, for example "ext4". Returns "" if the
     system does not report it."""
     try:
-        lines = mounts.read_text(errors="replace").splitlines()
+        mounts = psutil.disk_partitions(all=True)
     except OSError:
         return ""
     found, kind = "", ""
-    for line in lines:
-        place, _, source = line.partition(" - ")
-        # Spaces in a path are written as \040.
-        mount = place.split()[4].replace("\\040", " ")
-        if folder.resolve().is_relative_to(mount) and len(mount) >= len(found):
-            found, kind = mount, source.split()[0]
+    for mount in mounts:
+        place = mount.mountpoint
+        if folder.resolve().is_relative_to(place) and len(place) >= len(found):
+            found, kind = place, mount.fstype
     return kind
 
 
@@ -81,6 +92,6 @@ def _sync_ms(folder: Path) -> float:
         for _ in range(SYNCS_COUNT):
             started_s = time.monotonic()
             file.write(_BLOCK)
-            os.fsync(file.fileno())
+            system.sync_file(file.fileno())
             durations.append((time.monotonic() - started_s) * 1000)
     return statistics.median(durations)

@@ -156,7 +156,7 @@ def process_facts() -> dict[str, Any]:
     """Returns the time of this machine in seconds since 1970, and the open file descriptors of this
     process with their limit. The number is -1 if the system does not report it."""
     try:
-        open_count = len(os.listdir("/proc/self/fd")) - 1  # without the one that reads the folder
+        open_count = len(os.listdir("/dev/fd")) - 1  # without the one that reads the folder
     except OSError:
         open_count = -1
     limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)

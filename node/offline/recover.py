@@ -35,6 +35,7 @@ from metastore.node.offline.restore import opened_engine
 from metastore.node.raft.model import NO_LIMIT, NO_NODE, Entry, EntryType
 from metastore.node.storage.identity import LOCK_FILE, Identity
 from metastore.node.storage.recovery import recover
+from metastore.transport.process import system
 
 KEPT = "before-recovery-"  # followed by the index at which the new log starts
 _WORK = "recovery" + UNFINISHED
@@ -195,8 +196,8 @@ def _copy(path: Path, target: Path) -> None:
         else:
             shutil.copy2(child, target / child.name)
     for entry in [target, *target.rglob("*")]:
-        _sync(entry)
-    _sync(path)
+        system.sync_path(entry)
+    system.sync_path(path)
 
 
 def _link_or_copy(source: str, target: str) -> None:
@@ -205,11 +206,3 @@ def _link_or_copy(source: str, target: str) -> None:
             os.link(source, target)
             return
     shutil.copy2(source, target)
-
-
-def _sync(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)

@@ -8,6 +8,8 @@ import os
 from collections import deque
 from typing import Generic, TypeVar
 
+from metastore.transport.process.system import WAKE_UP, open_wake_channel
+
 T = TypeVar("T")
 
 
@@ -16,10 +18,10 @@ class WakeQueue(Generic[T]):
 
     def __init__(self) -> None:
         self._items: deque[T] = deque()
-        self._fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        self._reader, self._writer = open_wake_channel()
 
     def fileno(self) -> int:
-        return self._fd
+        return self._reader
 
     def put(self, item: T) -> None:
         """Adds an item and wakes the reader. After `close`, no reader is woken.
@@ -27,14 +29,17 @@ class WakeQueue(Generic[T]):
         Any thread and any signal handler may call this method, because it consists of one append
         and one write."""
         self._items.append(item)
-        fd = self._fd
-        if fd >= 0:
-            os.eventfd_write(fd, 1)
+        writer = self._writer
+        try:
+            if writer >= 0:
+                os.write(writer, WAKE_UP)
+        except (BlockingIOError, BrokenPipeError):  # already woken, or closed meanwhile
+            pass
 
     def drain(self) -> list[T]:
         """Removes and returns all items that have arrived, oldest first."""
         try:
-            os.eventfd_read(self._fd)
+            os.read(self._reader, 256)
         except BlockingIOError:
             if not self._items:
                 return []
@@ -44,6 +49,8 @@ class WakeQueue(Generic[T]):
         return items
 
     def close(self) -> None:
-        fd, self._fd = self._fd, -1
-        if fd >= 0:
-            os.close(fd)
+        writer, self._writer = self._writer, -1
+        if writer >= 0:
+            reader, self._reader = self._reader, -1
+            os.close(writer)
+            os.close(reader)

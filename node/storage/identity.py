@@ -27,6 +27,7 @@ from metastore.node.storage.identity_errors import LostData as LostData
 from metastore.node.storage.identity_errors import NotYetJoined as NotYetJoined
 from metastore.node.storage.identity_errors import RemovedFromCluster as RemovedFromCluster
 from metastore.transport.files.private_files import keep_mode
+from metastore.transport.process import system
 
 IDENTITY_FILE = "identity"
 LOCK_FILE = "lock"
@@ -38,7 +39,7 @@ DIRECTORY_ID_BITS = 64
 INCARNATION_STEP, INCARNATION_RANDOM = 1 << 40, 1 << 28
 FORMAT_VERSION = 2
 # A directory that contains only these names counts as empty.
-_IGNORED_NAMES = {LOCK_FILE, "lost+found"}
+_IGNORED_NAMES = {LOCK_FILE, "lost+found", ".DS_Store"}  # the Finder of macOS leaves the last one
 _FIELD_TYPES = {"engine": str, "has_log": bool, "joined": bool}  # all other fields: int
 
 
@@ -215,7 +216,7 @@ def _create(path: Path) -> None:
         raise NotADirectoryError(errno.ENOTDIR, os.strerror(errno.ENOTDIR))
     path.mkdir(parents=True, exist_ok=True)
     for directory in missing:
-        _sync_directory(directory.parent)
+        system.sync_path(directory.parent)
 
 
 def _lock(path: Path) -> int:
@@ -366,14 +367,6 @@ def _write(path: Path, identity: Identity) -> None:
         keep_mode(file.fileno(), path / IDENTITY_FILE)
         file.write(text.encode())
         file.flush()
-        os.fsync(file.fileno())
+        system.sync_file(file.fileno())
     temporary.replace(path / IDENTITY_FILE)
-    _sync_directory(path)
-
-
-def _sync_directory(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
+    system.sync_path(path)

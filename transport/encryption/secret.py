@@ -25,8 +25,9 @@ from metastore.transport.encryption.curve_keys import (
 )
 from metastore.transport.encryption.tokens import without_tokens
 from metastore.transport.errors import SecretFileInvalid
-from metastore.transport.files.atomic_files import sync_directory, written_aside
+from metastore.transport.files.atomic_files import written_aside
 from metastore.transport.files.private_files import opener
+from metastore.transport.process import system
 
 FILE_BYTES_MAX = 4096
 _SALT = b"metastore cluster secret"
@@ -130,11 +131,11 @@ def create_secret_file(path: FilePath) -> Secret:
             try:
                 file.write(file_content([secret]))
                 file.flush()
-                os.fsync(file.fileno())
+                system.sync_file(file.fileno())
             except OSError:
                 path.unlink()  # this call created the file, and the file is incomplete
                 raise
-        sync_directory(path.absolute().parent)
+        system.sync_path(path.absolute().parent)
     except FileExistsError:
         reason = "it exists already; `metastore secret rotate` replaces the secret of a cluster"
         raise SecretFileInvalid(path, reason) from None

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from metastore.transport.files.private_files import keep_mode, opener
+from metastore.transport.process import system
 
 UNFINISHED = ".unfinished"  # a temporary file is named TARGET.xxxxxxxx.unfinished (8 hex digits)
 
@@ -43,21 +44,12 @@ def written_aside(
             keep_mode(file.fileno(), target)
             yield file
             file.flush()
-            os.fsync(file.fileno())
+            system.sync_file(file.fileno())
             check(path)
             path.replace(target)
     finally:
         path.unlink(missing_ok=True)
-    sync_directory(target.parent)
-
-
-def sync_directory(path: Path) -> None:
-    """Syncs the names in a directory to disk. Raises OSError."""
-    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
+    system.sync_path(target.parent)
 
 
 def _new_file(target: Path) -> tuple[Path, BinaryIO]:

@@ -1,20 +1,159 @@
 """The calls that differ between Linux and macOS. No other module chooses by the operating system.
 
-Each function looks for the call of Linux when it runs, and otherwise uses a portable way.
+The module looks for the calls themselves, and not for the name of the system. So the tests can hide
+the calls of Linux, and run the code for macOS on Linux. Facts about other processes come from
+psutil instead, which a node does not import.
 """
 
+import ctypes
+import errno
+import fcntl
 import os
+import resource
 import select
 import socket
 import struct
-import tempfile
-from collections.abc import Iterator
+import sys
+import time
+from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
+# macOS has no CLOCK_BOOTTIME, but its CLOCK_MONOTONIC continues during a suspension.
+SLEEPLESS_CLOCK: int = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 SOCKET_PATH_BYTES_MAX = 100  # macOS allows 103, and Linux 107
-_SOL_LOCAL, _LOCAL_PEERPID = 0, 2  # of macOS, in <sys/un.h>
+WAKE_UP = (1).to_bytes(8, sys.byteorder)  # an eventfd takes only numbers of this size
+# On macOS, fsync leaves the data in the cache of the disk, where a power loss destroys it.
+HAS_WEAK_FSYNC = hasattr(fcntl, "F_FULLFSYNC")
+
+_fdatasync: Callable[[int], None] = getattr(os, "fdatasync", os.fsync)
+_UNSUPPORTED = (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL)
+# The fields tcpi_unacked and tcpi_last_ack_recv (in milliseconds) of Linux's struct tcp_info.
+_TCP_INFO = struct.Struct("=24xI28xI")
+# Numbers of macOS that Python does not name.
+_F_FULLFSYNC = 51  # <fcntl.h>
+_OPEN_MAX = 10_240  # <sys/syslimits.h>
+_SOL_LOCAL, _LOCAL_PEERPID = 0, 2  # <sys/un.h>
+_TCP_KEEPALIVE, _TCP_RXT_CONNDROPTIME = 0x10, 0x80  # <netinet/tcp.h>
+
+# Files
+
+
+def sync_file(descriptor: int) -> None:
+    """Makes a file or a directory survive a power loss. Raises OSError."""
+    os.fsync(descriptor)
+    _flush_disk_cache(descriptor)
+
+
+def sync_data(descriptor: int) -> None:
+    """Does the same as `sync_file`, but may leave out the times of the file, which is faster."""
+    _fdatasync(descriptor)
+    _flush_disk_cache(descriptor)
+
+
+def sync_path(path: Path) -> None:
+    """Syncs a file, or the names in a directory. Raises OSError. On macOS, this also completes
+    every earlier fsync on the same disk (fcntl(2))."""
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        sync_file(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def _flush_disk_cache(descriptor: int) -> None:
+    if HAS_WEAK_FSYNC:
+        try:
+            fcntl.fcntl(descriptor, _F_FULLFSYNC)
+        except OSError as error:
+            # Some file systems, such as those on a network, offer nothing better than fsync.
+            if error.errno not in _UNSUPPORTED:
+                raise
+
+
+# Descriptors
+
+
+def open_wake_channel() -> tuple[int, int]:
+    """Returns a descriptor for reading and one for writing WAKE_UP, which never block. A write
+    raises BlockingIOError if the channel is full, and the reader is then woken anyway."""
+    if hasattr(os, "eventfd"):  # a third faster than a pipe
+        reader = os.eventfd(0)
+        try:
+            writer = os.dup(reader)
+        except OSError:
+            os.close(reader)
+            raise
+    else:
+        reader, writer = os.pipe()
+    os.set_blocking(reader, False)
+    os.set_blocking(writer, False)
+    return reader, writer
+
+
+def descriptors_max() -> int:
+    """Returns the highest limit of open files that this process can set for itself."""
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if hard != resource.RLIM_INFINITY:
+        return hard
+    # macOS reports no hard limit, although its kernel has one.
+    limit, size = ctypes.c_int(_OPEN_MAX), ctypes.c_size_t(ctypes.sizeof(ctypes.c_int))
+    if read := getattr(ctypes.CDLL(None), "sysctlbyname", None):
+        no_change = (None, ctypes.c_size_t(0))
+        read(b"kern.maxfilesperproc", ctypes.byref(limit), ctypes.byref(size), *no_change)
+    return limit.value
+
+
+def allow_descriptors(wanted: int = sys.maxsize) -> int:
+    """Raises the limit of open files towards `wanted`, and returns how many of them are allowed.
+    A process usually starts with a limit of 1,024 on Linux, and 256 on macOS."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    possible = min(wanted, descriptors_max())
+    if soft < possible:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (possible, hard))
+    return min(wanted, max(soft, possible))
+
+
+# TCP
+
+
+def keep_alive(connection: socket.socket, idle_s: int, count: int) -> None:
+    """Lets the kernel close a connection after `idle_s` seconds of silence and `count` unanswered
+    probes, each `idle_s` apart. Raises OSError, on macOS also if the peer has reset the connection.
+
+    The kernel sends no probes while data are unacknowledged. macOS gets the same time limit for
+    that case. On Linux, the caller must check `unacknowledged_s`."""
+    connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, idle_s)
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, count)
+    if hasattr(socket, "TCP_KEEPIDLE"):
+        # Not TCP_USER_TIMEOUT, which would also end the connections of peers that pause reading.
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, idle_s)
+    else:
+        connection.setsockopt(socket.IPPROTO_TCP, _TCP_KEEPALIVE, idle_s)
+        connection.setsockopt(socket.IPPROTO_TCP, _TCP_RXT_CONNDROPTIME, idle_s * (count + 1))
+
+
+def unacknowledged_s(connection: socket.socket) -> float:
+    """Returns the seconds since the peer's last acknowledgement, or 0 if no data wait for one.
+    Always returns 0 on macOS, see `keep_alive`."""
+    if not hasattr(socket, "TCP_INFO"):
+        return 0.0
+    info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
+    unacknowledged_count, silence_ms = _TCP_INFO.unpack(info)
+    return silence_ms / 1000 if unacknowledged_count else 0.0
+
+
+def has_peer_closed(connection: socket.socket) -> bool:
+    """Returns whether the peer has closed the connection, even if earlier data are still unread."""
+    poll = select.poll()
+    # Linux also reports POLLHUP and POLLERR, always. macOS reports only what it is asked for.
+    poll.register(connection.fileno(), getattr(select, "POLLRDHUP", select.POLLHUP))
+    return bool(poll.poll(0))
+
+
+# Processes
 
 
 def peer_process_id(link: socket.socket) -> int:
@@ -58,6 +197,8 @@ def short_path(path: Path) -> Iterator[str]:
     if len(os.fsencode(path)) <= SOCKET_PATH_BYTES_MAX:
         yield str(path)
         return
+    import tempfile  # rarely needed, and slow to load
+
     with tempfile.TemporaryDirectory(dir="/tmp") as folder:  # TMPDIR can be too long itself
         os.symlink(path.parent, f"{folder}/to")
         yield f"{folder}/to/{path.name}"

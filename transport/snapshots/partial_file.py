@@ -10,6 +10,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
+from metastore.transport.process import system
+
 _READ_BYTES = 1 << 20
 _PARTIAL = "partial-"
 _WHOLE = "whole-"
@@ -96,7 +98,7 @@ class IncomingFile:
             return None
         try:
             self._file.flush()
-            os.fsync(self._file.fileno())
+            system.sync_file(self._file.fileno())
         except OSError:
             # Do not retry: a second sync can succeed although the data of the first one are lost.
             self.discard()

@@ -9,12 +9,9 @@ from metastore.node.runtime.system_environment import SystemEnvironment as NodeM
 from metastore.transport import clock
 
 
-@pytest.mark.skipif(not hasattr(time, "CLOCK_BOOTTIME"), reason="Linux alone has it")
-def test_the_clock_includes_the_time_during_which_the_machine_is_suspended(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(time, "clock_gettime", lambda clock_id: clock_id)
-    assert clock._sleepless()() == time.CLOCK_BOOTTIME
+@pytest.mark.linux
+def test_the_clock_includes_the_time_during_which_the_machine_is_suspended() -> None:
+    assert clock.now.args == (time.CLOCK_BOOTTIME,)
 
 
 def test_clients_and_nodes_use_the_clock_that_includes_suspended_time() -> None:

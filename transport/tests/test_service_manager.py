@@ -9,6 +9,8 @@ import pytest
 
 from metastore.transport.process.service_manager import ServiceManager
 
+pytestmark = pytest.mark.linux  # as systemd
+
 
 @pytest.fixture(params=["in the file system", "abstract"])
 def listening(

@@ -7,8 +7,9 @@ import pytest
 from aiohttp import web
 from fronting import no_grpc
 
-from metastore.api.listener import limits, protocol_detection
+from metastore.api.listener import limits
 from metastore.api.listener.listener import Listener
+from metastore.transport.process import system
 
 LIMIT_S = 20.0
 REQUEST = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -74,7 +75,7 @@ def test_a_request_continues_while_its_client_stays_connected(
 ) -> None:
     monkeypatch.setattr(limits, "LEFT_LOOK_S", 0.001)
 
-    has_left = protocol_detection._has_left
+    has_left = system.has_peer_closed
 
     async def stay(waiting: Waiting, front: Listener, writer: asyncio.StreamWriter) -> None:
         looks = 0
@@ -84,7 +85,7 @@ def test_a_request_continues_while_its_client_stays_connected(
             looks += 1
             return has_left(connection)
 
-        monkeypatch.setattr(protocol_detection, "_has_left", look)
+        monkeypatch.setattr(system, "has_peer_closed", look)
         while looks < 5:
             await asyncio.sleep(0.005)
         assert not waiting.cancelled.is_set()

@@ -150,6 +150,7 @@ def test_connections_above_the_limit_are_refused_until_others_end() -> None:
     asyncio.run(ask())
 
 
+@pytest.mark.linux  # only Linux has the address 127.0.0.2
 def test_one_host_cannot_lock_out_the_others_with_idle_connections() -> None:
     async def ask() -> None:
         async with fronted(connections_max=2) as fronted_:

@@ -12,7 +12,9 @@ from fronting import no_grpc
 
 from metastore.api.listener import limits
 from metastore.api.listener.listener import Listener
-from metastore.api.listener.protocol_detection import _TCP_INFO
+from metastore.transport.process.system import _TCP_INFO
+
+pytestmark = pytest.mark.linux  # only Linux has filters for sockets
 
 LIMIT_S = 20.0
 SILENCE_S = 0.1

@@ -13,6 +13,8 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
+import psutil
+
 from metastore.client.command.local.layout import ClusterLayout, NodeLayout
 
 STOP_SECONDS = 5.0  # between SIGTERM and SIGKILL; a node should exit within two
@@ -65,26 +67,17 @@ def environment(environ: Mapping[str, str]) -> dict[str, str]:
 
 
 def is_running(node: NodeLayout) -> bool:
-    if node.pid <= 0:
-        return False
-    try:
-        os.kill(node.pid, 0)
-    except ProcessLookupError:
-        return False
-    except PermissionError:
-        return False  # another user's process has this id now
-    line = _command_line(node.pid)
-    # None means that there is no /proc, so the result of os.kill must suffice. A zombie process has
-    # exited and has an empty command line.
-    return line is None or (b"metastore.node" in line and os.fsencode(node.data_dir) in line)
+    line = _command_line(node.pid) if node.pid > 0 else ()
+    return "metastore.node" in line and node.data_dir in line
 
 
-def _command_line(pid: int) -> Sequence[bytes] | None:
-    if not Path("/proc/self/cmdline").exists():
-        return None
+def _command_line(pid: int) -> Sequence[str]:
+    """Returns nothing for a process that has exited, even if it remains as a zombie."""
     try:
-        return Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
-    except OSError:
+        process = psutil.Process(pid)
+        process.send_signal(0)  # fails if the process of another user has this id now
+        return tuple(process.cmdline())
+    except psutil.Error:
         return ()
 
 

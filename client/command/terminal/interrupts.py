@@ -42,9 +42,12 @@ def while_read() -> Iterator[None]:
 
     def look() -> None:
         poller = select.poll()
-        poller.register(STANDARD_OUTPUT, 0)  # only errors: POLLERR if nobody reads the pipe
+        poller.register(STANDARD_OUTPUT, select.POLLHUP)  # macOS reports only what it is asked for
         poller.register(end_reader, select.POLLIN)
-        if end_reader not in dict(poller.poll()):
+        events = dict(poller.poll())
+        # Not POLLNVAL, which macOS reports for devices such as /dev/null.
+        has_gone = events.get(STANDARD_OUTPUT, 0) & (select.POLLERR | select.POLLHUP)
+        if has_gone and end_reader not in events:
             is_unread.set()
             signal.pthread_kill(main_thread, signal.SIGINT)  # ends a waiting call
 

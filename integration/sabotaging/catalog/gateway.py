@@ -60,9 +60,9 @@ GATEWAY: tuple[Fault, ...] = (
     ),
     Fault(
         name="a client that pauses reading counts as disappeared",
-        file="api/listener/protocol_detection.py",
-        before="return bool(unacknowledged_count) and silence_ms >= limits.UNACKNOWLEDGED_S * 1000",
-        after="return silence_ms >= limits.UNACKNOWLEDGED_S * 1000",
+        file="transport/process/system.py",
+        before="return silence_ms / 1000 if unacknowledged_count else 0.0",
+        after="return silence_ms / 1000",
         breaks="Slow readers lose their connection.",
         caught_by=(
             "api/listener/tests/test_vanishing.py::"

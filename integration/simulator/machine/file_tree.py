@@ -5,6 +5,7 @@ that was not synced, while other changes survive, in any order. A rename is one 
 loses the file that it moves.
 """
 
+import errno
 import random
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -159,7 +160,7 @@ class FileTree:
         old_parent, new_parent = self.directory(source.parent), self.directory(target.parent)
         replaced = new_parent.names.get(target.name)
         if type(replaced) is Directory and (replaced.names or replaced.database is not None):
-            raise OSError(39, "Directory not empty", str(target))
+            raise OSError(errno.ENOTEMPTY, "Directory not empty", str(target))
         if old_parent is new_parent:
             old_parent.change(NameChange(node, removed=source.name, added=target.name))
             return

@@ -10,6 +10,7 @@ import sys
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
+import psutil
 import pytest
 
 from metastore.client import ALL_KEYS, OutcomeUnknown, Unavailable
@@ -240,9 +241,9 @@ def test_a_cluster_can_continue_in_a_kept_folder_and_a_subclass_can_change_its_n
 ) -> None:
     with Harness(1, folder=tmp_path / "kept") as first:
         first.client().put("k", "v")
-        environment = Path(f"/proc/{first.pid(1)}/environ").read_text().split("\0")
-        assert {"MARK=node 1", "WRAPPED=yes"} <= set(environment)
-        assert not any(line.startswith("METASTORE_") for line in environment)
+        environment = psutil.Process(first.pid(1)).environ()
+        assert (environment["MARK"], environment["WRAPPED"]) == ("node 1", "yes")
+        assert not any(name.startswith("METASTORE_") for name in environment)
         assert first.status(1)["store"]["quota_bytes"] == 1_000_001
     assert (tmp_path / "kept" / "elsewhere" / "1").is_dir()
     with Harness(1, folder=tmp_path / "kept") as second:
@@ -288,7 +289,7 @@ def test_nodes_do_not_outlive_a_test_process_that_is_killed() -> None:
         os.kill(program.pid, signal.SIGKILL)
 
     def is_gone() -> bool:
-        return not any(Path(path).exists() for path in (folder, *(f"/proc/{pid}" for pid in pids)))
+        return not Path(folder).exists() and not any(psutil.pid_exists(int(pid)) for pid in pids)
 
     eventually("the nodes and their folder are gone", is_gone)
 

@@ -13,9 +13,8 @@ from metastore.testing.ports import LOOPBACK, HeldPorts, NoFreePorts, free_ports
 
 
 def listener(port: int) -> socket.socket:
-    """Listens as libzmq does."""
+    """Listens without SO_REUSEADDR, which lets a socket share a port only on Linux."""
     one = socket.socket()
-    one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     one.bind((LOOPBACK, port))
     one.listen()
     return one
@@ -76,6 +75,14 @@ def test_a_process_can_listen_at_a_reserved_port_repeatedly() -> None:
                 socket.create_connection((LOOPBACK, held.numbers[0])).close()
         with pytest.raises(ConnectionRefusedError):
             socket.create_connection((LOOPBACK, held.numbers[0]))
+
+
+def test_a_port_at_which_another_program_listens_is_skipped(
+    monkeypatch: pytest.MonkeyPatch, two_free: list[int]
+) -> None:
+    choose(monkeypatch, *two_free)
+    with closing(listener(two_free[0])):
+        assert free_ports(1) == two_free[1:]
 
 
 def test_too_few_free_ports_cause_an_error_and_no_port_stays_reserved(

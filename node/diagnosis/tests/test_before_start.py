@@ -6,7 +6,9 @@ import socket
 from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from types import SimpleNamespace
 
+import psutil
 import pytest
 from certificates import Authority
 
@@ -25,7 +27,7 @@ NOTHING: Mapping[str, str] = {}
 @pytest.fixture(autouse=True)
 def _quick_local_disk(monkeypatch: pytest.MonkeyPatch) -> None:
     """Makes the results independent of the disk of the machine on which the tests run."""
-    monkeypatch.setattr(disk, "MOUNTS", Path("/does/not/exist"))
+    monkeypatch.setattr(psutil, "disk_partitions", lambda all: [])
     monkeypatch.setattr(disk, "SYNC_MS_MAX", 60_000)
     monkeypatch.setattr(disk, "FREE_BYTES_MIN", 0)
 
@@ -196,6 +198,11 @@ def test_a_file_in_place_of_the_directory_is_an_error(tmp_path: Path) -> None:
     assert (found.severity, found.text) == (ERROR, f"{tmp_path / 'file'} is not a directory")
 
 
+def test_the_file_system_is_found_among_the_real_mounts(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.undo()
+    assert filesystem_of(Path("/dev")) in ("devtmpfs", "tmpfs", "devfs")
+
+
 @pytest.mark.parametrize(
     ("kind", "words"),
     [
@@ -210,14 +217,12 @@ def test_file_systems_that_lose_data_are_reported(
 ) -> None:
     folder = tmp_path / "with space"
     folder.mkdir()
-    mounts = tmp_path / "mountinfo"
-    escaped = str(folder).replace(" ", "\\040")
-    mounts.write_text(
-        "22 1 254:1 / / rw,relatime shared:1 - xfs /dev/vda1 rw\n"
-        f"30 22 0:26 / {escaped} rw shared:9 - {kind} none rw\n"
-    )
-    monkeypatch.setattr(disk, "MOUNTS", mounts)
-    assert filesystem_of(tmp_path, mounts) == "xfs"
+    mounts = [
+        SimpleNamespace(mountpoint="/", fstype="xfs"),
+        SimpleNamespace(mountpoint=str(folder), fstype=kind),
+    ]
+    monkeypatch.setattr(psutil, "disk_partitions", lambda all: mounts)
+    assert filesystem_of(tmp_path) == "xfs"
     found = [*check_disk(folder / "data")]
     assert len(found) == bool(words)
     assert all(words in concern.text for concern in found)

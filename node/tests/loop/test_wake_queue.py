@@ -35,7 +35,7 @@ def test_draining_an_empty_queue_gives_nothing_and_does_not_wait() -> None:
 def test_an_item_is_returned_even_if_its_wake_up_was_already_read() -> None:
     queue: WakeQueue[int] = WakeQueue()
     queue.put(1)
-    os.eventfd_read(queue.fileno())
+    os.read(queue.fileno(), 8)
     assert queue.drain() == [1]
     queue.close()
 
@@ -59,6 +59,14 @@ def test_no_item_of_many_threads_is_lost_and_the_order_of_each_thread_is_kept() 
         writer.join()
     for name in range(4):
         assert [number for who, number in taken if who == name] == list(range(counts))
+    queue.close()
+
+
+def test_a_writer_does_not_wait_for_a_reader_that_is_far_behind() -> None:
+    queue: WakeQueue[int] = WakeQueue()
+    for number in range(20_000):  # more wake-ups than a pipe holds
+        queue.put(number)
+    assert queue.drain() == list(range(20_000))
     queue.close()
 
 

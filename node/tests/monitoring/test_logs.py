@@ -1,7 +1,6 @@
 """Logs: one structured line for each event. The node never waits for the reader of its logs."""
 
 import contextlib
-import fcntl
 import io
 import json
 import logging
@@ -120,8 +119,9 @@ def test_log_lines_are_dropped_without_waiting_while_the_pipe_is_full(
     pipe: tuple[int, int],
 ) -> None:
     reader, descriptor = pipe
-    capacity = fcntl.fcntl(descriptor, fcntl.F_SETPIPE_SZ, 4096)
-    os.write(descriptor, bytes(capacity))
+    os.set_blocking(descriptor, False)
+    capacity = os.write(descriptor, bytes(1 << 20))
+    os.set_blocking(descriptor, True)
     writer = logs.LossyWriter(descriptor)
     writer.write("one\n")
     writer.write("two\n")
@@ -130,6 +130,22 @@ def test_log_lines_are_dropped_without_waiting_while_the_pipe_is_full(
     writer.write("three\n")
     assert os.read(reader, 4096) == b"(2 log lines were lost before this one)\nthree\n"
     assert writer.lost == 0
+
+
+def test_a_line_that_is_written_in_pieces_is_complete_or_counted_as_lost(
+    pipe: tuple[int, int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(logs.select, "PIPE_BUF", 512)  # as on macOS
+    reader, descriptor = pipe
+    writer, line = logs.LossyWriter(descriptor), "x" * 2000 + "\n"
+    writer.write(line)
+    assert os.read(reader, 4096) == line.encode()
+    with monkeypatch.context() as filling:
+        filling.setattr(writer, "_is_writable", iter([True, False]).__next__)
+        writer.write(line)
+    writer.write("next\n")
+    notice = "(1 log lines were lost before this one)"
+    assert os.read(reader, 4096).decode().splitlines() == ["x" * 512, notice, "next"]
 
 
 def test_a_log_line_that_is_too_long_for_a_pipe_is_truncated(pipe: tuple[int, int]) -> None:

@@ -2,9 +2,8 @@
 disk of this node. If `recover` refuses the node, it changes nothing."""
 
 import fcntl
-import os
 import shutil
-import stat
+import socket
 from dataclasses import replace
 from pathlib import Path
 
@@ -39,6 +38,7 @@ from metastore.node.raft.model import (
 )
 from metastore.node.storage.identity import DataDirectoryLocked, open_data_directory, read_identity
 from metastore.node.storage.recovery import recover
+from metastore.transport.process.system import short_path
 from metastore.transport.protocol.member_ops import Role
 from metastore.transport.protocol.schema import Op, encode_internal
 
@@ -114,7 +114,11 @@ def test_the_log_continues_after_a_recovery_with_a_higher_term_and_a_much_higher
 def test_recover_keeps_an_intact_copy_of_the_old_directory(tmp_path: Path, engine: str) -> None:
     path = make(tmp_path / "data", engine)
     (path / TEMPORARY_FOLDER).mkdir()
-    os.mknod(path / TEMPORARY_FOLDER / "grpc", stat.S_IFSOCK)  # left by a killed gateway
+    with (
+        socket.socket(socket.AF_UNIX) as left,
+        short_path(path / TEMPORARY_FOLDER / "grpc") as name,
+    ):
+        left.bind(name)  # as by a killed gateway
     _, done = run(path)
     assert done.kept.parent == path
     assert not damages(done.kept)

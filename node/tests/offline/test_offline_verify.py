@@ -4,6 +4,7 @@ import fcntl
 import os
 from pathlib import Path
 
+import psutil
 import pytest
 from data_directories import (
     CLUSTER_ID,
@@ -150,6 +151,7 @@ def test_verify_refuses_a_path_that_does_not_exist(tmp_path: Path) -> None:
 
 
 @engines
+@pytest.mark.linux  # /proc/self/mem
 def test_a_file_that_cannot_be_read_is_not_reported_as_damaged(tmp_path: Path, engine: str) -> None:
     path = make_directory(tmp_path / "data", engine)
     file = segment_of(path) if engine == "memory" else next(path.rglob("MANIFEST-*"))
@@ -260,8 +262,7 @@ def test_an_incomplete_record_at_the_end_of_the_log_causes_a_warning_and_is_kept
     assert warnings == [f"a start will cut a torn record of 9 bytes at {segment}: byte {whole}"]
     assert not damages(path)
     assert fingerprint(path) == before
-    descriptors = [f"/proc/self/fd/{name}" for name in os.listdir("/proc/self/fd")]
-    assert not [fd for fd in descriptors if os.path.realpath(fd).startswith(str(path))]
+    assert not [file for file in psutil.Process().open_files() if file.path.startswith(str(path))]
 
 
 def test_missing_committed_entries_at_the_end_of_the_log_are_reported(tmp_path: Path) -> None:

@@ -168,6 +168,7 @@ def test_simultaneous_backups_beyond_the_limit_are_refused(node: Node) -> None:
     assert f"{BACKUPS_MAX} backups of this node are under way" in frame[4]
 
 
+@pytest.mark.linux  # open_files
 def test_a_fetch_at_the_end_of_the_file_ends_the_backup(node: Node) -> None:
     for request_id in range(1, BACKUPS_MAX + 2):
         size = node.ready(request_id)[0]
@@ -200,6 +201,7 @@ def test_simultaneous_fetches_beyond_the_limit_are_refused(node: Node) -> None:
         assert node.answer_to(request_id)[1] == 8
 
 
+@pytest.mark.linux  # open_files
 def test_a_backup_is_dropped_after_a_time_without_fetches(node: Node) -> None:
     node.ready(1)
     assert open_files() == 1

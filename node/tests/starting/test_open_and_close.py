@@ -1,5 +1,6 @@
 """Opening and closing a node again and again in one process leaves nothing open (H5)."""
 
+import os
 import socket
 import threading
 from collections.abc import Iterator
@@ -70,13 +71,13 @@ def run_until_it_asks_for_votes(settings: Settings, monkeypatch: pytest.MonkeyPa
         assert loop.run() is ExitCode.OK
 
 
-def open_descriptors() -> set[tuple[str, str]]:
-    """Returns the number and the target of each descriptor. A count would miss a leak if a
+def open_descriptors() -> set[tuple[str, int]]:
+    """Returns the number and the inode of each descriptor. A count would miss a leak if a
     descriptor of an earlier test is closed meanwhile."""
     found = set()
-    for path in list(Path("/proc/self/fd").iterdir()):
-        with suppress(FileNotFoundError):  # the descriptor that listed the directory
-            found.add((path.name, str(path.readlink())))
+    for number in os.listdir("/dev/fd"):
+        with suppress(OSError):  # the descriptor that listed the directory
+            found.add((number, os.fstat(int(number)).st_ino))
     return found
 
 

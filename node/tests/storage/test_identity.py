@@ -71,7 +71,9 @@ def test_the_identity_file_is_synced_before_its_rename_and_its_directory_afterwa
     real_fsync, real_replace = os.fsync, Path.replace
 
     def fsync(descriptor: int) -> None:
-        steps.append("sync " + Path(os.readlink(f"/proc/self/fd/{descriptor}")).name)
+        paths = (tmp_path, *tmp_path.iterdir())
+        (path,) = (path for path in paths if os.path.samestat(path.stat(), os.fstat(descriptor)))
+        steps.append(f"sync {path.name}")
         real_fsync(descriptor)
 
     def replace(source: Path, target: Path) -> Path:
@@ -84,11 +86,17 @@ def test_the_identity_file_is_synced_before_its_rename_and_its_directory_afterwa
     assert steps == ["sync identity.new", "rename identity.new identity", f"sync {tmp_path.name}"]
 
 
+def test_a_directory_that_the_finder_of_macos_has_shown_counts_as_empty(tmp_path: Path) -> None:
+    (tmp_path / ".DS_Store").touch()
+    start(tmp_path)
+    assert (tmp_path / identity.IDENTITY_FILE).exists()
+
+
 def test_a_new_directory_is_synced_into_its_parent(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     synced: list[Path] = []
-    monkeypatch.setattr(identity, "_sync_directory", synced.append)
+    monkeypatch.setattr(identity.system, "sync_path", synced.append)
     start(tmp_path / "a" / "b")
     assert synced[:2] == [tmp_path / "a", tmp_path]
 

@@ -57,6 +57,7 @@ def is_open(connection: tcp.socket) -> bool:
     return not poll.poll(0)
 
 
+@pytest.mark.linux  # only Linux has the address 127.0.0.2
 def test_a_flood_of_unfinished_handshakes_displaces_only_connections_of_its_own_host(
     port: Port,
 ) -> None:

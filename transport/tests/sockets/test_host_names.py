@@ -129,6 +129,7 @@ def test_a_socket_is_connected_when_its_name_has_been_resolved(
         assert router.poll(WAIT_S * 1000)
 
 
+@pytest.mark.linux  # only Linux has the address 127.0.0.2
 def test_a_connection_uses_the_address_of_a_name_at_which_a_process_listens(
     context: "zmq.Context[Any]", answers: Any
 ) -> None:

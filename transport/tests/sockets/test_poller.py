@@ -48,15 +48,16 @@ def is_signalled(polled: PolledSocket) -> bool:
 
 def test_a_wait_returns_only_the_sources_with_input(context: zmq.Context[Any]) -> None:
     (one, to_one), (two, _to_two) = open_pair(context), open_pair(context)
-    wake = os.eventfd(0)
+    wake, waker = os.pipe()
     poller = Poller([one, two, wake])
     assert poller.wait(0.001) == poller.wait(-1.0) == []
     to_one.send(b"a")
     assert poller.wait(math.inf) == [one]
     assert list(one.receive_all(receive)) == [[b"a"]]
-    os.eventfd_write(wake, 1)
+    os.write(waker, b"1")
     assert poller.wait(math.inf) == [wake]
     os.close(wake)
+    os.close(waker)
 
 
 def test_messages_that_a_receiver_has_left_end_the_next_wait(pair: Pair) -> None:

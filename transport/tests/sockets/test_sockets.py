@@ -85,7 +85,7 @@ def test_a_connection_whose_id_is_used_twice_is_closed_when_its_client_disconnec
     fence = raw(address)
     fence.send(b"")
     router.recv_multipart()
-    before = len(os.listdir("/proc/self/fd"))
+    before = len(os.listdir("/dev/fd"))
     first = raw(address, routing_id=b"node")
     first.linger = 2000
     first.send(b"first")
@@ -105,7 +105,7 @@ def test_a_connection_whose_id_is_used_twice_is_closed_when_its_client_disconnec
     def all_are_closed() -> bool:
         while router.poll(0):
             router.recv_multipart()
-        return len(os.listdir("/proc/self/fd")) <= before
+        return len(os.listdir("/dev/fd")) <= before
 
     eventually(all_are_closed)
 
