@@ -24,6 +24,7 @@ from tidy_rules import (
     BANNED_NAMES,
     BANNED_WORDS,
     COMMANDS,
+    DIFFERING_NAMES,
     EXAMPLE_PROJECT,
     EXCEPTIONS,
     FILE_LINES_MAX,
@@ -33,6 +34,8 @@ from tidy_rules import (
     LARGE_FOLDERS,
     LIBRARY,
     LINE_COLUMNS_MAX,
+    LINUX_NAMES,
+    LINUX_PATHS,
     MAY_IMPORT,
     MAY_IMPORT_SERVER,
     MODULES_MAX,
@@ -41,6 +44,7 @@ from tidy_rules import (
     RAFT_MAY_IMPORT,
     SERVER_MODULES,
     STANDING_ALONE,
+    SYSTEM_MODULE,
     TESTING,
     UNCLEAR_ENGLISH,
     UNFINISHED,
@@ -276,6 +280,22 @@ def check_nothing_packed(source: Source) -> Iterator[str]:
             yield f"line {number}: the formatter is switched off in library code"
 
 
+def check_portable(source: Source) -> Iterator[str]:
+    """Finds what would fail on macOS. A file with tests that are marked `linux` may use it."""
+    if str(source.path) == SYSTEM_MODULE or (source.is_test and "mark.linux" in source.text):
+        return
+    names = re.compile(f"{LINUX_NAMES}|{DIFFERING_NAMES}" if source.is_library else LINUX_NAMES)
+    used = [name for name, _ in source.imports]
+    for node in source.nodes:
+        if isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name):
+            used.append(f"{node.value.id}.{node.attr}")
+        elif isinstance(node, ast.Constant) and isinstance(node.value, str):
+            used.append(node.value)
+    for name in used:
+        if names.fullmatch(name) or re.match(LINUX_PATHS, name):
+            yield f"{name} differs on macOS; use {SYSTEM_MODULE}, psutil, or pytest.mark.linux"
+
+
 def check_tests_are_no_package(source: Source) -> Iterator[str]:
     if source.path.name == "__init__.py" and source.path.parent.name == "tests":
         yield "tests/ is no package (it would be imported under a name of its own)"
@@ -295,6 +315,7 @@ RULES: dict[str, Rule] = {
     "nothing unfinished": check_nothing_unfinished,
     "english": check_english,
     "nothing packed": check_nothing_packed,
+    "portable": check_portable,
     "tests are no package": check_tests_are_no_package,
 }
 

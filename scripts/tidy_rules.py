@@ -23,7 +23,14 @@ LARGE_FOLDERS = {
 LINE_COLUMNS_MAX = 100
 
 # (file, rule) -> reason for the exception
-EXCEPTIONS: dict[tuple[str, str], str] = {}
+EXCEPTIONS: dict[tuple[str, str], str] = {
+    ("integration/fuzzing/worker.py", "portable"): "uses getrusage where there is no /proc",
+    ("integration/support/hardware/capture.py", "portable"): "`why_not` skips its tests",
+    ("integration/support/hardware/small_disks.py", "portable"): "refuses without `unshare`",
+    ("integration/systems/like_macos/sitecustomize.py", "portable"): "hides what Linux has",
+    ("node/tests/data_directories.py", "portable"): "make_unreadable is for tests marked `linux`",
+    ("scripts/benchmark/report.py", "portable"): "reads /proc/cpuinfo only if it exists",
+}
 # Library modules that no other module imports -> reason why they exist
 STANDING_ALONE = {
     "integration/simulator/clients/blocking_client.py": "for tests and the kits of users",
@@ -55,6 +62,7 @@ MAY_IMPORT = {
     "node": ("metastore.__version__", "metastore.node", "metastore.engines", "metastore.transport"),
     "engines": (
         "metastore.engines",
+        "metastore.transport.process.system",
         "metastore.transport.protocol.schema",
         "metastore.transport.protocol.auth_ops",
         "metastore.transport.protocol.raft_status",
@@ -133,3 +141,17 @@ UNCLEAR_ENGLISH = {
 # Words for people, which no name may contain. Use send, report, receive, process and so on.
 HUMAN_WORDS = {"told", "tells", "said", "believes", "life", "door", "doors", "desk", "office"}
 UNFINISHED = ("TO" + "DO", "FIX" + "ME", "XX" + "X")
+
+SYSTEM_MODULE = "transport/process/system.py"  # the only module for calls that differ
+# Names that Python 3.11 lacks on macOS
+LINUX_NAMES = (
+    r"os\.(eventfd\w*|EFD_\w+|pipe2|fdatasync|posix_fa\w+|sched_[gs]et\w+|pidfd_open|memfd_create"
+    r"|waitid|splice|copy_file_range|\w+xattr|[gs]etres[ug]id|O_(DIRECT|NOATIME|PATH|TMPFILE))"
+    r"|select\.(epoll|EPOLL\w+|POLLRDHUP)|time\.CLOCK_BOOTTIME|resource\.(prlimit|RUSAGE_THREAD)"
+    r"|socket\.(TCP_(KEEPIDLE|INFO|USER_TIMEOUT|CORK|QUICKACK)|SO_(PEERCRED|PASSCRED)|AF_PACKET"
+    r"|SOCK_(CLOEXEC|NONBLOCK)|MSG_MORE)|fcntl\.F_([GS]ETPIPE_SZ|OFD_\w+)"
+    r"|signal\.(sigtimedwait|sigwaitinfo|pidfd_send_signal|SIGPWR|SIGRT\w+)"
+)
+LINUX_PATHS = r"/(proc|sys)/"
+# The library also leaves these to SYSTEM_MODULE: they exist on macOS, but do something else.
+DIFFERING_NAMES = r"os\.fsync|resource\.setrlimit|sys\.platform"

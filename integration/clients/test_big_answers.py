@@ -85,6 +85,7 @@ def read_in_processes(cluster: NodeProcesses, in_pages: bool) -> list[Found]:
 
 @pytest.mark.long
 @pytest.mark.parametrize("in_pages", [True, False], ids=["in pages", "in one answer"])
+@pytest.mark.linux  # the peak memory of another process
 def test_fifty_clients_each_read_all_keys_at_one_revision_without_causing_an_election(
     cluster: NodeProcesses, movers: list[Mover], in_pages: bool
 ) -> None:
@@ -120,6 +121,7 @@ def test_fifty_clients_each_read_all_keys_at_one_revision_without_causing_an_ele
 
 
 @pytest.mark.long
+@pytest.mark.linux  # the peak memory of another process
 def test_replies_that_clients_do_not_read_use_limited_memory_on_the_node(
     cluster: NodeProcesses,
 ) -> None:

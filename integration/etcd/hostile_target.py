@@ -4,10 +4,10 @@ import http.client
 import json
 import socket
 from contextlib import closing
-from pathlib import Path
 from typing import Any
 
 import grpc
+import psutil
 from gateways import GatewayCluster
 from node_processes import ask_status, eventually
 from raw_http2 import connect
@@ -40,7 +40,7 @@ class Target:
         return resident_bytes(self.pid), resident_bytes(self._cluster.pids[1])
 
     def descriptor_count(self) -> int:
-        return len(list(Path(f"/proc/{self.pid}/fd").iterdir()))
+        return psutil.Process(self.pid).num_fds()
 
     def node_status(self) -> dict[str, Any]:
         return ask_status(self._cluster.address(1, "status"), "status", timeout_ms=5000)
@@ -95,7 +95,6 @@ def fault_of(channel: grpc.Channel, path: str, data: bytes) -> tuple[str, str]:
 
 
 def resident_bytes(pid: int) -> int:
-    for line in Path(f"/proc/{pid}/status").read_text().splitlines():
-        if line.startswith("VmRSS:"):
-            return int(line.split()[1]) * 1024
+    if size_bytes := psutil.Process(pid).memory_info().rss:
+        return size_bytes
     raise AssertionError(f"process {pid} is gone")

@@ -11,6 +11,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
+import psutil
 import pytest
 from failover_clients import (
     NO_LEADER,
@@ -64,7 +65,7 @@ def of_ours(ours: GatewayCluster, kills_node: bool) -> System:
     def kill_node() -> None:
         ours.kill(victim)
         eventually("the gateway has died with its node", lambda: not is_healthy(first[0]))
-        eventually("its process too", lambda: not Path(f"/proc/{pid}").exists())
+        eventually("its process too", lambda: not psutil.pid_exists(pid))
 
     def restart() -> None:
         ours.start(victim)

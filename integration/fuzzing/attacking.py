@@ -15,6 +15,7 @@ import signal
 import struct
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Mapping
 
@@ -46,7 +47,8 @@ class Attack:
     def __init__(self, plan: Plan, seed: str) -> None:
         self._plan = plan
         self._seed = seed
-        self._descriptor = os.memfd_create("acts")
+        with tempfile.TemporaryFile() as file:
+            self._descriptor = os.dup(file.fileno())
         os.ftruncate(self._descriptor, _ACTS.size)
         self._state = mmap.mmap(self._descriptor, _ACTS.size)
         self.aborts = 0

@@ -8,6 +8,7 @@ another version of the program can write unexpected content with valid ones.
 import io
 import os
 import struct
+import tempfile
 import zlib
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
@@ -204,17 +205,18 @@ _ROCKS_LOG = (
 
 
 def _from_file(read: Callable[[Path], Any]) -> Callable[[Parts], Any]:
-    """Returns a decoder that writes its input to a real file in memory. The readers also check the
+    """Returns a decoder that writes its input to a real file. The readers also check the
     mode and the size of the file.
     """
-    descriptor = os.memfd_create("file")
-    os.fchmod(descriptor, 0o600)
-    path = Path(f"/proc/self/fd/{descriptor}")
+    with tempfile.TemporaryFile() as file:  # has no name, so a killed worker leaves nothing
+        descriptor = os.dup(file.fileno())
+    path = Path(f"/dev/fd/{descriptor}")
 
     def decode(parts: Parts) -> Any:
         data = b"".join(parts)
         os.ftruncate(descriptor, 0)
         os.pwrite(descriptor, data, 0)
+        os.lseek(descriptor, 0, os.SEEK_SET)  # on macOS, the reader shares this position
         return read(path)
 
     return decode

@@ -5,16 +5,15 @@ before. This module starts no nodes. scripts/fuzz and integration/security/test_
 them.
 """
 
-import os
 import time
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 
 import msgpack
+import psutil
 import zmq
 from fuzzing.attacking import Attack, Plan
 from fuzzing.decoding import Finding
@@ -213,24 +212,21 @@ def refused(status: Mapping[str, Any]) -> int:
 
 
 def is_alive(pid: int) -> bool:
-    with suppress(OSError):
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] not in "ZX"
+    with suppress(psutil.NoSuchProcess):
+        return psutil.Process(pid).status() not in (psutil.STATUS_ZOMBIE, psutil.STATUS_DEAD)
     return False
 
 
 def memory_mib(pid: int) -> float:
-    pages = int(Path(f"/proc/{pid}/statm").read_text().split()[1])
-    return pages * os.sysconf("SC_PAGE_SIZE") / (1 << 20)
+    return psutil.Process(pid).memory_info().rss / (1 << 20)
 
 
 def descriptor_kinds(pid: int) -> dict[str, int]:
-    """Returns the number of open descriptors by kind or by file."""
-    names: Counter[str] = Counter()
-    for entry in Path(f"/proc/{pid}/fd").iterdir():
-        with suppress(OSError):
-            names[os.readlink(entry).partition(":")[0]] += 1
-    return dict(names)
+    """Returns the number of open descriptors by file, and of connections by state."""
+    process = psutil.Process(pid)
+    states = [connection.status for connection in process.net_connections()]
+    return dict(Counter([*states, *(file.path for file in process.open_files())]))
 
 
 def descriptors(pid: int) -> int:
-    return len(os.listdir(f"/proc/{pid}/fd"))
+    return psutil.Process(pid).num_fds()

@@ -8,11 +8,13 @@ import gc
 import json
 import logging
 import mmap
+import resource
 import sys
 import time
 from contextlib import suppress
 from pathlib import Path
 
+import psutil
 from fuzzing.all_targets import all_targets
 from fuzzing.decoding import STATE, input_of
 from fuzzing.targets import Broken, Target, check
@@ -27,15 +29,17 @@ _TURN = 40  # consecutive inputs of one target
 
 def _memory_mib() -> float:
     gc.collect()
-    pages = int(Path("/proc/self/statm").read_text().split()[1])
-    return pages * mmap.PAGESIZE / (1 << 20)
+    return psutil.Process().memory_info().rss / (1 << 20)
 
 
 def _peak_mib() -> float:
-    """Returns the peak memory of this program only. The value of getrusage would include the peak
-    of the parent process.
+    """Returns the peak memory of this program only. On Linux, the value of getrusage would include
+    the peak of the parent process.
     """
-    status = Path("/proc/self/status").read_text()
+    try:
+        status = Path("/proc/self/status").read_text()
+    except FileNotFoundError:  # macOS, which counts in bytes
+        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / (1 << 20)
     return int(status.partition("VmHWM:")[2].split(maxsplit=1)[0]) / 1024
 
 

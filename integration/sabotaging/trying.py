@@ -6,12 +6,12 @@ proves nothing about the test. Neither does a fault that is not valid code.
 
 import os
 import select
-import signal
 import subprocess
 import sys
 import threading
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum
 from pathlib import Path
@@ -19,6 +19,9 @@ from xml.etree import ElementTree
 
 from sabotaging.copies import Copy
 from sabotaging.faults import Fault
+
+from metastore.testing.guardian import end_group
+from metastore.transport.process import system
 
 _GRACE_SECONDS = 20.0  # for pytest to start, and to exit after a test's time limit
 _OUTPUT_CHARACTERS_SHOWN = 2000
@@ -177,15 +180,13 @@ class Running:
                 start_new_session=True,
             )
             self._processes.add(process)
-        end = os.pidfd_open(process.pid)
         try:
-            select.select([end], [], [], seconds)
+            _wait_for_end(process, seconds)
         finally:
-            os.close(end)
             with self._lock:
                 self._processes.discard(process)
                 # Must come before process.wait(). Until then no other session can get the same id.
-                os.killpg(process.pid, signal.SIGKILL)
+                end_group(process.pid)
             process.wait()
 
     def stop(self) -> None:
@@ -193,4 +194,17 @@ class Running:
         with self._lock:
             self._is_over = True
             for process in self._processes:
-                os.killpg(process.pid, signal.SIGKILL)
+                end_group(process.pid)
+
+
+def _wait_for_end(process: "subprocess.Popen[bytes]", seconds: float) -> None:
+    """Waits at most `seconds`. If the system allows it, the process keeps its id as a zombie."""
+    with suppress(ProcessLookupError, subprocess.TimeoutExpired):
+        end = system.watch_process_end(process.pid)
+        if end is None:
+            process.wait(seconds)
+            return
+        try:
+            select.select([end], [], [], seconds)
+        finally:
+            os.close(end)

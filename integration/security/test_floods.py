@@ -35,6 +35,7 @@ def count_open(connections: Sequence[socket.socket]) -> int:
     return count
 
 
+@pytest.mark.linux  # prlimit
 def test_idle_clients_leave_descriptors_for_storage_and_the_other_sockets(
     make_cluster: Callable[..., NodeProcesses],
 ) -> None:

@@ -4,6 +4,7 @@ import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
+import psutil
 import pytest
 import zmq
 from node_keys import Keyring, check_logged_once, plaintext_member
@@ -114,6 +115,6 @@ def test_logs_status_command_lines_and_environments_contain_no_secret_keys(
     assert len(secrets) > 2
     for node_id in cluster.node_ids:
         seen = cluster.log(node_id) + repr(details(cluster, node_id))
-        seen += Path(f"/proc/{cluster.pids[node_id]}/cmdline").read_text()
-        seen += Path(f"/proc/{cluster.pids[node_id]}/environ").read_text()
+        process = psutil.Process(cluster.pids[node_id])
+        seen += repr((process.cmdline(), process.environ()))
         assert not any(secret in seen for secret in secrets)

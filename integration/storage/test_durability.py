@@ -52,6 +52,7 @@ def write_until_refused(client: Client, acknowledged: dict[str, str]) -> None:
         acknowledged[key] = "x" * 1000
 
 
+@pytest.mark.linux  # prlimit
 def test_a_node_that_cannot_write_its_log_stops_without_losing_acknowledged_writes(
     alone: NodeProcesses,
 ) -> None:

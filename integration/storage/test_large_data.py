@@ -84,6 +84,7 @@ class Stopwatch:
 
 
 @pytest.mark.long
+@pytest.mark.linux  # RLIMIT_DATA, and the peak memory of another process
 def test_a_rocksdb_node_serves_more_data_than_its_memory_holds(tmp_path: Path) -> None:
     folder = tmp_path / "limited"
     folder.mkdir()

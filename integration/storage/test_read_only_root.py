@@ -13,6 +13,8 @@ import pytest
 from gateways import GatewayCluster
 
 # $1 can be written to; the folders for temporary files and the working directory cannot.
+pytestmark = pytest.mark.linux  # mount namespaces
+
 READ_ONLY = """
 data=$1; shift
 unset TMPDIR TEMP TMP

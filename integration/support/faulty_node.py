@@ -121,9 +121,17 @@ class FaultyFiles(Files):
 
     def __init__(self, faults: Faults) -> None:
         self._faults = faults
+        self._paths: dict[int, Path] = {}  # by descriptor
 
     def create(self, path: Path) -> int:
-        return self._faults.step("create", lambda: Files.create(self, path))
+        descriptor = self._faults.step("create", lambda: Files.create(self, path))
+        self._paths[descriptor] = path
+        return descriptor
+
+    def open_append(self, path: Path) -> int:
+        descriptor = Files.open_append(self, path)
+        self._paths[descriptor] = path
+        return descriptor
 
     def write(self, descriptor: int, data: bytes) -> None:
         self._faults.step("write", lambda: Files.write(self, descriptor, data))
@@ -134,7 +142,7 @@ class FaultyFiles(Files):
     def _sync(self, descriptor: int) -> None:
         size_bytes = os.fstat(descriptor).st_size
         Files.sync(self, descriptor)
-        self._faults.note_synced(Path(os.readlink(f"/proc/self/fd/{descriptor}")), size_bytes)
+        self._faults.note_synced(self._paths[descriptor], size_bytes)
 
     def rename(self, source: Path, target: Path) -> None:
         self._faults.step("rename", lambda: Files.rename(self, source, target))

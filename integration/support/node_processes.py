@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import msgpack
+import psutil
 import pytest
 import zmq
 
@@ -247,19 +248,17 @@ class NodeProcesses:
     def has_ended(self, node_id: int) -> bool:
         """Returns whether the process has exited, even if its exit code has not been collected
         yet."""
-        return self.state(node_id) in ("", "Z", "X")
+        return self.state(node_id) in ("", psutil.STATUS_ZOMBIE, psutil.STATUS_DEAD)
 
     def is_paused(self, node_id: int) -> bool:
-        return self.state(node_id) == "T"
+        return self.state(node_id) == psutil.STATUS_STOPPED
 
     def state(self, node_id: int) -> str:
-        """Returns the kernel's letter for the process state, or "" if the process does not
-        exist."""
+        """Returns the state of the process, or "" if the process does not exist."""
         try:
-            stat = Path(f"/proc/{self.pids[node_id]}/stat").read_text()
-        except FileNotFoundError:
+            return psutil.Process(self.pids[node_id]).status()
+        except psutil.NoSuchProcess:
             return ""
-        return stat.rpartition(")")[2].split()[0]
 
     def log_path(self, node_id: int) -> Path:
         return self.folder / f"node-{node_id}.log"

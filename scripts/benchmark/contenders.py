@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
+import psutil
 import zmq
 from benchmark import fan_out, h2, load
 
@@ -84,20 +85,14 @@ class Comparable(Contender, Protocol):
 
 def resident_bytes(contender: Contender) -> float:
     """Returns the resident memory of one node in bytes, as the mean of all nodes."""
-    sizes = []
-    for process in contender.processes():
-        status = Path(f"/proc/{process.pid}/status").read_text()
-        sizes.append(int(status.split("VmRSS:")[1].split()[0]) * 1024)
+    sizes = [psutil.Process(node.pid).memory_info().rss for node in contender.processes()]
     return sum(sizes) / len(sizes)
 
 
 def cpu_seconds(contender: Contender) -> float:
     """Returns the CPU time that all nodes have used so far."""
-    ticks = 0
-    for process in contender.processes():
-        fields = Path(f"/proc/{process.pid}/stat").read_text().rpartition(")")[2].split()
-        ticks += int(fields[11]) + int(fields[12])  # user and system time
-    return ticks / os.sysconf("SC_CLK_TCK")
+    times = [psutil.Process(node.pid).cpu_times() for node in contender.processes()]
+    return sum(used.user + used.system for used in times)
 
 
 def wait_until_applied(

@@ -1,7 +1,7 @@
 """Measures what one request costs each node: CPU time, thread switches and system calls.
 
 Other processes on the machine change the speed of a cluster, but hardly these numbers. The system
-calls are counted in a run of their own, because strace slows the node down. Linux only.
+calls are counted in a run of their own, because strace slows the node down.
 """
 
 import re
@@ -12,6 +12,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
+import psutil
 from benchmark import load
 from benchmark.contenders import MetaStore, Row, settle
 
@@ -29,12 +30,12 @@ class _Usage:
     """The CPU time in microseconds and the voluntary thread switches of one process so far."""
 
     def __init__(self, pid: int) -> None:
-        self.cpu_us = 0.0
-        self.switches = 0
-        for thread in Path(f"/proc/{pid}/task").iterdir():
-            self.cpu_us += int((thread / "schedstat").read_text().split()[0]) / 1000
-            status = (thread / "status").read_text()
-            self.switches += int(status.partition("\nvoluntary_ctxt_switches:")[2].split()[0])
+        process = psutil.Process(pid)
+        times = process.cpu_times()
+        self.cpu_us = (times.user + times.system) * 1e6
+        # Linux counts the switches of each thread, and macOS those of the process.
+        ids = [thread.id for thread in process.threads()] if psutil.LINUX else [pid]
+        self.switches = sum(psutil.Process(id_).num_ctx_switches().voluntary for id_ in ids)
 
 
 def run(engine: str, seconds: float) -> int:

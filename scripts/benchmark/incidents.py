@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
+import psutil
 from benchmark.contenders import (
     Comparable,
     Etcd,
@@ -135,7 +136,4 @@ def _gateway() -> Measured:
 
 def _children_bytes(pid: int) -> int:
     """Returns the resident memory of the child processes. A node runs its gateway as a child."""
-    lists = Path(f"/proc/{pid}/task").glob("*/children")  # each thread has its own children
-    children = [child for path in lists for child in path.read_text().split()]
-    statuses = [Path(f"/proc/{child}/status").read_text() for child in children]
-    return sum(int(status.split("VmRSS:")[1].split()[0]) * 1024 for status in statuses)
+    return sum(child.memory_info().rss for child in psutil.Process(pid).children())

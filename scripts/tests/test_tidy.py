@@ -84,6 +84,10 @@ BAD = [
     ("imports", "node/raft/a.py", "from .. import codec"),
     ("imports", "node/raft/a.py", "def f():\n    import zmq"),
     ("imports", "node/a.py", "from metastore.client import Client"),
+    ("portable", "node/a.py", "os.eventfd(0)"),
+    ("portable", "node/a.py", "os.fsync(1)"),
+    ("portable", "scripts/a.py", "from select import epoll"),
+    ("portable", "node/tests/test_a.py", "open(f'/proc/{pid}/stat')"),
     ("imports", "engines/a.py", "from metastore.node.raft.model import Entry"),
     ("imports", "engines/memory/a.py", "from metastore.transport import peers"),
     ("imports", "engines/a.py", "from metastore.transport.protocol.envelope import Kind"),
@@ -138,6 +142,8 @@ GOOD = [
     ("imports", "node/raft/a.py", "from collections.abc import Sequence\nimport enum"),
     ("imports", "node/raft/a.py", "from metastore.node.raft.model import Entry"),
     ("imports", "node/raft/tests/test_a.py", "import time"),
+    ("portable", "transport/process/system.py", "os.eventfd(0)"),
+    ("portable", "node/tests/test_a.py", "pytestmark = pytest.mark.linux\nos.eventfd(0)"),
     ("imports", "engines/a.py", "from metastore.transport.protocol import schema"),
     ("imports", "engines/a.py", "from metastore.transport.protocol.schema import Op\nimport os"),
     ("imports", "node/a.py", "from metastore.engines.contract import Store"),
@@ -210,6 +216,8 @@ def small_tree(tmp_path: Path) -> Path:
     (tmp_path / "scripts").mkdir()
     for program in ("tidy.py", "tidy_rules.py"):
         shutil.copy(Path(tidy.__file__).with_name(program), tmp_path / "scripts")
+    with (tmp_path / "scripts/tidy_rules.py").open("a") as rules:
+        rules.write("EXCEPTIONS: dict[tuple[str, str], str] = {}\n")
     (tmp_path / "client").mkdir()
     (tmp_path / "client/__init__.py").write_text("")
     (tmp_path / "client/py.typed").touch()

@@ -213,7 +213,8 @@ def test_the_backup_is_synced_before_the_rename_and_its_directory_afterwards(
     synced: list[tuple[str, bytes]] = []
 
     def fsync(descriptor: int) -> None:
-        path = Path(os.readlink(f"/proc/self/fd/{descriptor}"))
+        paths = (target.parent, *target.parent.iterdir())
+        (path,) = (path for path in paths if os.path.samestat(path.stat(), os.fstat(descriptor)))
         synced.append((path.suffix or path.name, target.read_bytes()[:14]))
 
     monkeypatch.setattr(os, "fsync", fsync)

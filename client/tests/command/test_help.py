@@ -186,6 +186,8 @@ while read line; echo (complete -C $line | string split -f1 \\t); end
 def test_shells_complete_commands_and_options(shell: str, script: str, tmp_path: Path) -> None:
     if shutil.which(shell) is None:
         pytest.skip(f"{shell} is not installed")
+    if shell == "bash" and subprocess.run([shell, "-c", "((BASH_VERSINFO < 4))"]).returncode == 0:
+        pytest.skip("click does not complete in the old bash of macOS")
     program = tmp_path / "metastore"
     command = f"{sys.executable} -m metastore.client.command.main"
     program.write_text(f'#!/bin/sh\nexec {command} "$@"\n')

@@ -109,6 +109,7 @@ def test_restore_refuses_a_damaged_backup_and_verify_reports_the_damage(
     assert f"the file ends too early, at byte {backup.stat().st_size}" in found.stdout
 
 
+@pytest.mark.linux  # /proc/self/mem
 def test_an_unreadable_file_causes_exit_code_3_and_is_not_reported_as_damaged(
     backup: Path, tmp_path: Path
 ) -> None:

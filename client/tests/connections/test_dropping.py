@@ -25,7 +25,7 @@ ThreadCount = Callable[[str], int]
 
 
 def descriptors_count() -> int:
-    return len(os.listdir("/proc/self/fd"))
+    return len(os.listdir("/dev/fd"))
 
 
 def wait_for(condition: Callable[[], bool]) -> None:

@@ -5,10 +5,12 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 
+import psutil
 import pytest
 
 from metastore.client.command.local import folders, layout, processes, status
@@ -64,7 +66,7 @@ def test_the_start_waits_for_a_new_process_whose_command_line_is_still_empty(
 ) -> None:
     session = make("memory")
     session.start(session.laid.nodes)
-    monkeypatch.setattr(processes, "_command_line", lambda pid: [b""])
+    monkeypatch.setattr(processes, "_command_line", lambda pid: [])
     assert [answer.status["node_id"] for answer in session.wait_for_leader()] == [1, 2, 3]
 
 
@@ -153,7 +155,8 @@ def test_a_zombie_process_does_not_count_as_running(make: Make) -> None:
     session.start(session.laid.nodes[:1])
     child = session.children[1]
     os.kill(child.pid, signal.SIGKILL)
-    os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOWAIT)  # dead, not yet reaped
+    while psutil.Process(child.pid).status() != psutil.STATUS_ZOMBIE:  # dead, not yet reaped
+        time.sleep(0.005)
     assert not processes.is_running(session.laid.node(1))
 
 

@@ -48,10 +48,10 @@ def put_in_vain(client: Client, number: int) -> None:
 
 
 IMPORTED = """
-import os
+import psutil
 import zmq
 import metastore.client, metastore.client.aio, metastore.node.runtime.loop, metastore.node.process
-print(zmq.Context._instance, len(os.listdir("/proc/self/task")))
+print(zmq.Context._instance, psutil.Process().num_threads())
 """
 
 

@@ -4,13 +4,13 @@ Nodes are killed and restarted during the run, so the samples of one node come f
 The comparison is between the early and the late samples of the same node or client.
 """
 
-import os
 import statistics
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import Any
+
+import psutil
 
 WARM_UP_SHARE = 0.2  # share of the run
 SAMPLES_MIN = 30  # for each name, in both of the compared thirds
@@ -34,12 +34,11 @@ class Sample:
 def sample(name: str, pid: int, at_s: float) -> Sample | None:
     """Measures a process. Returns None if the process no longer exists."""
     try:
-        pages = int(Path(f"/proc/{pid}/statm").read_text().split()[1])
-        descriptors = len(os.listdir(f"/proc/{pid}/fd"))
-    except (OSError, IndexError):
+        process = psutil.Process(pid)
+        needs = {MEMORY: process.memory_info().rss / (1 << 20), DESCRIPTORS: process.num_fds()}
+    except psutil.Error:
         return None
-    memory_mib = pages * os.sysconf("SC_PAGE_SIZE") / (1 << 20)
-    return Sample(name, at_s, {MEMORY: memory_mib, DESCRIPTORS: descriptors}) if pages else None
+    return Sample(name, at_s, needs) if needs[MEMORY] else None
 
 
 def sample_of_status(name: str, status: Mapping[str, Any], at_s: float) -> Sample:

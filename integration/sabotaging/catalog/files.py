@@ -244,4 +244,39 @@ FILES: tuple[Fault, ...] = (
             "test_a_state_that_is_too_large_for_the_memory_is_not_reported_as_damaged"
         ),
     ),
+    Fault(
+        name="a sync of the log leaves the data in the cache of the disk on macOS",
+        file="transport/process/system.py",
+        inside="sync_data",
+        before="_flush_disk_cache(descriptor)",
+        after="",
+        breaks="A power loss of a Mac destroys acknowledged writes.",
+        caught_by=(
+            "integration/systems/test_macos.py::"
+            "test_a_node_of_the_test_kit_flushes_the_cache_of_the_disk_for_each_write"
+        ),
+    ),
+    Fault(
+        name="a sync of RocksDB leaves the data in the cache of the disk on macOS",
+        file="engines/rocksdb/rocksdict_binding.py",
+        inside="RocksdictBinding.sync",
+        before="self._complete_syncs()",
+        after="",
+        breaks="A power loss of a Mac destroys acknowledged writes.",
+        caught_by=(
+            "integration/systems/test_macos.py::"
+            "test_a_node_of_the_test_kit_flushes_the_cache_of_the_disk_for_each_write"
+        ),
+    ),
+    Fault(
+        name="a failed flush of the cache of the disk is ignored",
+        file="transport/process/system.py",
+        before="if error.errno not in _UNSUPPORTED:",
+        after="if False:",
+        breaks="A node on a Mac acknowledges writes that its disk could not store.",
+        caught_by=(
+            "transport/tests/test_system.py::"
+            "test_a_sync_fails_if_the_cache_of_the_disk_is_not_flushed_although_it_could_be"
+        ),
+    ),
 )

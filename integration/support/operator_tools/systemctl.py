@@ -16,6 +16,7 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
+import psutil
 from operator_tools.service_notifications import notifications
 
 START_S_MAX = 60.0
@@ -88,10 +89,9 @@ def stop(machine: Path, number: int = signal.SIGTERM) -> None:
 def is_running(pid: int) -> bool:
     """A process that has ended can remain as a zombie, until init or the test collects it."""
     try:
-        stat = Path(f"/proc/{pid}/stat").read_text()
-    except FileNotFoundError:
+        return psutil.Process(pid).status() not in (psutil.STATUS_ZOMBIE, psutil.STATUS_DEAD)
+    except psutil.NoSuchProcess:
         return False
-    return stat.rpartition(")")[2].split()[0] not in "ZX"
 
 
 def main() -> None:
