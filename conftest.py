@@ -1,6 +1,7 @@
 """Settings for all tests of this repository."""
 
 import os
+import tempfile
 
 import pytest
 from hypothesis import settings
@@ -14,6 +15,8 @@ collect_ignore = ["client/command/new/project"]
 settings.register_profile("metastore", deadline=None)
 settings.load_profile("metastore")
 system.allow_descriptors(1024)  # as on Linux; macOS starts with 256
+if len(tempfile.gettempdir()) > 20:  # as on macOS; tests put Unix sockets into tmp_path
+    os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", "/tmp")
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:

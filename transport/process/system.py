@@ -173,7 +173,7 @@ def watch_process_end(process_id: int) -> int | None:
     system cannot report that. Raises ProcessLookupError if the process has ended already."""
     try:
         if hasattr(os, "pidfd_open"):
-            return os.pidfd_open(process_id)
+            return int(os.pidfd_open(process_id))
         if hasattr(select, "kqueue"):
             return _watch_with_kqueue(select, process_id)
     except ProcessLookupError:

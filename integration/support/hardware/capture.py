@@ -30,8 +30,8 @@ _PCAP_HEAD_BYTES, _PCAP_RECORD = 24, struct.Struct("=IIII")
 
 def why_not() -> str:
     """Returns why packets cannot be captured on this machine, or "" if capturing is possible."""
-    if os.geteuid() != 0:
-        return "capturing packets needs root"
+    if os.geteuid() != 0 or not hasattr(socket, "AF_PACKET"):
+        return "capturing packets needs root and Linux"
     try:
         _open_socket().close()
     except OSError as error:

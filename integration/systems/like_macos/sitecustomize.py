@@ -61,6 +61,11 @@ def set_limit(kind: int, limits: tuple[int, int]) -> None:
     LINUX["setrlimit"](kind, (limits[0], min(limits[1], LINUX["getrlimit"](kind)[1] % 2**64)))
 
 
+def get_usage(who: int) -> resource.struct_rusage:
+    user_s, system_s, peak_kib, *others = LINUX["getrusage"](who)
+    return resource.struct_rusage((user_s, system_s, peak_kib * 1024, *others))
+
+
 def get_option(self: socket.socket, level: int, name: int, *size: int) -> Any:
     if (level, name) == (0, 2) and self.family == socket.AF_UNIX:  # LOCAL_PEERPID
         credentials = get_option(self, socket.SOL_SOCKET, LINUX["SO_PEERCRED"], 4)
@@ -126,6 +131,7 @@ def install() -> None:
     sys.addaudithook(refuse_paths)
     fcntl.F_FULLFSYNC, fcntl.fcntl = 51, control_file
     resource.RLIM_INFINITY, resource.getrlimit, resource.setrlimit = 2**63 - 1, get_limit, set_limit
+    resource.getrusage = get_usage
     set_limit(resource.RLIMIT_NOFILE, (256, resource.RLIM_INFINITY))
     socket.socket.getsockopt, socket.socket.setsockopt = get_option, set_option
     select.poll, select.PIPE_BUF = Poll, 512
