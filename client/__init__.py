@@ -9,6 +9,7 @@
     process_bound  objects that belong to one process, and what a fork does to them
     futures        pipelines: many requests in flight
     recipes/       locks, queues and more; leases/ renews their leases; watches/ has the watches
+    jobs/          `every` and `once`: jobs that run in one process
     replicas/      replicated state machines
     connections/   sends the requests and decides about retries
     aio/           the client for asyncio
@@ -68,6 +69,8 @@ if TYPE_CHECKING:
         WrongVersion,
     )
     from metastore.client.futures import Future, Pipeline
+    from metastore.client.jobs.function import Tick
+    from metastore.client.jobs.periodic import PeriodicJob
     from metastore.client.keys import ALL_KEYS, prefix_range
     from metastore.client.recipes.barrier import Barrier
     from metastore.client.recipes.counter import Counter
@@ -141,6 +144,7 @@ __all__ = [
     "NotLeader",
     "OperationalError",
     "OutcomeUnknown",
+    "PeriodicJob",
     "PermissionDenied",
     "Pipeline",
     "ProgrammingError",
@@ -160,6 +164,7 @@ __all__ = [
     "Semaphore",
     "SettingsInvalid",
     "StateMachine",
+    "Tick",
     "TimeToLive",
     "TimedOut",
     "TokenInfo",
@@ -199,6 +204,8 @@ _MODULES = (
     "recipes.mirror",
     "recipes.counter",
     "recipes.barrier",
+    "jobs.function",
+    "jobs.periodic",
     "replicas.machine",
     "replicas.replica",
     "watches.watch",

@@ -7,6 +7,7 @@ defined in calls/key_calls.py and coordination.py, and those of `admin` in calls
 
 import os
 import threading
+import time
 from collections.abc import Sequence
 
 import zmq
@@ -21,6 +22,7 @@ from metastore.client.connections.system_environment import SystemEnvironment
 from metastore.client.coordination import BlockingSteps, Coordination
 from metastore.client.errors import InvalidRequest
 from metastore.client.futures import WINDOW_COUNT, Pipeline
+from metastore.client.jobs.periodic import stop_jobs
 from metastore.client.leases.background import BackgroundEnvironment
 from metastore.client.leases.keeper import RELEASE_S, Keeper, in_use_except_by
 from metastore.client.target import find_target
@@ -112,9 +114,10 @@ class Client(Coordination):
         """Releases the locks, leaderships, jobs, registrations and renewed leases of this client,
         and closes its connections. A normal end of the program does the same.
 
-        First sets `lost` for the work of `lead`, and waits at most `timeout_s` seconds until it has
-        returned. What is still in use is not released, and ends by its time to live. In use is
-        whatever a `with` block or another thread holds.
+        First stops the jobs of `every`, and waits at most `timeout_s` seconds (None: 30) for their
+        runs. Then sets `lost` for the work of `lead`, and waits at most `timeout_s` seconds until
+        it has returned. What is still in use is not released, and ends by its time to live. In use
+        is whatever a `with` block or another thread holds.
 
         Running calls end with Unavailable or, if a write was already sent, with OutcomeUnknown.
         Emits a ResourceWarning if requests of a pipeline are among them. Any thread and any signal
@@ -127,6 +130,9 @@ class Client(Coordination):
             return
         limit_s, thread = self._limit(timeout_s), threading.current_thread()
         keeper, driver = self._keeper, self._driver
+        if not driver.is_interrupted():
+            for pause_s in stop_jobs(keeper, timeout_s):
+                time.sleep(pause_s)
         if driver.is_interrupted() or keeper.has_work_of(thread):
             if keeper.close(in_use_except_by(None), limit_s, driver.close) is not None:
                 return

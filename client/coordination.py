@@ -6,6 +6,7 @@ Client inherits from Coordination, which extends key_calls.py.
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from datetime import timedelta, tzinfo
 from functools import partial
 from typing import Any, TypeVar
 
@@ -14,6 +15,9 @@ from metastore.client.arguments import check_callback
 from metastore.client.calls.key_calls import KeyCalls
 from metastore.client.comparisons import Comparison
 from metastore.client.connections.driver import Predicate
+from metastore.client.jobs.function import JobFunction
+from metastore.client.jobs.once import ThreadedOnce
+from metastore.client.jobs.periodic import Definition, PeriodicJob, ThreadedScheduler, start
 from metastore.client.leases.keeper import Keeper
 from metastore.client.recipes.barrier import Barrier
 from metastore.client.recipes.contender import TTL_S
@@ -237,6 +241,55 @@ class Coordination(KeyCalls):
         """Runs `lead` in a new thread, and returns at once. The result has the method `stop`. If
         `work` raises an exception, the client logs it, and takes part in the election again."""
         return Leader(ThreadedCampaign(self, name, work, value=value, ttl_s=ttl_s))
+
+    def every(
+        self,
+        schedule: float | timedelta | str,
+        function: JobFunction,
+        *,
+        name: str | None = None,
+        timezone: str | tzinfo = "UTC",
+        at_most_once: bool = False,
+        ttl_s: int = TTL_S,
+    ) -> PeriodicJob:
+        """Runs `function` at each tick of a schedule, in one of all processes that make this call.
+        Returns at once, also without a cluster. The result has the method `stop`.
+
+        schedule: a period in seconds or as a timedelta, whose multiples since 1970 are the ticks.
+            Or a cron expression such as "30 9 * * MON-FRI". Ticks that were missed in an outage or
+            during a long run cause one run.
+        function: a plain function or a coroutine function, without a parameter or with one for the
+            Tick. It runs in a thread of the job. An exception is logged and stored, and ends the
+            tick.
+        name: identifies the job in the cluster. Default: the name of the function.
+        timezone: the zone of a cron expression and of `tick.time`, such as "Europe/Berlin".
+        at_most_once: a run that was interrupted, for example by a crash, is not repeated.
+        ttl_s: if this process fails, another one takes over after at most this number of seconds.
+
+        Raises InvalidRequest if an argument is wrong, or if this client has another job with this
+        name. All other errors go to the logger `metastore.jobs`.
+        """
+        definition = Definition(schedule, function, name, timezone, at_most_once, ttl_s)
+        return start(PeriodicJob(ThreadedScheduler(self, definition)))
+
+    def once(
+        self,
+        name: str,
+        function: JobFunction,
+        *,
+        timeout_s: float | None = None,
+        ttl_s: int = TTL_S,
+    ) -> bool:
+        """Returns when `function` has succeeded in any process, now or at any earlier time. One
+        process calls its function, and the others wait. Returns True in the one that has done it.
+
+        If the function raises an exception, so does this call, and the next process tries. So does
+        the next process if this one fails. `every` describes `function` and `ttl_s`.
+
+        timeout_s: the seconds to wait for other processes and for the cluster, after which the call
+            raises TimedOut. None means no limit. The function itself has no limit.
+        """
+        return run(ThreadedOnce(self, name, function, ttl_s, timeout_s).ensure())
 
     def counter(self, key: str | bytes) -> Counter:
         """Returns a counter, which several clients can change at the same time."""

@@ -4,6 +4,7 @@ The names, the results and the errors are those of the threaded client.
 
     client                     the class Client; more of its methods are in key_calls.py
     leader                     runs a coroutine while this process leads; the others are in recipes/
+    jobs                       `every` and `once` in an event loop
     watch                      watches
     bridge                     passes calls from the event loop to the thread, and results back
     driver_thread              the thread that drives the sockets
@@ -11,9 +12,11 @@ The names, the results and the errors are those of the threaded client.
 """
 
 from metastore.client.aio.client import Client
+from metastore.client.aio.jobs import PeriodicJob
 from metastore.client.aio.leader import Leader, Leadership
 from metastore.client.aio.watch import Watch
 from metastore.client.calls.admin import AsyncAdmin as Admin
+from metastore.client.jobs.function import AsyncTick as Tick
 from metastore.client.recipes.barrier import AsyncBarrier as Barrier
 from metastore.client.recipes.counter import AsyncCounter as Counter
 from metastore.client.recipes.election import AsyncElection as Election
@@ -39,10 +42,12 @@ __all__ = [
     "Lease",
     "Lock",
     "Mirror",
+    "PeriodicJob",
     "Queue",
     "Registration",
     "Registry",
     "Replica",
     "Semaphore",
+    "Tick",
     "Watch",
 ]

@@ -10,6 +10,7 @@ import os
 import weakref
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from datetime import timedelta, tzinfo
 from functools import partial
 from typing import Any, TypeVar
 
@@ -17,6 +18,7 @@ import zmq
 
 from metastore.client import ops
 from metastore.client.aio.bridge import Bridge
+from metastore.client.aio.jobs import AsyncOnce, AsyncScheduler, PeriodicJob
 from metastore.client.aio.key_calls import KeyCalls
 from metastore.client.aio.leader import AsyncCampaign, Leader, Work, start_task
 from metastore.client.aio.watch import Watch
@@ -30,6 +32,8 @@ from metastore.client.connections.driver import Driver, Predicate
 from metastore.client.connections.pending_request import PendingRequest
 from metastore.client.connections.system_environment import SystemEnvironment
 from metastore.client.errors import Unavailable
+from metastore.client.jobs.function import JobFunction
+from metastore.client.jobs.periodic import Definition, start, stop_jobs
 from metastore.client.leases.keeper import RELEASE_S, Keeper, in_use_except_by
 from metastore.client.process_bound import ProcessBound
 from metastore.client.recipes.barrier import AsyncBarrier
@@ -252,6 +256,34 @@ class Client(ProcessBound, Scoped, KeyCalls):
         """Runs `lead` in a new task, and returns at once; see the threaded client."""
         return Leader(AsyncCampaign(self, name, work, value=value, ttl_s=ttl_s))
 
+    def every(
+        self,
+        schedule: float | timedelta | str,
+        function: JobFunction,
+        *,
+        name: str | None = None,
+        timezone: str | tzinfo = "UTC",
+        at_most_once: bool = False,
+        ttl_s: int = TTL_S,
+    ) -> PeriodicJob:
+        """Runs `function` at each tick in one process, and returns at once; see the threaded
+        client. A coroutine runs in the running event loop, and is cancelled if its lease is lost. A
+        plain function runs in a thread."""
+        definition = Definition(schedule, function, name, timezone, at_most_once, ttl_s)
+        return start(PeriodicJob(AsyncScheduler(self, definition)))
+
+    async def once(
+        self,
+        name: str,
+        function: JobFunction,
+        *,
+        timeout_s: float | None = None,
+        ttl_s: int = TTL_S,
+    ) -> bool:
+        """Returns when `function` has succeeded in any process; see the threaded client. A plain
+        function runs in a thread."""
+        return await AsyncOnce(self, name, function, ttl_s, timeout_s).ensure()
+
     def counter(self, key: str | bytes) -> AsyncCounter:
         """Returns a counter, which several clients can change at the same time."""
         return AsyncCounter(self, key)
@@ -293,6 +325,8 @@ class Client(ProcessBound, Scoped, KeyCalls):
         if self._origin is not None:
             return
         limit_s = self._limit(timeout_s)
+        for pause_s in stop_jobs(self._keeper, timeout_s):
+            await asyncio.sleep(pause_s)
         closed = self._keeper.close(in_use_except_by(self._lock_steps().caller()), limit_s)
         try:
             if closed is not None and not closed.is_set():

@@ -2,10 +2,10 @@
 
 import asyncio
 from collections.abc import Callable, Coroutine
-from contextlib import suppress
 from typing import Any, Self, TypeVar
 
 from metastore.client.errors import InvalidRequest
+from metastore.client.leases.async_signal import AsyncSignal
 from metastore.client.leases.lease_state import Entry
 from metastore.client.recipes.leader import BaseLeader, BaseLeadership, Campaign
 from metastore.client.recipes.steps import LockingClient
@@ -23,17 +23,7 @@ def start_task(coroutine: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
     return task
 
 
-class Signal(asyncio.Event):
-    """An event whose `wait` has a time limit, like that of threading.Event."""
-
-    async def wait(self, timeout: float | None = None) -> bool:  # type: ignore[override]
-        with suppress(TimeoutError):
-            async with asyncio.timeout(timeout):
-                await super().wait()
-        return self.is_set()
-
-
-class Leadership(BaseLeadership[Signal]):
+class Leadership(BaseLeadership[AsyncSignal]):
     """The argument of the coroutine that Client.lead runs. It is cancelled when `lost` is set."""
 
 
@@ -50,7 +40,7 @@ class AsyncCampaign(Campaign):
         self._function = work
 
     def _make_leadership(self, entry: Entry) -> Leadership:
-        return Leadership(entry, Signal())
+        return Leadership(entry, AsyncSignal())
 
     async def _work(self, leadership: Leadership) -> Any:
         working = asyncio.ensure_future(self._function(leadership))

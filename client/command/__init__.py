@@ -5,6 +5,7 @@ addresses               creates a client from options, variables or ./cluster.js
 exit_codes              the exit code of each error
 keys, txn, watch        commands for keys; txn_syntax.py parses transactions
 leases, lock, election  commands for leases, locks and elections
+activity                `metastore locks` and `metastore jobs`
 process_tree            stops the command of `metastore lock`, even if `metastore` was killed
 bulk/                   commands that store or print many keys
 cluster/                commands for members, status, replicas, backups, the secret and tokens

@@ -45,6 +45,8 @@ SUBCOMMANDS = {
     "watch": Entry("watch", "watch", "Print changes as they happen."),
     "lease": Entry("leases", "lease", "Grant, renew, show and revoke leases."),
     "lock": Entry("lock", "lock", "Run a command while a lock is held."),
+    "locks": Entry("activity", "locks", "Show who holds each lock, and who waits."),
+    "jobs": Entry("activity", "jobs", "Show where each job runs, and its last result."),
     "elect": Entry("election", "elect", "Stand for an election, or watch one."),
     "compact": Entry("cluster.history", "compact", "Delete old versions from before a revision."),
     "check": Entry("cluster.check", "check", "Compare the data of all replicas."),

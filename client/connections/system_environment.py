@@ -7,6 +7,7 @@ import logging
 import os
 import queue
 import secrets
+import socket
 import threading
 import time
 import weakref
@@ -70,6 +71,12 @@ class SystemEnvironment:
 
     def make_condition(self, lock: "threading.RLock") -> threading.Condition:
         return threading.Condition(lock)
+
+    def wall_time(self) -> float:
+        return time.time()
+
+    def process(self) -> tuple[str, int]:
+        return socket.gethostname(), os.getpid()
 
     def make_signal(self) -> threading.Event:
         return threading.Event()

@@ -41,6 +41,14 @@ class BackgroundEnvironment(Environment, Protocol):
         Returns a function that causes the next call at once, and never blocks."""
         ...
 
+    def wall_time(self) -> float:
+        """Returns the system time in seconds since 1970, which can jump."""
+        ...
+
+    def process(self) -> tuple[str, int]:
+        """Returns the host name and the id of this process."""
+        ...
+
     def make_signal(self) -> Signal:
         """Returns a signal whose `wait` uses the clock of this environment."""
         ...

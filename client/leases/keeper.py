@@ -343,7 +343,7 @@ def _compare(lease: LeaseState, listed: TimeToLive) -> list[Operation]:
             entry.lose()
         strays.discard(entry.key)
     if not lease.is_shared:  # the other keys belong to the program
-        strays = set(filter(re.compile(rb"/%x-[0-9a-f]+\Z" % lease.id).search, strays))
+        strays = set(filter(re.compile(rb"/%x-[0-9a-f]+(@[^/]*)?\Z" % lease.id).search, strays))
     return [
         ops.txn([lease_of(key) == lease.id, mod_revision(key) <= int(settled)], undoing(lease, key))
         for key in sorted(strays)

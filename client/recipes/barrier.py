@@ -27,6 +27,7 @@ class _Party(Contender):
     """One call of `wait`."""
 
     _kind = "place at the barrier"
+    _role = "barrier"
     _protects_work = False
 
     def __init__(self, client: LockingClient, name: bytes, parties: int, ttl_s: int) -> None:

@@ -24,7 +24,7 @@ from metastore.client.errors import (
 from metastore.client.leases.lease_state import CLOSED, Entry
 from metastore.client.recipes.holder import Holder, from_reserve
 from metastore.client.recipes.lease import BaseLease
-from metastore.client.recipes.lock_queue import LockQueue, QueueView
+from metastore.client.recipes.lock_queue import Label, LockQueue, QueueView
 from metastore.client.recipes.steps import LockingClient
 from metastore.client.results import DeleteResult, PutResult, RangeResult, decode_only
 from metastore.client.watches.watch import Event
@@ -40,6 +40,7 @@ class Contender(Holder):
     """Waits for one of the first places in a queue, and holds it."""
 
     _not_held = "it is not held; call acquire() of the lock or campaign() of the election first"
+    _role = ""  # for the label of its entries
     _holders_max = 1
     _is_crowded = False  # whether the queue was longer than its first read
 
@@ -82,6 +83,9 @@ class Contender(Holder):
         object has not become the holder."""
         self._held.check()
 
+    def _wall_ms(self) -> int:
+        return max(0, int(self._keeper.environment.wall_time() * 1000))
+
     async def _obtain(
         self, value: bytes, timeout_s: float | None, *, is_in_block: bool = False
     ) -> bool:
@@ -118,12 +122,15 @@ class Contender(Holder):
         given_up = self._keeper.given_up
         earlier = [key for key in given_up.copy() if key.startswith(queue.prefix)]
 
+        process = self._keeper.environment.process()
+        label = Label(self._role, self._holders_max, *process, self._wall_ms()).encode()
+
         def make() -> list[schema.Operation]:
             lease = entry.lease
             if entry.key:
                 given_up.append(entry.key)
                 earlier.append(entry.key)
-            entry.key = b"%s-%x" % (queue.key_of(lease.id), next(lease.numbers))
+            entry.key = b"%s-%x%s" % (queue.key_of(lease.id), next(lease.numbers), label)
             entry.ending = schema.delete_range(entry.key)
             writing = from_reserve(schema.put(entry.key, value, lease=lease.id))
             return [writing, *map(schema.delete_range, earlier), reading]

@@ -21,7 +21,7 @@ from metastore.client.results import KeyValue
 class BaseElection(Contender):
     """The part that the elections of the threaded and the asyncio client share."""
 
-    _kind = "election"
+    _kind = _role = "election"
 
     def __init__(
         self, client: LockingClient, name: str | bytes, *, value: str | bytes = b"", **options: Any

@@ -72,8 +72,9 @@ class Campaign(BaseElection, ABC):
     async def lead(self) -> Any:
         """Returns the result of the first work that ends while this process leads."""
         while True:
+            limit_s = self._timeout_s
             try:
-                await self._win()
+                await self._win(math.inf if limit_s is None else self._steps.now() + limit_s)
                 leadership = self._begin_leading()
                 try:
                     leadership.check()
@@ -100,15 +101,14 @@ class Campaign(BaseElection, ABC):
                     LOG.exception("the work of a leader has failed name=%r", self._name)
                     await self._steps.sleep(RETRY_S)
 
-    async def _win(self) -> None:
+    async def _win(self, deadline: float) -> None:
         limit_s = self._timeout_s
-        deadline = math.inf if limit_s is None else self._steps.now() + limit_s
         while True:
             self._check_running()
             try:
                 if await self._obtain(self._value, deadline - self._steps.now(), is_in_block=True):
                     return
-                raise TimedOut(f"{self._name!r} had another leader for {limit_s:g} s")
+                raise TimedOut(self._busy_text())
             except (LeaseLost, Unavailable, OutcomeUnknown) as error:
                 self._check_running()
                 if deadline - self._steps.now() <= RETRY_S:
@@ -117,6 +117,9 @@ class Campaign(BaseElection, ABC):
                 text = "waiting for the election failed, trying again name=%r: %s"
                 LOG.warning(text, self._name, error)
                 await self._steps.sleep(RETRY_S)
+
+    def _busy_text(self) -> str:
+        return f"{self._name!r} had another leader for {self._timeout_s:g} s"
 
     def _check_running(self) -> None:
         self._keeper.check_open()

@@ -13,18 +13,23 @@ import math
 from collections.abc import Callable
 from typing import Self
 
+from metastore.client import ops
 from metastore.client.arguments import check_flag, check_number
 from metastore.client.errors import InvalidRequest
+from metastore.client.leases.lease_state import Entry
 from metastore.client.recipes.contender import TTL_S, Contender
 from metastore.client.recipes.coroutine_runner import run
 from metastore.client.recipes.lease import BaseLease
+from metastore.client.recipes.lock_queue import QueueView
 from metastore.client.recipes.steps import LockingClient
+
+LONG_WAIT_S = 1.0
 
 
 class BaseLock(Contender):
     """The part that the locks of the threaded and the asyncio client share."""
 
-    _kind = "lock"
+    _kind = _role = "lock"
 
     def __init__(
         self,
@@ -47,6 +52,15 @@ class BaseLock(Contender):
         If the process was paused for too long, the value is False as soon as the process
         continues."""
         return self._is_valid
+
+    async def _wait(self, entry: Entry, view: QueueView, deadline: float) -> bool:
+        began_at = self._steps.now()
+        has_won = await super()._wait(entry, view, deadline)
+        if has_won and self._steps.now() - began_at >= LONG_WAIT_S:
+            # The label has the time of the request. `metastore locks` shows this one in its place.
+            since = ops.put(entry.key, b"%d" % self._wall_ms(), lease=entry.lease)
+            self._keeper.send_later(ops.txn(entry.ownership, [since]))
+        return has_won
 
     async def _acquire(self, timeout_s: float | None, blocking: bool | None) -> bool:
         if blocking is not None:
@@ -120,6 +134,8 @@ class AsyncLock(BaseLock):
 
 class BaseSemaphore(BaseLock):
     """The part that the semaphores of the threaded and the asyncio client share."""
+
+    _role = "semaphore"
 
     def __init__(
         self,

@@ -152,10 +152,10 @@ def test_a_lock_waiter_whose_lease_was_revoked_gets_an_error_instead_of_the_lock
 
         waiter = threading.Thread(target=wait, daemon=True)
         waiter.start()
-        key = f"{NAME}/{lease.id:x}-1"
-        eventually("it stands in line", lambda: client.get(key) is not None)
+        key = f"{NAME}/{lease.id:x}-1@"
+        eventually("it stands in line", lambda: client.range(key, prefix=True).count == 1)
         revoke(client, lease.id)  # the waiting client still assumes that its lease is valid
-        assert client.get(key) is None
+        assert client.range(key, prefix=True).count == 0
         held.release()
         waiter.join(30)
         assert [type(error) for error in caught] == [LeaseLost]
@@ -201,9 +201,9 @@ def test_the_next_waiter_gets_the_lock_when_the_lease_of_the_holder_expires(
         held = client.lock(NAME, lease=lease)
         assert held.acquire()
         # The key has the layout of etcd's recipe: the name, a slash, and the lease id in
-        # hexadecimal. A number follows. The key is attached to the lease.
+        # hexadecimal. A number and a label follow. The key is attached to the lease.
         (kv,) = client.range(f"{NAME}/", f"{NAME}0").items
-        assert kv.key == f"{NAME}/{lease.id:x}-1".encode()
+        assert kv.key.startswith(f"{NAME}/{lease.id:x}-1@lock,".encode())
         assert (kv.lease, kv.create_revision) == (lease.id, held.fencing_token)
         following = other.lock(NAME, lease=other.lease(60))
         assert not following.acquire(timeout_s=0.05), "two held it at a time"

@@ -89,7 +89,7 @@ def test_the_readme_example_prints_the_expected_output(
     assert printed[2:4] == ["done", f"orders/17 done {printed[3].split()[-1]}"]
 
 
-@pytest.mark.parametrize("page", ["python-client.md", "recipes.md", "state-machines.md"])
+@pytest.mark.parametrize("page", ["python-client.md", "recipes.md", "jobs.md", "state-machines.md"])
 def test_the_examples_of_the_python_guides_run_without_an_error(
     page: str, shared_cluster: SharedCluster
 ) -> None:

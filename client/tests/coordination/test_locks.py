@@ -39,7 +39,7 @@ def test_two_locks_of_one_client_share_a_lease_and_exclude_each_other(
     assert not second.acquire(timeout_s=1)
     (item,) = client.range("jobs/", prefix=True).items
     assert (item.key, item.create_revision) == (first.key, first.fencing_token)
-    assert item.key == b"jobs/%x-1" % item.lease
+    assert item.key.startswith(b"jobs/%x-1@lock," % item.lease)
     first.release()
     assert second.acquire(timeout_s=0)
     assert second.fencing_token > item.create_revision

@@ -76,6 +76,12 @@ class ClientEnvironment:
         wire = self._network.connect(self.name, endpoint)
         return SimulatedChannel(wire, lambda: self.on_news())
 
+    def wall_time(self) -> float:
+        return self.simulation.now
+
+    def process(self) -> tuple[str, int]:
+        return self.name, 1
+
     def make_poll(self) -> SimulatedPoll:
         return SimulatedPoll(self.simulation)
 

@@ -83,7 +83,7 @@ LINE: tuple[Fault, ...] = (
     Fault(
         name="all acquisitions under one lease have the same key",
         file="client/recipes/contender.py",
-        before='entry.key = b"%s-%x" % (queue.key_of(lease.id), next(lease.numbers))',
+        before='entry.key = b"%s-%x%s" % (queue.key_of(lease.id), next(lease.numbers), label)',
         after='entry.key = b"%s-1" % queue.key_of(lease.id)',
         breaks="Two threads of one client do not exclude each other (F5).",
         caught_by=LOCKS + "test_two_locks_of_one_client_share_a_lease_and_exclude_each_other",

@@ -1,0 +1,35 @@
+"""One real node for the tests of each file."""
+
+from collections.abc import Iterator
+
+import pytest
+from job_runs import WAIT_S
+
+from metastore.client import Client, ops
+from metastore.testing import LocalCluster
+
+
+@pytest.fixture(scope="module")
+def running() -> Iterator[LocalCluster]:
+    with LocalCluster(nodes=1, settings={"sync": "never"}) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def node(running: LocalCluster) -> Iterator[LocalCluster]:
+    """Returns a cluster without keys and leases. Closes its clients after the test."""
+    with running.client(timeout_s=WAIT_S) as client:
+        revocations = [ops.lease_revoke(lease) for lease in client.admin.leases()]
+        client.batch([*revocations, ops.delete("", prefix=True)], return_refused=True)
+    yield running
+    running.close_clients()
+
+
+@pytest.fixture
+def first(node: LocalCluster) -> Client:
+    return node.client(timeout_s=WAIT_S)
+
+
+@pytest.fixture
+def second(node: LocalCluster) -> Client:
+    return node.client(timeout_s=WAIT_S)

@@ -1,0 +1,53 @@
+"""Helpers for the tests of `every` and `once`."""
+
+import threading
+import time
+from itertools import pairwise
+
+from metastore.client import Client, Tick
+from metastore.client.jobs.listing import JobInfo, read_jobs
+from metastore.testing.waiting import eventually
+
+WAIT_S = 30
+
+
+class Runs:
+    """The function of a job, which records its ticks. While `gate` is closed, a run waits."""
+
+    def __init__(self, *, is_open: bool = True) -> None:
+        self.ticks: list[Tick] = []
+        self.gate = threading.Event()
+        if is_open:
+            self.gate.set()
+
+    def __call__(self, tick: Tick) -> None:
+        self.ticks.append(tick)
+        assert self.gate.wait(WAIT_S)
+
+    def wait_for(self, count: int) -> Tick:
+        """Returns the tick of this run, counted from 1."""
+        eventually(f"run {count} begins", lambda: len(self.ticks) >= count)
+        return self.ticks[count - 1]
+
+
+def gaps_s(ticks: list[Tick]) -> list[float]:
+    return [(later.time - earlier.time).total_seconds() for earlier, later in pairwise(ticks)]
+
+
+def shift_clock(client: Client, seconds: float) -> None:
+    """Makes the system clock wrong for this client alone."""
+    client._keeper.environment.wall_time = lambda: time.time() + seconds
+
+
+def job_of(client: Client) -> JobInfo:
+    (job,) = eventually("the job is stored", lambda: read_jobs(client))
+    return job
+
+
+def wait_for_waiters(client: Client, count: int = 1) -> None:
+    eventually("the others wait", lambda: len(job_of(client).waiters) == count)
+
+
+def revoke_leader(client: Client) -> None:
+    """Ends the lease of the leader, whose process notices this only at its next keep-alive."""
+    client.admin.revoke(job_of(client).leader.lease)

@@ -1,0 +1,153 @@
+"""`once` with a real node. Each client stands for one process."""
+
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from job_runs import WAIT_S, Runs, job_of, revoke_leader, wait_for_waiters
+
+from metastore.client import Client, RequestRefused, Tick, TimedOut, aio
+from metastore.testing import LocalCluster, SimulatedCluster
+from metastore.testing.waiting import eventually
+
+
+def test_one_process_runs_the_function_and_the_others_wait(node: LocalCluster) -> None:
+    runs, client = Runs(is_open=False), node.client()
+    with ThreadPoolExecutor(4) as pool:
+        calls = [pool.submit(node.client().once, "migration", runs) for _ in range(4)]
+        runs.wait_for(1)
+        wait_for_waiters(client, 3)
+        assert not any(call.done() for call in calls)
+        with pytest.raises(TimedOut, match="another process runs it"):
+            client.once("migration", runs, timeout_s=0)
+        runs.gate.set()
+    assert sorted(call.result() for call in calls) == [False, False, False, True]
+    assert (len(runs.ticks), job_of(client).state) == (1, "done")
+
+
+def test_a_job_that_is_done_costs_no_write(first: Client, second: Client) -> None:
+    runs = Runs()
+    assert first.once("migration", runs)
+    revision = first.put("mark", "").revision
+    assert not second.once("migration", runs)
+    assert first.put("mark", "").revision == revision + 1
+
+
+@pytest.mark.parametrize("error", [ValueError("no table"), KeyboardInterrupt("no table")])
+def test_the_caller_gets_the_exception_and_the_next_process_tries(
+    first: Client, second: Client, error: BaseException
+) -> None:
+    def fail() -> None:
+        raise error
+
+    with pytest.raises(type(error), match="no table"):
+        first.once("migration", fail)
+    assert job_of(first).last_run.error == f"{type(error).__name__}: no table"
+    runs = Runs()
+    assert second.once("migration", runs)
+    assert runs.ticks[0].attempt == 2
+
+
+def test_a_function_that_outlives_its_lease_is_not_repeated_without_need(
+    first: Client, second: Client
+) -> None:
+    def work(tick: Tick) -> None:
+        revoke_leader(second)
+        assert tick.stop.wait(WAIT_S)
+
+    assert first.once("migration", work, ttl_s=2)
+    assert job_of(second).state == "done"
+
+
+@pytest.mark.parametrize("is_second_failing", [False, True])
+def test_a_process_that_was_replaced_waits_for_its_successor(
+    first: Client, second: Client, is_second_failing: bool
+) -> None:
+    def work(tick: Tick) -> None:
+        others(tick)
+        assert not is_second_failing
+
+    mine, others = Runs(is_open=False), Runs(is_open=False)
+    with ThreadPoolExecutor(2) as pool:
+        replaced = pool.submit(first.once, "migration", mine)
+        mine.wait_for(1)
+        pool.submit(second.once, "migration", work)
+        revoke_leader(second)
+        assert others.wait_for(1).fencing_token > mine.ticks[0].fencing_token
+        mine.gate.set()
+        eventually("it waits, or has returned", lambda: job_of(second).waiters or replaced.done())
+        is_early = replaced.done()
+        others.gate.set()
+    assert (is_early, replaced.result()) == (False, is_second_failing)
+    assert (len(mine.ticks), job_of(second).state) == (1, "done")
+
+
+def test_once_waits_for_a_cluster_until_its_limit() -> None:
+    runs = Runs()
+    with SimulatedCluster(1) as cluster:
+        client = cluster.client()
+        cluster.kill(1)
+        with pytest.raises(TimedOut, match="not done within 2 s"):
+            client.once("migration", runs, timeout_s=2)
+        cluster.at(20, lambda: cluster.start(1))
+        assert client.once("migration", runs)
+
+
+def test_a_result_is_stored_after_an_outage() -> None:
+    def work(tick: Tick) -> None:
+        runs(tick)
+        cluster.kill(1)
+        cluster.at(30, lambda: cluster.start(1))
+
+    runs = Runs()
+    with SimulatedCluster(1) as cluster:
+        assert cluster.client().once("migration", work)
+        assert not cluster.client().once("migration", work)
+    assert len(runs.ticks) == 1
+
+
+def test_a_foreign_value_is_not_taken_for_a_record(first: Client) -> None:
+    first.put("_jobs/once/migration", "[]")
+    with pytest.raises(RequestRefused, match="delete it"):
+        first.once("migration", Runs())
+
+
+def test_both_clients_run_both_kinds_of_functions(node: LocalCluster, first: Client) -> None:
+    async def coroutine(tick: aio.Tick) -> None:
+        assert not await tick.stop.wait(0)
+        loops.append(asyncio.get_running_loop())
+
+    def plain() -> None:
+        with pytest.raises(RuntimeError, match="no running event loop"):
+            asyncio.get_running_loop()
+
+    async def main() -> None:
+        async with node.aio_client() as client:
+            calls = [client.once("a", coroutine) for _ in range(3)]
+            assert sum(await asyncio.gather(*calls)) == 1
+            assert loops == [asyncio.get_running_loop()]
+            assert await client.once("b", plain)
+            assert first.once("c", coroutine)  # blocks the loop, but works
+
+    loops: list[asyncio.AbstractEventLoop] = []
+    asyncio.run(main())
+    assert first.once("d", coroutine)
+    assert len(loops) == 3
+
+
+def test_a_cancelled_call_leaves_the_job_to_the_next_one(node: LocalCluster) -> None:
+    async def main() -> None:
+        async def hang() -> None:
+            has_begun.set()
+            await asyncio.sleep(WAIT_S)
+
+        has_begun = asyncio.Event()
+        async with node.aio_client() as client:
+            cancelled = asyncio.create_task(client.once("migration", hang))
+            await has_begun.wait()
+            cancelled.cancel()
+            assert await client.once("migration", Runs(), timeout_s=5)
+            await asyncio.wait([cancelled])
+            assert cancelled.cancelled()
+
+    asyncio.run(main())
