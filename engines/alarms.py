@@ -49,6 +49,7 @@ _WRITES = tuple(
             Op.SHARED_LEASE_GRANT,
             Op.LEASE_REVOKE,
             Op.LEASE_EXPIRE,
+            Op.LEASE_RESUME,
         ),
     )
 )

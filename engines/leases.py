@@ -23,6 +23,7 @@ from metastore.transport.protocol.schema import (
     Op,
     Operation,
     Result,
+    Stamp,
 )
 
 # The minimum of etcd with its default election timeout. A shorter TTL is raised to this value.
@@ -39,7 +40,9 @@ LEASED_FACT = b"leased/"
 _OK = int(Code.OK)
 _NOT_FOUND: Result = (int(Code.NOT_FOUND), LEASE_NOT_FOUND)
 _ID = Struct(">q")
-_LEASE = Struct(">qqq?")
+_LEASE = Struct(">qqqB")
+_STAMP = Struct(">qqq")
+_IS_OWN, _HAS_STAMP = 1, 2  # the flags in the fact of a lease
 _U64 = (1 << 64) - 1
 
 
@@ -53,9 +56,12 @@ class Lease:
     TTL, and ends when it has no key any more.
 
     `owner` is the user whose token has granted the lease, or ADMINISTRATOR. A lease of the etcd API
-    has no owner."""
+    has no owner.
 
-    __slots__ = ("is_own", "keys", "moment", "owner", "remaining_s", "renewed_at", "ttl_s")
+    `stamp` is a time that is not before the grant or the last renewal. Only a sole voter records
+    it, and only for leases with an owner."""
+
+    __slots__ = ("is_own", "keys", "moment", "owner", "remaining_s", "renewed_at", "stamp", "ttl_s")
 
     def __init__(
         self,
@@ -73,6 +79,7 @@ class Lease:
         # In ascending order, so that a range of keys is found without a look at every key.
         self.keys: list[bytes] = []
         self.moment = 0
+        self.stamp: Stamp | None = None
 
     @property
     def is_emptied(self) -> bool:
@@ -99,6 +106,8 @@ class Leases:
         self.changed_facts: dict[bytes, bytes | None] | None = None  # None if not collected
         self.emptied: list[int] = []  # a heap that includes all own leases without a key
         self.next_owner: str | None = None  # of the leases that are added from now on
+        # The leases that the next stamp must examine. None stands for all, and needs no memory.
+        self._unstamped: set[int] | None = None
 
     def __len__(self) -> int:
         return len(self._leases)
@@ -206,6 +215,7 @@ class Leases:
         renewed = self._to_change(lease)
         renewed.renewed_at = index
         renewed.remaining_s = 0
+        renewed.stamp = None
         self._note(lease, renewed)
         return renewed.ttl_s
 
@@ -223,6 +233,31 @@ class Leases:
             kept.remaining_s = remaining_s
             self._note(lease, kept)
 
+    def stamp_new(self, now: Stamp) -> None:
+        """Gives the stamp to all leases that have an owner and no stamp."""
+        leases, self._unstamped = self._unstamped, set()
+        for lease in self.ids() if leases is None else sorted(leases):
+            if self._leases[lease].owner is not None and self._leases[lease].stamp is None:
+                stamped = self._to_change(lease)
+                stamped.stamp = now
+                self._note_fact(lease, stamped)
+
+    def count_time(self, lease: int, now: Stamp) -> bool:
+        """Subtracts the time since the stamp of a lease. Returns False if no time is left."""
+        kept = self._leases[lease]
+        if kept.stamp is None:
+            return True
+        elapsed_ms = max(0, _elapsed_ms(kept.stamp, now, trusts_wall_clock=kept.is_own))
+        left_ms = kept.ttl_s * 1000 - elapsed_ms
+        if left_ms < 0:
+            return False
+        kept = self._to_change(lease)
+        kept.remaining_s = min(kept.to_live_s, left_ms // 1000 + 1)
+        # The same moment by the current clocks. So many short runs add no rounding errors.
+        kept.stamp = Stamp(now.boot_id, now.uptime_ms - elapsed_ms, now.wall_ms - elapsed_ms)
+        self._note(lease, kept)
+        return True
+
     def _to_change(self, lease: int) -> Lease:
         """Returns the object of an existing lease for a change."""
         kept = self._leases[lease]
@@ -231,7 +266,7 @@ class Leases:
         self._leases[lease] = copy = Lease(
             kept.ttl_s, kept.renewed_at, kept.remaining_s, kept.is_own, kept.owner
         )
-        copy.keys, copy.moment = kept.keys[:], self._moment
+        copy.keys, copy.moment, copy.stamp = kept.keys[:], self._moment, kept.stamp
         return copy
 
     def take_changes(self) -> list[LeaseChange]:
@@ -257,8 +292,7 @@ class Leases:
             for name, value in facts:
                 if name.startswith(LEASE_FACT):
                     lease = _ID.unpack(name[len(LEASE_FACT) :])[0]
-                    self._leases[lease] = Lease(*_LEASE.unpack_from(value))
-                    self._leases[lease].owner = decode_owner(value[_LEASE.size :])
+                    self._leases[lease] = _decode(value)
                 else:
                     leased.append(name[len(LEASED_FACT) :])
             for name in sorted(leased):
@@ -271,6 +305,11 @@ class Leases:
     def _note(self, lease: int, kept: Lease | None) -> None:
         self._changes.pop(lease, None)  # the new change must be the last one in the dict
         self._changes[lease] = 0 if kept is None else kept.to_live_s
+        if self._unstamped is not None:
+            (self._unstamped.discard if kept is None else self._unstamped.add)(lease)
+        self._note_fact(lease, kept)
+
+    def _note_fact(self, lease: int, kept: Lease | None) -> None:
         if self.changed_facts is not None:
             value = None if kept is None else _encode(kept)
             self.changed_facts[LEASE_FACT + _ID.pack(lease)] = value
@@ -352,6 +391,17 @@ class LeaseOperations:
     def set_remaining(self, operation: Operation) -> None:
         self._leases.set_remaining(*operation[1:])
 
+    def stamp(self, operation: Operation) -> None:
+        self._leases.stamp_new(Stamp(*operation[1:]))
+
+    def resume(self, operation: Operation) -> Sliced[None]:
+        """Ends the leases whose time has run out since their stamp, and shortens the others."""
+        now = Stamp(*operation[1:])
+        for lease in self._leases.ids():
+            if not self._leases.count_time(lease, now):
+                yield from self._end(lease)
+        self._leases.stamp_new(now)
+
     def _end(self, lease: int) -> Sliced[None]:
         """Removes a lease and deletes all its keys in ascending order, at one revision."""
         yield from self._keys.delete_leased(lease)
@@ -386,6 +436,27 @@ def _mix(number: int) -> int:
     return number ^ number >> 31
 
 
+def _elapsed_ms(stamp: Stamp, now: Stamp, *, trusts_wall_clock: bool) -> int:
+    """Returns the time between the stamps. After a reboot, only the wall clock has it. This clock
+    may have been set forward, so it must not end a lease on which a holder can rely."""
+    if stamp.boot_id == now.boot_id:
+        return now.uptime_ms - stamp.uptime_ms
+    return now.wall_ms - stamp.wall_ms if trusts_wall_clock else 0
+
+
 def _encode(lease: Lease) -> bytes:
-    numbers = _LEASE.pack(lease.ttl_s, lease.renewed_at, lease.remaining_s, lease.is_own)
-    return numbers + encode_owner(lease.owner)
+    stamp = b"" if lease.stamp is None else _STAMP.pack(*lease.stamp)
+    flags = (_IS_OWN if lease.is_own else 0) | (_HAS_STAMP if stamp else 0)
+    numbers = _LEASE.pack(lease.ttl_s, lease.renewed_at, lease.remaining_s, flags)
+    return numbers + stamp + encode_owner(lease.owner)
+
+
+def _decode(value: bytes) -> Lease:
+    """Raises StructError or ValueError if `_encode` has not made the value."""
+    ttl_s, renewed_at, remaining_s, flags = _LEASE.unpack_from(value)
+    lease, end = Lease(ttl_s, renewed_at, remaining_s, bool(flags & _IS_OWN)), _LEASE.size
+    if flags & _HAS_STAMP:
+        lease.stamp = Stamp(*_STAMP.unpack_from(value, end))
+        end += _STAMP.size
+    lease.owner = decode_owner(value[end:])
+    return lease

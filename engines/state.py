@@ -246,6 +246,8 @@ class State:
         return {
             int(Op.LEASE_EXPIRE): self._lease_operations.expire,
             int(Op.LEASE_CHECKPOINT): self._lease_operations.set_remaining,
+            int(Op.LEASE_STAMP): self._lease_operations.stamp,
+            int(Op.LEASE_RESUME): self._lease_operations.resume,
             int(Op.ALARM): self._change_alarm,
             int(Op.FENCE): self._alarm_operations.fence,
             int(Op.CHECK): self._ask_for_digest,

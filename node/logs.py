@@ -3,6 +3,9 @@
 process.py calls `configure`. All other modules get a logger from `get_logger`. The thread that logs
 writes each line at once or drops it. So a full pipe whose reader is paused cannot block the
 node.
+
+The lines look like those of the gateway. The node does not use structlog for them, because its
+imports (rich, asyncio, ssl) would take a third of the start.
 """
 
 import json
@@ -10,19 +13,16 @@ import logging
 import os
 import select
 import sys
-from collections.abc import MutableMapping
 from contextlib import suppress
-from contextvars import ContextVar
+from datetime import UTC, datetime
+from functools import partialmethod
 from typing import Any, TextIO
-
-import structlog
-from structlog.typing import FilteringBoundLogger
 
 from metastore.node.raft.events import EventKind, Tracer
 
 LINE_BYTES_MAX = 4096  # PIPE_BUF of Linux, where a line is therefore one write
 _LEVELS = {"debug": 10, "info": 20, "warning": 30, "error": 40}
-_uses_standard_logging = ContextVar("uses_standard_logging", default=False)
+_COLORS = {"debug": 34, "info": 32, "warning": 33, "error": 31}  # of ANSI terminals
 # Events of the core that are logged for operators: the event name and the fields of each line.
 _FOR_OPERATORS = {EventKind.SNAPSHOT_RESTORED: ("snapshot received", ("index", "term"))}
 # Fields of events that need another name, because each log line already has a field of that name.
@@ -70,57 +70,76 @@ def configure(level: str, format: str, stream: TextIO | LossyWriter | None = Non
     """Configures logging. Must be called before the first line is logged. `level` and `format` are
     the values of the settings `log_level` and `log_format`. The default of `stream` is standard
     error."""
-    target: Any = LossyWriter(sys.stderr.fileno()) if stream is None else stream
-    renderer: Any = structlog.processors.JSONRenderer(default=str)
-    if format == "console":
-        renderer = structlog.dev.ConsoleRenderer(colors=stream is None and sys.stderr.isatty())
-    structlog.configure(
-        processors=[
-            structlog.processors.add_log_level,
-            structlog.processors.TimeStamper(fmt="iso", utc=True),
-            structlog.processors.format_exc_info,
-            renderer,
-        ],
-        wrapper_class=structlog.make_filtering_bound_logger(_LEVELS[level]),
-        logger_factory=structlog.WriteLoggerFactory(file=target),
-        cache_logger_on_first_use=True,
-    )
+    has_colors = stream is None and sys.stderr.isatty()
+    handler = logging.StreamHandler(LossyWriter(sys.stderr.fileno()) if stream is None else stream)
+    handler.setFormatter(_Formatter(is_json=format == "json", has_colors=has_colors))
     metastore = logging.getLogger("metastore")
-    metastore.handlers = [_ToStructlog()]
+    metastore.handlers = [handler]
     metastore.setLevel(_LEVELS[level])
 
 
-class _ToStructlog(logging.Handler):
-    """Logs the records of modules that use the logging module of the standard library (transport,
-    engines)."""
+class Event(dict[str, Any]):
+    """The message of a log record: the name of the event under "event", and its fields."""
 
-    def emit(self, record: logging.LogRecord) -> None:
-        try:
-            fields: dict[str, Any] = {"exc_info": record.exc_info} if record.exc_info else {}
-            logger = structlog.get_logger(part=record.name)
-            logger.log(record.levelno, record.getMessage(), **fields)
-        except Exception:
-            self.handleError(record)
+    def __str__(self) -> str:
+        fields = (f"{name}={value!r}" for name, value in self.items() if name != "event")
+        return " ".join([str(self["event"]), *fields])
 
 
-def use_standard_logging() -> None:
-    """Makes get_logger return loggers that write to `logging.getLogger("metastore.node")`, in the
-    current thread. For a node inside another program, which decides about its logs itself."""
-    _uses_standard_logging.set(True)
+class Logger:
+    """Logs events with fields to the logger "metastore.node" of the standard library."""
+
+    def __init__(self, fields: dict[str, Any]) -> None:
+        self._fields = fields
+        self._logger = logging.getLogger("metastore.node")
+
+    def _log(self, level: int, has_traceback: bool, event: str, /, **fields: Any) -> None:
+        if self._logger.isEnabledFor(level):
+            message = Event({**self._fields, **fields, "event": event})
+            self._logger.log(level, message, exc_info=has_traceback)
+
+    debug = partialmethod(_log, logging.DEBUG, False)
+    info = partialmethod(_log, logging.INFO, False)
+    warning = partialmethod(_log, logging.WARNING, False)
+    error = partialmethod(_log, logging.ERROR, False)
+    exception = partialmethod(_log, logging.ERROR, True)
 
 
-def get_logger(**fields: Any) -> FilteringBoundLogger:
+def get_logger(**fields: Any) -> Logger:
     """Returns a logger that adds these fields to each of its lines."""
-    logger: FilteringBoundLogger = structlog.get_logger(**fields)
-    if _uses_standard_logging.get():
-        # Independent of structlog's own configuration, which also belongs to the program.
-        own: FilteringBoundLogger = structlog.wrap_logger(
-            logging.getLogger("metastore.node"),
-            processors=[structlog.stdlib.filter_by_level, _as_text],
-            wrapper_class=structlog.make_filtering_bound_logger(logging.DEBUG),
-        )
-        logger = own.bind(**fields)
-    return logger
+    return Logger(fields)
+
+
+class _Formatter(logging.Formatter):
+    """Formats events, and the plain records of the transport and the engines."""
+
+    def __init__(self, *, is_json: bool, has_colors: bool) -> None:
+        super().__init__()
+        self._is_json = is_json
+        self._has_colors = has_colors
+
+    def format(self, record: logging.LogRecord) -> str:
+        if isinstance(record.msg, Event):
+            fields = dict(record.msg)
+        else:
+            fields = {"part": record.name, "event": record.getMessage()}
+        level = record.levelname.lower()
+        time = datetime.fromtimestamp(record.created, UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
+        trace = {"exception": self.formatException(record.exc_info)} if record.exc_info else {}
+        if self._is_json:
+            return json.dumps({**fields, "level": level, "timestamp": time, **trace}, default=str)
+        shown = f"{level:9}"
+        if self._has_colors:
+            shown = f"\x1b[{_COLORS.get(level, 31)}m{shown}\x1b[0m"
+        event = fields.pop("event")
+        pairs = " ".join(f"{name}={_shown(value)}" for name, value in sorted(fields.items()))
+        return "\n".join([f"{time} [{shown}] {event:30} {pairs}".rstrip(), *trace.values()])
+
+
+def _shown(value: object) -> str:
+    """Returns a value for a line of text. Only a single plain word needs no quotes."""
+    is_word = isinstance(value, str) and value.isprintable() and set(value).isdisjoint(" =\"'")
+    return str(value) if is_word else repr(value)
 
 
 def log_gateway_line(line: bytes) -> None:
@@ -130,18 +149,13 @@ def log_gateway_line(line: bytes) -> None:
         fields = json.loads(line)
         level = _LEVELS.get(fields.pop("level"), logging.ERROR)
         fields.pop("timestamp", None)
-        text = _as_text(None, "", fields)
+        text = str(Event(fields))
     except (ValueError, KeyError, TypeError, AttributeError):
         level, text = logging.ERROR, line.decode(errors="replace").rstrip()
     logging.getLogger("metastore.node.gateway").log(level, "%s", text)
 
 
-def _as_text(_logger: Any, _method: str, fields: MutableMapping[str, Any]) -> str:
-    event = str(fields.pop("event"))
-    return " ".join([event, *(f"{name}={value!r}" for name, value in fields.items())])
-
-
-def core_tracer(logger: FilteringBoundLogger, level_name: str) -> Tracer:
+def core_tracer(logger: Logger, level_name: str) -> Tracer:
     """Returns a function that logs the events of the core. `level_name` is the value of the setting
     `log_level`.
 

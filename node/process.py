@@ -74,6 +74,7 @@ def _run(settings: Settings, manager: ServiceManager) -> ExitCode:
                 if settings.etcd and not loop.node.is_enrolling:
                     gateway = opening.make_gateway(own_settings, loop, logger, service.on_gateway)
                     signals.forward_to(stack.enter_context(gateway).request_stop)
+                loop.sleep_s_max = min(loop.sleep_s_max, service.pause_s)  # for the watchdog
                 if not number:
                     opening.log_start(own_settings, directory, logger)
                 code = loop.run(partial(_on_turn, service, opening.directory_check(directory)))

@@ -6,6 +6,7 @@ answer at an address, so the replies are not trusted.
 """
 
 import itertools
+import struct
 import time
 from collections import deque
 from collections.abc import Callable
@@ -13,7 +14,6 @@ from contextlib import suppress
 from typing import NamedTuple, TypeAlias
 
 import zmq
-from zmq.utils.monitor import recv_monitor_message
 
 from metastore.transport.addresses import parse_connect_address
 from metastore.transport.dialing import connect_socket
@@ -80,8 +80,8 @@ class RequestClient:
         """Returns the oldest recorded event, or None after `timeout_s` seconds without one."""
         if not self._monitor.poll(int(timeout_s * 1000)):
             return None
-        found = recv_monitor_message(self._monitor)
-        return HandshakeEvent(found["event"], found["value"])
+        # Not with zmq.utils.monitor, which would import asyncio and ssl into every node.
+        return HandshakeEvent(*struct.unpack("=Hi", self._monitor.recv_multipart()[0]))
 
     def send(self, encode: Callable[[int], bytes]) -> int:
         """Sends the frame that `encode` returns for a new request id, and returns this id. Raises

@@ -14,7 +14,7 @@ from metastore.client.command.exit_codes import ExitCode
 from metastore.client.connections.client_keys import read_security
 from metastore.client.errors import InvalidRequest
 
-HANGS_S = 10.0  # an idle node publishes its status every second
+HANGS_S = 10.0  # an idle node publishes its status every two seconds
 
 
 @click.command(

@@ -39,7 +39,6 @@ class ThreadRunner:
         from metastore.node import logs, opening
 
         settings = self._settings
-        logs.use_standard_logging()
         logger = logs.get_logger(node_id=settings.node_id)
         security = opening.check_start(settings)
         _make_private(settings.data_dir, logger)

@@ -15,18 +15,16 @@ if find_spec("fcntl") is None:
         "MetaStore needs Linux or macOS, so on Windows, run it in WSL (`wsl --install`)."
     )
 
+__version__ = "0.1.0"  # as in pyproject.toml; importlib.metadata would slow down every start
+
 _CLIENT_MODULES = ("aio", "members", "ops")  # the files beside this one
 
 if TYPE_CHECKING:
     from metastore.client import *  # noqa: F403
 
-    __version__: str
-
 if not TYPE_CHECKING:  # a type checker would take every misspelled name for one that exists
 
     def __getattr__(name: str) -> Any:
-        if name == "__version__":
-            return _version()
         if name in _CLIENT_MODULES:
             return import_module(f"{__name__}.{name}")
         # `from metastore import node` asks for the attribute first, and imports the package then.
@@ -40,12 +38,3 @@ if not TYPE_CHECKING:  # a type checker would take every misspelled name for one
 
     def __dir__() -> list[str]:
         return sorted({*globals(), *__getattr__("__all__")})
-
-
-def _version() -> str:
-    from importlib.metadata import PackageNotFoundError, version
-
-    try:
-        return version("metastore-raft")
-    except PackageNotFoundError:  # not installed: run from its folders
-        return "unknown"

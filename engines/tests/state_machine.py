@@ -130,6 +130,8 @@ def _internal(chance: random.Random, number: int) -> Operation:
         (
             (Op.LEASE_EXPIRE, lease, renewed_at),
             (Op.LEASE_CHECKPOINT, lease, renewed_at, chance.randint(-1, 50)),
+            (Op.LEASE_STAMP, 1, number * 300, number * 300),
+            (Op.LEASE_RESUME, chance.randint(1, 2), number * 300, number * 400),
             (Op.ALARM, chance.choice((1, 1, 2)), chance.random() < 0.3),
             (Op.COMPACT, chance.randint(1, 60), False),
             (Op.FENCE, chance.randint(1, 2), chance.randint(1, 2), chance.random() < 0.5),

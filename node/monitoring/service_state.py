@@ -31,8 +31,8 @@ class ServiceState:
         self._gateway_serves = threading.Event()
         if not has_gateway:
             self._gateway_serves.set()
-        self._pause_s = manager.watchdog_s / WATCHDOG_SHARE or WAITING_S
-        self._next_s = clock() + min(WAITING_S, self._pause_s)
+        self.pause_s = manager.watchdog_s / WATCHDOG_SHARE or WAITING_S
+        self._next_s = clock() + min(WAITING_S, self.pause_s)
         self._leader_id = 0
         self._is_ready = False
         self._is_stopping = False
@@ -72,7 +72,7 @@ class ServiceState:
         now = self._clock()
         if now < self._next_s:
             return False
-        self._next_s = now + self._pause_s
+        self._next_s = now + self.pause_s
         return True
 
 

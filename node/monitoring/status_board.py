@@ -185,6 +185,7 @@ class StatusBoard:
         self._has_new_details = threading.Event()
         self._members: list[dict[str, Any]] = []
         self.histograms: Callable[[], dict[str, Any]] = dict  # see histograms.py
+        self.wake_loop: Callable[[], None] = lambda: None
         # Strangers can read the status, and the ids prove who is a member (access/strangers.py).
         self._hides_directories = settings.serves_only_gateway
         self._constant_fields: dict[str, Any] = {
@@ -220,6 +221,7 @@ class StatusBoard:
         if method == "status" and self._clock() - self._detailed_s > FRESH_S:
             self._has_new_details.clear()
             self.was_read = True  # the loop then publishes new details at its next tick
+            self.wake_loop()
             self._has_new_details.wait(FRESH_WAIT_S)
         answer = self.answer(method)
         return answer | {"process": process_facts()} if method == "status" else answer

@@ -15,6 +15,10 @@ from metastore.node.runtime.node import Node
 UNREAD_MS = 1_000  # between two collections while nobody reads the details
 
 
+class DetailsWanted:
+    """An item in the inbox: the status socket waits for new details."""
+
+
 class StatusPublisher:
     """The loop calls `publish` at the start, `on_tick` once per tick, and `on_turn` after each
     turn."""
@@ -23,6 +27,7 @@ class StatusPublisher:
         self._node = node
         self._raft = node.core.raft
         node.status_board.histograms = partial(histograms_of, node)
+        node.status_board.wake_loop = lambda: node.inbox.put(DetailsWanted())
         self._unread_ticks_max = max(1, UNREAD_MS // node.settings.tick_ms)
         self._published_tick = 0  # of the details
         self._shown: tuple[object, ...] = ()  # the facts in the published Raft status

@@ -158,6 +158,10 @@ def _grant(lease: int, ttl_s: int) -> str:
     return f"grant lease {f'{lease:x}' if lease else 'of any id'} for {ttl_s} s"
 
 
+def _moment(boot_id: int, uptime_ms: int, wall_ms: int) -> str:
+    return f"{wall_ms / 1000:.3f} s after 1970 ({uptime_ms / 1000:.3f} s after boot {boot_id:x})"
+
+
 def _alarm(alarm: int, is_on: bool) -> str:
     name = Alarm(alarm).name if alarm in tuple(Alarm) else str(alarm)
     return f"{'raise' if is_on else 'clear'} the alarm {name}"
@@ -213,6 +217,8 @@ _WORDS: dict[int, Callable[..., str]] = {
         f"let lease {lease:x} expire if it was last renewed at {renewed_at}"
     ),
     Op.LEASE_CHECKPOINT: lambda lease, renewed_at, left_s: f"lease {lease:x} has {left_s} s left",
+    Op.LEASE_STAMP: lambda *stamp: f"new and renewed leases count from {_moment(*stamp)}",
+    Op.LEASE_RESUME: lambda *stamp: f"count the time of leases until {_moment(*stamp)}",
     Op.ALARM: _alarm,
     Op.ALARM_CHANGE: _alarm,
     Op.FENCE: lambda node_id, directory_id, is_on: (

@@ -202,7 +202,7 @@ def _facts(facts: Iterable[Fact], header: SnapshotHeader) -> Iterator[Fact]:
     state.keys.compacted_revision = header.compacted_revision
     for lease in state.leases.ids():
         if (details := state.leases.get(lease)) is not None:
-            details.remaining_s = 0
+            details.remaining_s, details.stamp = 0, None
     for alarm in state.alarms.as_tuple():
         state.alarms.change(alarm, False)  # the new leader raises the alarm again if necessary
     for node_id, _ in state.alarms.fenced():

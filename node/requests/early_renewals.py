@@ -29,13 +29,13 @@ class EarlyRenewals:
         self._reply = reply
         self._read_to = 0  # an index
         self._ending: set[int] = set()  # the leases that the entries up to this index can end
-        self._may_change_users = False  # in the same entries
+        self._may_end_all = self._may_change_users = False  # in the same entries
 
     def read_ahead(self) -> None:
         """Must be called between the slices of a delete."""
         if self._read_to <= self._store.last_applied:
             self._read_to, self._ending = self._store.last_applied, set()
-            self._may_change_users = False
+            self._may_end_all = self._may_change_users = False
         core = self._core
         if core.role is not Role.LEADER or self._read_to >= core.commit_index:
             return
@@ -67,10 +67,14 @@ class EarlyRenewals:
     def _note_ends(self, operations: Sequence[Operation]) -> None:
         ends = (Op.LEASE_REVOKE, Op.LEASE_EXPIRE)
         self._ending.update(operation[1] for operation in operations if operation[0] in ends)
+        self._may_end_all |= any(operation[0] == Op.LEASE_RESUME for operation in operations)
         self._may_change_users |= any(operation[0] == Op.AUTH for operation in operations)
+
+    def _may_end(self, lease: int) -> bool:
+        return self._may_end_all or lease in self._ending
 
     def _certain_ttl_s(self, operation: Operation) -> int:
         """Returns the TTL if the operation is a keep-alive that will succeed, and otherwise 0."""
-        if operation[0] != Op.LEASE_KEEP_ALIVE or operation[1] in self._ending:
+        if operation[0] != Op.LEASE_KEEP_ALIVE or self._may_end(operation[1]):
             return 0
         return self._store.granted_ttl_s(operation[1])

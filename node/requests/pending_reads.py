@@ -125,6 +125,11 @@ class PendingReads:
         self._batch = batch
         return batch.contexts[0]
 
+    def hurry(self) -> None:
+        """Makes the next `to_ask` repeat a request that the core has dropped without a leader."""
+        if self._batch is not None:
+            self._batch.asked_tick -= READ_RETRY_TICKS
+
     def _next_context(self) -> bytes:
         self._sequence += 1
         return self.asker + self._sequence.to_bytes(8, "big")

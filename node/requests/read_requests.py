@@ -46,7 +46,8 @@ class ReadRequests:
         has_lease = level == ReadLevel.LEASE and self._lease_holds()
         is_free = has_lease or level == ReadLevel.LOCAL
         reader = self.reader
-        if is_free and not (self.pending.has_ready or reader.is_turn_over or reader.is_busy):
+        must_wait = self.pending.has_ready or reader.is_turn_over or reader.is_busy
+        if is_free and not (must_wait or reader.is_held()):
             self._serve(request, self._ticks.count)
         elif not self.pending.has_room(request):
             text = f"reads of more than {READS_BYTES_MAX} bytes are waiting; slow down"
@@ -74,6 +75,8 @@ class ReadRequests:
         continue."""
         if self.reader.is_busy:
             return True
+        if self.reader.is_held():
+            return False  # the report of the disk begins the next turn
         for tick, request in self.pending.take_ready(self.reader.last_applied):
             self._serve(request, tick)
             if self.reader.is_turn_over:

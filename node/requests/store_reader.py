@@ -51,9 +51,11 @@ class StoreReader:
         replies: Replies,
         unsent_bytes: Callable[[], int],
         clock: Callable[[], float],
+        is_held: Callable[[], bool],
     ) -> None:
         """`unsent_bytes` returns the size of the large replies that clients have not read yet.
-        `clock` returns seconds."""
+        `clock` returns seconds. While `is_held` returns True, the caller must serve no read."""
+        self.is_held = is_held
         self._store = store
         self._replies = replies
         self._unsent_bytes = unsent_bytes

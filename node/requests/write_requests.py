@@ -15,6 +15,7 @@ from metastore.node.raft.node import RaftCore
 from metastore.node.requests.pending_proposals import PendingProposals, Request, split_by_size
 from metastore.node.requests.replies import Replies
 from metastore.node.runtime.environment import Disk
+from metastore.node.services.downtime import Downtime
 from metastore.node.services.space import Space
 from metastore.transport.protocol import schema, versions
 from metastore.transport.protocol.envelope import ErrorCode
@@ -45,11 +46,12 @@ class WriteRequests:
         disk: Disk,
         members: MembershipManager,
         replies: Replies,
-        is_overflowing: Callable[[], bool],
         space: Space,
+        downtime: Downtime,
     ) -> None:
-        """`is_overflowing` returns whether large writes must wait for a compaction."""
-        self._is_overflowing = is_overflowing
+        # Returns whether large writes must wait for a compaction.
+        self.is_overflowing: Callable[[], bool] = bool
+        self._downtime = downtime
         self._space = space
         self._core = core
         self._raft = core.raft
@@ -79,7 +81,7 @@ class WriteRequests:
         elif self._unchecked or self._checked_weight >= 1.0 or self._is_new_leader:
             self._unchecked.append((request, operations))
             self.waiting_bytes += len(request.data)
-        elif len(request.data) > LARGE_WRITE_BYTES and self._is_overflowing():
+        elif len(request.data) > LARGE_WRITE_BYTES and self.is_overflowing():
             self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, OVERFLOWING)
         elif not self._space.has_reserve and _may_use_reserve(operations):
             self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, NO_RESERVE)
@@ -92,6 +94,7 @@ class WriteRequests:
                 self._replies.refuse([request.waiter], ErrorCode.INVALID, READS_TOO_MUCH)
                 return
             self._waiting.append(request._replace(weight=weight) if weight else request)
+            self._downtime.on_write(operations)
             has_several = len(operations) > 1 and operations[-2][0] not in HEADERS
             key = (request.arrival_s, SEVERAL if has_several else operations[-1][0])
             self._waiting_times[key] = self._waiting_times.get(key, 0) + 1
@@ -139,6 +142,7 @@ class WriteRequests:
             for group in split_by_size(waiting):
                 self._propose(group, times)
                 times = {}  # a second entry is rare, and is measured with the first one
+            self._downtime.on_proposed()
 
     def _propose(self, group: Sequence[Request], times: Groups) -> None:
         waiters = [request.waiter for request in group]

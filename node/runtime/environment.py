@@ -21,6 +21,7 @@ from metastore.node.storage.identity import Identity
 from metastore.transport.client_socket import ClientMessage, Delivery
 from metastore.transport.peers.contract import PeerCarrier
 from metastore.transport.peers.peer_handshake import Founding
+from metastore.transport.protocol.schema import Stamp
 
 Prepare: TypeAlias = Callable[[int, dict[str, Any], Path], None]
 
@@ -155,6 +156,10 @@ class Environment(Protocol):
     def sleepless_clock(self) -> float:
         """Like `clock`, but also counts the time in which the machine was suspended, if the system
         supports it."""
+        ...
+
+    def stamp(self) -> Stamp:
+        """Returns the time in a form that the next start of the node can compare with its own."""
         ...
 
     def make_inbox(self) -> Inbox: ...

@@ -21,7 +21,7 @@ from metastore.node.membership import follower_reports
 from metastore.node.membership.enrollment import Enrolled
 from metastore.node.membership.registration import Asked, RefusedForGood
 from metastore.node.membership.registration_frames import Registered
-from metastore.node.monitoring.status_publisher import StatusPublisher
+from metastore.node.monitoring.status_publisher import DetailsWanted, StatusPublisher
 from metastore.node.raft.errors import RaftError
 from metastore.node.raft.messages import HeartbeatReply, InstallSnapshot
 from metastore.node.raft.model import Role
@@ -45,6 +45,8 @@ HEARTBEAT_LATE_TICKS = 0.5  # how long the ticks of a follower wait for a late h
 # An idle leader sleeps for this time after its heartbeats. The replies of all followers then arrive
 # before its next turn, which would otherwise be one turn per follower.
 HEARTBEAT_REPLIES_S = 0.002
+# The longest sleep of an idle node without other members. Waking up costs more than the ticks.
+SLEEP_S_MAX = 2.0
 NOT_MSGPACK = b"\xc1"  # the first byte of payloads that contain no Raft messages
 
 
@@ -68,6 +70,7 @@ class NodeLoop:
         self._status = StatusPublisher(node)
         self._shutdown = Shutdown(node, self._clock, node.log)
         self.is_stopped = False
+        self.sleep_s_max = SLEEP_S_MAX
         self.enrolled: Enrolled | None = None
         self._last_led_term = 0
         self.has_more = False  # whether the next turn has work even without new input
@@ -129,6 +132,8 @@ class NodeLoop:
         On an idle node, the ticks between two heartbeats wait for the next heartbeat. One turn then
         handles all of them. This saves most turns of an idle node."""
         node = self.node
+        if node.ticks.deferred:
+            return node.ticks.next_s + node.ticks.deferred * node.ticks.tick_s
         ticks = min(node.core.ticks_to_heartbeat(), AT_ONCE_MAX)
         if not ticks:
             return node.ticks.next_s
@@ -188,8 +193,11 @@ class NodeLoop:
         has_messages = bool(node.outbox.by_peer)
         self._send()
         self.has_more = node.continue_work(is_idle=not input_count and not has_more) or has_more
+        node.ticks.deferred = 0
         if ticks:
             is_idle = not (self._had_requests or input_count or self.has_more)
+            if is_idle:
+                node.ticks.deferred = self._deferrable_ticks()
             self._has_sent_only_heartbeats = is_idle and has_messages and raft.role is Role.LEADER
             self._had_requests = False
         self._status.on_turn()
@@ -197,6 +205,23 @@ class NodeLoop:
             raise RemovedFromCluster(node.settings.node_id)
         if self._shutdown.stop_at is not None:
             self.is_stopped = self._shutdown.is_due()
+
+    def _deferrable_ticks(self) -> int:
+        """Returns how many ticks an idle node may put off. Any input still wakes it at once.
+
+        A node without other members sends no heartbeats, and no election depends on its ticks."""
+        node = self.node
+        raft = node.core.raft
+        if len(node.members.membership.members) != 1 or raft.role is not Role.LEADER:
+            return 0
+        is_working = node.store.last_applied < raft.log.last_index or node.leader_tasks.is_behind
+        if is_working or node.watches.awaits_room or node.readiness.waits_for():
+            return 0
+        sleep_s = min(self.sleep_s_max, node.leases.next_expiry_s())
+        # Watches need their next read index within two election timeouts (staleness.py).
+        ticks_max = 2 * raft.config.election_timeout_ticks - AT_ONCE_MAX
+        ticks = min(int(sleep_s / node.ticks.tick_s), ticks_max)
+        return max(0, ticks - 1)
 
     def _send(self) -> None:
         """Sends the messages to peers and the replies to clients."""
@@ -274,6 +299,8 @@ class NodeLoop:
                 node.backups.on_done(item)
             case Stop():
                 self._shutdown.begin()
+            case DetailsWanted():
+                pass  # the item only ends a long sleep
             case _:
                 raise TypeError(f"nobody handles {item!r}")
 
@@ -419,4 +446,6 @@ class NodeLoop:
         if self._last_led_term:
             self.node.requests.give_up("the leader changed before the outcome was known")
         self._last_led_term = led_term
+        if led_term and self.node.lone_voter.is_alone:
+            self.node.reads.pending.hurry()  # reads that came directly after the start
         self.node.health.look_at_leader()  # the leadership may last less than a tick

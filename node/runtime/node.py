@@ -45,6 +45,7 @@ from metastore.node.runtime.message_filter import MessageFilter
 from metastore.node.runtime.outbox import Outbox
 from metastore.node.runtime.ticks import Ticks
 from metastore.node.runtime.voting_rules import FormerLease, LoneVoter, LostTail
+from metastore.node.services.downtime import Downtime
 from metastore.node.services.leader_tasks import LeaderTasks
 from metastore.node.services.lease_clock import LeaseClock
 from metastore.node.services.space import Space
@@ -228,22 +229,18 @@ class Node:
             auto_compact_revisions=settings.auto_compact_revisions,
             tick_ms=settings.tick_ms,
         )
+        self._downtime = Downtime(core, store, self.environment.stamp)
         self.writes = WriteRequests(
-            core,
-            store,
-            self.disk,
-            self.members,
-            self.replies,
-            lambda: self.leader_tasks.is_overflowing(),
-            self.space,
+            core, store, self.disk, self.members, self.replies, self.space, self._downtime
         )
         self._renewals = EarlyRenewals(core, store, self.writes.reply_early)
         self.leases = LeaseClock(store, self.environment.clock)
         self.leases.restart()
         store.set_lease_clock(self.leases.remaining_s)
-        self.leader_tasks: LeaderTasks = LeaderTasks(
+        self.leader_tasks = LeaderTasks(
             core, store, self.leases, self.space, propose_waiting=self.writes.propose_waiting
         )
+        self.writes.is_overflowing = self.leader_tasks.is_overflowing
         self.watches = WatchService(
             store,
             self.sockets.clients.reply,
@@ -268,9 +265,8 @@ class Node:
     def _make_request_handling(self, identity: Identity) -> None:
         settings, core, sockets = self.settings, self.core, self.sockets
         asker = b"%x/%d/" % (identity.directory_id, identity.incarnation)
-        reader = StoreReader(
-            self.store, self.replies, sockets.clients.unsent_bytes, self.environment.clock
-        )
+        clock, is_held = self.environment.clock, self._downtime.is_uncounted
+        reader = StoreReader(self.store, self.replies, sockets.clients.unsent_bytes, clock, is_held)
         self.reads = ReadRequests(
             core,
             reader,
@@ -377,6 +373,7 @@ class Node:
 
     def on_applied(self) -> None:
         self.leases.take_changes()
+        self._downtime.on_applied(has_leases=bool(self.leases))
         if self.watches.table.count:
             self._publish()
         self.update_fence()

@@ -3,9 +3,11 @@
 process.py creates this environment for node.py. environment.py describes the methods.
 """
 
+import os
 import time
 from collections.abc import Callable, Sequence
 from functools import cached_property
+from hashlib import sha256
 from random import SystemRandom
 from typing import Any
 
@@ -26,6 +28,8 @@ from metastore.node.runtime.wake_queue import WakeQueue
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.identity import Identity
 from metastore.transport import clock
+from metastore.transport.process import system
+from metastore.transport.protocol.schema import Stamp
 
 
 class SystemEnvironment:
@@ -45,6 +49,14 @@ class SystemEnvironment:
         """Returns the ZeroMQ context, which is created with the first socket. So a start that fails
         earlier has no context to terminate."""
         return zmq.Context()
+
+    @cached_property
+    def _boot_id(self) -> int:
+        """If the system does not name its boot, each start of the node counts as a reboot."""
+        return int.from_bytes(sha256(system.boot_name() or os.urandom(16)).digest()[:7])
+
+    def stamp(self) -> Stamp:
+        return Stamp(self._boot_id, int(self.sleepless_clock() * 1000), time.time_ns() // 1_000_000)
 
     def make_inbox(self) -> WakeQueue[Any]:
         return WakeQueue()

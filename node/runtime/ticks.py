@@ -21,6 +21,8 @@ class Ticks:
         self.tick_s = tick_s
         self.next_s = 0.0  # the time of the next tick
         self.count = 0  # the number of ticks that `take` has returned
+        # Further ticks that may wait for one turn. Only for an idle node without other members.
+        self.deferred = 0
 
     def begin(self) -> None:
         self.next_s = self._clock() + self.tick_s
@@ -43,7 +45,7 @@ class Ticks:
 
         If ticks were left out, less time has passed for the core than for the other nodes."""
         due_count = 1 + int((now - self.next_s) / self.tick_s)
-        ticks = min(AT_ONCE_MAX, due_count)
+        ticks = min(AT_ONCE_MAX + self.deferred, due_count)
         self.next_s = max(self.next_s + ticks * self.tick_s, now)
         self.count += ticks
         return ticks, due_count > ticks

@@ -107,6 +107,12 @@ class LeaseClock:
         running = self._leases.get(lease)
         return 0 if running is None else max(0, int(running.deadline_s - self._clock()))
 
+    def next_expiry_s(self) -> float:
+        """Returns a number of seconds in which no further lease expires. It can be infinity."""
+        if self._expired:
+            return 0.0
+        return max(0.0, self._queue[0][0] - self._clock()) if self._queue else math.inf
+
     def expired(self, count_max: int) -> Sequence[int]:
         """Returns at most `count_max` expired leases that still exist, in the order of their
         expiry."""

@@ -214,6 +214,11 @@ class WatchService:
 
     # Progress notifications
 
+    @property
+    def awaits_room(self) -> bool:
+        """Whether the next tick must try again to send to a client."""
+        return not all(client.has_room for client in self._clients)
+
     def tick(self) -> None:
         """Tries again to send to clients without room. Every `progress_ticks` ticks, sends progress
         notifications to all clients. Such a send also detects clients that have disconnected."""

@@ -11,12 +11,11 @@ from pathlib import Path
 from queue import Queue
 from typing import Any
 
-import structlog
-
 from metastore.engines.contract import DurableLog
 from metastore.engines.files import Files
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.memory.wal import WriteAheadLog
+from metastore.node import logs
 from metastore.node.membership.address_book import to_record
 from metastore.node.membership.member_record import Membership
 from metastore.node.monitoring.status_board import SyncLatencies
@@ -36,6 +35,7 @@ from metastore.node.settings.values import Member
 from metastore.node.storage.identity import Identity
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import NodeFrame, ReadLevel
+from metastore.transport.protocol.schema import Stamp
 
 CLIENT = b"client"
 ELECTION_TICKS = 10
@@ -111,6 +111,9 @@ class ManualEnvironment:
 
     sleepless_clock = clock
 
+    def stamp(self) -> Stamp:
+        return Stamp(1, int(self.now_s * 1000), 0)
+
     def make_inbox(self) -> Queue[Any]:
         return Queue()
 
@@ -160,7 +163,7 @@ class Runtime(Node):
         )
         identity = Identity(settings.cluster_id, settings.node_id, "memory", joined=voters is None)
         store = MemoryStore(folder / "snapshots", node_id=settings.node_id)
-        raft_log, logger = WriteAheadLog(folder / "wal"), structlog.get_logger()
+        raft_log, logger = WriteAheadLog(folder / "wal"), logs.get_logger()
         environment, founders = ManualEnvironment(), [to_record(member) for member in members]
         super().__init__(settings, identity, store, raft_log, None, logger, environment, founders)
         self.mirror = self.recovered.mirror

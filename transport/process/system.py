@@ -16,7 +16,7 @@ import struct
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -202,3 +202,20 @@ def short_path(path: Path) -> Iterator[str]:
     with tempfile.TemporaryDirectory(dir="/tmp") as folder:  # TMPDIR can be too long itself
         os.symlink(path.parent, f"{folder}/to")
         yield f"{folder}/to/{path.name}"
+
+
+def boot_name() -> bytes:
+    """Returns a name that changes whenever `clock.now` begins anew, or b"" if there is none."""
+    try:
+        name = Path("/proc/sys/kernel/random/boot_id").read_bytes()
+    except OSError:
+        import subprocess
+
+        command = ["/usr/sbin/sysctl", "-n", "kern.bootsessionuuid"]
+        try:
+            return subprocess.run(command, capture_output=True, check=True).stdout
+        except (OSError, subprocess.CalledProcessError):
+            return b""
+    with suppress(OSError):  # a container can have its own offset from the clock of the machine
+        name += Path("/proc/self/timens_offsets").read_bytes()
+    return name

@@ -56,7 +56,7 @@ keys from `key` on. Otherwise the range ends before `range_end`.
 
 from collections.abc import Callable, Sequence
 from enum import IntEnum, IntFlag
-from typing import Any, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 import msgpack
 
@@ -103,10 +103,25 @@ class Op(IntEnum):
     LEASE_EXPIRE = validation.LEASE_EXPIRE
     # [LEASE_CHECKPOINT, lease, renewed_at, remaining_s].
     LEASE_CHECKPOINT = validation.LEASE_CHECKPOINT
+    # [LEASE_STAMP, boot_id, uptime_ms, wall_ms]: all earlier grants and renewals were before this.
+    LEASE_STAMP = validation.LEASE_STAMP
+    # [LEASE_RESUME, boot_id, uptime_ms, wall_ms]: counts the time since the stamp of each lease.
+    LEASE_RESUME = validation.LEASE_RESUME
     ALARM = validation.ALARM  # [ALARM, alarm, is_on]
     # [FENCE, node_id, directory_id, is_on]: for a replica whose data differ.
     FENCE = validation.FENCE
     CHECK = validation.CHECK  # [CHECK]: each replica computes the digest of its state at this entry
+
+
+class Stamp(NamedTuple):
+    """The readings of the clocks of a machine, as in LEASE_STAMP and LEASE_RESUME.
+
+    `uptime_ms` is steady, but two values are comparable only if their `boot_id` is the same.
+    `wall_ms` counts from 1970, and jumps when somebody sets the clock."""
+
+    boot_id: int
+    uptime_ms: int
+    wall_ms: int
 
 
 # The operations that etcd does not have, and that read and write in one step.

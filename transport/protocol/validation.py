@@ -30,6 +30,7 @@ AUTH = auth_ops.AUTH  # its shapes are in auth_validation.py
 ALARM_CHANGE, UNFENCE = 19, 20
 EXTENDED_PUT, ADD, CLAIM, SHARED_LEASE_GRANT = 21, 22, 23, 24
 LEASE_EXPIRE, LEASE_CHECKPOINT, ALARM, FENCE, CHECK = 32, 33, 34, 35, 36
+LEASE_STAMP, LEASE_RESUME = 37, 38
 
 SHAPES: dict[int, tuple[type, ...]] = {
     PUT: (int, bytes, bytes, int, int),
@@ -62,6 +63,8 @@ SHAPES: dict[int, tuple[type, ...]] = {
 INTERNAL_SHAPES: dict[int, tuple[type, ...]] = {
     LEASE_EXPIRE: (int, int, int),
     LEASE_CHECKPOINT: (int, int, int, int),
+    LEASE_STAMP: (int, int, int, int),
+    LEASE_RESUME: (int, int, int, int),
     ALARM: (int, int, bool),
     FENCE: (int, int, int, bool),
     CHECK: (int,),

@@ -1,5 +1,6 @@
 """The default cluster of a client, its log messages, and the names of the package."""
 
+import importlib.metadata
 import logging
 import subprocess
 import sys
@@ -54,7 +55,7 @@ def test_endpoints_that_are_not_text_are_refused(endpoints: Any) -> None:
 
 def test_the_package_exports_the_names_of_the_client_and_a_version() -> None:
     assert metastore.Client is Client
-    assert metastore.__version__[0].isdigit()
+    assert metastore.__version__ == importlib.metadata.version("metastore-raft")
     assert {"Client", "__version__", *metastore.client.__all__} <= set(dir(metastore))
     assert set(metastore.client.__all__) <= set(dir(metastore.client))
     for name in metastore.client.__all__:

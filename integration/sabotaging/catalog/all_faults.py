@@ -24,6 +24,7 @@ from sabotaging.catalog.node.operating import OPERATOR
 from sabotaging.catalog.node.reads import READS
 from sabotaging.catalog.node.recovery import RECOVERY
 from sabotaging.catalog.node.runtime import NODE
+from sabotaging.catalog.node.sole_node import SOLE_NODE
 from sabotaging.catalog.strangers import OPEN_PORTS
 from sabotaging.catalog.transport import TRANSPORT
 from sabotaging.catalog.users import USERS
@@ -52,6 +53,7 @@ FAULTS: tuple[Fault, ...] = (
     *KEYS,
     *USERS,
     *ANSWERS,
+    *SOLE_NODE,
     *GATEWAY,
     *OPEN_PORTS,
     *FORWARDING,

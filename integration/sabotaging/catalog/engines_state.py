@@ -127,7 +127,7 @@ ENGINES_STATE: tuple[Fault, ...] = (
     Fault(
         name="a keep-alive is confirmed early although an earlier entry ends its lease",
         file="node/requests/early_renewals.py",
-        before="if operation[0] != Op.LEASE_KEEP_ALIVE or operation[1] in self._ending:",
+        before="if operation[0] != Op.LEASE_KEEP_ALIVE or self._may_end(operation[1]):",
         after="if operation[0] != Op.LEASE_KEEP_ALIVE:",
         breaks="A program relies on a lock that another one gets.",
         caught_by=(

@@ -89,8 +89,8 @@ USERS: tuple[Fault, ...] = (
     Fault(
         name="users: the owner of a lease is not stored",
         file="engines/leases.py",
-        before="return numbers + encode_owner(lease.owner)",
-        after="return numbers",
+        before="return numbers + stamp + encode_owner(lease.owner)",
+        after="return numbers + stamp",
         breaks="After a restart, a tenant cannot renew its lease, but users of the etcd API can.",
         caught_by=ONLY_THE_OWNER,
     ),

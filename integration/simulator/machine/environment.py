@@ -34,6 +34,7 @@ from metastore.simulator.networks.snapshot_network import (
     SimulatedSender,
     SnapshotNetwork,
 )
+from metastore.transport.protocol.schema import Stamp
 
 
 class Disk(FileSpace, Protocol):
@@ -216,6 +217,11 @@ class SimulatedEnvironment:
         self._on_arrival = on_arrival
         self._on_appending = on_appending
         self._on_durable = on_durable
+
+    def stamp(self) -> Stamp:
+        """The clock of a simulated machine continues through a power loss, as within one boot."""
+        now_ms = int(self.clock() * 1000)
+        return Stamp(self._node_id, now_ms, now_ms)
 
     def make_inbox(self) -> SimulatedInbox:
         return SimulatedInbox(self._on_arrival)

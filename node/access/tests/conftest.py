@@ -1,5 +1,5 @@
-"""Fixtures for the tests of node/access. Also adds this folder to sys.path, so that the tests can
-import `admitting`."""
+"""Fixtures for the tests of node/access. Also adds this folder and node/tests to sys.path, so that
+the tests can import `admitting` and `captured_logs`."""
 
 from __future__ import annotations
 
@@ -12,9 +12,10 @@ import pytest
 if TYPE_CHECKING:
     from admitting import Admitter
 
-_HERE = str(Path(__file__).resolve().parent)
-if _HERE not in sys.path:
-    sys.path.append(_HERE)
+_HERE = Path(__file__).resolve().parent
+for _folder in map(str, (_HERE, _HERE.parents[1] / "tests")):
+    if _folder not in sys.path:
+        sys.path.append(_folder)
 
 
 @pytest.fixture

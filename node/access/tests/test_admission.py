@@ -19,7 +19,7 @@ from admitting import (
     C,
     token_add,
 )
-from structlog.testing import capture_logs
+from captured_logs import capture_logs
 
 from metastore.node.access import admission as gates
 from metastore.node.access import held_frames

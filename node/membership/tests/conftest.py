@@ -1,7 +1,7 @@
 """Fixtures for the registration tests.
 
-Adds this folder and the folder of the core's tests to sys.path, for `scripted_nodes`,
-`member_cluster` and `raft_network`.
+Adds this folder and those of the core's and the node's tests to sys.path, for `scripted_nodes`,
+`member_cluster`, `raft_network` and `captured_logs`.
 """
 
 import sys
@@ -14,7 +14,7 @@ import pytest
 from metastore.node.membership import registration
 
 _HERE = Path(__file__).resolve().parent
-for _folder in map(str, (_HERE, _HERE.parents[1] / "raft" / "tests")):
+for _folder in map(str, (_HERE, _HERE.parents[1] / "raft" / "tests", _HERE.parents[1] / "tests")):
     if _folder not in sys.path:
         sys.path.append(_folder)
 from scripted_nodes import Asking, Recorder, ScriptedNode  # noqa: E402  (needs the lines above)

@@ -1,6 +1,7 @@
 """The membership manager in clusters in memory: members join, leave and are replaced."""
 
 import pytest
+from captured_logs import capture_logs
 from member_cluster import CLUSTER_ID, ELECTION_TIMEOUT_TICKS, MemberCluster
 from member_records import (
     add,
@@ -13,7 +14,6 @@ from member_records import (
     remove,
     update,
 )
-from structlog.testing import capture_logs
 
 from metastore.node.raft.messages import AppendEntriesReply
 from metastore.node.raft.model import Role

@@ -1,9 +1,9 @@
 """The effect of applied entries and snapshots on the member record and on waiting requests."""
 
 import pytest
+from captured_logs import capture_logs
 from member_cluster import ELECTION_TIMEOUT_TICKS, MemberCluster, MemberServer
 from member_records import add, founded, join, record, three, update
-from structlog.testing import capture_logs
 
 from metastore.engines.contract import EntryUnreadable
 from metastore.node.membership.member_record import Membership, RecordDamaged, encode_edits

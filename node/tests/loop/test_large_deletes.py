@@ -115,13 +115,16 @@ def test_a_keep_alive_gets_one_reply_as_soon_as_it_is_committed(deleting: Runtim
     assert results(node) == [1, 2, 4]
 
 
-@pytest.mark.parametrize("end", [Op.LEASE_REVOKE, Op.LEASE_EXPIRE])
+@pytest.mark.parametrize("end", [Op.LEASE_REVOKE, Op.LEASE_EXPIRE, Op.LEASE_RESUME])
 def test_a_keep_alive_waits_if_an_earlier_entry_can_end_its_lease(
     deleting: Runtime, end: Op
 ) -> None:
     node = deleting
     if end is Op.LEASE_REVOKE:
         node.core.propose(schema.encode_batch([schema.encode_request([(end, 7)])]))
+    elif end is Op.LEASE_RESUME:
+        times = [(Op.LEASE_STAMP, 1, 0, 0), (end, 1, 60_000, 0)]
+        node.core.propose(schema.encode_internal(node.core.term, times))
     else:
         expiry = (end, 7, node.store.lease_renewed_at(7))
         node.core.propose(schema.encode_internal(node.core.term, [expiry]))

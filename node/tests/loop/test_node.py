@@ -2,116 +2,19 @@
 
 import gc
 import weakref
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator
 from pathlib import Path
 from queue import Queue
 from typing import Any
 
 import pytest
-from founding import listed_in
+from sole_node import DIRECTORY, Bench
 
-from metastore.engines.memory.store import MemoryStore
-from metastore.engines.memory.wal import WriteAheadLog
-from metastore.node import logs
-from metastore.node.raft.model import Role
-from metastore.node.runtime.loop import NodeLoop
 from metastore.node.runtime.node import Node
 from metastore.node.runtime.system_environment import SystemEnvironment
-from metastore.node.settings.sources import load
-from metastore.node.storage.identity import Identity
-from metastore.transport.client_socket import ClientMessage, Delivery
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.backup_frames import BackupRequest
 from metastore.transport.protocol.watch_frames import Canceled, Events, Watch, Watched
-
-CLIENT, DIRECTORY = b"client", 101
-TURNS_MAX = 100_000
-
-
-class Environment(SystemEnvironment):
-    """The real environment, but the test sets the clocks and reads the replies to its client."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.now_s = 1000.0
-        self.clock = self.sleepless_clock = lambda: self.now_s
-        self.replies: list[envelope.NodeFrame] = []
-
-    def bind_sockets(self, *arguments: Any) -> Any:
-        sockets: Any = super().bind_sockets(*arguments)
-        sockets.clients.reply = self._reply
-        return sockets
-
-    def _reply(self, identity: bytes, frames: Sequence[bytes]) -> Delivery:
-        if identity == CLIENT:  # the node also registers with itself
-            self.replies += [envelope.decode_node_frame(frame) for frame in frames]
-        return Delivery.SENT
-
-
-class Bench:
-    """A sole node that leads. The test runs its turns."""
-
-    def __init__(self, folder: Path, *, is_started: bool = True) -> None:
-        flags = [
-            "--node-id=1",
-            f"--data-dir={folder}",
-            "--auto-compact-revisions=10",
-            "--address=127.0.0.1:0",
-        ]
-        settings = load(flags, {})
-        self.environment = Environment()
-        identity = Identity(settings.cluster_id, 1, "memory", 1, directory_id=DIRECTORY)
-        self.node = Node(
-            settings,
-            identity,
-            MemoryStore(folder / "snapshots", node_id=1),
-            WriteAheadLog(folder / "wal"),
-            None,
-            logs.get_logger(node_id=1),
-            self.environment,
-            listed_in(settings),
-        )
-        self.loop = NodeLoop(self.node)
-        if is_started:
-            self.loop.begin()
-            self.run_until(lambda: self.node.core.role is Role.LEADER)
-
-    def run_until(self, condition: Callable[[], bool]) -> None:
-        for _ in range(TURNS_MAX):
-            if condition():
-                return
-            self.loop.turn()
-        raise AssertionError("this never happened")
-
-    def send(self, frame: Any) -> None:
-        self.loop._serve_clients([ClientMessage(CLIENT, frame, "")])
-
-    def do(self, *operations: schema.Operation) -> Any:
-        """Sends a request and returns its results."""
-        self.environment.replies.clear()
-        self.send(envelope.Request(1, 0, schema.encode_request(operations)))
-        replies = self.environment.replies
-        self.run_until(lambda: any(isinstance(one, envelope.Results) for one in replies))
-        (found,) = [one for one in replies if isinstance(one, envelope.Results)]
-        return schema.decode_results(found.results)
-
-    def propose(self, operation: schema.Operation) -> None:
-        core = self.node.core
-        core.propose(schema.encode_internal(core.term, [operation]))
-        self.settle()
-
-    def tick(self) -> None:
-        """Runs one turn with a tick, and applies what the node proposes."""
-        self.node.ticks.next_s = self.loop._clock()
-        self.loop.turn()
-        self.settle()
-
-    def settle(self) -> None:
-        node = self.node
-        self.run_until(lambda: node.store.last_applied == node.core.last_index)
-
-    def keys(self) -> list[bytes]:
-        return [key for key, _ in self.node.store.scan()]
 
 
 @pytest.fixture

@@ -9,7 +9,6 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-import structlog
 
 from metastore.node import logs
 from metastore.node.raft.configuration import Configuration
@@ -17,9 +16,8 @@ from metastore.node.raft.events import EventKind
 
 
 @pytest.fixture(autouse=True)
-def structlog_as_before() -> Iterator[None]:
+def logging_as_before() -> Iterator[None]:
     yield
-    structlog.reset_defaults()
     logging.getLogger("metastore").handlers.clear()
     logging.getLogger("metastore").setLevel(logging.NOTSET)
 
@@ -84,6 +82,13 @@ def test_console_lines_contain_the_event_and_its_fields_as_text() -> None:
     logs.get_logger(node_id=4).info("node started", sync="always")
     assert "node started" in stream.getvalue()
     assert "sync=always" in stream.getvalue()
+
+
+def test_a_value_cannot_add_a_line_or_a_field_to_the_text() -> None:
+    stream = io.StringIO()
+    logs.configure("info", "console", stream)
+    logs.get_logger().warning("client refused", who="a\nb", why="c d=e", ids=[1])
+    assert stream.getvalue().endswith(" ids=[1] who='a\\nb' why='c d=e'\n")
 
 
 def test_lines_of_the_standard_librarys_logging_are_structured_too() -> None:

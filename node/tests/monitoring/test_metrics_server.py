@@ -13,11 +13,11 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-import structlog
 from certificates import Authority
 from monitoring.test_status import DETAILS, LEADING, started
 
 from metastore.engines.contract import RaftStatus
+from metastore.node import logs
 from metastore.node.monitoring import metrics_server
 from metastore.node.monitoring.metrics_server import MetricsServer
 from metastore.node.monitoring.status_board import StatusBoard
@@ -52,7 +52,7 @@ def board(settings: Settings) -> Board:
 
 @pytest.fixture
 def server(board: Board) -> Iterator[MetricsServer]:
-    with MetricsServer([URL], None, board, structlog.get_logger()) as running:
+    with MetricsServer([URL], None, board, logs.get_logger()) as running:
         yield running
 
 
@@ -186,7 +186,7 @@ def test_https_uses_a_renewed_certificate_without_a_restart(board: Board, tmp_pa
             return str(name)
 
     url = "https://127.0.0.1:0"
-    with MetricsServer([url, URL], Tls(files), board, structlog.get_logger()) as server:
+    with MetricsServer([url, URL], Tls(files), board, logs.get_logger()) as server:
         assert served_name(server.addresses[0].port) == "one"
         for new, old in zip(authority.issue(tmp_path, "two"), files.paths, strict=True):
             shutil.copy(new, old)
@@ -204,12 +204,12 @@ def test_a_port_in_use_is_an_error_and_frees_the_other_ports(
         port = free.getsockname()[1]
     taken = f"http://127.0.0.1:{server.addresses[0].port}"
     with pytest.raises(BindFailed, match=str(server.addresses[0].port)):
-        MetricsServer([f"http://127.0.0.1:{port}", taken], None, board, structlog.get_logger())
+        MetricsServer([f"http://127.0.0.1:{port}", taken], None, board, logs.get_logger())
     socket.create_server(("127.0.0.1", port)).close()
 
 
 def test_closing_does_not_wait_for_open_connections(board: Board) -> None:
-    with MetricsServer([URL], None, board, structlog.get_logger()) as server:
+    with MetricsServer([URL], None, board, logs.get_logger()) as server:
         client = connect(server)
         assert ask(server, "/health")[0] == 200
         began_s = time.monotonic()

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import pytest
-from structlog.testing import capture_logs
+from captured_logs import capture_logs
 
 from metastore.node.access.node_keys import NOT_A_NODE, NodeSecurity
 from metastore.transport.encryption.curve_keys import (

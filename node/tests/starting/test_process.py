@@ -31,6 +31,8 @@ ANY_PORTS = ["--address=127.0.0.1:0"]
 class StubLoop:
     """Replaces the loop. Calls the functions of the test, and counts the requests to stop."""
 
+    sleep_s_max = 1.0
+
     def __init__(
         self, on_open: Callable[[], None] = lambda: None, on_run: Callable[[], None] = lambda: None
     ) -> None:
@@ -348,3 +350,16 @@ def test_the_owner_of_a_file_is_named_as_the_cause_only_if_a_file_cannot_be_read
     assert "chown" in failures.describe(denied)[1]
     port = BindFailed("tcp://127.0.0.1:80", os.strerror(errno.EACCES))
     assert "chown" not in failures.describe(port)[1]
+
+
+def test_a_node_imports_no_large_package_that_it_does_not_need() -> None:
+    """Each of them would slow down the start, and together they would take 11 MB."""
+    code = """
+import sys
+from metastore.node import process
+from metastore.node.runtime import loop, system_environment
+import metastore.engines.memory.store, metastore.engines.memory.wal
+large = "asyncio click importlib.metadata prometheus_client psutil rich ssl structlog".split()
+sys.exit(" ".join(name for name in large if name in sys.modules) or 0)
+"""
+    subprocess.run([sys.executable, "-c", code], check=True)

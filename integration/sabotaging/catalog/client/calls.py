@@ -83,8 +83,8 @@ CLIENT: tuple[Fault, ...] = (
     Fault(
         name="importing the node also imports the client",
         file="client/root/__init__.py",
-        before='if name == "__version__":',
-        after='if import_module("metastore.client") and name == "__version__":',
+        before="if TYPE_CHECKING:",
+        after='if import_module("metastore.client"):',
         breaks="Every node starts more slowly and needs more memory.",
         caught_by=TARGET + "test_importing_the_node_does_not_import_the_client",
     ),

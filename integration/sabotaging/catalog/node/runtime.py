@@ -230,7 +230,7 @@ NODE: tuple[Fault, ...] = (
     Fault(
         name="large writes continue while the history has outgrown its room",
         file="node/requests/write_requests.py",
-        before="elif len(request.data) > LARGE_WRITE_BYTES and self._is_overflowing():",
+        before="elif len(request.data) > LARGE_WRITE_BYTES and self.is_overflowing():",
         after="elif False:",
         breaks="During a snapshot, a burst of writes takes all memory of the node.",
         caught_by=(

@@ -1,0 +1,71 @@
+"""An idle node without other members sleeps for long, but is late for nothing."""
+
+import select
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from sole_node import Bench
+
+from metastore.client import ops
+from metastore.node.monitoring import status_board
+from metastore.transport.protocol.member_ops import ChangeKind, member_change
+from metastore.transport.protocol.watch_frames import Canceled, Watch
+
+
+@pytest.fixture
+def bench(tmp_path: Path) -> Iterator[Bench]:
+    bench = Bench(tmp_path)
+    bench.node.registrar.close()  # the bench sends it no replies
+    bench.node.readiness.on_registered()
+    idle(bench, 1)
+    yield bench
+    bench.loop.end()
+
+
+def idle(bench: Bench, seconds: float) -> int:
+    """Runs the turns that the loop plans for this time, and returns their number."""
+    end_s, turns = bench.environment.now_s + seconds, 0
+    while bench.loop.next_turn_s <= end_s:
+        bench.environment.now_s = bench.loop.next_turn_s + 0.0001
+        bench.loop.turn()
+        bench.settle()
+        turns += 1
+    bench.environment.now_s = max(end_s, bench.environment.now_s)
+    return turns
+
+
+def test_an_idle_sole_node_has_few_turns_and_loses_no_tick(bench: Bench) -> None:
+    bench.send(Watch(3, b"k", b"", 0, 0, 100))
+    ticks = bench.node.ticks.count
+    assert idle(bench, 60) <= 40
+    assert abs(bench.node.ticks.count - ticks - 600) <= 20
+    assert not any(isinstance(frame, Canceled) for frame in bench.environment.replies)
+    assert bench.node.health.lag_s_max < 0.1
+
+
+def test_a_lease_of_an_idle_sole_node_expires_on_time(bench: Bench) -> None:
+    for ttl_s in (2, 3, 7):
+        bench.do(ops.put("key", "v", ttl_s=ttl_s))
+        idle(bench, ttl_s - 0.01)
+        assert bench.keys() == [b"key"]
+        idle(bench, 0.22)
+        assert bench.keys() == []
+
+
+def test_a_node_with_a_second_member_does_not_sleep(bench: Bench) -> None:
+    addresses = [f"tcp://127.0.0.1:{port}" for port in (1, 2, 3, 4)]
+    bench.do(member_change([(ChangeKind.ADD, 2, "learner", *addresses, 0)]))
+    assert idle(bench, 5) >= 24
+
+
+def test_a_request_for_the_status_ends_the_sleep(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    idle(bench, 5)
+    bench.environment.now_s = bench.loop.next_turn_s - 0.5
+    monkeypatch.setattr(status_board, "FRESH_WAIT_S", 0)
+    assert bench.node.status_board.fresh_answer("status")["age_s"] > 1
+    assert bench.node.inbox.fileno() in select.select([bench.node.inbox.fileno()], [], [], 0)[0]
+    bench.loop.turn()
+    assert bench.node.status_board.age_s() == 0
