@@ -5,19 +5,25 @@ client. Therefore using a comparison as a bool raises TypeError.
 """
 
 from dataclasses import dataclass
-from typing import Any
 
 from metastore.client.arguments import INT64_MAX, to_bytes
 from metastore.client.errors import InvalidRequest
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.schema import CompareResult, CompareTarget
 
+_SIGNS = ("==", ">", "<", "!=")  # in the order of CompareResult
+_FUNCTIONS = ("version", "create_revision", "mod_revision", "value", "lease_of")  # by CompareTarget
+
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
     """A condition on one key or on every key of a range."""
 
-    wire: tuple[Any, ...]  # the encoded comparison, made by schema.compare
+    wire: tuple[int, int, bytes, bytes, bytes | int]  # as made by schema.compare
+
+    def __repr__(self) -> str:
+        result, target, key, range_end, operand = self.wire
+        return f"{Subject(CompareTarget(target), key, range_end)!r} {_SIGNS[result]} {operand!r}"
 
     def __bool__(self) -> bool:
         raise TypeError("a comparison is decided by the cluster: give it to txn()")
@@ -34,6 +40,10 @@ class Subject:
         self._target = target
         self._key = to_bytes(key, "key")
         self._range_end = to_bytes(range_end, "range_end")
+
+    def __repr__(self) -> str:
+        range_end = f", {self._range_end!r}" if self._range_end else ""
+        return f"{_FUNCTIONS[self._target]}({self._key!r}{range_end})"
 
     def __eq__(self, operand: object) -> Comparison:  # type: ignore[override]
         return self._compare(CompareResult.EQUAL, operand)

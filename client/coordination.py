@@ -18,7 +18,6 @@ from metastore.client.connections.driver import Predicate
 from metastore.client.jobs.function import JobFunction
 from metastore.client.jobs.once import ThreadedOnce
 from metastore.client.jobs.periodic import Definition, PeriodicJob, ThreadedScheduler, start
-from metastore.client.leases.keeper import Keeper
 from metastore.client.recipes.barrier import Barrier
 from metastore.client.recipes.contender import TTL_S
 from metastore.client.recipes.coroutine_runner import run
@@ -39,7 +38,7 @@ from metastore.client.results import (
     TxnResult,
     decode_only,
 )
-from metastore.client.watches.watch import Event, Feed, Watch, make_stream, open_watch
+from metastore.client.watches.watch import Event, EventKind, Feed, Watch, make_stream, open_watch
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import Operation
 
@@ -50,8 +49,6 @@ class Coordination(KeyCalls):
     """Leases, watches, locks and elections. Names and keys are bytes, or text that the client
     encodes as UTF-8. All times are in seconds. Client lists the errors that every call can
     raise."""
-
-    _keeper: Keeper
 
     def lease(
         self,
@@ -94,7 +91,7 @@ class Coordination(KeyCalls):
         prefix: bool = False,
         start_revision: int = 0,
         prev_kv: bool = False,
-        filters: str | Sequence[str] = (),
+        filters: EventKind | Sequence[EventKind] = (),
         progress: bool = False,
         timeout_s: float | None = None,
     ) -> Watch:

@@ -33,10 +33,7 @@ Otherwise the loop would hide mistakes in the program. All errors can be pickled
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Any
-
-if TYPE_CHECKING:
-    from metastore.transport.protocol.schema import Operation
+from typing import Any
 
 
 class MetastoreError(Exception):
@@ -106,7 +103,7 @@ class FailedRequest:
     """
 
     number: int
-    operations: "Sequence[Operation]" = field(repr=False)
+    operations: Sequence[Sequence[object]] = field(repr=False)
     error: MetastoreError
 
     def __str__(self) -> str:

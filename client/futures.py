@@ -16,7 +16,7 @@ from metastore.client.arguments import NOT_GIVEN, check_operations
 from metastore.client.calls.namespace import WHOLE_STORE, Namespace
 from metastore.client.comparisons import Comparison
 from metastore.client.connections.driver import Driver
-from metastore.client.connections.pending_request import PendingRequest, to_level
+from metastore.client.connections.pending_request import Level, PendingRequest, to_level
 from metastore.client.errors import (
     ClientClosed,
     ClientMisused,
@@ -38,7 +38,6 @@ from metastore.client.results import (
     decode_only,
     raise_if_refused,
 )
-from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ReadLevel
 
 PIPELINE_BYTES_MAX = 8 << 20  # in flight; more would only wait in the queue of the leader
@@ -47,7 +46,7 @@ REFUSAL_S = 1.0  # seconds during which a pipeline refuses requests after a full
 
 Value = TypeVar("Value")
 Decoder = Callable[[list[BatchResult]], Value]
-MakeCall = Callable[[Sequence[schema.Operation], ReadLevel], PendingRequest]
+MakeCall = Callable[[Sequence[ops.Operation], ReadLevel], PendingRequest]
 
 
 class Future(ProcessBound, Generic[Value]):
@@ -61,6 +60,11 @@ class Future(ProcessBound, Generic[Value]):
         self._call = call
         self._decode = decode
         self._process_id = os.getpid()
+
+    def __repr__(self) -> str:
+        call = self._call
+        state = "pending" if not call.is_done else "failed" if call.has_failure else "done"
+        return f"<Future {state}>"
 
     def is_done(self) -> bool:
         """Returns whether the request has ended. This method does not receive replies."""
@@ -133,6 +137,9 @@ class Pipeline(ProcessBound):
         self._progress_at = driver.now()
         self._refuses_until = 0.0
 
+    def __repr__(self) -> str:
+        return f"<Pipeline with {self._added_count} requests, window={self._window}>"
+
     def put(
         self,
         key: str | bytes,
@@ -147,7 +154,7 @@ class Pipeline(ProcessBound):
         operation = ops.put(key, value, json=json, lease=lease, ttl_s=ttl_s, if_absent=if_absent)
         return self._add([operation], decode_put)
 
-    def get(self, key: str | bytes, *, level: str = "linearizable") -> "Future[KeyValue | None]":
+    def get(self, key: str | bytes, *, level: Level = "linearizable") -> "Future[KeyValue | None]":
         """Adds a request that reads a key, see Client.get."""
         return self._add([ops.get(key)], decode_get, to_level(level))
 
@@ -158,18 +165,18 @@ class Pipeline(ProcessBound):
     def txn(
         self,
         compares: Comparison | Sequence[Comparison],
-        success: Sequence[schema.Operation] = (),
-        failure: Sequence[schema.Operation] = (),
+        success: Sequence[ops.Operation] = (),
+        failure: Sequence[ops.Operation] = (),
     ) -> "Future[TxnResult]":
         """Adds a transaction, see Client.txn."""
         return self._add([ops.txn(compares, success, failure)], decode_txn)
 
     def batch(
         self,
-        operations: Sequence[schema.Operation],
+        operations: Sequence[ops.Operation],
         *,
         return_refused: bool = False,
-        level: str = "linearizable",
+        level: Level = "linearizable",
     ) -> "Future[list[BatchResult]]":
         """Adds a batch of operations in one request, see Client.batch."""
         check_operations("operations", operations)
@@ -214,7 +221,7 @@ class Pipeline(ProcessBound):
 
     def _add(
         self,
-        operations: Sequence[schema.Operation],
+        operations: Sequence[ops.Operation],
         decode: "Decoder[Value]",
         level: ReadLevel = ReadLevel.LINEARIZABLE,
     ) -> "Future[Value]":
@@ -319,7 +326,7 @@ class PipelinedFuture(Future[Value]):
         call: PendingRequest,
         decode: "Decoder[Value]",
         number: int,
-        operations: Sequence[schema.Operation],
+        operations: Sequence[ops.Operation],
     ) -> None:
         super().__init__(driver, call, decode)
         self._number = number
@@ -351,7 +358,7 @@ class PipelinedFuture(Future[Value]):
 
 
 def check_batch(
-    operations: Sequence[schema.Operation], results: list[BatchResult]
+    operations: Sequence[ops.Operation], results: list[BatchResult]
 ) -> list[BatchResult]:
     """Returns the results. Raises RequestsFailed if the cluster refused any of the operations."""
     failures = []

@@ -23,9 +23,10 @@ class Member:
         joined yet) or "leaving" (votes until the current change is complete).
     peer, client, status, snapshot: its four sockets, in the format of ZeroMQ ("tcp://host:port").
     directory_id: the number of the data directory, or 0 if the node has not registered yet.
-    priority: the leadership moves to the voter with the highest priority.
+    priority: the Raft leadership moves to the voter with the highest priority.
     name: a name for people, or "" if the node has none.
     client_urls: the URLs of the etcd gateway of this node. Empty if the node has no gateway.
+    is_leader: whether the node is the Raft leader.
     """
 
     node_id: int

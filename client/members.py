@@ -8,10 +8,11 @@ checks everything that depends on the cluster.
 """
 
 from collections.abc import Sequence
-from typing import TypeAlias
+from typing import Literal, TypeAlias
 
 from metastore.client.arguments import check_number
 from metastore.client.errors import InvalidRequest
+from metastore.client.ops import Operation
 from metastore.transport.addresses import NodeAddress, parse_node_address
 from metastore.transport.errors import BadAddress
 from metastore.transport.protocol import member_ops
@@ -21,14 +22,14 @@ from metastore.transport.protocol.member_ops import (
     ChangeKind,
     Role,
 )
-from metastore.transport.protocol.schema import Operation
 
 NODE_ID_MAX = (1 << 64) - 1
 
+MemberRole: TypeAlias = Literal["voter", "learner", "witness"]
 Change: TypeAlias = tuple[object, ...]
 
 
-def add(node_id: int, address: str, *, role: str = "voter", priority: int = 0) -> Change:
+def add(node_id: int, address: str, *, role: MemberRole = "voter", priority: int = 0) -> Change:
     """Returns a change that adds a new node at this address. The node becomes a member when it
     joins. `role` is "voter", "learner" or "witness"."""
     if role not in tuple(Role):

@@ -7,7 +7,7 @@ valid.
 
 from collections.abc import Sequence
 from enum import IntEnum
-from typing import Protocol, TypeAlias, TypeVar
+from typing import Literal, Protocol, TypeAlias, TypeVar
 
 from metastore.client.arguments import (
     INT64_MAX,
@@ -23,7 +23,7 @@ from metastore.client.comparisons import Comparison
 from metastore.client.errors import InvalidRequest
 from metastore.client.keys import key_range, to_bytes
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.schema import Flag, Op, Operation, SortOrder, SortTarget
+from metastore.transport.protocol.schema import Flag, Op, SortOrder, SortTarget
 
 
 class HasLeaseId(Protocol):
@@ -31,6 +31,9 @@ class HasLeaseId(Protocol):
     def id(self) -> int: ...
 
 
+Operation: TypeAlias = Sequence[object]
+Order: TypeAlias = Literal["none", "ascend", "descend"]
+OrderBy: TypeAlias = Literal["key", "version", "create", "mod", "value"]
 LeaseLike: TypeAlias = HasLeaseId | int | None
 Choice = TypeVar("Choice", bound=IntEnum)
 
@@ -102,7 +105,7 @@ def put_next(
     return _extended(put(prefix, to_value(value, json), lease=lease), Flag.SEQUENTIAL, ttl_s)
 
 
-def _extended(plain: Operation, flags: int, ttl_s: int | None) -> Operation:
+def _extended(plain: schema.Operation, flags: int, ttl_s: int | None) -> Operation:
     _, key, value, lease, plain_flags = plain
     if ttl_s is not None:
         check_ttl(ttl_s)
@@ -147,8 +150,8 @@ def range(
     keys_only: bool = False,
     count_only: bool = False,
     no_count: bool = False,
-    sort_order: str = "none",
-    sort_target: str = "key",
+    sort_order: Order = "none",
+    sort_target: OrderBy = "key",
     min_mod_revision: int = 0,
     max_mod_revision: int = 0,
     min_create_revision: int = 0,

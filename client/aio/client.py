@@ -57,7 +57,7 @@ from metastore.client.results import (
     decode_only,
 )
 from metastore.client.target import find_target
-from metastore.client.watches.watch import Feed, make_stream
+from metastore.client.watches.watch import EventKind, Feed, make_stream
 from metastore.transport import clock
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import Operation
@@ -140,7 +140,7 @@ class Client(ProcessBound, Scoped, KeyCalls):
         prefix: bool = False,
         start_revision: int = 0,
         prev_kv: bool = False,
-        filters: str | Sequence[str] = (),
+        filters: EventKind | Sequence[EventKind] = (),
         progress: bool = False,
         timeout_s: float | None = None,
     ) -> Watch:

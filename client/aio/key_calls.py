@@ -12,7 +12,7 @@ from metastore.client import ops
 from metastore.client.arguments import NOT_GIVEN, check_number, check_operations, check_timeout
 from metastore.client.calls.paging import scan_pages
 from metastore.client.comparisons import Comparison
-from metastore.client.connections.pending_request import to_level
+from metastore.client.connections.pending_request import Level, to_level
 from metastore.client.futures import (
     check_batch,
     decode_delete,
@@ -22,6 +22,7 @@ from metastore.client.futures import (
     decode_txn,
 )
 from metastore.client.keys import key_range
+from metastore.client.ops import Operation
 from metastore.client.results import (
     BatchResult,
     DeleteResult,
@@ -31,7 +32,6 @@ from metastore.client.results import (
     TxnResult,
 )
 from metastore.transport.protocol.envelope import ReadLevel
-from metastore.transport.protocol.schema import Operation
 
 
 class KeyCalls(ABC):
@@ -79,7 +79,7 @@ class KeyCalls(ABC):
         key: str | bytes,
         *,
         revision: int = 0,
-        level: str = "linearizable",
+        level: Level = "linearizable",
         timeout_s: float | None = None,
     ) -> KeyValue | None:
         """Returns the key with its value, or None if the key does not exist. See
@@ -98,13 +98,13 @@ class KeyCalls(ABC):
         keys_only: bool = False,
         count_only: bool = False,
         no_count: bool = False,
-        sort_order: str = "none",
-        sort_target: str = "key",
+        sort_order: ops.Order = "none",
+        sort_target: ops.OrderBy = "key",
         min_mod_revision: int = 0,
         max_mod_revision: int = 0,
         min_create_revision: int = 0,
         max_create_revision: int = 0,
-        level: str = "linearizable",
+        level: Level = "linearizable",
         timeout_s: float | None = None,
     ) -> RangeResult:
         """Returns the keys of [key, range_end), or with `prefix` all keys that start with `key`.
@@ -135,7 +135,7 @@ class KeyCalls(ABC):
         prefix: bool = False,
         revision: int = 0,
         keys_only: bool = False,
-        level: str = "linearizable",
+        level: Level = "linearizable",
         timeout_s: float | None = None,
     ) -> AsyncGenerator[KeyValue, None]:
         """Yields the keys of [key, range_end), or with `prefix` all keys that start with `key`, in
@@ -191,7 +191,7 @@ class KeyCalls(ABC):
         operations: Sequence[Operation],
         *,
         return_refused: bool = False,
-        level: str = "linearizable",
+        level: Level = "linearizable",
         timeout_s: float | None = None,
     ) -> list[BatchResult]:
         """Applies operations in order, each at its own revision. See metastore.Client.batch."""

@@ -1,7 +1,7 @@
 """Runs a coroutine in exactly one of many processes; see recipes/leader.py."""
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Self, TypeVar
 
 from metastore.client.errors import InvalidRequest
@@ -27,7 +27,7 @@ class Leadership(BaseLeadership[AsyncSignal]):
     """The argument of the coroutine that Client.lead runs. It is cancelled when `lost` is set."""
 
 
-Work = Callable[[Leadership], Coroutine[Any, Any, T]]
+Work = Callable[[Leadership], Awaitable[T]]
 
 
 class AsyncCampaign(Campaign):

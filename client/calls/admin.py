@@ -14,12 +14,17 @@ from metastore.client.arguments import check_timeout
 from metastore.client.cluster.node_status import NodeStatus, decode_status
 from metastore.client.connections.discovery import Discovery
 from metastore.client.connections.driver import Predicate
-from metastore.client.connections.pending_request import to_level
+from metastore.client.connections.pending_request import Level, to_level
 from metastore.client.errors import Unavailable
 from metastore.client.futures import check_batch
 from metastore.client.leases.keeper import Keeper
-from metastore.client.member_results import LeaderMoved, Member, MemberList, ReplicaCheck
-from metastore.client.members import Change
+from metastore.client.member_results import (
+    LeaderMoved,
+    Member,
+    MemberList,
+    ReplicaCheck,
+)
+from metastore.client.members import Change, MemberRole
 from metastore.client.process_bound import ProcessBound
 from metastore.client.recipes.coroutine_runner import run
 from metastore.client.results import (
@@ -87,7 +92,7 @@ class AsyncAdmin(ProcessBound):
         self._steps = steps
 
     def __repr__(self) -> str:
-        return f"<aio.Admin of {self._steps.discovery.addresses}>"
+        return f"<AsyncAdmin of {self._steps.discovery.addresses}>"
 
     @property
     def cluster_id(self) -> int:
@@ -119,7 +124,7 @@ class AsyncAdmin(ProcessBound):
         return {node.node_id: decode_status(node.node_id, replies[node.status]) for node in nodes}
 
     async def members(
-        self, *, level: str = "linearizable", timeout_s: float | None = None
+        self, *, level: Level = "linearizable", timeout_s: float | None = None
     ) -> tuple[Member, ...]:
         """Returns the members, sorted by node id, including those that have not joined yet.
         `known_nodes` works without a Raft leader."""
@@ -131,7 +136,7 @@ class AsyncAdmin(ProcessBound):
         node_id: int,
         address: str,
         *,
-        role: str = "voter",
+        role: MemberRole = "voter",
         priority: int = 0,
         timeout_s: float | None = None,
     ) -> tuple[Member, ...]:
@@ -249,7 +254,7 @@ class AsyncAdmin(ProcessBound):
         return decode_only(results, Done).revision
 
     async def hash(
-        self, revision: int = 0, *, level: str = "linearizable", timeout_s: float | None = None
+        self, revision: int = 0, *, level: Level = "linearizable", timeout_s: float | None = None
     ) -> HashResult:
         """Returns a hash of all data that is visible at `revision`. 0 means the newest one. With
         level="local", the hash covers the data of the node that answers."""
@@ -257,7 +262,7 @@ class AsyncAdmin(ProcessBound):
         return decode_only(results, HashResult)
 
     async def leases(
-        self, *, level: str = "linearizable", timeout_s: float | None = None
+        self, *, level: Level = "linearizable", timeout_s: float | None = None
     ) -> tuple[int, ...]:
         """Returns the ids of all leases."""
         results = await self._steps.perform([ops.leases()], timeout_s, to_level(level))
@@ -270,7 +275,7 @@ class AsyncAdmin(ProcessBound):
         return decode_only(results, Done).revision
 
     async def alarms(
-        self, *, level: str = "linearizable", timeout_s: float | None = None
+        self, *, level: Level = "linearizable", timeout_s: float | None = None
     ) -> AlarmList:
         """Returns the active alarms and the fenced replicas. The result is false if there are none.
         A fenced replica serves no clients, because its data differ from those of the others."""

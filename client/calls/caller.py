@@ -10,7 +10,6 @@ from collections.abc import Sequence
 from metastore.client.arguments import check_timeout
 from metastore.client.calls.namespace import WHOLE_STORE, Scoped
 from metastore.client.connections.client_keys import ClientSecurity
-from metastore.client.connections.discovery import Discovery
 from metastore.client.connections.driver import Driver
 from metastore.client.connections.environment import Environment
 from metastore.client.connections.pending_request import PendingRequest
@@ -24,7 +23,6 @@ class Caller(ProcessBound, Scoped, ABC):
     """Sends requests and waits for their results. `timeout_s` is the time limit of a call in
     seconds. If it is None, the limit of the client applies."""
 
-    _discovery: Discovery
     _driver: Driver
     _environment: Environment
     _security: ClientSecurity | None

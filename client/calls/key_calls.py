@@ -11,7 +11,7 @@ from metastore.client.arguments import NOT_GIVEN, check_number, check_operations
 from metastore.client.calls.caller import Caller
 from metastore.client.calls.paging import scan_pages
 from metastore.client.comparisons import Comparison
-from metastore.client.connections.pending_request import to_level
+from metastore.client.connections.pending_request import Level, to_level
 from metastore.client.futures import (
     check_batch,
     decode_delete,
@@ -21,6 +21,7 @@ from metastore.client.futures import (
     decode_txn,
 )
 from metastore.client.keys import key_range
+from metastore.client.ops import Operation
 from metastore.client.recipes.coroutine_runner import SharedIterator, run_each
 from metastore.client.results import (
     BatchResult,
@@ -30,7 +31,6 @@ from metastore.client.results import (
     RangeResult,
     TxnResult,
 )
-from metastore.transport.protocol.schema import Operation
 
 
 class KeyCalls(Caller):
@@ -89,7 +89,7 @@ class KeyCalls(Caller):
         key: str | bytes,
         *,
         revision: int = 0,
-        level: str = "linearizable",
+        level: Level = "linearizable",
         timeout_s: float | None = None,
     ) -> KeyValue | None:
         """Returns the key with its value, or None if the key does not exist. `revision` 0 means the
@@ -108,13 +108,13 @@ class KeyCalls(Caller):
         keys_only: bool = False,
         count_only: bool = False,
         no_count: bool = False,
-        sort_order: str = "none",
-        sort_target: str = "key",
+        sort_order: ops.Order = "none",
+        sort_target: ops.OrderBy = "key",
         min_mod_revision: int = 0,
         max_mod_revision: int = 0,
         min_create_revision: int = 0,
         max_create_revision: int = 0,
-        level: str = "linearizable",
+        level: Level = "linearizable",
         timeout_s: float | None = None,
     ) -> RangeResult:
         """Returns the keys of [key, range_end), or with `prefix` all keys that start with `key`.
@@ -158,7 +158,7 @@ class KeyCalls(Caller):
         prefix: bool = False,
         revision: int = 0,
         keys_only: bool = False,
-        level: str = "linearizable",
+        level: Level = "linearizable",
         timeout_s: float | None = None,
     ) -> Iterator[KeyValue]:
         """Yields the keys of [key, range_end), or with `prefix` all keys that start with `key`, in
@@ -230,7 +230,7 @@ class KeyCalls(Caller):
         operations: Sequence[Operation],
         *,
         return_refused: bool = False,
-        level: str = "linearizable",
+        level: Level = "linearizable",
         timeout_s: float | None = None,
     ) -> list[BatchResult]:
         """Applies operations in order, each at its own revision. `ops` creates operations. A batch

@@ -9,7 +9,9 @@ from dataclasses import dataclass, replace
 from typing import Final, Self, cast, overload
 
 from metastore.client.arguments import to_bytes, to_name
+from metastore.client.connections.discovery import Discovery
 from metastore.client.errors import InvalidRequest
+from metastore.client.leases.keeper import Keeper
 from metastore.client.results import (
     BatchResult,
     ClaimResult,
@@ -118,10 +120,17 @@ WHOLE_STORE: Final = Namespace()
 
 
 class Scoped:
-    """The part of both clients that makes namespaces."""
+    """The part of both clients that makes namespaces, and shows them."""
 
+    _discovery: Discovery
+    _keeper: Keeper
     _namespace = WHOLE_STORE
     _origin: Self | None = None  # in a namespace, the client that the program has created
+
+    def __repr__(self) -> str:
+        scope = f" namespace={self._namespace.prefix!r}" if self._namespace.prefix else ""
+        closed = " closed" if self._keeper.is_closing else ""
+        return f"<{type(self).__name__} of {self._discovery.addresses}{scope}{closed}>"
 
     def namespace(self, prefix: str | bytes) -> Self:
         """Returns a client that sees only the keys that start with `prefix`, and sees them without

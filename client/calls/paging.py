@@ -3,6 +3,7 @@
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from typing import Any
 
+from metastore.client.connections.pending_request import Level
 from metastore.client.errors import AnswerTooLarge, Compacted
 from metastore.client.results import KeyValue, RangeResult
 
@@ -23,7 +24,7 @@ async def scan_pages(
     *,
     revision: int,
     keys_only: bool,
-    level: str,
+    level: Level,
     key_after: Callable[[bytes], bytes] = lambda last: last + b"\0",
 ) -> AsyncGenerator[tuple[KeyValue, ...], None]:
     """Yields all keys of [key, range_end) in order, page by page.

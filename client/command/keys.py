@@ -30,7 +30,8 @@ from metastore.client.command.terminal.printing import (
     revision_option,
     write_line,
 )
-from metastore.client.connections.pending_request import LEVELS
+from metastore.client.connections.pending_request import LEVELS, Level
+from metastore.client.ops import Order, OrderBy
 from metastore.client.results import KeyValue
 
 level_option = click.option(
@@ -130,13 +131,13 @@ def get(
     range_end: str | None,
     revision: int,
     limit: int,
-    order: str | None,
-    sort_by: str | None,
+    order: Order | None,
+    sort_by: OrderBy | None,
     keys_only: bool,
     count_only: bool,
     output: str,
     raw: bool,
-    level: str,
+    level: Level,
 ) -> None:
     """Print the value of KEY. For several keys, each line has the key, a tab and the value.
 
@@ -212,10 +213,10 @@ def _read(
     revision: int,
     limit: int,
     keys_only: bool,
-    level: str,
+    level: Level,
     *,
-    order: str | None,
-    sort_by: str | None,
+    order: Order | None,
+    sort_by: OrderBy | None,
 ) -> Iterable[KeyValue]:
     """Reads the keys. If a sort order is given, the node sorts them. Otherwise the keys are read in
     key order, and in pages if there are many."""

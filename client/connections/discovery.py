@@ -72,7 +72,7 @@ class Discovery:
 
     @property
     def addresses(self) -> str:
-        """The given endpoints as the program has written them, with commas."""
+        """The addresses of the given endpoints as text, with commas."""
         return ",".join(map(address_for_client, self.given))
 
     def endpoints(self) -> tuple[str, ...]:

@@ -4,12 +4,13 @@ A PendingRequest only stores data. The driver changes it while the driver's lock
 """
 
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, Literal, TypeAlias
 
 from metastore.client.errors import InvalidRequest, MetastoreError
 from metastore.transport.protocol import auth_ops, member_ops, schema
 from metastore.transport.protocol.envelope import ReadLevel
 
+Level: TypeAlias = Literal["linearizable", "lease", "local"]
 LEVELS = {level.name.lower(): level for level in ReadLevel}
 # Writes that have no additional effect if they are applied twice, so they need no session, and the
 # headers that name a user.

@@ -74,6 +74,10 @@ class AsyncBarrier(ProcessBound):
         self._parties = parties
         self._ttl_s = ttl_s
         self._passed = 0
+        self._description = f"{name!r} parties={parties}"
+
+    def __repr__(self) -> str:
+        return f"<AsyncBarrier {self._description}>"
 
     async def wait(self, timeout_s: float | None = None) -> bool:
         if self._passed:
@@ -104,6 +108,9 @@ class Barrier(ProcessBound):
     ) -> None:
         """`ttl_s` is the time in seconds after which a failed client is not counted any more."""
         self._barrier = AsyncBarrier(client, name, parties, ttl_s)
+
+    def __repr__(self) -> str:
+        return f"<Barrier {self._barrier._description}>"
 
     def wait(self, timeout_s: float | None = None) -> bool:
         """Waits until all clients have arrived. An object that has passed before waits for the next

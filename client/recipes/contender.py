@@ -65,6 +65,9 @@ class Contender(Holder):
         self._lease = lease
         self._timeout_s = timeout_s
 
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self._name!r} {self._state_text}>"
+
     @property
     def fencing_token(self) -> int:
         """A number greater than the token of every earlier holder: the revision at which `key` was

@@ -13,7 +13,11 @@ class AsyncCounter(ProcessBound):
 
     def __init__(self, client: LockingClient, key: str | bytes) -> None:
         self._steps = client._lock_steps()
+        self._name = key
         self._key = self._steps.namespace.whole_key(key)
+
+    def __repr__(self) -> str:
+        return f"<AsyncCounter {self._name!r}>"
 
     async def value(self) -> int:
         items = (await self._steps.range(self._key, b"")).items
@@ -36,6 +40,9 @@ class Counter(ProcessBound):
 
     def __init__(self, client: LockingClient, key: str | bytes) -> None:
         self._counter = AsyncCounter(client, key)
+
+    def __repr__(self) -> str:
+        return f"<Counter {self._counter._name!r}>"
 
     def value(self) -> int:
         """Returns the current number, or 0 if the key does not exist."""

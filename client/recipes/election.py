@@ -5,14 +5,15 @@ another client was elected. Send the `fencing_token` to the protected resource; 
 """
 
 import math
-from collections.abc import AsyncGenerator, Iterator
-from typing import Any, Self
+from collections.abc import AsyncGenerator, Callable, Iterator
+from typing import Self
 
 from metastore.client import ops
 from metastore.client.arguments import check_timeout
 from metastore.client.keys import to_bytes
-from metastore.client.recipes.contender import Contender
+from metastore.client.recipes.contender import TTL_S, Contender
 from metastore.client.recipes.coroutine_runner import run, run_each
+from metastore.client.recipes.lease import BaseLease
 from metastore.client.recipes.lock_queue import observe
 from metastore.client.recipes.steps import LockingClient
 from metastore.client.results import KeyValue
@@ -24,9 +25,19 @@ class BaseElection(Contender):
     _kind = _role = "election"
 
     def __init__(
-        self, client: LockingClient, name: str | bytes, *, value: str | bytes = b"", **options: Any
+        self,
+        client: LockingClient,
+        name: str | bytes,
+        *,
+        value: str | bytes = b"",
+        ttl_s: int = TTL_S,
+        lease: BaseLease | None = None,
+        timeout_s: float | None = None,
+        on_lost: Callable[[], object] | None = None,
     ) -> None:
-        super().__init__(client, name, **options)
+        super().__init__(
+            client, name, ttl_s=ttl_s, lease=lease, timeout_s=timeout_s, on_lost=on_lost
+        )
         self._value = to_bytes(value, "value")
 
     @property

@@ -62,6 +62,14 @@ class Holder(ProcessBound):
         entry = self._entry
         return entry is not None and entry.is_held and not entry.is_lost
 
+    @property
+    def _state_text(self) -> str:
+        """Describes the entry for `repr`."""
+        entry = self._own(self._entry)
+        if entry is None:
+            return "not held"
+        return "lost" if entry.is_lost else "held" if entry.is_held else "waiting"
+
     def _detach(self) -> Entry:
         """Gives up the entry and returns it. Of several threads, only one succeeds."""
         with self._keeper.lock:
@@ -143,6 +151,9 @@ class Opening(ProcessBound, Generic[Opened]):
 
     def __init__(self, make: Callable[[], Awaitable[Opened]]) -> None:
         self._make = make
+
+    def __repr__(self) -> str:
+        return "<Opening: use `await` or `async with` to get the object>"
 
     def __await__(self) -> Generator[object, None, Opened]:
         return self._make().__await__()

@@ -61,9 +61,9 @@ class BaseJob(Holder, HasValue):
     _kind = "job"
     _not_held = "this job has ended, or was taken before a fork; take the next one"
 
-    key: bytes
+    key: bytes = b""
     value: bytes
-    attempts: int  # how often the job has been taken, this time included
+    attempts: int = 0  # how often the job has been taken, this time included
     fencing_token: int  # greater than the tokens of all earlier workers
 
     def __init__(self, steps: Steps, rules: QueueRules) -> None:
@@ -71,6 +71,9 @@ class BaseJob(Holder, HasValue):
         self._rules = rules
         self._id = b""
         self._revision = 0  # of the store, after the claim
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.key!r} attempts={self.attempts} {self._state_text}>"
 
     @property
     def is_held(self) -> bool:

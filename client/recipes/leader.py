@@ -44,6 +44,10 @@ class BaseLeadership(Generic[Lost]):
         self.lost = lost
         self.fencing_token = entry.revision  # greater than the token of any earlier leader
 
+    def __repr__(self) -> str:
+        state = "lost" if self._must_stop or self._entry.is_lost else "held"
+        return f"<{type(self).__name__} fencing_token={self.fencing_token} {state}>"
+
     def check(self) -> None:
         """Raises LeaseLost if another process may lead, or if this one must stop leading."""
         self._entry.check()
@@ -187,6 +191,12 @@ class BaseLeader(ProcessBound):
 
     def __init__(self, campaign: Campaign) -> None:
         self._campaign = campaign
+
+    def __repr__(self) -> str:
+        state = (
+            "leading" if self.is_leader else "stopped" if self._campaign._is_stopped else "waiting"
+        )
+        return f"<{type(self).__name__} {self._campaign._name!r} {state}>"
 
     @property
     def is_leader(self) -> bool:

@@ -39,6 +39,10 @@ class BaseLease(Holder):
         self._entry.is_held = True
         state.entries[self._entry] = None
 
+    def __repr__(self) -> str:
+        state = "alive" if self.is_alive else f"lost: {self._state.lost_reason}"
+        return f"<{type(self).__name__} {self.id:x} ttl_s={self.ttl_s} {state}>"
+
     @classmethod
     async def _grant(
         cls,

@@ -80,6 +80,11 @@ class _Copy(ProcessBound, ForkAware, Mapping[str, KeyValue]):
         self._is_read = self._is_closed = self._was_current = False
         self._seen = self._newest = _Position(0)  # the next iteration begins at `_seen`
 
+    def __repr__(self) -> str:
+        # Without an update, which could block, and without the values, which could be secret.
+        state = "closed" if self._is_closed else f"with {len(self._items)} keys"
+        return f"<{type(self).__name__} of {self._prefix!r} {state}>"
+
     def __getitem__(self, key: str) -> KeyValue:
         _check_key(key)
         return self._access(lambda items: items[key])

@@ -53,6 +53,9 @@ class BaseRegistration(Holder):
         self._is_replaced = False  # by another worker of the same name
         self._is_returning = False
 
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.key!r} {self._state_text}>"
+
     async def _open(self) -> Self:
         lease = self._keeper.shared_lease(self._ttl_s)
         await self._take(lease, partial(self._announce, self._steps.perform, None))
@@ -170,8 +173,12 @@ class BaseRegistry(ProcessBound):
 
     def __init__(self, client: LockingClient, name: str | bytes) -> None:
         self._client = client
+        self._name = name
         self._steps = client._lock_steps()
         self._prefix = to_name(name) + b"/workers/"
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self._name!r}>"
 
     def _checked(
         self, worker: str, value: str | bytes, ttl_s: int

@@ -63,9 +63,13 @@ class BaseQueue(ProcessBound, Generic[AnyJob]):
         if max_attempts is not None:
             check_number("max_attempts", max_attempts, minimum=1)
         self._steps = client._lock_steps()
+        self._name = name
         whole_name = self._steps.namespace.whole_key(name, "name")
         self._rules = QueueRules(whole_name, ttl_s, max_attempts, retry_delay_s)
         self._jobs, self._taken = self._rules.prefix("jobs"), self._rules.prefix("taken")
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self._name!r}>"
 
     async def _put(self, data: bytes) -> bytes:
         if len(data) > JOB_BYTES_MAX:

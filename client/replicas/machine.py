@@ -4,7 +4,7 @@ import hashlib
 import inspect
 import math
 from collections.abc import Callable
-from typing import Any, Protocol, TypeVar
+from typing import Any, Never, Protocol, TypeAlias, TypeVar
 
 import msgpack
 
@@ -40,7 +40,7 @@ class StateMachine(Protocol[Command, Result, State]):
     rejections: a list of exception classes that `apply` raises as results, like Rejected.
     """
 
-    def apply(self, command: Command) -> Result:
+    def apply(self, command: Command, /) -> Result:
         """Changes the state and returns a result, which only the caller of Replica.apply gets.
 
         Every process calls this method with the same commands in the same order. So the result and
@@ -54,10 +54,21 @@ class StateMachine(Protocol[Command, Result, State]):
         """Returns the complete state. The program may change the returned object later."""
         ...
 
-    def restore(self, state: State) -> None:
+    def restore(self, state: State, /) -> None:
         """Replaces the state with one that `snapshot` has returned in some process, in this version
         or an earlier one."""
         ...
+
+
+class Applying(Protocol[Command, Result]):
+    """A StateMachine with any type of state."""
+
+    def apply(self, command: Command, /) -> Result: ...
+    def snapshot(self) -> object: ...
+    def restore(self, state: Never, /) -> None: ...
+
+
+SomeMachine: TypeAlias = Applying[Never, object]  # also with any commands and results
 
 
 def declarations_of(machine: object) -> tuple[int, tuple[type[Exception], ...]]:

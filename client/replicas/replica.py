@@ -26,7 +26,7 @@ from metastore.client.process_bound import ForkAware, ProcessBound
 from metastore.client.recipes.coroutine_runner import run
 from metastore.client.recipes.steps import LockingClient
 from metastore.client.replicas.follower import Follower
-from metastore.client.replicas.machine import StateMachine, encode
+from metastore.client.replicas.machine import Applying, SomeMachine, encode
 
 STALE_S = 5.0  # for which a replica relies on its watch alone
 
@@ -34,8 +34,8 @@ Level = Literal["linearizable", "local"]
 Command = TypeVar("Command")
 Result = TypeVar("Result")
 Value = TypeVar("Value")
-Machine = TypeVar("Machine", bound=StateMachine[Any, Any, Any], covariant=True)
-GivenMachine = TypeVar("GivenMachine", bound=StateMachine[Any, Any, Any])  # for arguments
+Machine = TypeVar("Machine", bound=SomeMachine, covariant=True)
+GivenMachine = TypeVar("GivenMachine", bound=SomeMachine)  # for arguments
 
 
 class BaseReplica(ProcessBound, ForkAware):
@@ -47,11 +47,16 @@ class BaseReplica(ProcessBound, ForkAware):
         self._follower = Follower(
             self._steps, self._steps.namespace.whole_key(name, "name"), machine
         )
+        self._name = name
         self._current_s = -math.inf  # the state has all commands that were acknowledged before
         # False while the follower works, so that an exception or a fork leaves it False.
         self._is_whole = True
         self._failure: MetastoreError | None = None  # the last one of the follower
         self._is_closed = False
+
+    def __repr__(self) -> str:
+        kind = type(self._follower.machine).__name__
+        return f"<{type(self).__name__} {self._name!r} of a {kind}{' closed' * self._is_closed}>"
 
     @abstractmethod
     async def _locked(self, work: Callable[[], Awaitable[Value]]) -> Value:
@@ -186,7 +191,7 @@ class Replica(BaseReplica, Generic[Machine]):
         self._lock = threading.Lock()
         self._user = 0  # the thread that holds the lock
 
-    def apply(self: "Replica[StateMachine[Command, Result, Any]]", command: Command) -> Result:
+    def apply(self: "Replica[Applying[Command, Result]]", command: Command) -> Result:
         """Applies the command in all processes, and returns the result of `machine.apply`.
 
         Raises Rejected or another exception that the machine declares as a result. After
@@ -260,9 +265,7 @@ class AsyncReplica(BaseReplica, Generic[Machine]):
         super().__init__(client, name, machine)
         self._loop: asyncio.AbstractEventLoop | None = None
 
-    async def apply(
-        self: "AsyncReplica[StateMachine[Command, Result, Any]]", command: Command
-    ) -> Result:
+    async def apply(self: "AsyncReplica[Applying[Command, Result]]", command: Command) -> Result:
         """Applies the command in all processes, and returns the result of `machine.apply`."""
         result: Result = await self._apply(command)
         return result

@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Literal
+from typing import Literal, TypeAlias
 
 from metastore.client.arguments import check_number, check_timeout
 from metastore.client.calls.namespace import WHOLE_STORE, Namespace
@@ -26,6 +26,8 @@ from metastore.client.results import KeyValue
 from metastore.client.watches.watch_state import Batch, WatchState
 from metastore.transport.protocol.watch_frames import WatchEvent, WatchFlag
 
+EventKind: TypeAlias = Literal["put", "delete"]
+
 FILTERS = {"put": WatchFlag.NO_PUT, "delete": WatchFlag.NO_DELETE}
 
 
@@ -35,7 +37,7 @@ class Event:
     and its version is 0. `previous` is the key before the change. `previous` is None if it was not
     requested, did not exist or was compacted."""
 
-    kind: Literal["put", "delete"]
+    kind: EventKind
     item: KeyValue
     previous: KeyValue | None
 
@@ -66,6 +68,12 @@ class Reader(ProcessBound, ForkAware):
         self._unread: deque[Event] = deque()
         self._batch_revision = 0  # the revision of the batch that contains `_unread`
         self._lock = threading.RLock()  # of the readers, who never wait for a node with it
+
+    def __repr__(self) -> str:
+        key, end = self._stream.key, self._stream.range_end
+        keys = f"[{key!r}, {end!r})" if end else repr(key)
+        closed = " closed" if self._stream.is_closed else ""
+        return f"<{type(self).__name__} of {keys} at revision {self.revision}{closed}>"
 
     @property
     def trouble(self) -> str:

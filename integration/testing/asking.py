@@ -5,12 +5,15 @@ parts are blocked. Links to status sockets are never cut, so a test sees both si
 """
 
 import http.client
+import os
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 import zmq
 
 from metastore.client import Client
+from metastore.client.client import TIMEOUT_S
+from metastore.client.cluster.node_status import StatusReply, decode_status
 from metastore.client.cluster.status_client import ask_statuses
 from metastore.client.connections.client_keys import read_security
 from metastore.testing.nodes import Nodes
@@ -52,31 +55,53 @@ class Asking(Nodes):
             raise ValueError("there are no gateways; make the cluster with etcd=True")
         return [self._places[node_id].etcd_url for node_id in self.node_ids]
 
-    def client(self, *node_ids: int, **options: Any) -> Client:
+    def client(
+        self,
+        *node_ids: int,
+        timeout_s: float = TIMEOUT_S,
+        is_pinned: bool = False,
+        use_sessions: bool = True,
+        secret_file: str | os.PathLike[str] | None = None,
+    ) -> Client:
         """Returns a client that connects to the given nodes, or to all nodes if none are given.
-        `options` are the arguments of metastore.client.Client. The cluster closes the client when
-        the cluster is closed."""
-        options.setdefault("secret_file", self.secret_file)
-        client = Client(self._places_of_clients(node_ids), **options)
+        The options are those of metastore.Client, and `secret_file` is that of the cluster by
+        default. The cluster closes the client when the cluster is closed."""
+        client = Client(
+            self._places_of_clients(node_ids),
+            timeout_s=timeout_s,
+            is_pinned=is_pinned,
+            use_sessions=use_sessions,
+            secret_file=secret_file or self.secret_file,
+        )
         self._clients.append(client)
         return client
 
-    def aio_client(self, *node_ids: int, **options: Any) -> "aio.Client":
+    def aio_client(
+        self,
+        *node_ids: int,
+        timeout_s: float = TIMEOUT_S,
+        is_pinned: bool = False,
+        use_sessions: bool = True,
+        secret_file: str | os.PathLike[str] | None = None,
+    ) -> "aio.Client":
         """Returns an asyncio client. Use the client as `async with cluster.aio_client() as
         client`."""
         from metastore.client import aio
 
-        options.setdefault("secret_file", self.secret_file)
-        return aio.Client(self._places_of_clients(node_ids), **options)
+        return aio.Client(
+            self._places_of_clients(node_ids),
+            timeout_s=timeout_s,
+            is_pinned=is_pinned,
+            use_sessions=use_sessions,
+            secret_file=secret_file or self.secret_file,
+        )
 
     def _places_of_clients(self, node_ids: Sequence[int]) -> list[str]:
         return [self.endpoint(node_id) for node_id in node_ids or self.node_ids]
 
     # Statuses
 
-    def statuses(
-        self, *node_ids: int, limit_s: float = ANSWER_S_MAX
-    ) -> Mapping[int, Mapping[str, Any]]:
+    def statuses(self, *node_ids: int, limit_s: float = ANSWER_S_MAX) -> Mapping[int, StatusReply]:
         """Returns the statuses of the given nodes, or of all running nodes if none are given. Nodes
         that do not reply within `limit_s` seconds are left out."""
         self._check(node_ids)
@@ -84,9 +109,10 @@ class Asking(Nodes):
         answers = ask_statuses(
             zmq.Context.instance(), nodes, limit_s, read_security(self.secret_file)
         )
-        return {n: answers[place] for place, n in nodes.items() if "error" not in answers[place]}
+        found = {n: decode_status(n, answers[place]).details for place, n in nodes.items()}
+        return {n: reply for n, reply in found.items() if reply is not None}
 
-    def status(self, node_id: int, limit_s: float = 2.0) -> Mapping[str, Any]:
+    def status(self, node_id: int, limit_s: float = 2.0) -> StatusReply:
         """Returns the status of one node in the format of `metastore status -o json`. Raises
         RuntimeError if the node does not run. Raises TimeoutError if the node does not reply within
         `limit_s` seconds, for example because it is paused."""
@@ -113,7 +139,7 @@ class Asking(Nodes):
                 return node_id
         return 0
 
-    def _leads(self, leader: Mapping[str, Any], answers: Mapping[int, Mapping[str, Any]]) -> bool:
+    def _leads(self, leader: StatusReply, answers: Mapping[int, StatusReply]) -> bool:
         """Returns whether a majority of the voters follows this leader. Followers behind a cut link
         do not count, because they report the old leader until their election timeout."""
         cut = self._wiring.cut_directions if self._wiring is not None else ()
@@ -130,7 +156,8 @@ class Asking(Nodes):
     def has_role(self, node_id: int, role: str) -> bool:
         """Returns whether the current leader lists the node as a full member with this role."""
         leader = self.leader_or_zero()
-        members = self.statuses(leader).get(leader, {}).get("members", ()) if leader else ()
+        reply = self.statuses(leader).get(leader) if leader else None
+        members = reply["members"] if reply else []
         expected = (node_id, role, "member")
         return any((m["node_id"], m["role"], m["state"]) == expected for m in members)
 

@@ -13,8 +13,9 @@ from types import TracebackType
 from typing import Self
 
 from metastore.client import ALL_KEYS, Client, ops
+from metastore.client.members import MemberRole
 from metastore.testing.asking import Asking
-from metastore.testing.node_command import ROLES, checked_settings, new_place
+from metastore.testing.node_command import ROLES, Engine, checked_settings, new_place
 from metastore.testing.node_process import NodeFailed
 from metastore.testing.wiring import Wiring
 
@@ -47,7 +48,7 @@ class LocalCluster(Asking):
         self,
         nodes: int = 3,
         *,
-        engine: str = "memory",
+        engine: Engine = "memory",
         folder: str | os.PathLike[str] | None = None,
         partitions: bool = False,
         etcd: bool = False,
@@ -152,7 +153,9 @@ class LocalCluster(Asking):
 
     # Members
 
-    def add_node(self, role: str = "voter", *, settings: Mapping[str, object] | None = None) -> int:
+    def add_node(
+        self, role: MemberRole = "voter", *, settings: Mapping[str, object] | None = None
+    ) -> int:
         """Adds a node and returns its id when the node is a member. `role` is "voter", "learner" or
         "witness". `settings` are additional settings of this node. Raises NodeFailed or
         TimeoutError if the node does not join. Raises ValueError if links can be cut, because the

@@ -7,12 +7,14 @@ import sys
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Literal, TypeAlias, get_args
 
 from metastore.testing.ports import LOOPBACK, HeldPorts
 from metastore.transport.addresses import NodeAddress
 
 SOCKETS = ("peer", "client", "status", "snapshot")
-ENGINES = ("memory", "rocksdb")
+Engine: TypeAlias = Literal["memory", "rocksdb"]
+ENGINES = get_args(Engine)
 ROLES = ("voter", "learner", "witness")
 # The timeouts are short, so that a leader is elected and replaced quickly. The timeouts are long
 # enough for a busy test machine.

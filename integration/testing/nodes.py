@@ -17,6 +17,7 @@ from metastore.testing.guardian import GUARDIAN
 from metastore.testing.node_command import (
     ENGINES,
     SETTINGS,
+    Engine,
     Place,
     arguments_of,
     check_node_ids,
@@ -44,7 +45,7 @@ class Nodes:
         self,
         nodes: int = 3,
         *,
-        engine: str = "memory",
+        engine: Engine = "memory",
         folder: str | os.PathLike[str] | None = None,
         partitions: bool = False,
         etcd: bool = False,
@@ -80,6 +81,11 @@ class Nodes:
         except BaseException:
             self.close()
             raise
+
+    def __repr__(self) -> str:
+        return (
+            f"<{type(self).__name__} nodes={self.node_ids} running={self.running} in {self.folder}>"
+        )
 
     # Methods that test harnesses can override
 

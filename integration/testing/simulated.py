@@ -5,17 +5,20 @@ takes milliseconds, and the same seed repeats the same run. The clients are the 
 the library. While a call waits, simulated time passes. Use one thread only, and no asyncio.
 """
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping
 from types import TracebackType
-from typing import Any
+from typing import cast
 
 from metastore.client import Client
+from metastore.client.client import TIMEOUT_S
+from metastore.client.cluster.node_status import StatusReply
 from metastore.simulator.clients.blocking_client import simulated_client
 from metastore.simulator.cluster import SimulatedCluster as Machines
 from metastore.simulator.machine.node import SimulatedNode
 from metastore.simulator.networks.conditions import NetworkConditions
 from metastore.simulator.networks.peer_network import OUTSIDE
 from metastore.simulator.simulation import Simulation
+from metastore.testing.node_command import Engine
 
 START_S_MAX = 60.0
 
@@ -39,11 +42,11 @@ class SimulatedCluster:
         nodes: int = 3,
         *,
         seed: int | str = 1,
-        engine: str = "memory",
+        engine: Engine = "memory",
         delay_s: tuple[float, float] = (0.0002, 0.002),
         loss: float = 0.0,
         duplication: float = 0.0,
-        settings: dict[str, Any] | None = None,
+        settings: Mapping[str, object] | None = None,
     ) -> None:
         """Raises ValueError for invalid arguments. Raises TimeoutError if no leader is elected."""
         if nodes < 1 or not 0.0 <= loss < 1.0 or not 0.0 <= duplication <= 1.0:
@@ -53,11 +56,18 @@ class SimulatedCluster:
         self.simulation = Simulation(seed)
         self._network = NetworkConditions(*delay_s, loss=loss, duplication=duplication)
         self._machines = Machines(
-            self.simulation, size=nodes, engine=engine, network=self._network, options=settings
+            self.simulation,
+            size=nodes,
+            engine=engine,
+            network=self._network,
+            options=dict(settings or {}),
         )
         self._clients: list[Client] = []
         self._machines.start()
         self.wait_for("a leader", lambda: self.leader() != 0, START_S_MAX)
+
+    def __repr__(self) -> str:
+        return f"<SimulatedCluster nodes={self.node_ids} leader={self.leader()} now={self.now:.3f}>"
 
     def __enter__(self) -> "SimulatedCluster":
         return self
@@ -93,14 +103,21 @@ class SimulatedCluster:
         leader = self._machines.leader_or_none()
         return 0 if leader is None else leader.node_id
 
-    def status(self, node_id: int) -> dict[str, Any]:
+    def status(self, node_id: int) -> StatusReply:
         """Returns what the status socket of the node would send. Raises RuntimeError if the node
         does not run."""
         board = self._node(node_id).real.status_board
-        return board.answer("status")
+        return cast(StatusReply, board.answer("status"))
 
-    def client(self, name: str = "", **options: Any) -> Client:
-        """Returns a client of all nodes. `options` are the arguments of metastore.client.Client.
+    def client(
+        self,
+        name: str = "",
+        *,
+        timeout_s: float = TIMEOUT_S,
+        is_pinned: bool = False,
+        use_sessions: bool = True,
+    ) -> Client:
+        """Returns a client of all nodes. The options are those of metastore.Client.
         The client is closed with the cluster. Its calls wait in simulated time."""
         name = name or f"client {len(self._clients) + 1}"
         client = simulated_client(
@@ -108,7 +125,9 @@ class SimulatedCluster:
             self._machines.networks.clients,
             self._machines.endpoints,
             name,
-            **options,
+            timeout_s=timeout_s,
+            is_pinned=is_pinned,
+            use_sessions=use_sessions,
         )
         self._clients.append(client)
         return client

@@ -11,6 +11,7 @@ import click
 from metastore.client.command.addresses import open_client
 from metastore.client.command.keys import level_option
 from metastore.client.command.terminal.json_lines import encode_line
+from metastore.client.connections.pending_request import Level
 from metastore.client.keys import prefix_range
 
 
@@ -25,7 +26,7 @@ from metastore.client.keys import prefix_range
 )
 @click.pass_context
 def dump(
-    ctx: click.Context, prefix: str, level: str, endpoint_only: bool, node: str | None
+    ctx: click.Context, prefix: str, level: Level, endpoint_only: bool, node: str | None
 ) -> None:
     """Print keys and values as JSON lines, sorted by key. `load` reads this format.
 

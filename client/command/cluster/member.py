@@ -12,8 +12,10 @@ from metastore.client.command.addresses import given_timeout, open_client, uses_
 from metastore.client.command.cluster import member_text
 from metastore.client.command.keys import level_option
 from metastore.client.command.terminal.formats import TABLE, output_option, write_document
+from metastore.client.connections.pending_request import Level
 from metastore.client.errors import MetastoreError
 from metastore.client.member_results import Member
+from metastore.client.members import MemberRole
 from metastore.transport.protocol.member_ops import PRIORITY_MAX, MemberState, Role
 
 node_id_argument = click.argument("node_id", metavar="ID", type=click.IntRange(min=1))
@@ -39,7 +41,7 @@ def member() -> None:
 @level_option
 @output_option
 @click.pass_context
-def list_(ctx: click.Context, level: str, output: str) -> None:
+def list_(ctx: click.Context, level: Level, output: str) -> None:
     """Show every member, and what to do for missing ones.
 
     \b
@@ -75,7 +77,7 @@ def list_(ctx: click.Context, level: str, output: str) -> None:
     help="The voter with the highest priority becomes leader if possible.",
 )
 @click.pass_context
-def add(ctx: click.Context, node_id: int, address: str, role: str, priority: int) -> None:
+def add(ctx: click.Context, node_id: int, address: str, role: MemberRole, priority: int) -> None:
     """Add the node ID at ADDRESS (HOST or HOST:PORT), and print the command that starts it.
 
     \b

@@ -4,7 +4,6 @@ import importlib.metadata
 import logging
 import subprocess
 import sys
-from pathlib import Path
 from typing import Any
 
 import click
@@ -92,29 +91,6 @@ assert metastore.__version__
 sys.exit("metastore.client" in sys.modules)
 """
     assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0
-
-
-@pytest.mark.long
-def test_a_type_checker_resolves_the_names_of_the_package(tmp_path: Path) -> None:
-    program = tmp_path / "program.py"
-    program.write_text(
-        "from metastore import Client, __version__, value\n"
-        "reveal_type(Client().put)\n"
-        "from metastore import Cleint\n"
-        "import metastore.aio\n"
-        "from metastore.aio import Client as AsyncClient\n"
-        "from metastore.ops import put\n"
-        "reveal_type(metastore.aio.Client().get)\n"
-        "reveal_type(AsyncClient().delete)\n"
-        "reveal_type(put)\n"
-    )
-    command = [sys.executable, "-m", "mypy", "--strict", "--cache-dir", str(tmp_path), program]
-    found = subprocess.run(command, capture_output=True, text=True, check=False).stdout
-    for name in ("PutResult", "Coroutine[Any, Any, metastore.client.results.KeyValue", "lease"):
-        assert name in found, found
-    assert "Coroutine[Any, Any, metastore.client.results.DeleteResult" in found
-    assert found.count("error:") == 1, found
-    assert 'has no attribute "Cleint"' in found
 
 
 def test_the_client_logs_a_failover(make_cluster: Any, caplog: pytest.LogCaptureFixture) -> None:

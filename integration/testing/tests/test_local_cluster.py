@@ -13,7 +13,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from metastore.client import ALL_KEYS, OutcomeUnknown, Unavailable
+from metastore.client import ALL_KEYS, Client, OutcomeUnknown, Unavailable
 from metastore.testing import LocalCluster, NodeFailed
 from metastore.testing.waiting import eventually
 
@@ -310,7 +310,8 @@ def test_each_node_has_an_etcd_gateway_if_requested() -> None:
 def test_a_cluster_with_a_secret_serves_only_its_own_clients() -> None:
     with LocalCluster(1, secret=True) as cluster:
         cluster.client().put("key", "value")
-        with pytest.raises(Unavailable, match="needs a URL with a token"):
-            cluster.client(secret_file=None).get("key", timeout_s=1)
+        stranger = Client(cluster.endpoints)
+        with stranger, pytest.raises(Unavailable, match="needs a URL with a token"):
+            stranger.get("key", timeout_s=1)
         cluster.reset()
         assert cluster.client().get("key") is None
