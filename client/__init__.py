@@ -10,7 +10,7 @@
     futures        pipelines: many requests in flight
     recipes/       locks, queues and more; leases/ renews their leases; watches/ has the watches
     jobs/          `every` and `once`: jobs that run in one process
-    replicas/      replicated state machines
+    machines/      replicated state machines
     connections/   sends the requests and decides about retries
     aio/           the client for asyncio
     embedding/     a node inside the program
@@ -53,7 +53,7 @@ if TYPE_CHECKING:
         MachineStopped,
         MetastoreError,
         NodeStopped,
-        NotLeader,
+        NotRaftLeader,
         OperationalError,
         OutcomeUnknown,
         PermissionDenied,
@@ -72,6 +72,8 @@ if TYPE_CHECKING:
     from metastore.client.jobs.function import Tick
     from metastore.client.jobs.periodic import PeriodicJob
     from metastore.client.keys import ALL_KEYS, prefix_range
+    from metastore.client.machines.machine import StateMachine
+    from metastore.client.machines.replicated import ReplicatedMachine
     from metastore.client.recipes.barrier import Barrier
     from metastore.client.recipes.counter import Counter
     from metastore.client.recipes.election import Election
@@ -82,8 +84,6 @@ if TYPE_CHECKING:
     from metastore.client.recipes.mirror import Mirror, MirrorEvent
     from metastore.client.recipes.registry import Registration, Registry
     from metastore.client.recipes.work_queue import Queue
-    from metastore.client.replicas.machine import StateMachine
-    from metastore.client.replicas.replica import Replica
     from metastore.client.results import (
         AddResult,
         AlarmList,
@@ -141,7 +141,7 @@ __all__ = [
     "Node",
     "NodeStatus",
     "NodeStopped",
-    "NotLeader",
+    "NotRaftLeader",
     "OperationalError",
     "OutcomeUnknown",
     "PeriodicJob",
@@ -156,8 +156,8 @@ __all__ = [
     "Registration",
     "Registry",
     "Rejected",
-    "Replica",
     "ReplicaCorrupt",
+    "ReplicatedMachine",
     "RequestRefused",
     "RequestsFailed",
     "Revision",
@@ -206,8 +206,8 @@ _MODULES = (
     "recipes.barrier",
     "jobs.function",
     "jobs.periodic",
-    "replicas.machine",
-    "replicas.replica",
+    "machines.machine",
+    "machines.replicated",
     "watches.watch",
     "embedding.node",  # the last one, because it is the largest
 )

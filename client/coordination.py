@@ -18,6 +18,7 @@ from metastore.client.connections.driver import Predicate
 from metastore.client.jobs.function import JobFunction
 from metastore.client.jobs.once import ThreadedOnce
 from metastore.client.jobs.periodic import Definition, PeriodicJob, ThreadedScheduler, start
+from metastore.client.machines.replicated import GivenMachine, ReplicatedMachine
 from metastore.client.recipes.barrier import Barrier
 from metastore.client.recipes.contender import TTL_S
 from metastore.client.recipes.coroutine_runner import run
@@ -30,7 +31,6 @@ from metastore.client.recipes.mirror import Mirror
 from metastore.client.recipes.registry import Registry
 from metastore.client.recipes.steps import Steps
 from metastore.client.recipes.work_queue import ATTEMPTS_MAX, RETRY_DELAY_S, Queue
-from metastore.client.replicas.replica import GivenMachine, Replica
 from metastore.client.results import (
     BatchResult,
     RangeResult,
@@ -319,10 +319,12 @@ class Coordination(KeyCalls):
         """Returns a barrier, at which clients wait until `parties` of them have arrived."""
         return Barrier(self, name, parties, ttl_s)
 
-    def replica(self, name: str | bytes, machine: GivenMachine) -> Replica[GivenMachine]:
-        """Returns a replica of the state machine `name`. `machine` is its copy in this process, and
+    def state_machine(
+        self, name: str | bytes, machine: GivenMachine
+    ) -> ReplicatedMachine[GivenMachine]:
+        """Returns the replicated state machine `name`. `machine` is its copy in this process, and
         must be new; StateMachine describes its methods."""
-        return Replica(self, name, machine)
+        return ReplicatedMachine(self, name, machine)
 
     def mirror(self, prefix: str | bytes) -> Mirror:
         """Returns a dict of the keys below `prefix`, without it, which follows the cluster."""

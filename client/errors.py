@@ -3,7 +3,7 @@
     MetastoreError
     ├── OperationalError       the program is correct, but the cluster cannot serve the request now
     │   ├── Unavailable        not applied: try again later, or check the cluster
-    │   │   ├── NotLeader      not applied: use `leader_address` (only for pinned clients)
+    │   │   ├── NotRaftLeader  not applied: use `leader_address` (only for pinned clients)
     │   │   └── ReplicaCorrupt not applied: the data of the node are unreliable; replace the node
     │   ├── OutcomeUnknown     the write may have been applied: read the keys before you repeat it
     │   ├── TimedOut           a lock was not free, or an election not won, in time: try again later
@@ -21,7 +21,7 @@
     │   └── ClientMisused      a client used in a signal handler, or an unheld lock
     │       └── ClientClosed   a client used after close(): create a new one
     ├── Rejected               a state machine refused a command: this is the result of the command
-    ├── MachineStopped         a replica of a state machine cannot go on: the message has the remedy
+    ├── MachineStopped         the copy of a state machine cannot go on: the message has the remedy
     ├── NodeStopped            an embedded Node has failed or cannot start: remove the cause
     │   ├── DataDirectoryLocked another node uses the directory: stop it, or use another directory
     │   └── BindFailed         an address is in use, or not of this machine: choose another one
@@ -64,8 +64,8 @@ class Unavailable(OperationalError):
     """No node could serve the request in time. A write was certainly not added to the log."""
 
 
-class NotLeader(Unavailable):
-    """The client is pinned to a node that is not the leader.
+class NotRaftLeader(Unavailable):
+    """The client is pinned to a node that is not the Raft leader.
 
     Only a witness or a node of an earlier release refuses requests with this error. Other nodes
     forward requests to the leader. `leader_id` and `leader_address` name the leader if the node has
@@ -172,16 +172,17 @@ class LeaseLost(OperationalError):
 class Rejected(MetastoreError):
     """Raise this error, or a subclass, in `apply` of a state machine to refuse a command.
 
-    The caller of Replica.apply gets the error, and all replicas go on with the next command.
+    The caller of ReplicatedMachine.apply gets the error, and all copies go on with the next
+    command.
     """
 
 
 class MachineStopped(MetastoreError):
-    """The replica of a state machine has stopped, because it could differ from the other replicas.
+    """The copy of a state machine in this process has stopped, because it could differ from others.
 
     The state machine has raised an exception that is not a result, its state cannot be saved or
     differs from the saved one, or another process has a newer version. The next call starts again
-    from the saved state. `revision` names the failed command for Replica.skip, or is 0.
+    from the saved state. `revision` names the failed command for `skip`, or is 0.
     """
 
     def __init__(self, message: str, revision: int = 0) -> None:

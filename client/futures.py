@@ -108,8 +108,8 @@ class Pipeline(ProcessBound):
     After the block, the pipeline accepts no more requests and raises ClientMisused. Without a
     `with` block, the program must call `finish`.
 
-    The cluster applies the writes of one pipeline in order as long as the leader stays the same
-    and is not overloaded. After a redirect or a temporary refusal, the client sends a request
+    The cluster applies the writes of one pipeline in order as long as the Raft leader stays the
+    same and is not overloaded. After a redirect or a temporary refusal, the client sends a request
     again, behind later ones. A read can miss a write before it until the result of this write has
     arrived.
 

@@ -17,6 +17,7 @@ from metastore.client.aio.leader import Leader, Leadership
 from metastore.client.aio.watch import Watch
 from metastore.client.calls.admin import AsyncAdmin as Admin
 from metastore.client.jobs.function import AsyncTick as Tick
+from metastore.client.machines.replicated import AsyncReplicatedMachine as ReplicatedMachine
 from metastore.client.recipes.barrier import AsyncBarrier as Barrier
 from metastore.client.recipes.counter import AsyncCounter as Counter
 from metastore.client.recipes.election import AsyncElection as Election
@@ -28,7 +29,6 @@ from metastore.client.recipes.mirror import AsyncMirror as Mirror
 from metastore.client.recipes.registry import AsyncRegistration as Registration
 from metastore.client.recipes.registry import AsyncRegistry as Registry
 from metastore.client.recipes.work_queue import AsyncQueue as Queue
-from metastore.client.replicas.replica import AsyncReplica as Replica
 
 __all__ = [
     "Admin",
@@ -46,7 +46,7 @@ __all__ = [
     "Queue",
     "Registration",
     "Registry",
-    "Replica",
+    "ReplicatedMachine",
     "Semaphore",
     "Tick",
     "Watch",

@@ -35,6 +35,7 @@ from metastore.client.errors import Unavailable
 from metastore.client.jobs.function import JobFunction
 from metastore.client.jobs.periodic import Definition, start, stop_jobs
 from metastore.client.leases.keeper import RELEASE_S, Keeper, in_use_except_by
+from metastore.client.machines.replicated import AsyncReplicatedMachine, GivenMachine
 from metastore.client.process_bound import ProcessBound
 from metastore.client.recipes.barrier import AsyncBarrier
 from metastore.client.recipes.contender import TTL_S
@@ -47,7 +48,6 @@ from metastore.client.recipes.mirror import AsyncMirror
 from metastore.client.recipes.registry import AsyncRegistry
 from metastore.client.recipes.steps import Steps
 from metastore.client.recipes.work_queue import ATTEMPTS_MAX, RETRY_DELAY_S, AsyncQueue
-from metastore.client.replicas.replica import AsyncReplica, GivenMachine
 from metastore.client.results import (
     BatchResult,
     RangeResult,
@@ -309,10 +309,12 @@ class Client(ProcessBound, Scoped, KeyCalls):
         """Returns a barrier, at which clients wait until `parties` of them have arrived."""
         return AsyncBarrier(self, name, parties, ttl_s)
 
-    def replica(self, name: str | bytes, machine: GivenMachine) -> AsyncReplica[GivenMachine]:
-        """Returns a replica of the state machine `name`. `machine` is its copy in this process, and
+    def state_machine(
+        self, name: str | bytes, machine: GivenMachine
+    ) -> AsyncReplicatedMachine[GivenMachine]:
+        """Returns the replicated state machine `name`. `machine` is its copy in this process, and
         must be new; StateMachine describes its methods."""
-        return AsyncReplica(self, name, machine)
+        return AsyncReplicatedMachine(self, name, machine)
 
     def mirror(self, prefix: str | bytes) -> AsyncMirror:
         """Returns a dict of the keys below `prefix`, without it, which follows the cluster. Use it

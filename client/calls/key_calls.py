@@ -38,8 +38,8 @@ class KeyCalls(Caller):
     as UTF-8.
 
     level: the consistency of a read. "linearizable" (the default) returns the newest data. "lease"
-        does the same with fewer messages, but relies on the clock of the leader. "local" returns
-        the data of the node that answers, which can be outdated.
+        does the same with fewer messages, but relies on the clock of the Raft leader. "local"
+        returns the data of the node that answers, which can be outdated.
     timeout_s: the time limit of a call in seconds. If None, the limit of the client applies.
 
     Client lists the errors that every call can raise.

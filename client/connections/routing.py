@@ -28,7 +28,7 @@ from metastore.client.connections.pending_request import PendingRequest
 from metastore.client.connections.sessions import Sessions, why_unknown
 from metastore.client.errors import (
     MetastoreError,
-    NotLeader,
+    NotRaftLeader,
     ReplicaCorrupt,
     Unavailable,
     WrongVersion,
@@ -267,7 +267,7 @@ class Router:
         member = self.discovery.members.get(leader_id)
         address = address_for_client(member.client) if member else ""
         hint = f"; the leader is node {leader_id}" + (f" at {address}" if address else "")
-        self._refuse(call, NotLeader(text + hint, leader_id, address), is_answered=True)
+        self._refuse(call, NotRaftLeader(text + hint, leader_id, address), is_answered=True)
 
     def _on_fenced(self, endpoint: str, call: PendingRequest, text: str, now: float) -> None:
         if self.discovery.is_pinned:

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from metastore.client.connections.pending_request import PendingRequest
-from metastore.client.errors import InvalidRequest, NotLeader, ReplicaCorrupt, RequestRefused
+from metastore.client.errors import InvalidRequest, NotRaftLeader, ReplicaCorrupt, RequestRefused
 from metastore.client.results import Refused, error_of
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ReadLevel
@@ -28,7 +28,7 @@ SESSION_ID_MAX = (1 << 63) - 1
 
 _REFUSALS = frozenset((schema.SESSION_NOT_FOUND, schema.SESSION_ANSWERED, schema.REPLY_TOO_LARGE))
 # If opening a session fails with one of these errors, the waiting calls end with the same error.
-_FINAL = (InvalidRequest, RequestRefused, NotLeader, ReplicaCorrupt)
+_FINAL = (InvalidRequest, RequestRefused, NotRaftLeader, ReplicaCorrupt)
 
 # The header [SESSION, session, sequence, answered_below], encoded as msgpack by hand. A packer for
 # each write would need more time than the rest of the write.

@@ -250,7 +250,7 @@ class Mirror(_Copy):
 
     @property
     def is_current(self) -> bool:
-        """False while the mirror may be outdated, because no node with a leader can be reached. An
+        """False while the mirror may be outdated, because no node with a Raft leader answers. An
         access then returns the last known value. Also False after `close`."""
         try:
             run(self._update())

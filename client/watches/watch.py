@@ -83,8 +83,8 @@ class Reader(ProcessBound, ForkAware):
     @property
     def is_current(self) -> bool:
         """True while a node that follows the cluster serves the watch. Becomes False a few election
-        timeouts after the node has lost its leader, until another node has sent the missed changes.
-        Also False after the end of the watch."""
+        timeouts after the node has lost the Raft leader, until another node has sent the missed
+        changes. Also False after the end of the watch."""
         self._follow_fork()
         return self._stream.is_current
 

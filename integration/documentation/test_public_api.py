@@ -141,7 +141,7 @@ def test_a_repr_shows_the_name_and_the_state() -> None:
                 "<Registration b'r/workers/w' held>": worker,
                 "<Counter 'c'>": client.counter("c"),
                 "<Barrier 'b' parties=2>": client.barrier("b", 2),
-                "<Replica 'm' of a Nothing>": client.replica("m", Nothing()),
+                "<ReplicatedMachine 'm' of a Nothing>": client.state_machine("m", Nothing()),
                 "<Mirror of b'config/' with 1 keys>": client.mirror("config/"),
                 "<Watch of [b'a', b'b') at revision 6>": client.watch("a", prefix=True),
                 "mod_revision(b'a', b'b') > 1": mod_revision("a", "b") >= 2,

@@ -51,11 +51,11 @@ def recipes(client: Client) -> None:
         assert_type(next(config.changes()).key, str)
         config.get(b"port")  # wrong
     assert_type(client.lead("a", lambda leadership: leadership.fencing_token), int)
-    with client.replica("stock", Stock()) as stock:
+    with client.state_machine("stock", Stock()) as stock:
         assert_type(stock.apply(("screws", 2)), int)
         assert_type(stock.read(Stock.snapshot), dict[str, int])
         stock.apply("screws")  # wrong
-    client.replica("stock", object())  # wrong
+    client.state_machine("stock", object())  # wrong
     client.semaphore("a", 2, timeout_s=1)
     client.semaphore("a", 2, tiemout_s=1)  # wrong
 
@@ -74,7 +74,7 @@ async def asynchronous(client: metastore.aio.Client) -> None:
     shop = assert_type(client.namespace("shop/"), aio.Client)
     assert_type(await shop.get("a"), KeyValue | None)
     assert_type((await shop.admin.status())[1].term, int)
-    async with shop.lease(10) as lease, shop.replica("stock", Stock()) as stock:
+    async with shop.lease(10) as lease, shop.state_machine("stock", Stock()) as stock:
         assert_type(lease, aio.Lease)
         assert_type(await stock.apply(("screws", 2)), int)
     await shop.get("a", level="lokal")  # wrong

@@ -99,9 +99,9 @@ class Total:
         self.total = state
 
 
-def _replica(client: Client, name: str) -> None:
-    with client.replica(name, Total()) as replica:
-        assert replica.apply(2) == 2
+def _machine(client: Client, name: str) -> None:
+    with client.state_machine(name, Total()) as total:
+        assert total.apply(2) == 2
 
 
 RECIPES: dict[str, Callable[[Client, str], object]] = {
@@ -109,7 +109,7 @@ RECIPES: dict[str, Callable[[Client, str], object]] = {
     "semaphore": _semaphore,
     "queue": _job,
     "mirror": _mirror,
-    "replica": _replica,
+    "machine": _machine,
     "counter": lambda client, name: client.counter(name).add(1),
     "ttl": lambda client, name: client.put(name, "v", ttl_s=60, if_absent=True),
     "election": lambda client, name: client.lead(name, lambda _: None, timeout_s=WAIT_S),

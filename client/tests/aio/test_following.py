@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from fake_node import FakeNode
 
-from metastore.client import Client, NotLeader
+from metastore.client import Client, NotRaftLeader
 from metastore.client.connections import connection_pool
 
 
@@ -68,7 +68,7 @@ def test_a_client_pinned_to_a_witness_receives_the_address_of_the_leader(make_cl
     cluster[1].default_act = "not_leader"
     with (
         Client(cluster[1].address, is_pinned=True) as client,
-        pytest.raises(NotLeader) as caught,
+        pytest.raises(NotRaftLeader) as caught,
     ):
         client.get("a", level="local")
     assert caught.value.leader_address == cluster[2].address

@@ -10,7 +10,7 @@ from metastore.client import (
     ClientMisused,
     InvalidRequest,
     KeyValue,
-    NotLeader,
+    NotRaftLeader,
     OutcomeUnknown,
     Refused,
     RequestsFailed,
@@ -200,7 +200,7 @@ def test_a_pinned_client_raises_not_leader_instead_of_following_the_redirect(
     make_cluster: Any,
 ) -> None:
     cluster = make_cluster(2, leader_id=2)
-    with client_of(cluster[1], is_pinned=True) as client, pytest.raises(NotLeader) as caught:
+    with client_of(cluster[1], is_pinned=True) as client, pytest.raises(NotRaftLeader) as caught:
         client.put("a", "1")
     assert caught.value.leader_id == 2
     assert caught.value.leader_address == cluster[2].address

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from metastore.client import InvalidRequest
-from metastore.client.replicas.machine import decode, digest_of, encode
+from metastore.client.machines.machine import decode, digest_of, encode
 
 SHARED: list[Any] = []
 CYCLE: list[Any] = []
@@ -54,7 +54,7 @@ def test_every_depth_that_can_be_encoded_can_be_decoded() -> None:
 
 def test_the_digest_does_not_depend_on_the_process() -> None:
     program = (
-        "from metastore.client.replicas.machine import digest_of\n"
+        "from metastore.client.machines.machine import digest_of\n"
         "names = set('abcdefgh')\n"
         "print(digest_of([names, dict.fromkeys(names), {frozenset(names): 1}]).hex())"
     )

@@ -116,7 +116,7 @@ class Total:
 def other_recipes(client: Client) -> object:
     barrier = client.barrier("b", 1)
     found = [client.counter("a").add(2), barrier.wait(5), barrier.reset()]
-    with client.replica("z", Total()) as total:
+    with client.state_machine("z", Total()) as total:
         found.append(total.apply(3))
     led = client.lead("c", lambda _: len(client.range("c/", prefix=True)))
     return found, led, [(item.key, item.version) for item in client.range(*ALL_KEYS)]

@@ -11,7 +11,7 @@ from fake_node import ARRIVES_S
 from metastore.client import (
     Client,
     InvalidRequest,
-    NotLeader,
+    NotRaftLeader,
     OutcomeUnknown,
     RequestRefused,
     Unavailable,
@@ -214,7 +214,7 @@ def test_a_refused_session_ends_the_writes_that_wait_for_it(cluster: Any) -> Non
 
 def test_a_write_of_a_client_pinned_to_a_follower_raises_not_leader(make_cluster: Any) -> None:
     cluster = make_cluster(2, leader_id=2)
-    with client_of(cluster[1], is_pinned=True) as client, pytest.raises(NotLeader):
+    with client_of(cluster[1], is_pinned=True) as client, pytest.raises(NotRaftLeader):
         client.put("a", "1")
 
 

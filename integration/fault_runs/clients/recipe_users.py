@@ -25,7 +25,7 @@ from metastore.client.errors import (
     TimedOut,
     Unavailable,
 )
-from metastore.client.replicas import follower
+from metastore.client.machines import follower
 
 PLANNER, JOBS, MACHINE = "planner", "jobs", "machine"
 NUMBERS, REGISTRY = "numbers", "registry"
@@ -191,13 +191,13 @@ class MachineUser(Worker):
         super().__init__(*args)
         follower.SAVE_COMMANDS = 50  # so that faults also meet the saving of states
         self._path = self.shared.plan.history / f"{self.name}.commands"
-        self._replica = self.client.replica(MACHINE, Tally())
+        self._replica = self.client.state_machine(MACHINE, Tally())
         self._count = 0
 
     def step(self) -> None:
         if self.chance.random() < 0.02:
             self._replica.close()
-            self._replica = self.client.replica(MACHINE, Tally())
+            self._replica = self.client.state_machine(MACHINE, Tally())
         command, outcome, place = None, SUCCESS, None
         try:
             if self.chance.random() < 0.6:
@@ -226,7 +226,7 @@ def check_recipes(history: Path, client: Client) -> list[str]:
     leaderships = [Holding(*line) for line in _lines(history, "leaderships")]
     left = client.range(f"{JOBS}/jobs/", prefix=True).items
     dead = client.queue(JOBS).dead_jobs()
-    with client.replica(MACHINE, Tally()) as replica:
+    with client.state_machine(MACHINE, Tally()) as replica:
         tally = replica.read(lambda machine: machine)
     return [
         *check_commands(_lines(history, "commands"), tally),

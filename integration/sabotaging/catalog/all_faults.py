@@ -3,9 +3,9 @@
 from sabotaging.catalog.client.calls import CLIENT
 from sabotaging.catalog.client.connections import CONNECTIONS
 from sabotaging.catalog.client.locks import LINE
+from sabotaging.catalog.client.machines import MACHINES
 from sabotaging.catalog.client.pipeline import PIPELINE
 from sabotaging.catalog.client.recipes import RECIPES
-from sabotaging.catalog.client.replicas import REPLICAS
 from sabotaging.catalog.costs import COSTS
 from sabotaging.catalog.engines_log import ENGINES_LOG
 from sabotaging.catalog.engines_state import ENGINES_STATE
@@ -58,5 +58,5 @@ FAULTS: tuple[Fault, ...] = (
     *OPEN_PORTS,
     *FORWARDING,
     *RECIPES,
-    *REPLICAS,
+    *MACHINES,
 )

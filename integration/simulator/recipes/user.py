@@ -21,12 +21,12 @@ from metastore.client.errors import (
     RequestRefused,
     Unavailable,
 )
+from metastore.client.machines.replicated import AsyncReplicatedMachine
 from metastore.client.recipes.barrier import AsyncBarrier
 from metastore.client.recipes.counter import AsyncCounter
 from metastore.client.recipes.lock import AsyncLock, AsyncSemaphore
 from metastore.client.recipes.registry import AsyncRegistration, AsyncRegistry
 from metastore.client.recipes.work_queue import AsyncQueue
-from metastore.client.replicas.replica import AsyncReplica
 from metastore.client.results import TimeToLive, decode_only
 from metastore.simulator.clients.agent import Agent
 from metastore.simulator.cluster import SimulatedCluster
@@ -88,7 +88,7 @@ class RecipeUser(Agent):
         self._meeting = AsyncBarrier(steps, "barrier", PROCESSES, TTL_S)
         self._workers = AsyncRegistry(steps, "registry")
         self._mirror = self._workers.mirror()
-        self._copy = AsyncReplica(steps, "machine", Commands())
+        self._copy = AsyncReplicatedMachine(steps, "machine", Commands())
         self._copy._follower.save_commands = SAVE_COMMANDS
         self._registration: AsyncRegistration | None = None
         names = [*self.rounds, *["producer"] * ("queue" in self.rounds)]
@@ -273,7 +273,7 @@ class RecipeUser(Agent):
             jobs = [one.text for one in found.items if one.key.split(b"/")[1] in (b"jobs", b"dead")]
             self._ledger.check_jobs(jobs, ATTEMPTS_MAX)
             if "replica" in self.rounds:
-                async with AsyncReplica(self._steps, "machine", Commands()) as new:
+                async with AsyncReplicatedMachine(self._steps, "machine", Commands()) as new:
                     new._follower.save_commands = SAVE_COMMANDS
                     applied = await new.read(lambda one: one.applied)
                 self._ledger.on_state(applied, self._ledger.places)

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
+from metastore.client.machines.follower import Follower
 from metastore.client.recipes.job import BaseJob
 from metastore.client.recipes.lock_queue import QueueView
-from metastore.client.replicas.follower import Follower
 from metastore.simulator.options import RECIPES, Options
 from metastore.simulator.run import Run
 from metastore.simulator.tracing import Trace

@@ -1,4 +1,4 @@
-"""A replica of a state machine stops if its state could differ from that of the others."""
+"""A copy of a state machine stops if its state could differ from that of the others."""
 
 import asyncio
 from collections import defaultdict
@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from metastore.client import MachineStopped, OutcomeUnknown
-from metastore.client.replicas import follower
+from metastore.client.machines import follower
 from metastore.testing import SimulatedCluster
 
 
@@ -50,18 +50,18 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[SimulatedCluster]:
         yield simulated
 
 
-def replica_of(cluster: SimulatedCluster, machine: Ledger) -> Any:
-    replica = cluster.client().replica("ledger", machine)
-    replica.read(total_of)
-    return replica
+def copy_of(cluster: SimulatedCluster, machine: Ledger) -> Any:
+    copy = cluster.client().state_machine("ledger", machine)
+    copy.read(total_of)
+    return copy
 
 
 @pytest.mark.parametrize("kind", [MemoryError, asyncio.CancelledError, KeyboardInterrupt])
-def test_a_replica_starts_again_after_a_command_has_failed_only_here(
+def test_a_copy_starts_again_after_a_command_has_failed_only_here(
     cluster: SimulatedCluster, caplog: pytest.LogCaptureFixture, kind: type[BaseException]
 ) -> None:
     machine = Ledger()
-    ann, bob = replica_of(cluster, Ledger()), replica_of(cluster, machine)
+    ann, bob = copy_of(cluster, Ledger()), copy_of(cluster, machine)
     ann.apply(500)
     machine.failure = kind()
     with pytest.raises(kind if kind is KeyboardInterrupt else MachineStopped):
@@ -70,10 +70,10 @@ def test_a_replica_starts_again_after_a_command_has_failed_only_here(
     assert bob.read(total_of, level="local") == 500
 
 
-def test_a_command_that_fails_everywhere_stops_all_replicas_until_it_is_skipped(
+def test_a_command_that_fails_everywhere_stops_all_copies_until_it_is_skipped(
     cluster: SimulatedCluster,
 ) -> None:
-    ann, tolerant = replica_of(cluster, Ledger()), replica_of(cluster, Tolerant())
+    ann, tolerant = copy_of(cluster, Ledger()), copy_of(cluster, Tolerant())
     ann.apply(1)
     with pytest.raises(OutcomeUnknown, match="TypeError"):
         ann.apply("20")
@@ -83,14 +83,14 @@ def test_a_command_that_fails_everywhere_stops_all_replicas_until_it_is_skipped(
     revision = stopped.value.revision
     assert f"skip({revision})" in str(stopped.value)
     assert [ann.skip(revision - 1), ann.skip(revision), ann.skip(revision)] == [False, True, False]
-    for one in (ann, tolerant, replica_of(cluster, Ledger())):
+    for one in (ann, tolerant, copy_of(cluster, Ledger())):
         assert one.read(total_of) == 4001
 
 
 def test_a_state_that_contains_a_skipped_command_is_not_saved(
     cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    ann, tolerant = replica_of(cluster, Ledger()), replica_of(cluster, Tolerant())
+    ann, tolerant = copy_of(cluster, Ledger()), copy_of(cluster, Tolerant())
     save = tolerant._follower.log.save
 
     async def skip_and_save(*point: Any) -> None:
@@ -102,22 +102,22 @@ def test_a_state_that_contains_a_skipped_command_is_not_saved(
     monkeypatch.setattr(tolerant._follower.log, "save", skip_and_save)
     for amount in (1, "20", 1, 1, 1):
         tolerant.apply(amount)
-    assert replica_of(cluster, Ledger()).read(total_of) == 4
+    assert copy_of(cluster, Ledger()).read(total_of) == 4
 
 
 def test_a_newer_version_gets_past_a_command_that_fails_everywhere(
     cluster: SimulatedCluster,
 ) -> None:
     with pytest.raises(OutcomeUnknown):
-        replica_of(cluster, Ledger()).apply("20")
-    assert replica_of(cluster, Tolerant(version=1)).apply(1) == 21
+        copy_of(cluster, Ledger()).apply("20")
+    assert copy_of(cluster, Tolerant(version=1)).apply(1) == 21
 
 
 def test_old_processes_work_until_a_newer_version_writes(
     cluster: SimulatedCluster,
 ) -> None:
-    writer, reader = replica_of(cluster, Ledger(9)), replica_of(cluster, Ledger(9))
-    new = replica_of(cluster, Ledger(10))
+    writer, reader = copy_of(cluster, Ledger(9)), copy_of(cluster, Ledger(9))
+    new = copy_of(cluster, Ledger(10))
     for _ in range(7):
         writer.apply(1)
     assert new.read(total_of) == 7
@@ -126,7 +126,7 @@ def test_old_processes_work_until_a_newer_version_writes(
     for call in (
         lambda: writer.apply(100),
         lambda: reader.read(total_of),
-        lambda: replica_of(cluster, Ledger(9)),
+        lambda: copy_of(cluster, Ledger(9)),
     ):
         with pytest.raises(MachineStopped, match="upgrade this process"):
             call()
@@ -135,14 +135,14 @@ def test_old_processes_work_until_a_newer_version_writes(
         if not cluster.client().range("ledger/log/commands/", prefix=True).items:
             break
     with pytest.raises(MachineStopped, match="upgrade this process"):
-        replica_of(cluster, Ledger(9))
-    assert replica_of(cluster, Ledger(11)).apply(1) == last + 1 == 19
+        copy_of(cluster, Ledger(9))
+    assert copy_of(cluster, Ledger(11)).apply(1) == last + 1 == 19
 
 
-def test_a_replica_whose_state_differs_from_a_saved_one_reports_it_and_starts_again(
+def test_a_copy_whose_state_differs_from_a_saved_one_reports_it_and_starts_again(
     cluster: SimulatedCluster,
 ) -> None:
-    ann, bob = replica_of(cluster, Ledger()), replica_of(cluster, Ledger())
+    ann, bob = copy_of(cluster, Ledger()), copy_of(cluster, Ledger())
     ann.apply(1)
     bob.read(lambda machine: machine.state.update(total=1000))
     for _ in range(12):
@@ -157,10 +157,10 @@ def test_a_newer_version_can_have_another_form_of_the_state(cluster: SimulatedCl
         def restore(self, state: Any) -> None:
             self.state = {"currency": "EUR"} | state
 
-    old, new = replica_of(cluster, Ledger()), replica_of(cluster, Extended(version=1))
+    old, new = copy_of(cluster, Ledger()), copy_of(cluster, Extended(version=1))
     for _ in range(7):
         old.apply(1)
-    assert new.read(total_of) == replica_of(cluster, Extended(version=1)).read(total_of) == 7
+    assert new.read(total_of) == copy_of(cluster, Extended(version=1)).read(total_of) == 7
 
 
 class WithDefaultdict(Ledger):
@@ -180,4 +180,4 @@ def test_a_state_that_would_not_come_back_is_refused_at_the_first_command(
     cluster: SimulatedCluster, kind: type[Ledger], reason: str
 ) -> None:
     with pytest.raises(OutcomeUnknown, match=reason):
-        replica_of(cluster, kind()).apply(1)
+        copy_of(cluster, kind()).apply(1)

@@ -14,9 +14,9 @@ from dataclasses import dataclass
 from typing import Any
 
 from metastore.client.errors import Compacted, MachineStopped, MetastoreError
+from metastore.client.machines.command_log import CommandLog, Saved
+from metastore.client.machines.machine import declarations_of, decode, digest_of, encode
 from metastore.client.recipes.steps import Steps, WatchSteps
-from metastore.client.replicas.command_log import CommandLog, Saved
-from metastore.client.replicas.machine import declarations_of, decode, digest_of, encode
 from metastore.client.results import KeyValue
 
 SAVE_COMMANDS = 1_000  # between two save points, or so many bytes; more if the state is large
@@ -229,7 +229,7 @@ class Follower:
             if command:
                 text += (
                     "; to refuse a command, raise metastore.Rejected; if it fails in every "
-                    f"process, correct the program or call replica.skip({revision})"
+                    f"process, correct the program or call skip({revision})"
                 )
             raise self._stopped(text, revision, error) from error
 

@@ -18,12 +18,12 @@ from metastore.client import (
     MachineStopped,
     OutcomeUnknown,
     Rejected,
-    Replica,
+    ReplicatedMachine,
     Unavailable,
     aio,
 )
 from metastore.client.coordination import BlockingSteps
-from metastore.client.replicas import command_log, follower
+from metastore.client.machines import command_log, follower
 from metastore.testing import SimulatedCluster
 
 
@@ -57,15 +57,15 @@ def simulated() -> Any:
 
 
 def test_every_process_has_the_state_of_all_commands(simulated: SimulatedCluster) -> None:
-    ann = simulated.client().replica("journal", Journal())
-    bob = simulated.client().replica("journal", Journal())
+    ann = simulated.client().state_machine("journal", Journal())
+    bob = simulated.client().state_machine("journal", Journal())
     assert ann.apply("one") == 1
     assert bob.apply({"two": [2, 2.5, b"2", None]}) == 2
     assert ann.apply("three") == 3
     expected = ["one", {"two": [2, 2.5, b"2", None]}, "three"]
     for one in (ann, bob):
         assert one.read(lambda machine: list(machine.lines)) == expected
-    late = simulated.client().replica("journal", Journal())
+    late = simulated.client().state_machine("journal", Journal())
     assert late.read(lambda machine: machine.lines) == expected
 
 
@@ -75,7 +75,7 @@ def test_a_linearizable_read_has_every_command_that_its_watch_has_not_delivered_
     async def deliver_nothing(timeout_s: float) -> None:
         simulated.run_for(timeout_s)
 
-    ann, bob = (simulated.client().replica("journal", Journal()) for _ in range(2))
+    ann, bob = (simulated.client().state_machine("journal", Journal()) for _ in range(2))
     assert bob.read(lines_of) == []
     monkeypatch.setattr(bob._follower._watch, "get", deliver_nothing)
     ann.apply("new")
@@ -86,7 +86,7 @@ def test_a_linearizable_read_has_every_command_that_its_watch_has_not_delivered_
 def test_a_local_read_needs_no_cluster_until_it_could_be_too_stale(
     simulated: SimulatedCluster,
 ) -> None:
-    journal = simulated.client().replica("journal", Journal())
+    journal = simulated.client().state_machine("journal", Journal())
     journal.apply("old")
     simulated.partition([1], [2], [3])
     simulated.run_for(4)
@@ -104,7 +104,7 @@ def test_a_declared_exception_is_the_result_of_the_command(simulated: SimulatedC
         def apply(self, command: Any) -> int:
             return super().apply(command if command == "refuse" else 6 // command)
 
-    ann, bob = (simulated.client().replica("journal", Dividing()) for _ in range(2))
+    ann, bob = (simulated.client().state_machine("journal", Dividing()) for _ in range(2))
     with pytest.raises(Rejected, match="refused"):
         ann.apply("refuse")
     with pytest.raises(ZeroDivisionError):
@@ -119,14 +119,14 @@ def test_saved_states_replace_the_commands(
     monkeypatch.setattr(follower, "SAVE_COMMANDS", 10)
     monkeypatch.setattr(command_log, "PART_BYTES", 64)
     client = simulated.client()
-    replicas = [simulated.client().replica("journal", Journal()) for _ in range(3)]
+    copies = [simulated.client().state_machine("journal", Journal()) for _ in range(3)]
     chance = random.Random(1)
     for number in range(200):
-        assert chance.choice(replicas).apply(number) == number + 1
+        assert chance.choice(copies).apply(number) == number + 1
     assert len(client.range("journal/log/commands/", prefix=True).items) <= 10
     assert len(client.range("journal/parts/", prefix=True).items) <= 5  # only the last state
-    late = simulated.client().replica("journal", Journal())
-    for one in (late, *replicas):
+    late = simulated.client().state_machine("journal", Journal())
+    for one in (late, *copies):
         assert one.read(lambda machine: machine.lines) == list(range(200))
 
 
@@ -135,7 +135,7 @@ def test_a_large_state_is_saved_less_often(
 ) -> None:
     monkeypatch.setattr(follower, "SAVE_COMMANDS", 5)
     client = simulated.client()
-    journal = client.replica("journal", Journal())
+    journal = client.state_machine("journal", Journal())
     for _ in range(130):
         journal.apply(bytes(1000))
     mark = client.get("journal/log/marks/state")
@@ -149,8 +149,8 @@ def test_a_process_that_was_far_behind_continues_although_each_read_meets_a_comp
     monkeypatch.setattr(follower, "SAVE_COMMANDS", 50)
     client = simulated.client()
     slow, fast = (
-        simulated.client().replica("journal", Journal()),
-        client.replica("journal", Journal()),
+        simulated.client().state_machine("journal", Journal()),
+        client.state_machine("journal", Journal()),
     )
     assert slow.apply(0) == 1
     for number in range(1, 90):
@@ -172,7 +172,7 @@ def test_a_process_that_starts_while_the_state_is_saved_misses_no_command(
     simulated: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(follower, "SAVE_COMMANDS", 5)
-    early, late = (simulated.client().replica("journal", Journal()) for _ in range(2))
+    early, late = (simulated.client().state_machine("journal", Journal()) for _ in range(2))
     early.apply(0)
     read, numbers = late._follower.log.commands, iter(range(1, 7))
 
@@ -193,15 +193,15 @@ def test_no_command_is_lost_or_doubled_while_nodes_fail(
     simulated: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(follower, "SAVE_COMMANDS", 20)
-    replicas = [simulated.client().replica("journal", Journal()) for _ in range(3)]
+    copies = [simulated.client().state_machine("journal", Journal()) for _ in range(3)]
     for number in range(120):
         if number % 40 == 10:
             victim = simulated.leader()
             simulated.kill(victim)
         if number % 40 == 30:
             simulated.start(victim)
-        assert replicas[number % 3].apply(number) == number + 1
-    for one in replicas:
+        assert copies[number % 3].apply(number) == number + 1
+    for one in copies:
         assert one.read(lambda machine: machine.lines) == list(range(120))
 
 
@@ -217,19 +217,19 @@ def test_a_stored_command_is_never_reported_as_not_applied(
         return revision
 
     monkeypatch.setattr(command_log.CommandLog, "append", append_and_lose_the_quorum)
-    journal = simulated.client().replica("journal", Journal())
+    journal = simulated.client().state_machine("journal", Journal())
     with pytest.raises(OutcomeUnknown, match="the command is stored"):
         journal.apply("once")
 
 
 @pytest.mark.parametrize("count", [5, 15])
 @pytest.mark.parametrize("reads_first", [False, True])
-def test_a_replica_forgets_the_commands_that_a_restored_cluster_does_not_have(
+def test_a_copy_forgets_the_commands_that_a_restored_cluster_does_not_have(
     simulated: SimulatedCluster, monkeypatch: pytest.MonkeyPatch, reads_first: bool, count: int
 ) -> None:
     """A client sees a restore as a compaction, after which the keys have their earlier values."""
     monkeypatch.setattr(follower, "SAVE_COMMANDS", 10)
-    journal = simulated.client().replica("journal", Journal())
+    journal = simulated.client().state_machine("journal", Journal())
     for number in range(count):
         journal.apply(number)
     simulated.client().delete("journal/", prefix=True)
@@ -245,8 +245,11 @@ def test_a_local_read_in_asyncio_applies_all_commands_that_have_arrived(
 ) -> None:
     async def main() -> None:
         async with aio.Client(shared_cluster.endpoints) as client:
-            name = f"replicas/local/{(await client.put('replicas/local', '')).revision}"
-            reader, writer = client.replica(name, Journal()), client.replica(name, Journal())
+            name = f"copies/local/{(await client.put('copies/local', '')).revision}"
+            reader, writer = (
+                client.state_machine(name, Journal()),
+                client.state_machine(name, Journal()),
+            )
             await reader.read(lambda machine: None)
             for number in range(6):  # the events of both watches use the same connection
                 await writer.apply(number)
@@ -256,9 +259,11 @@ def test_a_local_read_in_asyncio_applies_all_commands_that_have_arrived(
     asyncio.run(main())
 
 
-def test_both_replicas_have_the_same_public_names(simulated: SimulatedCluster) -> None:
+def test_both_copies_have_the_same_public_names(simulated: SimulatedCluster) -> None:
     client = simulated.client()
-    twins = [kind(client, "journal", Journal()) for kind in (Replica, aio.Replica)]
+    twins = [
+        kind(client, "journal", Journal()) for kind in (ReplicatedMachine, aio.ReplicatedMachine)
+    ]
     threaded, asynchronous = ([name for name in dir(one) if name[0] != "_"] for one in twins)
     assert threaded == asynchronous == ["apply", "close", "read", "skip"]
 
@@ -266,20 +271,20 @@ def test_both_replicas_have_the_same_public_names(simulated: SimulatedCluster) -
 def test_misuse_is_refused(simulated: SimulatedCluster) -> None:
     client = simulated.client()
     with pytest.raises(InvalidRequest, match="no method apply"):
-        client.replica("journal", object())  # type: ignore[type-var]
+        client.state_machine("journal", object())  # type: ignore[type-var]
     with pytest.raises(InvalidRequest, match=r"write Journal\(\)"):
-        client.replica("journal", Journal)  # type: ignore[type-var]
+        client.state_machine("journal", Journal)  # type: ignore[type-var]
     with pytest.raises(InvalidRequest, match="must not be `async`"):
-        client.replica("journal", type("Waiting", (Journal,), {"apply": asyncio.sleep})())
+        client.state_machine("journal", type("Waiting", (Journal,), {"apply": asyncio.sleep})())
     for declared in ({"version": "2"}, {"rejections": [Exception]}, {"rejections": KeyError}):
         with pytest.raises(InvalidRequest, match="must be a"):
-            client.replica("journal", type("Declaring", (Journal,), declared)())
-    journal = client.replica("journal", Journal())
+            client.state_machine("journal", type("Declaring", (Journal,), declared)())
+    journal = client.state_machine("journal", Journal())
     with pytest.raises(InvalidRequest, match="a command cannot be stored"):
         journal.apply(object())
     with pytest.raises(InvalidRequest, match="level must be"):
         journal.read(len, level="lease")  # type: ignore[arg-type]
-    with pytest.raises(ClientMisused, match="must not use the replica"):
+    with pytest.raises(ClientMisused, match="must not use their"):
         journal.read(lambda machine: journal.apply("inside"))
     assert journal.apply("outside") == 1
     journal.close()
@@ -292,7 +297,7 @@ def test_threads_and_tasks_of_real_clients_share_a_state_machine(
     shared_cluster: SharedCluster,
 ) -> None:
     client = shared_cluster.client()
-    journal = client.replica("replicas/journal", Journal())
+    journal = client.state_machine("copies/journal", Journal())
     results: list[int] = []
 
     def write(name: int) -> None:
@@ -306,7 +311,7 @@ def test_threads_and_tasks_of_real_clients_share_a_state_machine(
     async def write_tasks() -> None:
         async with (
             aio.Client(shared_cluster.endpoints) as other,
-            other.replica("replicas/journal", Journal()) as second,
+            other.state_machine("copies/journal", Journal()) as second,
         ):
             results.extend(await asyncio.gather(*(second.apply([9, n]) for n in range(25))))
 
@@ -329,7 +334,7 @@ def test_a_burst_needs_about_one_request_for_each_command_even_if_tasks_are_canc
         async with aio.Client(shared_cluster.endpoints) as client:
             for name in ("txn", "range"):
                 monkeypatch.setattr(client, name, AsyncMock(wraps=getattr(client, name)))
-            journal = client.replica("replicas/burst", Journal())
+            journal = client.state_machine("copies/burst", Journal())
             tasks = [asyncio.create_task(journal.apply(number)) for number in range(400)]
             await tasks[0]
             for task in tasks[1::7]:
@@ -349,10 +354,10 @@ def test_calls_that_wait_together_fail_together(shared_cluster: SharedCluster) -
 
     async def main() -> None:
         async with aio.Client(shared_cluster.endpoints) as client:
-            await client.replica("replicas/failing", Journal()).apply("one")
+            await client.state_machine("copies/failing", Journal()).apply("one")
             machine = Mock(wraps=Journal(), version=0, rejections=())
             machine.apply.side_effect = MemoryError
-            journal = client.replica("replicas/failing", machine)
+            journal = client.state_machine("copies/failing", machine)
             calls = [journal.apply(number) for number in range(20)]
             errors = await asyncio.gather(*calls, return_exceptions=True)
             assert {type(error) for error in errors} == {MachineStopped}
@@ -362,7 +367,7 @@ def test_calls_that_wait_together_fail_together(shared_cluster: SharedCluster) -
 
 
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")  # fork() beside threads
-def test_a_replica_works_in_a_process_that_was_forked_in_the_middle_of_a_command(
+def test_a_copy_works_in_a_process_that_was_forked_in_the_middle_of_a_command(
     shared_cluster: SharedCluster,
 ) -> None:
     is_inside, may_end = threading.Event(), threading.Event()
@@ -376,7 +381,7 @@ def test_a_replica_works_in_a_process_that_was_forked_in_the_middle_of_a_command
             return count
 
     with shared_cluster.client() as client:
-        journal = client.replica("replicas/forked", Pausing())
+        journal = client.state_machine("copies/forked", Pausing())
         thread = threading.Thread(target=journal.apply, args=["parent"])
         thread.start()
         is_inside.wait()
@@ -391,11 +396,11 @@ def test_a_replica_works_in_a_process_that_was_forked_in_the_middle_of_a_command
         assert journal.read(lines_of) == ["parent", "child", 2]
 
 
-def test_an_asyncio_replica_works_in_one_event_loop_after_another(
+def test_an_asyncio_copy_works_in_one_event_loop_after_another(
     shared_cluster: SharedCluster,
 ) -> None:
     client = aio.Client(shared_cluster.endpoints)
-    journal = client.replica("replicas/loops", Journal())
+    journal = client.state_machine("copies/loops", Journal())
 
     async def burst() -> int:
         return max(await asyncio.gather(*(journal.apply(number) for number in range(3))))

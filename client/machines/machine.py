@@ -41,12 +41,12 @@ class StateMachine(Protocol[Command, Result, State]):
     """
 
     def apply(self, command: Command, /) -> Result:
-        """Changes the state and returns a result, which only the caller of Replica.apply gets.
+        """Changes the state and returns a result, which only the sender of the command gets.
 
         Every process calls this method with the same commands in the same order. So the result and
         the new state may depend only on the command and the old state, and never on the time,
         random numbers, the process or the order of a set. Raise Rejected to refuse a command. An
-        exception that is not declared as a result stops the replica.
+        exception that is not declared as a result stops the machine in this process.
         """
         ...
 

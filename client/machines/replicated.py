@@ -1,4 +1,4 @@
-"""Replicas: each process has its own copy of a state machine, and applies the same commands to it.
+"""Replicated state machines: each process has its own copy, and applies the same commands to it.
 
 A command is a write of the cluster, so it has the guarantees of a write: it is synced, it is
 applied once, and all processes see the same order. A watch delivers the commands to every process.
@@ -22,13 +22,13 @@ from metastore.client.errors import (
     OutcomeUnknown,
     Unavailable,
 )
+from metastore.client.machines.follower import Follower
+from metastore.client.machines.machine import Applying, SomeMachine, encode
 from metastore.client.process_bound import ForkAware, ProcessBound
 from metastore.client.recipes.coroutine_runner import run
 from metastore.client.recipes.steps import LockingClient
-from metastore.client.replicas.follower import Follower
-from metastore.client.replicas.machine import Applying, SomeMachine, encode
 
-STALE_S = 5.0  # for which a replica relies on its watch alone
+STALE_S = 5.0  # for which a copy relies on its watch alone
 
 Level = Literal["linearizable", "local"]
 Command = TypeVar("Command")
@@ -38,8 +38,8 @@ Machine = TypeVar("Machine", bound=SomeMachine, covariant=True)
 GivenMachine = TypeVar("GivenMachine", bound=SomeMachine)  # for arguments
 
 
-class BaseReplica(ProcessBound, ForkAware):
-    """The part that the replicas of the threaded and the asyncio client share."""
+class BaseReplicatedMachine(ProcessBound, ForkAware):
+    """The part that the machines of the threaded and the asyncio client share."""
 
     def __init__(self, client: LockingClient, name: str | bytes, machine: object) -> None:
         super().__init__()
@@ -66,7 +66,7 @@ class BaseReplica(ProcessBound, ForkAware):
         follower, command_id = self._follower, self._follower.new_id()
         data = encode((follower.version, command_id, command), "a command")
         self._check_caller()
-        # A stopped replica must not add commands. An idle one may be too far behind to get results.
+        # A stopped copy must not add commands. An idle one may be too far behind to get results.
         if self._current_s <= self._steps.now() - STALE_S:
             await self._advance(self._steps.now() - STALE_S)
         began_s, failure = self._steps.now(), None
@@ -164,10 +164,10 @@ class BaseReplica(ProcessBound, ForkAware):
 
     def _check_open(self) -> None:
         if self._is_closed:
-            raise ClientMisused("this replica was closed; make a new one")
+            raise ClientMisused("this state machine was closed; make a new one")
 
 
-class Replica(BaseReplica, Generic[Machine]):
+class ReplicatedMachine(BaseReplicatedMachine, Generic[Machine]):
     """The copy of a state machine in this process. Any number of threads can use it, and so can a
     forked process.
 
@@ -180,22 +180,22 @@ class Replica(BaseReplica, Generic[Machine]):
         def snapshot(self): return self.items
         def restore(self, state): self.items = state
 
-    with client.replica("stock", Stock()) as stock:
+    with client.state_machine("stock", Stock()) as stock:
         left = stock.apply(["screws", -2])
         all_items = stock.read(lambda machine: dict(machine.items))
     """
 
     def __init__(self, client: LockingClient, name: str | bytes, machine: Machine) -> None:
-        """See Client.replica."""
+        """See Client.state_machine."""
         super().__init__(client, name, machine)
         self._lock = threading.Lock()
         self._user = 0  # the thread that holds the lock
 
-    def apply(self: "Replica[Applying[Command, Result]]", command: Command) -> Result:
+    def apply(self: "ReplicatedMachine[Applying[Command, Result]]", command: Command) -> Result:
         """Applies the command in all processes, and returns the result of `machine.apply`.
 
         Raises Rejected or another exception that the machine declares as a result. After
-        OutcomeUnknown, the command may have been applied; if the replica stopped after the command
+        OutcomeUnknown, the command may have been applied; if the copy stopped after the command
         was stored, MachineStopped is its cause. After MachineStopped itself and the other errors of
         `Client.put`, the command was not stored."""
         result: Result = run(self._apply(command))
@@ -213,19 +213,19 @@ class Replica(BaseReplica, Generic[Machine]):
         level: with "linearizable", the machine contains all commands that were acknowledged before
             the call, in any process. With "local", it contains those that have arrived here.
         stale_s: a local read contains at least the commands that are older than so many seconds.
-            It sends a request only if the replica cannot be sure of this.
+            It sends a request only if the copy cannot be sure of this.
 
         Raises MachineStopped, or the errors of `Client.get`."""
         result: Value = run(self._read(function, level, stale_s))
         return result
 
     def skip(self, revision: int) -> bool:
-        """Removes the command at which this replica stops, for all processes. Processes that have
+        """Removes the command at which this copy stops, for all processes. Processes that have
         applied the command start again without it.
 
         revision: the attribute of MachineStopped, which is also in its message.
 
-        Returns False if the replica does not stop at this command, for example because another
+        Returns False if the copy does not stop at this command, for example because another
         process has skipped it. Raises the errors of `Client.put`."""
         return run(self._skip(revision))
 
@@ -233,7 +233,7 @@ class Replica(BaseReplica, Generic[Machine]):
         """Ends the watch. The state machine stays as it is."""
         run(self._close())
 
-    def __enter__(self) -> "Replica[Machine]":
+    def __enter__(self) -> "ReplicatedMachine[Machine]":
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -246,7 +246,9 @@ class Replica(BaseReplica, Generic[Machine]):
     def _check_caller(self) -> None:
         super()._check_caller()
         if self._lock.locked() and self._user == threading.get_ident():
-            text = "the state machine, and functions for `read`, must not use the replica"
+            text = (
+                "the state machine, and functions for `read`, must not use their ReplicatedMachine"
+            )
             raise ClientMisused(text)
 
     async def _locked(self, work: Callable[[], Awaitable[Value]]) -> Value:
@@ -258,14 +260,16 @@ class Replica(BaseReplica, Generic[Machine]):
                 self._user = 0
 
 
-class AsyncReplica(BaseReplica, Generic[Machine]):
-    """The replica of the asyncio client, which has the methods of Replica as coroutines."""
+class AsyncReplicatedMachine(BaseReplicatedMachine, Generic[Machine]):
+    """The ReplicatedMachine of the asyncio client, which has its methods as coroutines."""
 
     def __init__(self, client: LockingClient, name: str | bytes, machine: Machine) -> None:
         super().__init__(client, name, machine)
         self._loop: asyncio.AbstractEventLoop | None = None
 
-    async def apply(self: "AsyncReplica[Applying[Command, Result]]", command: Command) -> Result:
+    async def apply(
+        self: "AsyncReplicatedMachine[Applying[Command, Result]]", command: Command
+    ) -> Result:
         """Applies the command in all processes, and returns the result of `machine.apply`."""
         result: Result = await self._apply(command)
         return result
@@ -282,14 +286,14 @@ class AsyncReplica(BaseReplica, Generic[Machine]):
         return result
 
     async def skip(self, revision: int) -> bool:
-        """Removes the command at which this replica stops, for all processes."""
+        """Removes the command at which this copy stops, for all processes."""
         return await self._skip(revision)
 
     async def close(self) -> None:
         """Ends the watch. The state machine stays as it is."""
         await self._close()
 
-    async def __aenter__(self) -> "AsyncReplica[Machine]":
+    async def __aenter__(self) -> "AsyncReplicatedMachine[Machine]":
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -305,7 +309,7 @@ class AsyncReplica(BaseReplica, Generic[Machine]):
             self._loop, self._lock = loop, asyncio.Lock()
             self._is_whole, self._current_s = False, -math.inf
         elif self._loop is not loop:
-            raise ClientMisused("the replica belongs to another event loop; make one for each loop")
+            raise ClientMisused("the machine belongs to another event loop; make one for each loop")
 
     async def _locked(self, work: Callable[[], Awaitable[Value]]) -> Value:
         async with self._lock:

@@ -17,8 +17,8 @@ from metastore.client import ops
 from metastore.client.calls.paging import scan_pages
 from metastore.client.comparisons import mod_revision, value
 from metastore.client.keys import prefix_range
+from metastore.client.machines.machine import decode, encode
 from metastore.client.recipes.steps import Steps, WatchSteps
-from metastore.client.replicas.machine import decode, encode
 from metastore.client.results import KeyValue, RangeResult
 
 PART_BYTES = 1 << 20  # of a saved state; a request has room for about 1.5 MB

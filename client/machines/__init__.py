@@ -3,5 +3,5 @@
 machine      what the program writes: StateMachine; the encoding and the digest of its values
 command_log  the commands and the saved state, as keys of the store
 follower     passes each command to the object, in the same order everywhere, or stops
-replica      Replica and AsyncReplica, which let many threads or tasks share a follower
+replicated   ReplicatedMachine and its twin, which let many threads or tasks share a follower
 """
