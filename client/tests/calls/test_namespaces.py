@@ -71,7 +71,9 @@ def locks(client: Client) -> object:
         with client.election("b", value="me", lease=lease) as election:
             leaders = election.leader(), next(election.observe())
         with client.semaphore("z", 2, lease=lease):
-            return lock.key, leaders, client.time_to_live(lease, keys=True).keys
+            keys = [lock.key, *(one.key for one in leaders)]
+            keys += client.time_to_live(lease, keys=True).keys
+            return [key.partition(b"@")[0] for key in keys]  # the rest contains the time
 
 
 def queues(client: Client) -> object:
@@ -118,6 +120,7 @@ def other_recipes(client: Client) -> object:
     found = [client.counter("a").add(2), barrier.wait(5), barrier.reset()]
     with client.state_machine("z", Total()) as total:
         found.append(total.apply(3))
+    found += [client.once("d", lambda: None) for _ in range(2)]
     led = client.lead("c", lambda _: len(client.range("c/", prefix=True)))
     return found, led, [(item.key, item.version) for item in client.range(*ALL_KEYS)]
 
