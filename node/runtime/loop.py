@@ -193,7 +193,8 @@ class NodeLoop:
         has_messages = bool(node.outbox.by_peer)
         self._send()
         self.has_more = node.continue_work(is_idle=not input_count and not has_more) or has_more
-        node.ticks.deferred = 0
+        if ticks or input_count:  # a socket also wakes the loop after it has sent a message
+            node.ticks.deferred = 0
         if ticks:
             is_idle = not (self._had_requests or input_count or self.has_more)
             if is_idle:
