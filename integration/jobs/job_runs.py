@@ -39,8 +39,13 @@ def shift_clock(client: Client, seconds: float) -> None:
     client._keeper.environment.wall_time = lambda: time.time() + seconds
 
 
-def job_of(client: Client) -> JobInfo:
-    (job,) = eventually("the job is stored", lambda: read_jobs(client))
+def job_of(client: Client, name: str = "") -> JobInfo:
+    """Returns the job with this name, or the only one."""
+
+    def find() -> list[JobInfo]:
+        return [job for job in read_jobs(client) if name in ("", job.name.decode())]
+
+    (job,) = eventually("the job is stored", find)
     return job
 
 

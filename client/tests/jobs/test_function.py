@@ -1,0 +1,88 @@
+"""The name of a job's function, and whether it gets the tick."""
+
+from functools import partial, wraps
+from typing import Any
+
+import pytest
+
+from metastore.client import InvalidRequest
+from metastore.client.jobs.function import Function
+
+SOURCE = "def send_reports(): ..."
+
+
+class Reports:
+    def send(self, tick: object) -> object:
+        return tick
+
+    async def __call__(self) -> None: ...
+
+
+def imported_as(module: str) -> Function:
+    names: dict[str, Any] = {"__name__": module}
+    exec(compile(SOURCE, "app.py", "exec"), names)
+    return Function(names["send_reports"])
+
+
+def test_a_file_has_the_same_jobs_under_each_of_its_module_names() -> None:
+    functions = [imported_as(module) for module in ("__main__", "__mp_main__", "shop.app")]
+    assert {function.default_name() for function in functions} == {"send_reports"}
+    assert functions[0].is_same(functions[1])
+
+
+def test_methods_closures_and_partials_have_a_name_but_differ_in_their_data() -> None:
+    def make(region: str) -> Function:
+        def sync() -> str:
+            return region
+
+        return Function(sync)
+
+    reports = Reports()
+    assert make("north").default_name() == "sync"
+    assert Function(partial(reports.send, 1)).default_name() == "Reports.send"
+    assert not make("north").is_same(make("south"))
+    assert not Function(reports.send).is_same(Function(Reports().send))
+    assert Function(reports.send).is_same(Function(reports.send))
+
+
+@pytest.mark.parametrize("function", [lambda: None, partial(lambda _: None, 1), Reports()])
+def test_a_function_without_a_name_needs_one(function: Any) -> None:
+    with pytest.raises(InvalidRequest, match="name="):
+        Function(function).default_name()
+
+
+@pytest.mark.parametrize(
+    ("function", "result"),
+    [
+        (lambda: "nothing", "nothing"),
+        (lambda any_name: any_name, "tick"),
+        (lambda region="north": region, "north"),
+        (lambda tick=None: tick, "tick"),
+        (lambda *arguments: arguments, ()),
+        (partial(lambda region, now: now, "north"), "tick"),
+        (wraps(Reports().send)(lambda *arguments: arguments), ("tick",)),
+        (dict, {}),
+    ],
+)
+def test_a_function_gets_the_tick_if_it_asks_for_it(function: Any, result: object) -> None:
+    assert Function(function)("tick") == result
+
+
+def test_an_object_whose_call_is_a_coroutine_is_a_coroutine_function() -> None:
+    assert Function(Reports()).is_coroutine
+    assert Function(partial(Reports().__call__)).is_coroutine
+    assert not Function(Reports).is_coroutine
+
+
+@pytest.mark.parametrize(
+    ("function", "words"),
+    [
+        (None, "without calling it"),
+        (lambda first, second: None, "functools.partial"),
+        (lambda *, region: None, "functools.partial"),
+        (lambda: (yield), "is a generator"),
+    ],
+)
+def test_a_function_that_a_job_cannot_call_is_refused(function: Any, words: str) -> None:
+    with pytest.raises(InvalidRequest, match=words):
+        Function(function)

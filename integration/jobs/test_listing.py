@@ -1,0 +1,133 @@
+"""`metastore locks` and `metastore jobs` with a real node."""
+
+import json
+import os
+import re
+import socket
+import time
+from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
+
+import pytest
+import yaml
+from click.testing import CliRunner
+from job_runs import WAIT_S, Runs, wait_for_waiters
+from tenants import add_token, url_of
+
+from metastore.client import Client, ops
+from metastore.client.command.main import cli
+from metastore.client.jobs.listing import read_locks
+from metastore.client.recipes import lock
+from metastore.testing import LocalCluster
+from metastore.testing.waiting import eventually
+
+PROCESS = f"{socket.gethostname()}:{os.getpid()}"
+
+
+def output_of(node: LocalCluster, *arguments: str) -> str:
+    result = CliRunner().invoke(cli, ["--endpoints", node.endpoints[0], *arguments])
+    assert result.exit_code == 0, result.output
+    return result.output
+
+
+def rows_of(node: LocalCluster, *arguments: str) -> list[list[str]]:
+    return [re.split("  +", line.strip()) for line in output_of(node, *arguments).splitlines()[1:]]
+
+
+def test_an_empty_store_has_no_locks_and_no_jobs(node: LocalCluster) -> None:
+    assert output_of(node, "locks") == "metastore: no lock is held\n"
+    assert output_of(node, "jobs") == "metastore: there are no jobs\n"
+    assert json.loads(output_of(node, "jobs", "-o", "json")) == []
+
+
+def test_locks_shows_the_holders_and_the_waiters_of_each_kind(
+    node: LocalCluster, first: Client
+) -> None:
+    first.put("plain/1f", "no entry", ttl_s=600)
+    first.every(60, Runs(), name="no lock")
+    of_etcd = first.lease(600)
+    first.put(f"etcd/{of_etcd.id:x}", "", lease=of_etcd)
+    with (
+        ThreadPoolExecutor(1) as pool,
+        first.election("chief", value="1234") as chief,
+        first.lock("invoice/[b]\x1b") as held,
+        first.semaphore("seats", 2),
+        first.semaphore("seats", 2),
+    ):
+        pool.submit(first.semaphore("seats", 2).acquire, WAIT_S)
+        rows = eventually("one waits", lambda: len(found := rows_of(node, "locks")) == 6 and found)
+        assert [row[:4] for row in rows] == [
+            ["chief", "election", "holds", PROCESS],
+            ["etcd", "etcd", "holds", f"lease {of_etcd.id:x}"],
+            ["invoice/[b]\\x1b", "lock", "holds", PROCESS],
+            *[["seats", "semaphore", state, PROCESS] for state in ("holds", "holds", "waits")],
+        ]
+        assert re.fullmatch(r"\d+ s ago", rows[0][4])
+        assert chief.leader().text == "1234"
+        (found,) = json.loads(output_of(node, "locks", "invoice/", "-o", "json"))
+        assert yaml.safe_load(output_of(node, "locks", "invoice/", "-o", "yaml")) == [found]
+        (holder,) = found["holders"]
+        assert (holder["pid"], holder["fencing_token"]) == (os.getpid(), held.fencing_token)
+        assert time.time() - datetime.fromisoformat(holder["since"]).timestamp() < WAIT_S
+
+
+def test_a_lock_that_was_waited_for_is_held_since_its_acquisition(
+    first: Client, second: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(lock, "LONG_WAIT_S", 0.01)
+    waiting = second.lock("invoice")
+    with ThreadPoolExecutor(1) as pool, first.lock("invoice"):
+        pool.submit(waiting.acquire, WAIT_S)
+        (waiter,) = eventually("it waits", lambda: read_locks(first)[0].waiters)
+        eventually("it has waited", lambda: (datetime.now(UTC) - waiter.since).total_seconds() > 0.3)
+    eventually("the time is new", lambda: read_locks(first)[0].holders[0].since > waiter.since)
+    waiting.release()
+
+
+def test_locks_are_found_without_a_scan_among_many_leases(
+    first: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first.batch([ops.put(f"cache/{number}", "", ttl_s=600) for number in range(700)])
+    monkeypatch.setattr(Client, "scan", None)
+    with first.lock("invoice"):
+        assert [one.name for one in read_locks(first)] == [b"invoice"]
+
+
+def test_jobs_shows_what_runs_who_waits_and_the_last_result(
+    node: LocalCluster, first: Client, second: Client
+) -> None:
+    def send_reports(tick: object) -> None:
+        if not failed:
+            failed.append(tick)
+            raise ConnectionError("no mail server")
+        runs(tick)
+
+    runs, failed = Runs(is_open=False), []
+    first.every(0.02, send_reports)
+    runs.wait_for(1)
+    second.every(0.02, send_reports)
+    wait_for_waiters(first)
+    first.once("migration", Runs())
+    first.put("_jobs/once/foreign", "no record")
+    done, running, error = rows_of(node, "jobs")
+    fields = json.loads(output_of(node, "jobs", "-o", "json"))[1]
+    runs.gate.set()
+    assert done[:4] == ["migration", "once", "done", "-"]
+    assert running[:4] == ["send_reports", "every 0.02 s", "running", PROCESS]
+    assert (running[5], error) == (PROCESS, ["ConnectionError: no mail server"])
+    assert re.match(rf"failed \d+ s ago on {PROCESS}", running[7])
+    assert datetime.fromisoformat(fields["current_run"]["tick"]) == runs.ticks[0].time
+    assert (fields["leader"]["pid"], fields["last_run"]["outcome"]) == (os.getpid(), "failed")
+
+
+def test_a_token_sees_the_locks_and_the_jobs_below_its_prefix() -> None:
+    with LocalCluster(1, secret=True) as cluster, cluster.client() as operator:
+        shop = operator.namespace("shop/")
+        environment = {"METASTORE_URL": url_of(cluster, add_token(operator, "shop", read="shop/"))}
+        shop.once("migration", Runs())
+        with shop.lock("invoice"), operator.lock("secret"):
+            for command, name in (("locks", "shop/invoice"), ("jobs", "shop/migration")):
+                refused = CliRunner().invoke(cli, [command], env=environment)
+                assert (refused.exit_code, "that it may read" in refused.output) == (1, True)
+                shown = CliRunner().invoke(cli, [command, "shop/"], env=environment).output
+                assert [line.split()[0] for line in shown.splitlines()[1:]] == [name]

@@ -1,0 +1,178 @@
+"""Jobs in real programs, which exit, are killed, fork, or run under gunicorn."""
+
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from itertools import pairwise
+from pathlib import Path
+from typing import NamedTuple
+
+import psutil
+import pytest
+from job_runs import WAIT_S, Runs, job_of, wait_for_waiters
+
+from metastore.client import Client
+from metastore.testing import LocalCluster
+from metastore.testing.waiting import eventually
+
+HEAD = """
+import multiprocessing, os, sys, threading, time
+from metastore import Client
+
+store = Client(timeout_s=30)
+
+def note(tick):
+    with open("runs", "a") as file:
+        print(os.getpid(), tick.time.timestamp(), time.time(), file=file)
+
+def app(environ, respond): ...
+"""
+
+
+class Note(NamedTuple):
+    pid: float
+    tick: float
+    time: float
+
+
+Start = Callable[..., "subprocess.Popen[str]"]
+
+
+@pytest.fixture
+def start(node: LocalCluster, tmp_path: Path) -> Iterator[Start]:
+    """Returns a function that starts HEAD and more code. Kills all its processes after the test."""
+    started: list[subprocess.Popen[str]] = []
+
+    def start(code: str, *arguments: str) -> "subprocess.Popen[str]":
+        (tmp_path / "app.py").write_text(HEAD + code)
+        process = subprocess.Popen(
+            [sys.executable, *(arguments or ["app.py"])],
+            cwd=tmp_path,
+            env=os.environ | {"METASTORE_ENDPOINTS": node.endpoints[0]},
+            stdin=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            text=True,
+            start_new_session=True,
+        )
+        started.append(process)
+        return process
+
+    (tmp_path / "runs").touch()
+    yield start
+    for process in started:
+        if process.returncode is None:
+            with suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+            sys.stderr.write(process.communicate()[1])
+
+
+def notes_in(folder: Path) -> list[Note]:
+    lines = (folder / "runs").read_text().split("\n")[:-1]
+    return [Note(*map(float, line.split())) for line in lines]
+
+
+def test_a_program_that_ends_finishes_its_run_with_an_open_client(
+    start: Start, first: Client, tmp_path: Path
+) -> None:
+    program = start("""
+def work(tick):
+    note(tick)
+    tick.stop.wait()
+    with store.lock("inner"):
+        raise ValueError("printed without a setup of logging")
+
+store.every(0.02, work)
+sys.stdin.read()
+""")
+    (begun,) = eventually("the run begins", lambda: notes_in(tmp_path))
+    runs = Runs()
+    first.every(0.02, runs, name="work")
+    wait_for_waiters(first)
+    _, errors = program.communicate(timeout=WAIT_S)
+    assert "ValueError: printed without" in errors
+    assert runs.wait_for(1).time.timestamp() > begun.tick
+
+
+def test_a_waiter_takes_over_when_the_process_of_a_run_is_killed(
+    start: Start, first: Client, tmp_path: Path
+) -> None:
+    program = start("""
+def hang(tick):
+    note(tick)
+    threading.Event().wait()
+
+store.every(0.02, hang, ttl_s=2)
+store.once("migration", hang, ttl_s=2)
+""")
+    begun = eventually("both runs begin", lambda: len(found := notes_in(tmp_path)) == 2 and found)
+    runs, migration = Runs(), Runs()
+    first.every(0.02, runs, name="hang")
+    program.kill()
+    assert first.once("migration", migration)
+    assert migration.ticks[0].attempt == runs.wait_for(1).attempt == 2
+    assert runs.ticks[0].time.timestamp() in [note.tick for note in begun]
+
+
+def test_a_program_that_forks_keeps_its_jobs_and_its_children_run_none(
+    start: Start, first: Client, tmp_path: Path
+) -> None:
+    program = start("""
+def threads(_):
+    store.get("key")
+    return [one.name for one in threading.enumerate() if one.name.startswith("metastore-job")]
+
+def work(tick):
+    if (child := os.fork()) == 0:
+        return  # into the code of the job
+    os.waitpid(child, 0)
+    note(tick)
+
+store.every(0.02, work)
+with multiprocessing.get_context("fork").Pool(2) as pool:
+    assert pool.map(threads, range(2)) == [[], []]
+    if (child := os.fork()) == 0:
+        sys.exit()  # runs the exit hooks
+    os.waitpid(child, 0)
+    store.put("forked", "")
+    sys.stdin.read()
+""")
+    eventually("it has forked", lambda: first.get("forked"))
+    count = len(notes_in(tmp_path))
+    eventually("the job continues", lambda: len(notes_in(tmp_path)) > count + 3)
+    assert (job_of(first).leader.pid, job_of(first).waiters) == (program.pid, ())
+    _, errors = program.communicate(timeout=WAIT_S)
+    assert (program.returncode, "Traceback" in errors, "cannot run" in errors) == (0, False, False)
+    assert {note.pid for note in notes_in(tmp_path)} == {program.pid}
+
+
+@pytest.mark.parametrize(
+    "options",
+    ["--preload", "--preload -k gevent", pytest.param("-k sync", marks=pytest.mark.long)],
+)
+def test_the_jobs_of_gunicorn_run_in_its_workers_also_after_a_reload(
+    start: Start, first: Client, tmp_path: Path, options: str
+) -> None:
+    def have_all_workers_the_job(old: set[int]) -> set[int] | None:
+        job = job_of(first, "note")
+        ids = {one.pid for one in (job.leader, *job.waiters) if one}
+        workers = {child.pid for child in psutil.Process(master.pid).children()}
+        is_running = any(note.pid in ids for note in notes_in(tmp_path))
+        return ids if len(ids) == 2 and ids == workers and not ids & old and is_running else None
+
+    code = 'store.once("migration", lambda: None)\nstore.every(0.05, note)'
+    arguments = f"-m gunicorn app:app --workers 2 --bind 127.0.0.1:0 {options}"
+    master = start(code, *arguments.split())
+    old = eventually("the workers have the job", lambda: have_all_workers_the_job(set()))
+    master.send_signal(signal.SIGHUP)
+    eventually("the new workers have the job", lambda: have_all_workers_the_job(old))
+    master.terminate()
+    _, errors = master.communicate(timeout=WAIT_S)
+    notes = notes_in(tmp_path)
+    assert "Traceback" not in errors
+    assert master.pid not in {note.pid for note in notes}
+    assert all(earlier.tick < later.tick for earlier, later in pairwise(notes))
+    assert job_of(first, "note").state == "stopped", "a worker has left its lease to expire"
+    print("PAUSE", options, max(b.time - a.time for a, b in pairwise(notes)))
