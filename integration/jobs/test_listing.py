@@ -79,7 +79,9 @@ def test_a_lock_that_was_waited_for_is_held_since_its_acquisition(
     with ThreadPoolExecutor(1) as pool, first.lock("invoice"):
         pool.submit(waiting.acquire, WAIT_S)
         (waiter,) = eventually("it waits", lambda: read_locks(first)[0].waiters)
-        eventually("it has waited", lambda: (datetime.now(UTC) - waiter.since).total_seconds() > 0.3)
+        eventually(
+            "it has waited", lambda: (datetime.now(UTC) - waiter.since).total_seconds() > 0.3
+        )
     eventually("the time is new", lambda: read_locks(first)[0].holders[0].since > waiter.since)
     waiting.release()
 

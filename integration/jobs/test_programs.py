@@ -131,11 +131,11 @@ def work(tick):
     note(tick)
 
 store.every(0.02, work)
+if (child := os.fork()) == 0:
+    sys.exit()  # runs the exit hooks
+os.waitpid(child, 0)
 with multiprocessing.get_context("fork").Pool(2) as pool:
     assert pool.map(threads, range(2)) == [[], []]
-    if (child := os.fork()) == 0:
-        sys.exit()  # runs the exit hooks
-    os.waitpid(child, 0)
     store.put("forked", "")
     sys.stdin.read()
 """)
@@ -175,4 +175,3 @@ def test_the_jobs_of_gunicorn_run_in_its_workers_also_after_a_reload(
     assert master.pid not in {note.pid for note in notes}
     assert all(earlier.tick < later.tick for earlier, later in pairwise(notes))
     assert job_of(first, "note").state == "stopped", "a worker has left its lease to expire"
-    print("PAUSE", options, max(b.time - a.time for a, b in pairwise(notes)))

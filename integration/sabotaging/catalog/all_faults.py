@@ -2,6 +2,7 @@
 
 from sabotaging.catalog.client.calls import CLIENT
 from sabotaging.catalog.client.connections import CONNECTIONS
+from sabotaging.catalog.client.jobs import JOBS
 from sabotaging.catalog.client.locks import LINE
 from sabotaging.catalog.client.machines import MACHINES
 from sabotaging.catalog.client.pipeline import PIPELINE
@@ -58,5 +59,6 @@ FAULTS: tuple[Fault, ...] = (
     *OPEN_PORTS,
     *FORWARDING,
     *RECIPES,
+    *JOBS,
     *MACHINES,
 )
