@@ -13,9 +13,9 @@
     machines/      replicated state machines
     connections/   sends the requests and decides about retries
     aio/           the client for asyncio
-    embedding/     a node inside the program
+    folder/        `open`: a node for a folder, which the processes of a program share
     cluster/       status, health and backups of a whole cluster
-    command/       the `metastore` command; with `embedding` the only part that can import the node
+    command/       the `metastore` command; with `folder` the only part that can import the node
 
 The package `metastore` (in root/) exports the same names. A name is loaded on its first use, so
 that `--help` of a command does not import the socket library.
@@ -38,7 +38,6 @@ if TYPE_CHECKING:
         value,
         version,
     )
-    from metastore.client.embedding.node import Node
     from metastore.client.errors import (
         AnswerTooLarge,
         BindFailed,
@@ -46,7 +45,6 @@ if TYPE_CHECKING:
         ClientMisused,
         ClusterCorrupt,
         Compacted,
-        DataDirectoryLocked,
         FailedRequest,
         InvalidRequest,
         LeaseLost,
@@ -68,6 +66,7 @@ if TYPE_CHECKING:
         WrongCluster,
         WrongVersion,
     )
+    from metastore.client.folder.opening import open
     from metastore.client.futures import Future, Pipeline
     from metastore.client.jobs.function import Tick
     from metastore.client.jobs.periodic import PeriodicJob
@@ -117,7 +116,6 @@ __all__ = [
     "Compacted",
     "Comparison",
     "Counter",
-    "DataDirectoryLocked",
     "DeadJob",
     "DeleteResult",
     "Election",
@@ -138,7 +136,6 @@ __all__ = [
     "MetastoreError",
     "Mirror",
     "MirrorEvent",
-    "Node",
     "NodeStatus",
     "NodeStopped",
     "NotRaftLeader",
@@ -178,6 +175,7 @@ __all__ = [
     "lease_of",
     "members",
     "mod_revision",
+    "open",
     "ops",
     "prefix_range",
     "value",
@@ -209,7 +207,7 @@ _MODULES = (
     "machines.machine",
     "machines.replicated",
     "watches.watch",
-    "embedding.node",  # the last one, because it is the largest
+    "folder.opening",
 )
 
 # Without this handler, Python prints warnings to stderr. The program decides where log messages go.

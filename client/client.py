@@ -25,7 +25,7 @@ from metastore.client.futures import WINDOW_COUNT, Pipeline
 from metastore.client.jobs.periodic import stop_jobs
 from metastore.client.leases.background import BackgroundEnvironment
 from metastore.client.leases.keeper import RELEASE_S, Keeper, in_use_except_by
-from metastore.client.target import find_target
+from metastore.client.target import Target, find_target
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ReadLevel
 
@@ -70,7 +70,7 @@ class Client(Coordination):
 
     def __init__(
         self,
-        endpoints: str | Sequence[str] | None = None,
+        endpoints: str | Sequence[str] | Target | None = None,
         *,
         timeout_s: float = TIMEOUT_S,
         is_pinned: bool = False,

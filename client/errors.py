@@ -17,13 +17,12 @@
     ├── ProgrammingError       the program is wrong: correct the program, a retry cannot help
     │   ├── InvalidRequest     an argument is wrong, and the message names it
     │   │   └── AnswerTooLarge the result does not fit into one message: set a limit, or use scan
-    │   ├── SettingsInvalid    a setting of an embedded Node is wrong, and the message names it
+    │   ├── SettingsInvalid    a setting of `open` is wrong, and the message names it
     │   └── ClientMisused      a client used in a signal handler, or an unheld lock
     │       └── ClientClosed   a client used after close(): create a new one
     ├── Rejected               a state machine refused a command: this is the result of the command
     ├── MachineStopped         the copy of a state machine cannot go on: the message has the remedy
-    ├── NodeStopped            an embedded Node has failed or cannot start: remove the cause
-    │   ├── DataDirectoryLocked another node uses the directory: stop it, or use another directory
+    ├── NodeStopped            the node of `open` cannot run: remove the cause
     │   └── BindFailed         an address is in use, or not of this machine: choose another one
     └── RequestsFailed         a group: some of several requests failed, each with an error above
 
@@ -252,7 +251,7 @@ class AnswerTooLarge(InvalidRequest):
 
 
 class SettingsInvalid(ProgrammingError):
-    """A setting of an embedded Node, or a file that the setting names, cannot be used."""
+    """The folder or a setting of `open`, or a file that a setting names, cannot be used."""
 
 
 class ClientMisused(ProgrammingError):
@@ -266,13 +265,8 @@ class ClientClosed(ClientMisused):
 
 
 class NodeStopped(MetastoreError):
-    """An embedded Node has failed, cannot start, or was never started. The message has the
-    reason."""
-
-
-class DataDirectoryLocked(NodeStopped):
-    """An embedded Node cannot start, because another node uses its directory."""
+    """The node of a folder cannot run. The message has the reason."""
 
 
 class BindFailed(NodeStopped):
-    """An embedded Node cannot start, because it cannot listen on one of its addresses."""
+    """The node of a folder cannot start, because it cannot listen on one of its addresses."""

@@ -27,9 +27,13 @@ class Target:
     security: ClientSecurity | None  # None if nothing is encrypted
 
 
-def find_target(endpoints: str | Sequence[str] | None, secret_file: FilePath | None) -> Target:
+def find_target(
+    endpoints: str | Sequence[str] | Target | None, secret_file: FilePath | None
+) -> Target:
     """The arguments are those of Client. The variables count only without `endpoints`, because they
     may describe another cluster. Raises InvalidRequest."""
+    if isinstance(endpoints, Target):
+        return endpoints
     if endpoints is None and (url := url_of_environment_or_none()):
         return _target_of(url, secret_file)
     if endpoints is None:

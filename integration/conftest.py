@@ -2,12 +2,14 @@
 
 import os
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import pytest
 from gateways import GatewayCluster
 from node_processes import NodeProcesses
+from operator_tools.opened_folders import Programs
 from shared_cluster import SharedCluster, taken
 from xprocess import XProcess
 
@@ -60,6 +62,13 @@ def make_cluster(tmp_path: Path, engine: str) -> Iterator[Callable[..., NodeProc
     yield make
     for cluster in made:
         cluster.end()
+
+
+@pytest.fixture
+def programs(tmp_path: Path) -> Iterator[Programs]:
+    """Calls `metastore.open` in this process and in others. Their nodes end with the test."""
+    with closing(Programs(tmp_path)) as made:
+        yield made
 
 
 @pytest.fixture

@@ -112,11 +112,8 @@ class Gateway:
         environment: Mapping[str, str] | None = None,
         clock: Callable[[], float] = time.monotonic,
         on_ready: Callable[[], None] = lambda: None,
-        on_line: Callable[[bytes], None] | None = None,
     ) -> None:
-        """The thread calls `on_ready` each time the gateway has become ready, and `on_line` with
-        each line of its output. Without `on_line`, the gateway inherits the output streams."""
-        self._on_line = on_line
+        """The thread calls `on_ready` each time the gateway has become ready."""
         self.problem = ""  # why the gateway does not run now; read by other threads
         self._on_ready = on_ready
         self._command = command
@@ -133,13 +130,6 @@ class Gateway:
         """Returns the process id, or 0 if the gateway is not running."""
         process = self._process
         return process.pid if process is not None and process.poll() is None else 0
-
-    @property
-    def pipes(self) -> Sequence[int]:
-        """The open descriptors of this process that lead to the gateway."""
-        process = self._process
-        pipes = () if process is None else (process.stdin, process.stdout)
-        return [pipe.fileno() for pipe in pipes if pipe is not None and not pipe.closed]
 
     def __enter__(self) -> "Gateway":
         self._thread.start()
@@ -196,10 +186,6 @@ class Gateway:
             if ready.read(1):  # empty if the gateway exited before it was ready
                 self.problem = ""
                 self._on_ready()
-        if process.stdout is not None and self._on_line is not None:
-            with process.stdout:
-                for line in process.stdout:
-                    self._on_line(line)
         code = process.wait()
         return f"signal {-code}" if code < 0 else f"exit code {code}"
 
@@ -213,8 +199,6 @@ class Gateway:
             self._process = subprocess.Popen(
                 command,
                 stdin=subprocess.PIPE,
-                stdout=None if self._on_line is None else subprocess.PIPE,
-                stderr=None if self._on_line is None else subprocess.STDOUT,
                 env=self._environment,
                 pass_fds=(writer,),
             )

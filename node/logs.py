@@ -142,17 +142,6 @@ def _shown(value: object) -> str:
     return str(value) if is_word else repr(value)
 
 
-def log_gateway_line(line: bytes) -> None:
-    """Passes a line of the gateway's JSON log to `logging`. Any other line, for example of a
-    traceback, is logged as an error."""
-    try:
-        fields = json.loads(line)
-        level = _LEVELS.get(fields.pop("level"), logging.ERROR)
-        fields.pop("timestamp", None)
-        text = str(Event(fields))
-    except (ValueError, KeyError, TypeError, AttributeError):
-        level, text = logging.ERROR, line.decode(errors="replace").rstrip()
-    logging.getLogger("metastore.node.gateway").log(level, "%s", text)
 
 
 def core_tracer(logger: Logger, level_name: str) -> Tracer:

@@ -1,11 +1,10 @@
 """Opens everything that a node needs: the data directory, the engine, the sockets and the servers.
 
-process.py runs a node as a process, and client/embedding runs one inside another program.
+process.py runs the node that this module has opened.
 """
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing
-from dataclasses import replace
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any, cast
 
@@ -123,8 +122,6 @@ def open_loops(
     settings: Settings,
     directory: DataDirectory,
     security: NodeSecurity | None,
-    *,
-    tunes_garbage_collection: bool = True,
 ) -> Iterator["NodeLoop"]:
     """Opens the node and yields its loop, which the caller must run or end.
 
@@ -136,7 +133,7 @@ def open_loops(
             directory.note_place(enrolled.node_id, joins=not enrolled.founders)
         own_settings = with_node_id(settings, directory.identity.node_id)
         founders = () if enrolled is None else enrolled.founders
-        loop = _open_loop(own_settings, directory, security, founders, tunes_garbage_collection)
+        loop = _open_loop(own_settings, directory, security, founders)
         yield loop
         if (enrolled := loop.enrolled) is None:
             return
@@ -149,20 +146,18 @@ def _open_loop(
     directory: DataDirectory,
     security: NodeSecurity | None,
     founders: Sequence[MemberRecord],
-    tunes_garbage_collection: bool,
 ) -> "NodeLoop":
     from metastore.node.runtime.loop import NodeLoop
     from metastore.node.runtime.node import Node
     from metastore.node.runtime.system_environment import SystemEnvironment
 
     logger = logs.get_logger(node_id=settings.node_id)
-    if tunes_garbage_collection:
-        gc_tuning.disable_while_loading()
+    gc_tuning.disable_while_loading()
     store, raft_log = open_engine(settings, directory)
     with ExitStack() as undo:
         undo.callback(store.close)
         undo.callback(raft_log.close)
-        environment = SystemEnvironment(tunes_garbage_collection=tunes_garbage_collection)
+        environment = SystemEnvironment()
         identity = directory.identity
         node = Node(settings, identity, store, raft_log, security, logger, environment, founders)
         loop = NodeLoop(node)
@@ -171,8 +166,7 @@ def _open_loop(
         if not node.is_enrolling:
             directory.note_log()
         undo.pop_all()
-    if tunes_garbage_collection:
-        gc_tuning.freeze_and_enable()
+    gc_tuning.freeze_and_enable()
     return loop
 
 
@@ -201,13 +195,8 @@ def make_gateway(
     loop: "NodeLoop",
     logger: Any,
     on_ready: Callable[[], None] = lambda: None,
-    *,
-    on_line: Callable[[bytes], None] | None = None,
 ) -> Gateway:
-    """Returns the etcd gateway of the node, a context manager that keeps it running. With
-    `on_line`, the gateway logs JSON to this function instead of standard error."""
-    if on_line is not None:
-        settings = replace(settings, log_format="json")
+    """Returns the etcd gateway of the node, a context manager that keeps it running."""
     command = command_of(settings, loop.node.sockets.with_ports(settings.binds))
     private_id = cast("Sockets", loop.node.sockets).clients.private_id
     gateway = Gateway(
@@ -215,7 +204,6 @@ def make_gateway(
         logger,
         environment=environment_of(settings, private_id),
         on_ready=on_ready,
-        on_line=on_line,
     )
     loop.node.health.gateway_problem = lambda: gateway.problem
     return gateway

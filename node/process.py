@@ -11,7 +11,7 @@ import os
 import signal
 import sys
 import traceback
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, MutableMapping, Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
 from types import FrameType
@@ -27,6 +27,7 @@ from metastore.transport.process import system
 from metastore.transport.process.service_manager import ServiceManager
 
 if TYPE_CHECKING:
+    from metastore.node.runtime.loop import NodeLoop
     from metastore.node.runtime.node import Node
 
 
@@ -35,31 +36,42 @@ def main(argv: Sequence[str] | None = None) -> int:
 
     `argv` contains the arguments without the program name. If `argv` is None, sys.argv is used."""
     arguments = list(sys.argv[1:] if argv is None else argv)
-    with suppress(OSError, ValueError):  # standard error may be unusable
-        faulthandler.enable()
     settings = None
     try:
         settings = load(arguments, os.environ)
-        code = _run(settings, ServiceManager(os.environ))
+        return int(run_node(settings, os.environ))
     except Exception as error:
-        code, reason = describe(error)
+        return int(log_failure(error, settings))
+
+
+def log_failure(error: Exception, settings: Settings | None = None) -> ExitCode:
+    """Writes the last line of a node that has failed, and returns its exit code."""
+    code, reason = describe(error)
+    details = ""
+    if code in (ExitCode.INVARIANT, ExitCode.INTERNAL):
+        details = "".join(traceback.format_exception(error))
+    line = f"metastore node stopped, exit code {int(code)} ({code.name.lower()}): {reason}"
+    if settings is not None and settings.log_format == "json":
+        fields = {"exception": details} if details else {}
+        line = json.dumps({"event": line, "level": "error", "exit_code": int(code), **fields})
         details = ""
-        if code in (ExitCode.INVARIANT, ExitCode.INTERNAL):
-            details = "".join(traceback.format_exception(error))
-        line = f"metastore node stopped, exit code {int(code)} ({code.name.lower()}): {reason}"
-        if settings is not None and settings.log_format == "json":
-            fields = {"exception": details} if details else {}
-            line = json.dumps({"event": line, "level": "error", "exit_code": int(code), **fields})
-            details = ""
-        _write(f"{details}{line}\n")
-    return int(code)
+    _write(f"{details}{line}\n")
+    return code
 
 
-def _run(settings: Settings, manager: ServiceManager) -> ExitCode:
-    service = ServiceState(manager, has_gateway=bool(settings.etcd))
+def run_node(
+    settings: Settings,
+    variables: MutableMapping[str, str],
+    on_open: Callable[["NodeLoop"], None] = lambda loop: None,
+) -> ExitCode:
+    """Runs the node until SIGTERM or SIGINT. Calls `on_open` when the sockets listen, and again if
+    the node is opened a second time. Raises the errors that failures.py describes."""
+    with suppress(OSError, ValueError):  # standard error may be unusable
+        faulthandler.enable()
+    service = ServiceState(ServiceManager(variables), has_gateway=bool(settings.etcd))
     logs.configure(settings.log_level, settings.log_format)
     logger = logs.get_logger(node_id=settings.node_id)
-    if ignored := unknown_variables(os.environ):
+    if ignored := unknown_variables(variables):
         logger.warning("variables ignored, no setting has their names", names=list(ignored))
     security = opening.check_start(settings)
     # Without a free descriptor, a listening socket would try to accept in a busy loop.
@@ -77,6 +89,7 @@ def _run(settings: Settings, manager: ServiceManager) -> ExitCode:
                 loop.sleep_s_max = min(loop.sleep_s_max, service.pause_s)  # for the watchdog
                 if not number:
                     opening.log_start(own_settings, directory, logger)
+                on_open(loop)
                 code = loop.run(partial(_on_turn, service, opening.directory_check(directory)))
         logger.info("node stopped", code=code.name.lower())
     return code

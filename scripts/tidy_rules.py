@@ -33,6 +33,7 @@ EXCEPTIONS: dict[tuple[str, str], str] = {
 }
 # Library modules that no other module imports -> reason why they exist
 STANDING_ALONE = {
+    "client/folder/host.py": "attachment.py starts it as a process",
     "integration/simulator/clients/blocking_client.py": "for tests and the kits of users",
     "integration/testing/plugin.py": "pytest imports it, by its entry point",
     "node/raft/invariants.py": "tests and the simulator check the whole state after every step",
@@ -88,11 +89,9 @@ MAY_IMPORT = {
     ),
 }
 # Modules of the client that may import the node and the gateway, but only inside functions.
-# `embedding`, `serve`, `etcd` and `gateway` run a node or a gateway. `import_etcd` uses etcd's
+# `folder`, `serve`, `etcd` and `gateway` run a node or a gateway. `import_etcd` uses etcd's
 # protocol. The other commands read or write the files of a stopped node (node/offline).
-MAY_IMPORT_SERVER = {
-    f"client/embedding/{name}.py" for name in ("node", "runner", "in_thread", "in_process")
-} | {
+MAY_IMPORT_SERVER = {f"client/folder/{name}.py" for name in ("host", "opening")} | {
     f"client/command/{name}.py"
     for name in (
         "ready",

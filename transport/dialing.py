@@ -5,8 +5,6 @@ sockets.py and the client use this module.
 
 from contextlib import suppress
 from socket import create_connection
-from typing import Any
-from weakref import WeakKeyDictionary
 
 import zmq
 
@@ -17,13 +15,6 @@ from metastore.transport.host_names import Lookup, names
 
 LOOKUP_S_MAX = 1.0  # seconds that `connect_socket` waits for the lookup of a host name
 REACH_S_MAX = 0.3  # seconds for a test of each address of this name, except the last
-
-_dialed: "WeakKeyDictionary[zmq.Context[Any], set[Address]]" = WeakKeyDictionary()
-
-
-def dialed_addresses(context: "zmq.Context[Any]") -> frozenset[Address]:
-    """Returns the IP addresses and ports to which sockets of the context have ever connected."""
-    return frozenset(_dialed.get(context, ()))
 
 
 class Dialing:
@@ -86,8 +77,6 @@ class Dialing:
         return self.has_host_name
 
     def _connect(self, endpoint: str) -> None:
-        with suppress(BadAddress):
-            _dialed.setdefault(self._socket.context, set()).add(parse_connect_address(endpoint))
         self._socket.connect(endpoint)
         self.is_under_way = True
 

@@ -5,6 +5,7 @@ The names, the results and the errors are those of the threaded client.
     client                     the class Client; more of its methods are in key_calls.py
     leader                     runs a coroutine while this process leads; the others are in recipes/
     jobs                       `every` and `once` in an event loop
+    opening                    the function `open`
     watch                      watches
     bridge                     passes calls from the event loop to the thread, and results back
     driver_thread              the thread that drives the sockets
@@ -14,6 +15,7 @@ The names, the results and the errors are those of the threaded client.
 from metastore.client.aio.client import Client
 from metastore.client.aio.jobs import PeriodicJob
 from metastore.client.aio.leader import Leader, Leadership
+from metastore.client.aio.opening import open
 from metastore.client.aio.watch import Watch
 from metastore.client.calls.admin import AsyncAdmin as Admin
 from metastore.client.jobs.function import AsyncTick as Tick
@@ -50,4 +52,5 @@ __all__ = [
     "Semaphore",
     "Tick",
     "Watch",
+    "open",
 ]

@@ -8,7 +8,7 @@ ignores the reply, and the cluster may have applied the request.
 import asyncio
 import os
 import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Generator, Sequence
 from contextlib import suppress
 from datetime import timedelta, tzinfo
 from functools import partial
@@ -56,8 +56,8 @@ from metastore.client.results import (
     decode_call,
     decode_only,
 )
-from metastore.client.target import find_target
 from metastore.client.watches.watch import EventKind, Feed, make_stream
+from metastore.client.target import Target, find_target
 from metastore.transport import clock
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import Operation
@@ -77,18 +77,19 @@ class Client(ProcessBound, Scoped, KeyCalls):
 
     def __init__(
         self,
-        endpoints: str | Sequence[str] | None = None,
+        endpoints: str | Sequence[str] | Target | None = None,
         *,
         timeout_s: float = TIMEOUT_S,
         is_pinned: bool = False,
         use_sessions: bool = True,
         secret_file: str | os.PathLike[str] | None = None,
         context: "zmq.Context[zmq.Socket[bytes]] | None" = None,
+        environment: SystemEnvironment | None = None,
     ) -> None:
         check_default_timeout(timeout_s)
         self._timeout_s = timeout_s
         self._use_sessions = use_sessions
-        self._environment = SystemEnvironment(context)
+        self._environment = environment or SystemEnvironment(context)
         target = find_target(endpoints, secret_file)
         self._security = target.security
         self._discovery = Discovery(target.endpoints, is_pinned)
@@ -336,6 +337,11 @@ class Client(ProcessBound, Scoped, KeyCalls):
                     await self._bridge.wait(closed.is_set, limit_s + 2 * RELEASE_S)
         finally:
             await self._bridge.close()
+
+    def __await__(self) -> Generator[None, None, "Client"]:
+        """Lets a program write `await aio.open(folder)`, although the client is ready without."""
+        yield from ()
+        return self
 
     async def __aenter__(self) -> "Client":
         return self

@@ -2,6 +2,7 @@
 
 main                    the table of subcommands, and the handling of errors
 addresses               creates a client from options, variables or ./cluster.json
+folder                  the option --dir for a folder of `metastore.open`, and `stop`
 exit_codes              the exit code of each error
 keys, txn, watch        commands for keys; txn_syntax.py parses transactions
 leases, lock, election  commands for leases, locks and elections

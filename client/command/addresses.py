@@ -1,8 +1,8 @@
 """Creates clients from the global options, and finds their endpoints and keys.
 
 Options have priority over environment variables, variables over ./cluster.json, and this file over
-the default. The option --cluster also has priority over variables. METASTORE_URL has priority over
-the other variables.
+the default. The options --cluster and --dir also have priority over variables. METASTORE_URL has
+priority over the other variables.
 """
 
 import json
@@ -14,6 +14,7 @@ import click
 from click.core import ParameterSource
 
 from metastore.client.client import Client
+from metastore.client.command.folder import reach_folder
 from metastore.client.connections.client_keys import ClientSecurity, read_security
 from metastore.client.errors import InvalidRequest
 from metastore.client.target import URL_VARIABLE, url_of_environment_or_none
@@ -79,6 +80,8 @@ def uses_keys(ctx: click.Context) -> bool:
 def _find_secret_file(ctx: click.Context) -> str:
     if given := _option(ctx, "secret_file"):
         return str(given)
+    if ctx.obj["folder"] is not None:
+        return reach_folder(ctx).secret_file
     cluster = read_cluster_or_none(ctx)
     return "" if cluster is None else cluster.secret_file
 
@@ -90,16 +93,20 @@ def _token_or_none(ctx: click.Context) -> Token | None:
 
 def _url_or_none(ctx: click.Context) -> Url | None:
     try:
-        return None if ctx.obj["cluster"] is not None else url_of_environment_or_none()
+        return None if _names_a_place(ctx) else url_of_environment_or_none()
     except InvalidRequest as error:
         raise click.UsageError(str(error), ctx) from None
 
 
+def _names_a_place(ctx: click.Context) -> bool:
+    return ctx.obj["cluster"] is not None or ctx.obj["folder"] is not None
+
+
 def _option(ctx: click.Context, name: str) -> Any:
-    """Returns the value of a global option. With --cluster or METASTORE_URL, its variable is
-    ignored, because it may belong to another cluster or user."""
+    """Returns the value of a global option. With --cluster, --dir or METASTORE_URL, its variable
+    is ignored, because it may belong to another cluster or user."""
     is_variable = ctx.find_root().get_parameter_source(name) is ParameterSource.ENVIRONMENT
-    is_replaced = is_variable and (ctx.obj["cluster"] is not None or _url_or_none(ctx))
+    is_replaced = is_variable and (_names_a_place(ctx) or _url_or_none(ctx))
     return None if is_replaced else ctx.obj[name]
 
 
@@ -111,6 +118,9 @@ def find_endpoints(ctx: click.Context) -> list[str]:
         raise click.UsageError(f"--endpoints takes addresses; {text}", ctx)
     if given:
         return given
+    if ctx.obj["folder"] is not None:
+        reached = reach_folder(ctx)
+        return [reached.address, *reached.others]
     if url := _url_or_none(ctx):
         return list(url.addresses)
     cluster = read_cluster_or_none(ctx)
@@ -120,6 +130,8 @@ def find_endpoints(ctx: click.Context) -> list[str]:
 def read_cluster_or_none(ctx: click.Context) -> ClusterFile | None:
     """Returns the contents of the cluster.json that applies, or None. Raises click.UsageError if
     the file is invalid."""
+    if ctx.obj["folder"] is not None:
+        return None
     if ctx.obj["cluster"] is not None:
         path = Path(ctx.obj["cluster"])
         path = path / CLUSTER_FILE if path.is_dir() else path

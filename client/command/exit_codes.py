@@ -2,7 +2,7 @@
 
 from enum import IntEnum
 
-from metastore.client.errors import MetastoreError, OutcomeUnknown, Unavailable
+from metastore.client.errors import MetastoreError, NodeStopped, OutcomeUnknown, Unavailable
 
 
 class ExitCode(IntEnum):
@@ -23,6 +23,6 @@ class ExitCode(IntEnum):
 def exit_code_of(error: MetastoreError) -> ExitCode:
     if isinstance(error, OutcomeUnknown):
         return ExitCode.OUTCOME_UNKNOWN
-    if isinstance(error, Unavailable):
+    if isinstance(error, Unavailable | NodeStopped):
         return ExitCode.UNAVAILABLE
     return ExitCode.FAILED

@@ -9,9 +9,11 @@ import math
 import os
 import sys
 from importlib import import_module
+from pathlib import Path
 from typing import Any, NamedTuple, TextIO
 
 import click
+from click.core import ParameterSource
 from click.shell_completion import CompletionItem
 
 from metastore import __version__
@@ -33,6 +35,7 @@ SUBCOMMANDS = {
     "local": Entry("local.command", "local", "Start a cluster on this machine, for development."),
     "new": Entry("new.command", "new", "Create a small service as a starting point for yours."),
     "serve": Entry("serve", "serve", "Run one node of a cluster."),
+    "stop": Entry("folder", "stop", "Stop the node of a folder (--dir)."),
     "ready": Entry("ready", "ready", "Check whether the node on this machine has caught up."),
     "gateway": Entry(
         "etcd.gateway", "gateway", "Serve the etcd API for a node that runs elsewhere."
@@ -175,6 +178,13 @@ def _finite(_: click.Context, __: click.Parameter, value: float) -> float:
     help="Read the addresses from DIR/cluster.json, which the launcher of a local cluster writes.",
 )
 @click.option(
+    "--dir",
+    "folder",
+    metavar="FOLDER",
+    type=click.Path(file_okay=False, readable=False),
+    help="Work on the store that programs open with metastore.open(FOLDER).",
+)
+@click.option(
     "--secret-file",
     envvar="METASTORE_SECRET_FILE",
     metavar="PATH",
@@ -197,6 +207,7 @@ def cli(
     ctx: click.Context,
     endpoints: tuple[str, ...],
     cluster: str | None,
+    folder: str | None,
     secret_file: str | None,
     timeout_s: float,
 ) -> None:
@@ -206,7 +217,14 @@ def cli(
         "cluster": cluster,
         "secret_file": secret_file,
         "timeout_s": timeout_s,
+        "folder": None if folder is None else Path(folder).absolute(),
     }
+    if folder is not None:
+        from metastore.client.command.folder import use_folder
+
+        if cluster or ctx.get_parameter_source("endpoints") is ParameterSource.COMMANDLINE:
+            ctx.fail("--dir names the store already; leave --cluster and --endpoints out")
+        use_folder(ctx, ctx.obj["folder"])
 
 
 def main() -> None:

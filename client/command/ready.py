@@ -11,8 +11,10 @@ import zmq
 
 from metastore.client.cluster.status_client import ask_statuses
 from metastore.client.command.exit_codes import ExitCode
-from metastore.client.connections.client_keys import read_security
+from metastore.client.command.folder import reach_folder
+from metastore.client.connections.client_keys import ClientSecurity, read_security
 from metastore.client.errors import InvalidRequest
+from metastore.transport.addresses import parse_bind_address, parse_node_address
 
 HANGS_S = 10.0  # an idle node publishes its status every two seconds
 
@@ -32,23 +34,16 @@ def ready(ctx: click.Context, arguments: tuple[str, ...]) -> None:
     metastore ready --config /etc/metastore/metastore.toml
 
     Takes the settings of the node from the same options, file and METASTORE_* variables as
-    `serve`. In a rolling restart, wait until this command succeeds before you stop the next node.
+    `serve`, or from the folder of --dir.
+
+    In a rolling restart, wait until this command succeeds before you stop the next node.
     Exit codes: 0 ready; 1 the node runs, but is not ready; 2 wrong settings; 3 the node does not
     answer.
     """
-    from metastore.node.settings.schema import SettingsInvalid
-    from metastore.node.settings.sources import load
-    from metastore.transport.addresses import parse_bind_address
-
-    try:
-        settings = load(arguments, os.environ)
-        security = read_security(settings.secret_file)
-    except (SettingsInvalid, InvalidRequest) as error:
-        raise click.UsageError(str(error), ctx) from None
-    address = str(parse_bind_address(settings.binds.status).seen_from_here)
+    address, security, node_id = _find_node(ctx, arguments)
     limit_s = ctx.obj["timeout_s"]
     answer = ask_statuses(zmq.Context.instance(), [address], limit_s, security)[address]
-    node_id = answer.get("node_id") or settings.node_id  # the cluster can have given another one
+    node_id = answer.get("node_id") or node_id  # the cluster can have given another one
     name = f"node {node_id}" if node_id else "the node"
     if "error" in answer:
         click.echo(f"metastore: {name} at {address}: {answer['error']['message']}", err=True)
@@ -62,3 +57,21 @@ def ready(ctx: click.Context, arguments: tuple[str, ...]) -> None:
         click.echo(f"metastore: {name} waits for {waits_for}", err=True)
         ctx.exit(ExitCode.FAILED)
     click.echo(f"{name} is ready; node {answer['leader_id']} leads")
+
+
+def _find_node(
+    ctx: click.Context, arguments: tuple[str, ...]
+) -> tuple[str, ClientSecurity | None, int]:
+    """Returns the status socket of the node, the keys for it, and its id if that is known."""
+    from metastore.node.settings.schema import SettingsInvalid
+    from metastore.node.settings.sources import load
+
+    try:
+        if ctx.obj["folder"] is not None:
+            reached = reach_folder(ctx)
+            return parse_node_address(reached.address).status, read_security(reached.secret_file), 0
+        settings = load(arguments, os.environ)
+        address = str(parse_bind_address(settings.binds.status).seen_from_here)
+        return address, read_security(settings.secret_file), settings.node_id
+    except (SettingsInvalid, InvalidRequest) as error:
+        raise click.UsageError(str(error), ctx) from None

@@ -357,6 +357,7 @@ class Driver(ForkAware):
         self._router.close(Unavailable("the client was closed before the request was served"))
         self._is_ended = True
         self._poll.close()
+        self._environment.close()
         for condition in self._waiting:
             condition.notify()
 

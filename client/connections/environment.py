@@ -113,6 +113,10 @@ class Environment(Protocol):
         its object is gone. Raises RuntimeError if this is not possible."""
         ...
 
+    def close(self) -> None:
+        """Called when the client has closed its connections. Never blocks."""
+        ...
+
     def ask_statuses(
         self, addresses: Sequence[str], limit_s: float, security: ClientSecurity | None
     ) -> dict[str, dict[str, Any]]:

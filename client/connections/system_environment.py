@@ -29,6 +29,7 @@ from metastore.transport.encryption.curve_keys import CurveClient
 
 if TYPE_CHECKING:
     from metastore.client.leases.background import Background
+    from metastore.client.leases.lease_state import LeaseState
 
 LOG = logging.getLogger("metastore.client")
 RETRY_S = 0.1
@@ -110,6 +111,12 @@ class SystemEnvironment:
                 del found  # a reference would keep the object in memory during the pause
 
         threading.Thread(target=run, name="metastore-pipeline", daemon=True).start()
+
+    def end_with_process(self, lease: "LeaseState") -> None:
+        """Does nothing, because only the node of a folder sees this process."""
+
+    def close(self) -> None:
+        """Does nothing, because the context is shared."""
 
     def ask_statuses(
         self, addresses: Sequence[str], limit_s: float, security: ClientSecurity | None

@@ -17,6 +17,7 @@ from metastore.client.connections.driver import TURN_S_MAX, Driver
 from metastore.client.connections.environment import Environment
 from metastore.client.connections.pending_request import PendingRequest
 from metastore.client.errors import OutcomeUnknown
+from metastore.client.leases.lease_state import LeaseState
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import Operation
 
@@ -47,6 +48,10 @@ class BackgroundEnvironment(Environment, Protocol):
 
     def process(self) -> tuple[str, int]:
         """Returns the host name and the id of this process."""
+        ...
+
+    def end_with_process(self, lease: LeaseState) -> None:
+        """Has a shared lease revoked as soon as this process dies, if that is possible."""
         ...
 
     def make_signal(self) -> Signal:

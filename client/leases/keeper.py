@@ -140,6 +140,8 @@ class Keeper(ForkAware):
             if not lease.is_kept:
                 work = self._leases.setdefault(lease, partial(self._keep, lease))
                 lease.wake = partial(self._background.wake, work)
+                if lease.is_shared:
+                    self.environment.end_with_process(lease)
                 self.start(work)
                 lease.is_kept = True
 

@@ -16,7 +16,6 @@ from gateways import GatewayCluster
 from node_processes import NodeProcesses, eventually
 from prometheus_client.parser import text_string_to_metric_families
 
-import metastore
 from metastore.node.exit_codes import ExitCode
 from metastore.testing.ports import free_ports
 from metastore.transport.metrics.descriptions import OF_GATEWAYS, OF_NODES, OF_PROCESSES, table
@@ -116,16 +115,6 @@ def test_a_node_that_cannot_serve_its_metrics_does_not_create_a_data_directory(
     command += ["--metrics-cert-file", str(no_key), "--metrics-key-file", str(no_key)]
     assert str(no_key) in last_line(command, ExitCode.CONFIGURATION)
     assert not cluster.data_dir(1).exists()
-
-
-def test_a_node_inside_a_program_serves_metrics(tmp_path: Path) -> None:
-    (port,) = free_ports(1)
-    url = f"http://127.0.0.1:{port}"
-    with metastore.Node(tmp_path, metrics=[url]) as node, node.client() as client:
-        client.put("key", "value")
-        assert value(samples(read(f"{url}/metrics")), "etcd_server_has_leader") == 1
-    with pytest.raises(urllib.error.URLError):
-        read(f"{url}/metrics")
 
 
 def test_the_examples_of_the_metrics_page_print_the_documented_output(

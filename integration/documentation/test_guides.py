@@ -97,10 +97,6 @@ def test_the_examples_of_the_python_guides_run_without_an_error(
     assert "client" in names
 
 
-def test_the_examples_of_embedded_nodes_run_without_an_error() -> None:
-    assert "nodes" in run_examples("embedding.md", [])
-
-
 def run_examples(page: str, endpoints: Sequence[str]) -> dict[str, Any]:
     names: dict[str, Any] = {}
     for number, text in blocks(page, "python"):

@@ -6,8 +6,6 @@ tokens, and etcd's auth is off. Without one, they have passwords, and auth is on
 test_every_operation.py tries the operations of the client socket.
 """
 
-import subprocess
-import sys
 import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, suppress
@@ -25,6 +23,7 @@ from etcd_tools import done
 from gateway_calls import Calls, b64
 from gateways import START_S, is_healthy
 from node_processes import LOOPBACK, eventually
+from operator_tools.opened_folders import Programs, node_of
 from tenants import add_token
 
 from metastore.api.dashboard.page_server import PageServer
@@ -35,6 +34,7 @@ from metastore.api.web.paths import PATHS, PREFIXES
 from metastore.client import Client
 from metastore.client.command.local import layout, processes
 from metastore.client.connections.client_keys import HANDSHAKE_FAILURES
+from metastore.client.folder.files import read_last_start
 from metastore.node.storage.identity import IDENTITY_FILE, read_identity
 from metastore.testing import LocalCluster
 from metastore.testing.ports import free_ports
@@ -182,20 +182,14 @@ def start_local(folder: Path, stack: ExitStack) -> Started:
     return Started(node.pid, sockets, node.etcd, [], folder, Path(laid.secret_file))
 
 
-def start_embedded(folder: Path, stack: ExitStack) -> Started:
-    program = """if True:
-        import sys, metastore
-        with metastore.Node(sys.argv[1], secret_file=sys.argv[2], etcd=sys.argv[3]) as node:
-            print(node.endpoint, flush=True)
-            sys.stdin.read()"""
-    secret_file, (gateway,) = folder / "secret", _urls(1)
-    create_secret_file(secret_file)
-    command = [sys.executable, "-c", program, str(folder / "data"), str(secret_file), gateway]
-    pipe = subprocess.PIPE
-    process = stack.enter_context(subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True))
-    assert process.stdout is not None
-    sockets = parse_node_address(process.stdout.readline().strip())
-    return Started(process.pid, sockets, gateway, [], folder, secret_file)
+def start_folder(folder: Path, stack: ExitStack) -> Started:
+    programs, (gateway,) = stack.enter_context(closing(Programs(folder))), _urls(1)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("METASTORE_ETCD", gateway)
+        programs.open()
+    last, pid = read_last_start(programs.folder), node_of(programs.folder).pid
+    sockets = parse_node_address(last.address)
+    return Started(pid, sockets, gateway, [], folder, Path(last.secret_file))
 
 
 def start_etcd(folder: Path, stack: ExitStack, secret_file: Path | None = None) -> Started:
@@ -240,7 +234,7 @@ def add_users(node: Started, calls: Calls) -> None:
 
 @pytest.fixture(
     scope="module",
-    params=[start_serve, start_local, start_embedded, start_etcd, start_etcd_with_secret],
+    params=[start_serve, start_local, start_folder, start_etcd, start_etcd_with_secret],
 )
 def node(request: Any, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Started]:
     with ExitStack() as stack:

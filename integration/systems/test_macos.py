@@ -170,3 +170,21 @@ with SimulatedCluster(seed=1) as cluster:
     client.put("key", "value")
     print(client.get("key").text)"""
     assert mac.python(program) == "value"
+
+
+def test_open_starts_a_node_that_frees_the_lock_of_a_dead_process_at_once(mac: Mac) -> None:
+    program = """
+import subprocess, sys, metastore
+holder = '''
+import metastore, os
+store = metastore.open("folder")
+with store.lock("job", ttl_s=600):
+    os._exit(0)'''
+with metastore.open("folder") as store:
+    subprocess.run([sys.executable, "-c", holder], check=True)
+    with store.lock("job", timeout_s=30):
+        print("free")"""
+    try:
+        assert mac.python(program) == "free"
+    finally:
+        mac.run(*METASTORE, "--dir", "folder", "stop")

@@ -20,7 +20,7 @@ from collections.abc import Sequence
 LOOPBACK = "127.0.0.1"
 # Above the registered services, and below the range for outgoing connections (32768 and up on
 # Linux, 49152 on macOS). An outgoing connection must not take a port before its node listens there.
-# `metastore local` and metastore.Node take lower ports.
+# `metastore local` and metastore.open take lower ports.
 PORT_LOW, PORT_HIGH = 16_000, 32_000
 _ATTEMPTS_MAX = 20_000
 # A block contains every 300th port: its claim, and 52 or 53 more. So the ports that

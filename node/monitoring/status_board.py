@@ -214,6 +214,10 @@ class StatusBoard:
         hidden = {"directory_id": 0} if self._hides_directories else {}
         self._members = [member._asdict() | hidden for member in members]
 
+    @property
+    def members_count(self) -> int:
+        return len(self._members)
+
     def fresh_answer(self, method: str) -> dict[str, Any]:
         """Does the same as `answer`, but first waits a moment for new details. For the thread of
         the status socket: an idle loop publishes details only once per second. The answer also

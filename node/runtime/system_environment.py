@@ -35,10 +35,7 @@ from metastore.transport.protocol.schema import Stamp
 class SystemEnvironment:
     """Implements environment.Environment for one node."""
 
-    def __init__(self, *, tunes_garbage_collection: bool = True) -> None:
-        """The garbage collection belongs to the whole process. A node inside another program must
-        not change it."""
-        self._tunes_garbage_collection = tunes_garbage_collection
+    def __init__(self) -> None:
         self.chance: Chance = SystemRandom()
         self.files = Files()
         self.clock = time.monotonic
@@ -102,8 +99,7 @@ class SystemEnvironment:
         )
 
     def tidy_memory(self) -> None:
-        if self._tunes_garbage_collection:
-            gc_tuning.freeze_long_lived()
+        gc_tuning.freeze_long_lived()
 
     def close(self) -> None:
         self._context.term()

@@ -11,6 +11,7 @@ from metastore.node.settings import this_machine
 from metastore.node.settings.schema import (
     Member,
     NetworkMissing,
+    NotAMember,
     Origins,
     Settings,
     SettingsInvalid,
@@ -98,7 +99,7 @@ def _member_on_this_machine(members: Sequence[Member], origins: Origins) -> Memb
         return found[0]
     reason = f"{_of(found)} all match" if found else "no member has the name or an address of"
     expected = f"one member on this machine, but {reason} this machine; name it with --address"
-    error = SettingsInvalid if found else NetworkMissing
+    error = SettingsInvalid if found else NotAMember
     raise error(origins.get("members", "default"), "members", _of(members), expected)
 
 

@@ -57,6 +57,10 @@ class NetworkMissing(SettingsInvalid):
     missing only for now, as after a reboot, so a later start can succeed."""
 
 
+class NotAMember(NetworkMissing):
+    """No entry of `members` has a name or an address of this machine. `value` lists them."""
+
+
 class PackageMissing(SettingsInvalid):
     """A setting needs a Python package that is not installed. `extra` is the extra that installs
     the package."""

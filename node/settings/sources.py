@@ -41,7 +41,7 @@ def load(argv: Sequence[str], environment: Mapping[str, str]) -> Settings:
     """Returns the checked settings. Raises SettingsInvalid, or SystemExit(0) after `--help`."""
     flags = vars(parser().parse_args(list(argv)))
     config = flags.pop("config", None) or environment.get(CONFIG_VARIABLE)
-    sources = [(f"file {config}", _read_file(Path(config)))] if config else []
+    sources = [(f"file {config}", read_file(Path(config)))] if config else []
     known = {entry.name for entry in schema()}
     variables = {k: v for k, v in _read_environment(environment).items() if k in known}
     return combine([*sources, ("environment", variables), ("flag", flags)])
@@ -108,7 +108,8 @@ class _Parser(argparse.ArgumentParser):
         raise SettingsInvalid("flag", "command line", message, "flags as --help lists them")
 
 
-def _read_file(path: Path) -> dict[str, Any]:
+def read_file(path: Path) -> dict[str, Any]:
+    """Returns the raw values of a TOML file. Raises SettingsInvalid."""
     try:
         with path.open("rb") as file:
             return tomllib.load(file)

@@ -72,13 +72,12 @@ def test_each_extra_can_be_installed_alone(
     run(str(tmp_path / "bin" / "pip"), "install", "-q", wheel)
     engine = "rocksdb" if extra == "rocksdb" else "memory"
     program = (
-        "import metastore, tempfile\n"
-        f"with metastore.Node(tempfile.mkdtemp(), engine='{engine}') as node:\n"
-        "    with node.client() as client:\n"
-        "        client.put('key', 'value')\n"
+        "import metastore\n"
+        f"with metastore.open({str(tmp_path / 'data')!r}, engine='{engine}') as store:\n"
+        "    store.put('key', 'value')\n"
     )
     run(str(tmp_path / "bin" / "python"), "-c", program)
-    run(str(tmp_path / "bin" / "metastore"), "--version")
+    run(str(tmp_path / "bin" / "metastore"), "--dir", str(tmp_path / "data"), "stop")
     if extra == "etcd":
         run(str(tmp_path / "bin" / "python"), "-c", "import metastore.api.gateway")
     if extra == "testing":

@@ -9,6 +9,7 @@ from typing import Any
 import click
 
 from metastore.client.command.exit_codes import ExitCode
+from metastore.client.command.folder import remember
 from metastore.client.command.terminal.outputs import InputPath
 from metastore.client.command.terminal.progress import progress_bar
 
@@ -124,12 +125,20 @@ def restore(
         click.echo(f"metastore: nothing was restored: {text_of(error)}", err=True)
         is_refused = isinstance(error, Refused) or is_damage(error)
         ctx.exit(ExitCode.FAILED if is_refused else ExitCode.UNAVAILABLE)
-    start = f"start it with --cluster-id {cluster_id} --engine {engine}"
-    if name is not None:
-        start = f"start it with `metastore etcd --name {name}` and the same --initial-cluster"
+    start = _prepare_start(ctx, cluster_id, engine, name)
     click.echo(f"{data_dir}: node {node_id} of cluster {cluster_id}, {_summary(result)}; {start}")
     click.echo(_members_line([member.node_id for member in founders]))
     _report_leases(file, result.keys_without_lease)
+
+
+def _prepare_start(ctx: click.Context, cluster_id: str, engine: str, name: str | None) -> str:
+    """Returns how the restored node is started."""
+    if (folder := ctx.obj["folder"]) is not None:
+        remember(folder, cluster_id=cluster_id, engine=engine)
+        return "the next program that opens the folder starts it"
+    if name is not None:
+        return f"start it with `metastore etcd --name {name}` and the same --initial-cluster"
+    return f"start it with --cluster-id {cluster_id} --engine {engine}"
 
 
 def _members_line(node_ids: list[int]) -> str:

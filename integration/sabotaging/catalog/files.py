@@ -61,28 +61,6 @@ FILES: tuple[Fault, ...] = (
         ),
     ),
     Fault(
-        name="the paths of a node follow the working directory",
-        file="node/settings/values.py",
-        before="return Path(value).absolute()",
-        after="return Path(value)",
-        breaks="After os.chdir, an embedded node writes into the directory of another store.",
-        caught_by=(
-            "integration/clients/test_embedding.py::"
-            "test_a_node_keeps_its_directory_if_the_program_changes_its_own"
-        ),
-    ),
-    Fault(
-        name="a forked child keeps the descriptors of an embedded node",
-        file="client/embedding/forks.py",
-        before="os.dup2(null, descriptor, inheritable=False)",
-        after="pass",
-        breaks="The ports stay in use after the node has stopped, and the child can write its log.",
-        caught_by=(
-            "integration/clients/test_embedding.py::"
-            "test_a_forked_child_has_no_connection_between_nodes_and_no_file_of_theirs"
-        ),
-    ),
-    Fault(
         name="the command of a lock continues after metastore was killed",
         file="client/command/process_tree.py",
         before="stop_tree([command], float(sys.argv[1]))",

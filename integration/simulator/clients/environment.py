@@ -114,6 +114,12 @@ class ClientEnvironment:
 
         self.simulation.after(pause_s, run, "client's background")
 
+    def end_with_process(self, lease: object) -> None:
+        """Does nothing: the leases of a simulated client expire."""
+
+    def close(self) -> None:
+        """Does nothing."""
+
     def ask_statuses(
         self, addresses: Sequence[str], limit_s: float, security: ClientSecurity | None
     ) -> dict[str, dict[str, Any]]:

@@ -1,0 +1,33 @@
+"""`metastore.aio.open` returns an asyncio client of the store in a folder."""
+
+import os
+from collections.abc import Sequence
+from typing import Literal
+
+from metastore.client.aio.client import Client
+from metastore.client.arguments import check_default_timeout
+from metastore.client.client import TIMEOUT_S
+from metastore.client.folder.opening import reach
+
+
+def open(
+    folder: str | os.PathLike[str],
+    *,
+    members: str | Sequence[str] | None = None,
+    secret_file: str | os.PathLike[str] | None = None,
+    address: str | None = None,
+    join: str | Sequence[str] | None = None,
+    engine: Literal["memory", "rocksdb"] | None = None,
+    timeout_s: float = TIMEOUT_S,
+) -> Client:
+    """Returns an asyncio client of the store in `folder`. The arguments and the errors are those of
+    `metastore.open`.
+
+    Call it when the program starts, at the top of a module or with `async with`. It needs no event
+    loop. If it must start the node, it blocks until the node listens, usually for half a second.
+    """
+    check_default_timeout(timeout_s)
+    target, environment = reach(
+        folder, members=members, secret_file=secret_file, address=address, join=join, engine=engine
+    )
+    return Client(target, timeout_s=timeout_s, environment=environment)

@@ -1,0 +1,120 @@
+"""The option `--dir`, with which commands work on a folder of `metastore.open`, and `stop`."""
+
+import os
+import socket
+from pathlib import Path
+
+import click
+
+from metastore.client.command.exit_codes import ExitCode
+from metastore.client.errors import NodeStopped
+from metastore.client.folder import files
+
+STOP_S_MAX = 60.0
+_RUN_NODES = ("local", "new", "serve", "gateway", "etcd")
+
+
+def use_folder(ctx: click.Context, folder: Path) -> None:
+    """Makes the files of the folder the default of the commands that take such files."""
+    if (name := ctx.invoked_subcommand) in _RUN_NODES:
+        ctx.fail(f"`{name}` does not work on a folder of metastore.open; leave --dir out")
+    data = {"data_dir": folder / files.DATA}
+    secret = {"file": last_start(folder).secret_file or folder / files.SECRET}
+    ctx.default_map = {
+        "inspect": data,
+        "recover": data,
+        "verify": {"path": folder / files.DATA},
+        "restore": data | {"cluster_id": "restored", "node_id": 1},
+        "secret": {"rotate": secret, "finish": secret},
+    }
+
+
+def last_start(folder: Path) -> files.LastStart:
+    """Raises NodeStopped if the folder cannot be read."""
+    try:
+        return files.read_last_start(folder)
+    except (OSError, ValueError) as error:
+        raise NodeStopped(f"cannot use the folder {folder}: {error}") from None
+
+
+def remember(folder: Path, **settings: str) -> None:
+    """Adds settings for the next start of the folder's node."""
+    last = last_start(folder)
+    files.write_last_start(folder, last._replace(settings=last.settings | settings))
+
+
+def reach_folder(ctx: click.Context) -> files.LastStart:
+    """Returns the address of the folder's node. Starts a sole node for the time of the command. A
+    member that was stopped stays so, and the result then leads to the other members."""
+    from metastore.client.folder.attachment import Attachment
+
+    if "reached" not in ctx.obj:
+        folder = _existing_folder(ctx)
+        last = last_start(folder)
+        if (link := files.connect_or_none(folder)) is not None:
+            link.close()
+        if link is not None or not last.others:
+            attachment = Attachment(folder, {})
+            ctx.find_root().call_on_close(attachment.close)
+            last = last._replace(address=attachment.address, secret_file=attachment.secret_file)
+        ctx.obj["reached"] = last
+    reached: files.LastStart = ctx.obj["reached"]
+    return reached
+
+
+def _existing_folder(ctx: click.Context) -> Path:
+    folder: Path = ctx.obj["folder"]
+    if not os.path.exists(folder / files.DATA):
+        text = f"there is no store in {folder}; a program creates it with metastore.open"
+        raise click.UsageError(text, ctx)
+    return folder
+
+
+@click.command()
+@click.pass_context
+def stop(ctx: click.Context) -> None:
+    """Stop the node of a folder, and wait until it has ended.
+
+    \b
+    metastore --dir data stop
+
+    A node without other members stops anyway, some seconds after its last user. A member of a
+    cluster runs until this command. Stop the programs that have opened the folder first, because
+    they start the node again.
+    """
+    if ctx.obj["folder"] is None:
+        ctx.fail("name the folder: metastore --dir FOLDER stop")
+    folder = _existing_folder(ctx)
+    users = stop_node(folder)
+    if users is None:
+        click.echo(f"the node of {folder} does not run")
+    elif users:
+        listed = ", ".join(str(one or "one in another container") for one in users)
+        text = f"the node has stopped, but the processes that use {folder} start it again: {listed}"
+        click.echo(f"metastore: {text}", err=True)
+        ctx.exit(ExitCode.FAILED)
+    else:
+        click.echo(f"the node of {folder} has stopped")
+
+
+def stop_node(folder: Path) -> list[int] | None:
+    """Returns the process ids of the users when the node has ended, or None if no node runs."""
+    users = None
+    # A node that is replaced at this moment ends the link without an answer.
+    while users is None and (link := files.connect_or_none(folder)) is not None:
+        with link:
+            users = _ask_to_stop(folder, link)
+    return users
+
+
+def _ask_to_stop(folder: Path, link: socket.socket) -> list[int] | None:
+    users, reader = None, files.Reader(link)
+    link.settimeout(STOP_S_MAX)
+    files.send(link, "stop")
+    try:
+        while (messages := reader.read_or_none()) is not None:
+            users = next((one["users"] for one in messages if "users" in one), users)
+    except TimeoutError:
+        text = f"the node has not stopped within {STOP_S_MAX:g} s; see {folder / files.LOG}"
+        raise NodeStopped(text) from None
+    return users

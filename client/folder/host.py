@@ -1,0 +1,230 @@
+"""The process of a folder's node: `python -P -m metastore.client.folder.host FOLDER`.
+
+It takes the lock and listens at the control socket before it imports the node. So all users wait
+at this socket, and all of them receive the cause if the start fails.
+
+The process works inside the folder, with relative paths. If somebody deletes or renames the folder
+and opens a new one with the same name, this node cannot write into it.
+"""
+
+import fcntl
+import json
+import os
+import signal
+import socket
+import sys
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, NoReturn
+
+from metastore.client.folder import files
+
+if TYPE_CHECKING:
+    from metastore.node.runtime.loop import NodeLoop
+    from metastore.node.settings.schema import Settings
+
+LOCK_S_MAX = 50.0  # for the node before this one to stop
+LOOK_S = 0.01
+ADDRESSES_MAX = 5  # that are tried in turn, if other processes are faster in taking them
+_PLACING = ("members", "address", "listen", "join")
+
+
+def main(folder: Path, inherited: list[int]) -> NoReturn:
+    """`inherited` has the lock and the control socket if this process replaces another node."""
+    start = files.Start(*json.loads(os.environ.pop(files.START_VARIABLE)))
+    os.umask(0o077)
+    signal.pthread_sigmask(signal.SIG_SETMASK, [])
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    if inherited:
+        lock, listener = inherited[0], socket.socket(fileno=inherited[1])
+        for descriptor in inherited:
+            os.set_inheritable(descriptor, False)
+    else:
+        try:
+            os.chdir(folder)
+            lock, listener = _lock(), _listen()
+            _detach()
+        except OSError as error:
+            sys.exit(str(error))
+    successor = Host(folder, start, listener).run(is_replacement=bool(inherited))
+    if successor is not None:
+        # The lock and the socket stay open, so that no old user can start the old node meanwhile.
+        inherited = [lock, listener.fileno()]
+        for descriptor in inherited:
+            os.set_inheritable(descriptor, True)
+        command = [*successor.command(folder), *map(str, inherited)]
+        os.execve(command[0], command, {**os.environ, **successor.variables()})
+    os._exit(0)  # the links end with the process, so a user that sees their end finds the lock free
+
+
+def _lock() -> int:
+    """Returns the descriptor with the lock. Exits if another node listens."""
+    lock = os.open(files.LOCK, os.O_RDWR | os.O_CREAT, 0o600)
+    deadline = time.monotonic() + LOCK_S_MAX
+    while time.monotonic() < deadline:
+        with suppress(BlockingIOError):
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            return lock
+        if files.connect_or_none(Path()) is not None:
+            sys.exit()
+        time.sleep(LOOK_S)
+    sys.exit(f"the node before it does not stop; see {files.LOG}")
+
+
+def _listen() -> socket.socket:
+    Path(files.CONTROL).unlink(missing_ok=True)
+    listener = socket.socket(socket.AF_UNIX)
+    listener.bind(files.CONTROL)
+    listener.listen(socket.SOMAXCONN)
+    return listener
+
+
+def _detach() -> None:
+    """Continues in a child whose output goes to the log."""
+    log = os.open(files.LOG, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+    if os.fork():
+        os._exit(0)
+    os.dup2(log, 1)
+    os.dup2(log, 2)
+    os.close(log)
+
+
+class Host:
+    """Runs the node once, with the remembered settings and those of `start`."""
+
+    def __init__(self, folder: Path, start: files.Start, listener: socket.socket) -> None:
+        from metastore.client.folder.control import Control
+
+        self._folder = folder
+        self._start = start
+        self._last = files.LastStart({}, "", "", [])
+        self._given: dict[str, str] = {}
+        self._control = Control(listener, start.version, self._differs)
+
+    def run(self, *, is_replacement: bool) -> files.Start | None:
+        """Returns the start of the user whose version or settings must take over, or None."""
+        try:
+            self._last = files.read_last_start(Path())
+            self._given = _merged(self._last.settings, self._start.settings)
+            self._run_node()
+        except Exception as error:
+            self._control.end(_failure_of(error, logs=True))
+            # Settings that fail must not take a member away from its cluster.
+            goes_back = is_replacement and self._start.settings and not self._control.is_started
+            return self._start._replace(settings={}) if goes_back else None
+        return self._control.end(None)
+
+    def _run_node(self) -> None:
+        from metastore.client.command.local.layout import random_address
+        from metastore.node.process import run_node
+        from metastore.transport.errors import BindFailed
+
+        # The same ports as before keep the URLs of tokens valid. Another folder may have them now.
+        is_placed = any(name in self._last.settings for name in (*_PLACING, "config"))
+        address = (not is_placed and self._last.address) or random_address()
+        for left in reversed(range(ADDRESSES_MAX)):
+            settings = _load(self._given, address)
+            _create_files(settings)
+            try:
+                run_node(settings, {}, self._on_open)
+                return
+            except BindFailed:
+                if not left or settings.address != address or self._control.is_started:
+                    raise
+            address = random_address()
+
+    def _on_open(self, loop: "NodeLoop") -> None:
+        from metastore.transport.addresses import NodeAddress, address_for_client
+
+        settings, board = loop.node.settings, loop.node.status_board
+        others = [str(m.addresses) for m in settings.members if m.node_id != settings.node_id]
+        others += map(address_for_client, settings.join)
+        started = files.LastStart(
+            self._given,
+            str(NodeAddress(*map(_seen_from_here, loop.node.sockets.with_ports(settings.binds)))),
+            str(self._folder / settings.secret_file) if settings.secret_file else "",
+            others,
+        )
+        if started != self._last:
+            files.write_last_start(Path(), started)
+        self._last = started
+        self._control.serve(started, lambda: not others and board.members_count <= 1)
+
+    def _differs(self, settings: dict[str, str]) -> bool | files.Message:
+        """Returns whether these settings of a user change those of the node. Returns a failure if
+        they are wrong, so that a mistake does not stop a node that runs."""
+        from metastore.node.opening import check_start
+
+        merged = _merged(self._given, settings)
+        try:
+            if merged != self._given:
+                loaded = _load(merged, self._last.address)
+                _create_files(loaded)
+                check_start(loaded)
+        except Exception as error:
+            return _failure_of(error, logs=False)
+        return merged != self._given
+
+
+def _merged(remembered: dict[str, str], given: dict[str, str]) -> dict[str, str]:
+    from metastore.node.settings.schema import schema
+
+    names = {"config", *(entry.name for entry in schema())} - {"data_dir"}
+    return {name: value for name, value in (remembered | given).items() if value and name in names}
+
+
+def _load(given: dict[str, str], address: str) -> "Settings":
+    """Returns the settings of the node. Unless they say otherwise, it listens at `address`, and has
+    the secret of the folder."""
+    from dataclasses import replace
+
+    from metastore.node.settings.sources import combine, read_file
+
+    config = given.get("config")
+    own = {name: value for name, value in given.items() if name != "config"}
+    sources = [(f"file {config}", read_file(Path(config)))] if config else []
+    sources.append(("setting", own))
+    named = {name for _, values in sources for name in values}
+    defaults = {} if named.intersection(_PLACING) else {"listen": address}
+    defaults["secret_file"] = files.SECRET
+    settings = combine([("default", defaults), *sources, ("folder", {"data_dir": files.DATA})])
+    is_open = settings.insecure and "secret_file" not in named
+    return replace(settings, secret_file=None) if is_open else settings
+
+
+def _create_files(settings: "Settings") -> None:
+    from metastore.node.settings.schema import SettingsInvalid
+    from metastore.transport.encryption.secret import file_content, new_secret
+    from metastore.transport.files.atomic_files import written_aside
+
+    if not (ignored := Path(".gitignore")).exists():
+        ignored.write_text("*\n")  # the secret must not be committed
+    if settings.secret_file == Path(files.SECRET) and not settings.secret_file.exists():
+        if len(settings.members) > 1 or settings.join:
+            expected = "the same file on all machines (`metastore secret create FILE` makes one)"
+            raise SettingsInvalid("setting", "secret_file", None, expected)
+        with written_aside(settings.secret_file) as file:
+            file.write(file_content([new_secret()]))
+
+
+def _seen_from_here(socket_address: str) -> str:
+    from metastore.transport.addresses import parse_bind_address
+
+    return str(parse_bind_address(socket_address).seen_from_here)
+
+
+def _failure_of(error: Exception, *, logs: bool) -> files.Message:
+    from metastore.node.exit_codes import ExitCode
+    from metastore.node.failures import describe
+    from metastore.node.process import log_failure
+
+    if logs:
+        log_failure(error)
+    code, text = describe(error)
+    names = {ExitCode.CONFIGURATION: "SettingsInvalid", ExitCode.NETWORK: "BindFailed"}
+    return {"error": names.get(code, "NodeStopped"), "text": text}
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]), [int(text) for text in sys.argv[2:]])

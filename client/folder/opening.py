@@ -1,0 +1,194 @@
+"""`metastore.open` returns a client of the store in a folder, or of a cluster that runs elsewhere.
+
+aio/opening.py has the same function for asyncio.
+"""
+
+import os
+import stat
+import weakref
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Literal
+
+from metastore.client.arguments import check_default_timeout
+from metastore.client.client import TIMEOUT_S, Client
+from metastore.client.connections.client_keys import ClientSecurity, read_security
+from metastore.client.connections.environment import CannotConnect
+from metastore.client.connections.sockets import SocketChannel
+from metastore.client.connections.system_environment import SystemEnvironment
+from metastore.client.errors import SettingsInvalid
+from metastore.client.folder import files
+from metastore.client.folder.attachment import Attachment
+from metastore.client.leases.lease_state import LeaseState
+from metastore.client.target import URL_VARIABLE, Target, find_target
+from metastore.transport.addresses import parse_node_address
+from metastore.transport.encryption.curve_keys import CurveClient
+from metastore.transport.encryption.secret import SecretFile
+from metastore.transport.files.private_files import DIRECTORY_MODE
+
+PREFIX = "METASTORE_"
+# A new folder may contain these names, and hidden ones.
+_EXPECTED_NAMES = {files.SECRET, files.DATA, files.LAST_START, "lost+found"}
+
+
+def open(
+    folder: str | os.PathLike[str],
+    *,
+    members: str | Sequence[str] | None = None,
+    secret_file: str | os.PathLike[str] | None = None,
+    address: str | None = None,
+    join: str | Sequence[str] | None = None,
+    engine: Literal["memory", "rocksdb"] | None = None,
+    timeout_s: float = TIMEOUT_S,
+) -> Client:
+    """Returns a client of the store in `folder`, which is created if necessary.
+
+    Any number of processes can open the same folder. The first one starts a node in a process of
+    its own, and the others use this node. It is started again if it ends. When a process dies, the
+    node releases its locks and jobs at once. docs/guide/open.md has the details.
+
+    members: the addresses (HOST or HOST:PORT) of all machines that keep the data. A machine that is
+        not among them starts no node, and is only a client.
+    secret_file: the secret, which all members need. Default: the file `secret` in the folder.
+    address: the address of this node, if it does not follow from `members`.
+    join: addresses of a running cluster, of which this node becomes a further member.
+    engine: the engine of a new store. Default: "memory", which also writes to the disk.
+    timeout_s: the time limit of a call in seconds, unless the call has its own. Default: 5.
+
+    The variables METASTORE_MEMBERS and so on replace missing arguments, and give all other settings
+    of a node. The folder remembers them. A node that runs with other settings is started again. If
+    METASTORE_URL is set, the client uses this cluster, and the folder is not touched.
+
+    Returns when the node listens, even if its cluster has no quorum. Raises SettingsInvalid if a
+    setting or the folder cannot be used, BindFailed if the address is in use, and NodeStopped if
+    the node cannot run for another reason.
+    """
+    check_default_timeout(timeout_s)
+    target, environment = reach(
+        folder, members=members, secret_file=secret_file, address=address, join=join, engine=engine
+    )
+    return Client(target, timeout_s=timeout_s, environment=environment)
+
+
+def reach(folder: str | os.PathLike[str], **arguments: object) -> tuple[Target, SystemEnvironment]:
+    """Returns the target and the environment for the client of `open`, and raises its errors."""
+    if not isinstance(folder, str | os.PathLike) or not os.fspath(folder):
+        raise SettingsInvalid(f"the folder must be a path such as 'data', not {folder!r}")
+    if "://" in os.fspath(folder):
+        raise SettingsInvalid(f"open takes a folder; put a URL into {URL_VARIABLE}")
+    if os.environ.get(URL_VARIABLE):
+        return find_target(None, None), SystemEnvironment()
+    path = Path(folder).expanduser().absolute()
+    settings = _given_settings(arguments)
+    if addresses := _addresses_of_other_machines(path, settings):
+        own = path / files.SECRET
+        secret_file = settings.get("secret_file") or (own if own.exists() else None)
+        return find_target(addresses, secret_file), SystemEnvironment()
+    prepare_folder(path)
+    environment = FolderEnvironment(Attachment(path, settings))
+    return environment.target, environment
+
+
+def _given_settings(arguments: dict[str, object]) -> dict[str, str]:
+    """Returns the variables and the arguments. The node drops the names that are no settings."""
+    variables = (name for name in os.environ if name.startswith(PREFIX))
+    settings = {name.removeprefix(PREFIX).lower(): os.environ[name] for name in variables}
+    for name, value in arguments.items():
+        if value is not None:
+            parts: Sequence[Any] = value if isinstance(value, list | tuple) else [value]
+            if not all(isinstance(part, str | os.PathLike) for part in parts):
+                raise SettingsInvalid(f"{name} must be a str or a list of str, not {value!r}")
+            settings[name] = ",".join(map(os.fspath, parts))
+    for name, value in settings.items():
+        if value and name.endswith(("_file", "config")):
+            settings[name] = os.path.abspath(os.path.expanduser(value))
+    return settings
+
+
+def _addresses_of_other_machines(folder: Path, settings: dict[str, str]) -> list[str]:
+    """Returns the members if this machine is none of them, and otherwise nothing."""
+    # A member whose address is missing for now must fail, and not become a client unnoticed.
+    if not (settings.get("members") or settings.get("config")) or os.path.exists(
+        folder / files.DATA
+    ):
+        return []
+    from metastore.node.settings.schema import NotAMember
+    from metastore.node.settings.schema import SettingsInvalid as NodeSettingsInvalid
+    from metastore.node.settings.sources import load
+
+    variables = {PREFIX + name.upper(): value for name, value in settings.items()}
+    try:
+        load(["--data-dir", files.DATA], variables)
+    except NotAMember as error:
+        return str(error.value).split(",")
+    except NodeSettingsInvalid:
+        pass  # the node reports it, if the remembered settings do not complete the given ones
+    return []
+
+
+def prepare_folder(folder: Path) -> None:
+    """Creates the folder, or makes it private. Raises SettingsInvalid."""
+    try:
+        folder.parent.mkdir(parents=True, exist_ok=True)
+        with suppress(FileExistsError):
+            folder.mkdir(DIRECTORY_MODE)
+        status = folder.stat()
+        if os.geteuid() not in (0, status.st_uid):
+            raise SettingsInvalid(
+                f"the folder {folder} belongs to another user; run as this user, or use a folder "
+                "of your own"
+            )
+        names = {name for name in os.listdir(folder) if not name.startswith(".")}
+        foreign = sorted(names - _EXPECTED_NAMES)
+        if foreign and not (folder / files.LOCK).exists():
+            raise SettingsInvalid(
+                f"the folder {folder} contains other files, such as {foreign[0]!r}; the store "
+                f"needs a folder of its own, such as {folder / 'metastore'}"
+            )
+        if stat.S_IMODE(status.st_mode) != DIRECTORY_MODE:
+            folder.chmod(DIRECTORY_MODE)
+    except OSError as error:
+        raise SettingsInvalid(f"cannot use the folder {folder}: {error.strerror}") from None
+
+
+class FolderEnvironment(SystemEnvironment):
+    """Leads the connections of a client to the present address of the folder's node, and owns the
+    attachment."""
+
+    def __init__(self, attachment: Attachment) -> None:
+        self._attachment = attachment
+        self._close = weakref.finalize(self, attachment.close)  # also for a dropped client
+        self._close.atexit = False  # the client still releases its locks then
+        super().__init__()
+        self._endpoint = parse_node_address(attachment.address).client
+        security = read_security(attachment.secret_file)
+        self.target = Target([self._endpoint], security and _FolderSecurity(attachment))
+
+    def connect(self, endpoint: str, curve: CurveClient | None) -> SocketChannel:
+        problem = self._attachment.problem()
+        present = parse_node_address(self._attachment.address).client
+        if endpoint not in (self._endpoint, present):
+            return super().connect(endpoint, curve)
+        if problem:
+            raise CannotConnect(problem)
+        return super().connect(present, curve)
+
+    def end_with_process(self, lease: LeaseState) -> None:
+        self._attachment.end_with_process(lease)
+
+    def close(self) -> None:
+        self._close()
+
+
+class _FolderSecurity(ClientSecurity):
+    """The keys of the secret file that the node uses now. A deployment can name another one."""
+
+    def __init__(self, attachment: Attachment) -> None:
+        self._attachment = attachment
+        self._file = SecretFile(attachment.secret_file)
+        super().__init__(self._file)
+
+    def curves(self) -> list[CurveClient]:
+        self._file.path = Path(self._attachment.secret_file)
+        return super().curves()

@@ -1,0 +1,64 @@
+"""`metastore --dir FOLDER` makes every command work on a folder of `metastore.open`."""
+
+import os
+import urllib.error
+import urllib.request
+
+import pytest
+from operator_tools.opened_folders import Programs, next_line, nodes_below
+
+import metastore
+
+
+def test_commands_reach_the_node_and_start_it_if_necessary(
+    programs: Programs, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with programs.open() as store:
+        store.put("key", "value")
+    assert "has stopped" in programs.command("stop").stdout
+    assert not nodes_below(programs.root)
+    assert "does not run" in programs.command("stop").stdout
+    assert programs.command("verify").returncode == 0
+    monkeypatch.setenv("METASTORE_URL", "metastore://192.0.2.1")
+    assert programs.command("get", "key").stdout == "value\n"
+    assert "healthy" in programs.command("status").stdout
+    assert "is ready" in programs.command("ready").stdout
+
+
+def test_stop_names_the_processes_that_start_the_node_again(programs: Programs) -> None:
+    store = programs.open()
+    done = programs.command("stop")
+    assert (done.returncode, done.stderr.split()[-1]) == (1, str(os.getpid()))
+    store.put("key", "value")
+
+
+def test_a_misspelled_folder_is_not_created(programs: Programs) -> None:
+    done = programs.command("status", name="dtaa")
+    assert done.returncode == 2
+    assert "there is no store in" in done.stderr
+    assert not os.listdir(programs.root)
+
+
+def test_a_backup_is_restored_into_another_folder(programs: Programs) -> None:
+    programs.open().put("key", "value")
+    assert programs.command("backup", "file").returncode == 0
+    assert programs.command("restore", "file", name="copy").returncode == 0
+    assert programs.open("copy").get("key").text == "value"
+
+
+def test_a_token_gives_a_program_its_part_of_the_store(programs: Programs) -> None:
+    programs.open()
+    url = programs.command("token", "create", "shop", "--write", "shop/").stdout.strip()
+    with metastore.Client(url, timeout_s=30) as client:
+        client.put("shop/key", "value")
+        with pytest.raises(metastore.PermissionDenied):
+            client.put("key", "value")
+
+
+def test_the_dashboard_needs_the_credential_in_its_url(programs: Programs) -> None:
+    programs.open()
+    url = next_line(programs.start_command(programs.command_line("dashboard")))
+    with urllib.request.urlopen(url) as page:
+        assert page.status == 200
+    with pytest.raises(urllib.error.HTTPError):
+        urllib.request.urlopen("/".join(url.split("/")[:3]) + "/dashboard/api/overview")

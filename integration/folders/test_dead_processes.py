@@ -1,0 +1,98 @@
+"""The node of a folder releases the locks of a process that has ended, and of no other one.
+
+The leases live for an hour here, so a lock that becomes free has not expired.
+"""
+
+import os
+import signal
+
+import pytest
+from node_processes import eventually
+from operator_tools.opened_folders import Programs, next_line, node_of
+
+from metastore import Client
+
+HOLDER = """
+    import os, sys, metastore
+    store = metastore.open("data", timeout_s=30)
+    {before}
+    with store.lock("job", ttl_s=3600):
+        {inside}
+        print(os.getpid())
+        sys.stdin.read()
+"""
+
+
+def start_holder(programs: Programs, before: str = "", inside: str = "") -> int:
+    return int(next_line(programs.start(HOLDER.format(before=before, inside=inside))))
+
+
+def is_free(store: Client, limit_s: float = 0) -> bool:
+    return store.lock("job").acquire(timeout_s=limit_s)
+
+
+def wait_for_revocations(programs: Programs, store: Client) -> None:
+    """Returns when the node has handled a later death, and so all events before it."""
+    witness = programs.start(HOLDER.format(before="", inside="").replace('"job"', '"later"'))
+    next_line(witness)
+    witness.kill()
+    assert store.lock("later").acquire(timeout_s=30)
+
+
+def test_a_dead_process_loses_its_locks_but_not_its_other_keys(programs: Programs) -> None:
+    store = programs.open()
+    keys = 'store.put("a", "", ttl_s=3600); store.put("b", "", lease=(own := store.lease(3600)))'
+    os.kill(start_holder(programs, before=keys), signal.SIGKILL)
+    assert is_free(store, 30)
+    wait_for_revocations(programs, store)
+    assert store.get("a") is not None
+    assert store.get("b") is not None
+
+
+def test_a_process_without_its_link_keeps_its_lock_until_it_ends(programs: Programs) -> None:
+    store = programs.open()
+    holder = start_holder(programs, inside="store.close()")
+    wait_for_revocations(programs, store)
+    assert not is_free(store)
+    os.kill(holder, signal.SIGKILL)
+    assert is_free(store, 30)
+
+
+@pytest.mark.parametrize("patch", ["", "from gevent import monkey; monkey.patch_all(); "])
+def test_the_lock_of_a_forked_child_ends_with_the_child_and_not_with_the_parent(
+    programs: Programs, patch: str
+) -> None:
+    store = programs.open()
+    fork = f"if os.fork(): sys.stdin.read()\n    {patch}"
+    parent = programs.start(HOLDER.format(before=fork, inside=""))
+    child = int(next_line(parent))
+    try:
+        parent.kill()
+        wait_for_revocations(programs, store)
+        assert not is_free(store)
+    finally:
+        os.kill(child, signal.SIGKILL)
+    assert is_free(store, 30)
+
+
+def test_a_new_node_learns_the_leases_again(programs: Programs) -> None:
+    store = programs.open()
+    holder = programs.start(
+        HOLDER.format(before="", inside="print(); input(); store.put('key', 'value')")
+    )
+    next_line(holder)
+    node_of(programs.folder).kill()
+    print(file=holder.stdin, flush=True)
+    next_line(holder)
+    holder.kill()
+    assert is_free(store, 30)
+
+
+def test_the_lock_of_the_command_stays_because_its_children_may_run(programs: Programs) -> None:
+    store = programs.open()
+    line = programs.command_line("lock", "--ttl", "3600", "job", "--", "cat")
+    command = programs.start_command(line)
+    eventually("the lock is held", lambda: store.range("job/", prefix=True).count)
+    command.kill()
+    wait_for_revocations(programs, store)
+    assert not is_free(store)

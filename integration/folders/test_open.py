@@ -1,0 +1,310 @@
+"""`metastore.open`: the processes of one machine share a node, which comes and goes with them."""
+
+import asyncio
+import gc
+import os
+import shutil
+import socket
+import stat
+import subprocess
+import sys
+import tempfile
+from contextlib import closing, suppress
+from pathlib import Path
+
+import pytest
+from node_processes import eventually
+from operator_tools.opened_folders import Programs, next_line, node_of, nodes_below
+from shared_cluster import SharedCluster
+
+import metastore
+from metastore.client.command.folder import stop_node
+from metastore.client.folder import control, files
+from metastore.testing.ports import free_ports
+from metastore.transport.addresses import parse_node_address
+
+AT_ONCE = """
+    import os, pathlib, metastore
+    from metastore.client.folder.files import connect_or_none
+    from metastore.transport.process.system import peer_process_id
+    metastore.open
+    for number in range({rounds}):
+        (go, say_go), (results, report) = os.pipe(), os.pipe()
+        for _ in range(32):
+            if not os.fork():
+                try:
+                    os.close(say_go), os.read(go, 1)
+                    store = metastore.open(f"data-{{number}}", timeout_s=60)
+                    node = peer_process_id(connect_or_none(pathlib.Path(f"data-{{number}}")))
+                    os.write(report, b"%d:%d " % (node, store.counter("n").add()))
+                finally:
+                    os._exit(0)
+        os.close(say_go), os.close(report), os.close(go)
+        with open(results) as lines:
+            print(lines.read())
+        for _ in range(32):
+            os.wait()
+"""
+
+
+@pytest.mark.parametrize("rounds", [2, pytest.param(100, marks=pytest.mark.long)])
+def test_32_processes_at_once_get_one_node_which_ends_after_them(
+    programs: Programs, rounds: int
+) -> None:
+    program = programs.start(AT_ONCE.format(rounds=rounds))
+    for _ in range(rounds):
+        pairs = [word.split(":") for word in next_line(program).split()]
+        assert len({node for node, _ in pairs}) == 1
+        assert sorted(int(count) for _, count in pairs) == list(range(1, 33))
+    assert program.wait() == 0
+    eventually("no node is left", lambda: not nodes_below(programs.root))
+
+
+@pytest.mark.parametrize("engine", ["memory", "rocksdb"])
+def test_the_data_and_the_ports_outlive_the_node(programs: Programs, engine: str) -> None:
+    with programs.open(engine=engine) as store:
+        store.put("key", "value")
+    address = files.read_last_start(programs.folder).address
+    stop_node(programs.folder)
+    assert programs.open().get("key").text == "value"
+    assert files.read_last_start(programs.folder).address == address
+
+
+def test_a_node_whose_ports_are_taken_chooses_others_and_its_clients_follow(
+    programs: Programs,
+) -> None:
+    store = programs.open()
+    store.put("key", "value")
+    last = files.read_last_start(programs.folder)
+    with socket.create_server(("127.0.0.1", free_ports(1)[0])) as taken:
+        address = f"127.0.0.1:{taken.getsockname()[1]}"
+        files.write_last_start(programs.folder, last._replace(address=address))
+        node_of(programs.folder).kill()
+        assert store.get("key").text == "value"
+    assert files.read_last_start(programs.folder).address not in (address, last.address)
+
+
+def test_a_killed_node_is_started_again_and_locks_stay_held(programs: Programs) -> None:
+    store = programs.open()
+    with store.lock("job", ttl_s=60) as lock:
+        for number in range(2):
+            node_of(programs.folder).kill()
+            assert store.counter("n").add() == number + 1
+        lock.check()
+        assert not programs.open().lock("job").acquire(timeout_s=0)
+
+
+def test_only_the_owner_reaches_the_store(programs: Programs) -> None:
+    programs.folder.mkdir(mode=0o755)
+    programs.open().put("key", "value")
+    assert stat.S_IMODE(programs.folder.stat().st_mode) == 0o700
+    address = files.read_last_start(programs.folder).address
+    assert parse_node_address(address).host == "127.0.0.1"
+    with metastore.Client(address, timeout_s=0.5) as stranger, pytest.raises(metastore.Unavailable):
+        stranger.get("key")
+
+
+def test_a_folder_with_other_files_stays_as_it_is(programs: Programs) -> None:
+    programs.folder.mkdir(mode=0o755)
+    (programs.folder / "orders.csv").touch()
+    with pytest.raises(metastore.SettingsInvalid, match=r"such as 'orders\.csv'"):
+        programs.open()
+    assert os.listdir(programs.folder) == ["orders.csv"]
+    assert stat.S_IMODE(programs.folder.stat().st_mode) == 0o755
+
+
+@pytest.mark.parametrize("folder", ["", 17, "metastore://token@host", os.devnull])
+def test_something_that_is_no_folder_is_refused(folder: str) -> None:
+    with pytest.raises(metastore.SettingsInvalid, match="folder"):
+        metastore.open(folder)
+
+
+def test_the_path_may_be_longer_than_that_of_a_socket(programs: Programs) -> None:
+    assert programs.open("a" * 90 + "/" + "b" * 90).put("key", "value")
+
+
+def test_a_failed_start_raises_its_cause(programs: Programs) -> None:
+    programs.open().close()
+    stop_node(programs.folder)
+    shutil.rmtree(programs.folder / files.DATA / "wal")
+    with pytest.raises(metastore.NodeStopped, match="has lost its log"):
+        programs.open()
+
+
+def test_calls_raise_the_cause_while_the_node_cannot_run_and_work_again_afterwards(
+    programs: Programs,
+) -> None:
+    store = programs.open()
+    store.put("key", "value")
+    identity = programs.folder / files.DATA / "identity"
+    content = identity.read_bytes()
+    identity.write_text("damaged")
+    node_of(programs.folder).kill()
+
+    def names_the_cause() -> bool:
+        with pytest.raises(metastore.Unavailable) as raised:
+            store.get("key", timeout_s=0.6)
+        return "identity" in str(raised.value)
+
+    eventually("a call names the cause", names_the_cause)
+    identity.write_bytes(content)
+    assert store.get("key").text == "value"
+
+
+def test_a_deleted_folder_is_not_mixed_with_its_successor(programs: Programs) -> None:
+    with programs.open() as old:
+        old.put("key", "old")
+    shutil.rmtree(programs.folder)
+    store = programs.open()
+    node_of(programs.folder)
+    assert store.get("key") is None
+
+
+def test_wrong_settings_do_not_stop_the_node(
+    programs: Programs, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    programs.open()
+    node = node_of(programs.folder)
+    monkeypatch.setenv("METASTORE_QUOTA_BYTES", "much")
+    with pytest.raises(metastore.SettingsInvalid, match="quota_bytes = 'much'"):
+        programs.open()
+    assert node_of(programs.folder) == node
+    assert "stops" not in (programs.folder / files.LOG).read_text()
+
+
+def test_new_settings_take_over_and_are_remembered(
+    programs: Programs, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    old = programs.open()
+    with monkeypatch.context() as changed:
+        changed.setenv("METASTORE_LOG_FORMAT", "json")
+        programs.open()
+    node_of(programs.folder).kill()
+    old.put("key", "value")
+    assert (programs.folder / files.LOG).read_text().splitlines()[-1].startswith("{")
+
+
+def test_a_newer_version_takes_over_and_old_users_continue(programs: Programs) -> None:
+    old = programs.open()
+    package = programs.root / "new" / "metastore"
+    package.mkdir(parents=True)
+    for entry in Path(metastore.__file__).parent.iterdir():
+        if entry.name == "__init__.py":
+            text = entry.read_text().replace(f'"{metastore.__version__}"', '"99.0"')
+            (package / entry.name).write_text(text)
+        elif entry.name != "__pycache__":
+            (package / entry.name).symlink_to(entry)
+
+    def version() -> str:
+        (status,) = old.admin.status().values()
+        return status.version
+
+    with old.lock("job") as lock:
+        code = "import sys; sys.path.insert(0, 'new'); import metastore; metastore.open('data')"
+        assert programs.start(code).wait() == 0
+        eventually("the new version runs", lambda: version() == "99.0")
+        lock.check()
+    programs.open()
+    assert version() == "99.0"
+
+
+def test_versions_are_sorted_by_their_numbers() -> None:
+    versions = ["0.2.0rc1", "0.2.0rc2", "0.2.0", "0.2.1", "0.10.0"]
+    assert sorted({*versions}, key=control.version_key) == versions
+
+
+def test_a_dropped_client_no_longer_uses_the_folder(programs: Programs) -> None:
+    store = metastore.open(programs.folder, timeout_s=30)
+    with store.lock("job"):
+        pass
+    del store
+    gc.collect()
+    assert stop_node(programs.folder) == []
+
+
+def test_the_log_is_rotated(programs: Programs) -> None:
+    programs.folder.mkdir()
+    (programs.folder / files.LOCK).touch()
+    (programs.folder / files.LOG).write_text("old\n" * control.LOG_BYTES_MAX)
+    programs.open()
+    eventually("the log is short", lambda: (programs.folder / files.LOG).stat().st_size < 10_000)
+    assert (programs.folder / files.OLD_LOG).read_text().startswith("old\n")
+
+
+def test_with_a_url_nothing_is_started(
+    programs: Programs, shared_cluster: SharedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("METASTORE_URL", f"metastore://{shared_cluster.endpoints[0]}")
+    programs.open().put("key", "value")
+    with metastore.Client(shared_cluster.endpoints) as client:
+        assert client.get("key").text == "value"
+    assert not programs.folder.exists()
+
+
+def test_asyncio_opens_the_same_store(programs: Programs) -> None:
+    async def use() -> None:
+        async with metastore.aio.open(programs.folder, timeout_s=30) as store:
+            await store.put("key", "value")
+        store = await metastore.aio.open(programs.folder, timeout_s=30)
+        node_of(programs.folder).kill()
+        assert (await store.get("key")).text == "value"
+        await store.close()
+
+    asyncio.run(use())
+    assert stop_node(programs.folder) == []
+
+
+@pytest.mark.parametrize("patch", ["pass", "from gevent import monkey; monkey.patch_all()"])
+def test_a_forked_child_starts_the_node_after_its_parent_has_gone(
+    programs: Programs, patch: str
+) -> None:
+    program = programs.start(f"""
+        {patch}
+        import os, sys, metastore
+        store = metastore.open("data", timeout_s=30)
+        store.put("key", "value")
+        if os.fork():
+            os._exit(0)
+        sys.stdin.readline()
+        print(store.get("key").text)
+    """)
+    assert program.wait() == 0
+    assert stop_node(programs.folder) == []
+    print(file=program.stdin, flush=True)
+    assert next_line(program) == "value"
+    assert next_line(program) == ""
+
+
+def test_the_program_has_no_child_and_its_ctrl_c_does_not_reach_the_node(
+    programs: Programs,
+) -> None:
+    program = programs.start("""
+        import os, metastore, psutil
+        store = metastore.open("data")
+        print(len(psutil.Process().children()))
+        input()
+    """)
+    assert next_line(program) == "0"
+    assert os.getsid(node_of(programs.folder).pid) != os.getsid(program.pid)
+
+
+def python_for_others() -> str:
+    """The Python of root can be in its home directory."""
+    variables = {"PYTHONPATH": os.pathsep.join(sys.path)}
+    for python in (sys.executable, "/usr/bin/python3"):
+        with suppress(OSError, subprocess.CalledProcessError):
+            command = [python, "-c", "import metastore.node.process"]
+            subprocess.run(command, env=variables, user=65534, check=True)
+            return python
+    pytest.skip("other users cannot run the node")
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+def test_root_starts_the_node_as_the_owner_of_the_folder(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys, "executable", python_for_others())
+    with tempfile.TemporaryDirectory(dir="/tmp") as name, closing(Programs(Path(name))) as own:
+        own.root.chmod(0o755)
+        own.folder.mkdir()
+        os.chown(own.folder, 65534, 65534)
+        own.open().put("key", "value")
+        assert {path.stat().st_uid for path in own.folder.rglob("*")} == {65534}

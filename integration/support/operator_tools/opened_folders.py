@@ -1,0 +1,98 @@
+"""Folders of `metastore.open`, and programs that use them. Nothing runs after the test."""
+
+import subprocess
+import sys
+import textwrap
+from collections.abc import Mapping
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import psutil
+from node_processes import eventually
+
+import metastore
+from metastore.client.folder.files import HOST_MODULE
+
+
+def nodes_below(path: Path) -> list[psutil.Process]:
+    """Returns the processes of the nodes whose folders are this path, or are inside it."""
+    found = []
+    for process in psutil.process_iter(["cmdline"]):
+        words = process.info["cmdline"] or []
+        if words[3:4] == [HOST_MODULE] and Path(words[4]).is_relative_to(path):
+            found.append(process)
+    return found
+
+
+def node_of(folder: Path) -> psutil.Process:
+    """Waits until exactly one process runs the node of the folder."""
+
+    def only() -> psutil.Process | None:
+        found = nodes_below(folder)
+        return found[0] if len(found) == 1 else None
+
+    return eventually(f"one node runs in {folder}", only)
+
+
+def kill_nodes_below(path: Path) -> None:
+    """Their users must have ended before."""
+
+    def none_is_left() -> bool:
+        found = nodes_below(path)
+        for process in found:
+            try:
+                process.kill()
+            except psutil.NoSuchProcess:
+                continue
+        return not found
+
+    eventually("the nodes have ended", none_is_left)
+
+
+class Programs:
+    """Opens folders below `root`, in this process and in others."""
+
+    def __init__(self, root: Path) -> None:
+        self.root = root
+        self.folder = root / "data"
+        self._stack = ExitStack()
+        self._stack.callback(kill_nodes_below, root)
+
+    def open(self, name: str = "data", **options: Any) -> metastore.Client:
+        options.setdefault("timeout_s", 30)
+        return self._stack.enter_context(metastore.open(self.root / name, **options))
+
+    def start(self, code: str, variables: Mapping[str, str] | None = None) -> subprocess.Popen[str]:
+        """Runs Python code in `root`. Its standard input and output are pipes."""
+        command = [sys.executable, "-u", "-c", textwrap.dedent(code)]
+        return self.start_command(command, variables)
+
+    def start_command(
+        self, command: list[str], variables: Mapping[str, str] | None = None
+    ) -> subprocess.Popen[str]:
+        pipe = subprocess.PIPE
+        process = subprocess.Popen(
+            command, cwd=self.root, env=variables, stdin=pipe, stdout=pipe, text=True
+        )
+        self._stack.enter_context(process)
+        self._stack.callback(process.kill)
+        return process
+
+    def command(self, *arguments: object, name: str = "data") -> subprocess.CompletedProcess[str]:
+        """Runs `metastore --dir NAME` with the arguments."""
+        return subprocess.run(
+            self.command_line(*arguments, name=name), cwd=self.root, capture_output=True, text=True
+        )
+
+    def command_line(self, *arguments: object, name: str = "data") -> list[str]:
+        main = [sys.executable, "-m", "metastore.client.command.main"]
+        return [*main, "--dir", name, *map(str, arguments)]
+
+    def close(self) -> None:
+        self._stack.close()
+
+
+def next_line(process: subprocess.Popen[str]) -> str:
+    assert process.stdout is not None
+    return process.stdout.readline().strip()
