@@ -142,8 +142,6 @@ def _shown(value: object) -> str:
     return str(value) if is_word else repr(value)
 
 
-
-
 def core_tracer(logger: Logger, level_name: str) -> Tracer:
     """Returns a function that logs the events of the core. `level_name` is the value of the setting
     `log_level`.

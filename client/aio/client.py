@@ -56,8 +56,8 @@ from metastore.client.results import (
     decode_call,
     decode_only,
 )
-from metastore.client.watches.watch import EventKind, Feed, make_stream
 from metastore.client.target import Target, find_target
+from metastore.client.watches.watch import EventKind, Feed, make_stream
 from metastore.transport import clock
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import Operation

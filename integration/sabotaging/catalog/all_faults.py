@@ -2,8 +2,8 @@
 
 from sabotaging.catalog.client.calls import CLIENT
 from sabotaging.catalog.client.connections import CONNECTIONS
-from sabotaging.catalog.client.jobs import JOBS
 from sabotaging.catalog.client.folders import FOLDERS
+from sabotaging.catalog.client.jobs import JOBS
 from sabotaging.catalog.client.locks import LINE
 from sabotaging.catalog.client.machines import MACHINES
 from sabotaging.catalog.client.pipeline import PIPELINE
