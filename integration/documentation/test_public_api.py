@@ -76,9 +76,7 @@ def public_things() -> list[Any]:
         found += [
             one for name, one in functions if name[0] != "_" and inspect.getmodule(one) is module
         ]
-    found = [
-        thing for thing in dict.fromkeys(found) if callable(thing) and thing.__name__ != "Node"
-    ]
+    found = [thing for thing in dict.fromkeys(found) if callable(thing)]
     for thing in found:  # grows meanwhile
         results = [hints_of(function).get("return") for function in functions_of(thing)]
         for part in parts_of([*results, *fields_of(thing).values()]):
