@@ -44,7 +44,7 @@ def run(program: str, environment: Mapping[str, str]) -> list[str]:
 @pytest.mark.parametrize("system", SYSTEMS)
 def test_the_program_for_metastore_runs(system: str, shared_cluster: SharedCluster) -> None:
     _, program = programs(system)
-    printed = run(program, {"METASTORE_ENDPOINTS": shared_cluster.endpoints[0]})
+    printed = run(program, {"METASTORE_URL": f"metastore://{shared_cluster.endpoints[0]}"})
     assert any(line.startswith("one process at a time") for line in printed)
 
 

@@ -13,9 +13,11 @@ from typing import Any
 
 import pytest
 from node_processes import NodeProcesses, eventually
+from operator_tools.opened_folders import Programs, next_line
 from shared_cluster import SharedCluster
 
-GUIDE = Path(__file__).resolve().parents[2] / "docs" / "guide"
+ROOT = Path(__file__).resolve().parents[2]
+GUIDE = ROOT / "docs" / "guide"
 ENDPOINTS = 'endpoints = ["127.0.0.1:7001"]'
 
 
@@ -76,17 +78,44 @@ def fits(lines: Sequence[str], wanted: Sequence[str]) -> bool:
     return len(lines) == len(wanted) and all(fnmatch.fnmatchcase(*pair) for pair in pairs)
 
 
-def test_the_readme_example_prints_the_expected_output(
-    shared_cluster: SharedCluster,
-    monkeypatch: pytest.MonkeyPatch,
-    capsys: pytest.CaptureFixture[str],
-) -> None:
-    monkeypatch.setenv("METASTORE_ENDPOINTS", shared_cluster.endpoints[0])
-    (code,) = (text for _, text in blocks("../../README.md", "python"))
-    exec(compile(code, "README.md", "exec"), {})
-    printed = capsys.readouterr().out.splitlines()
-    assert printed[0] == "waiting"
-    assert printed[2:4] == ["done", f"orders/17 done {printed[3].split()[-1]}"]
+README_FUNCTIONS = """
+import sys
+def migrate(): print("migrated")
+def send_reports(): store.counter("reports").add()
+"""
+
+
+def test_three_workers_run_the_example_of_the_readme(programs: Programs) -> None:
+    """Only the period differs, so that the test does not wait for a minute."""
+    ((_, example),) = blocks("../../README.md", "python")
+    code = README_FUNCTIONS + example.replace("every(60,", "every(0.1,") + "print('end')\n"
+    workers = [programs.start(code + "sys.stdin.read()") for _ in range(3)]
+    assert sorted(map(next_line, workers)) == ["end", "end", "migrated"]
+    store = programs.open()
+    eventually("a report is sent", lambda: store.get("reports"))
+    for worker in workers:
+        worker.communicate()
+        assert worker.returncode == 0
+
+
+def test_the_status_script_prints_what_the_readme_shows(shared_cluster: SharedCluster) -> None:
+    def form(lines: Sequence[str]) -> list[list[str]]:
+        """Leaves out the numbers, the widths of the columns, and which node leads."""
+        plain = (re.sub(r"-+", "-", re.sub(r"\d[\d+]*", "0", line)) for line in lines)
+        return sorted(line.split() for line in plain)
+
+    ((_, text),) = blocks("../../README.md", "console")
+    ((command, shown),) = transcript(text)
+    _, script, *addresses = command.split()
+    assert len(addresses) == len(shared_cluster.endpoints)
+    command = shlex.join([sys.executable, str(ROOT / script), *shared_cluster.endpoints])
+    assert form(run(command, os.environ | {"METASTORE_PYTHON": sys.executable})) == form(shown)
+
+
+def test_the_example_of_the_guide_to_open_prints_its_greeting(programs: Programs) -> None:
+    ((_, example),) = blocks("open.md", "python")
+    program = programs.start(example)
+    assert (program.communicate()[0], program.returncode) == ("hello\n", 0)
 
 
 @pytest.mark.parametrize("page", ["python-client.md", "recipes.md", "jobs.md", "state-machines.md"])

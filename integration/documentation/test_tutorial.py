@@ -7,13 +7,14 @@ import shutil
 import socket
 import subprocess
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from pathlib import Path
 
 import pytest
+from node_processes import eventually
+from operator_tools.opened_folders import Programs
 from operator_tools.terminals import Terminals, blocks
 
-from metastore.client.command.local import layout, processes
 from metastore.testing.ports import LOOPBACK
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -45,31 +46,29 @@ def environment(tmp_path: Path) -> Mapping[str, str]:
     return os.environ | {"PATH": f"{commands}:{os.environ['PATH']}"}
 
 
-@pytest.fixture
-def folder(tmp_path: Path) -> Iterator[Path]:
-    """The folder in which the reader works. Ends the nodes if the test fails before they stop."""
-    yield tmp_path
-    left = layout.read(tmp_path / "cluster")
-    if left is not None:
-        processes.stop(left.nodes)
-
-
 def test_a_reader_of_the_tutorial_sees_the_documented_output(
-    folder: Path, environment: Mapping[str, str]
+    programs: Programs, environment: Mapping[str, str]
 ) -> None:
     """Only the ports differ, because another cluster may run on this machine."""
+
+    def has_three_voters() -> bool:
+        status = programs.command("status", name="one/data")
+        return status.returncode == 0 and status.stdout.count(" voter ") == 3
+
     base = free_base_port()
     page = re.sub(r"\b70[01]\d\b", lambda port: str(int(port[0]) - 7001 + base), PAGE)
-    (endpoints,) = re.findall(r"^export METASTORE_ENDPOINTS=(.*)$", page, re.MULTILINE)
-    with Terminals(folder, {**environment, "METASTORE_ENDPOINTS": endpoints}) as terminals:
+    ((name, program),) = (block[1:] for block in blocks(page) if block[0] == "python")
+    (programs.root / name).write_text(program)
+    with Terminals(programs.root, environment) as terminals:
         for language, title, content in blocks(page):
-            if language == "python":
-                (folder / title).write_text(content)
-            elif language == "console":
+            if "one/data status" in content:  # "after a few seconds"
+                eventually("the cluster has grown", has_three_voters)
+            if language == "console":
                 terminals.follow(title, content)
-        output = "\n".join(terminals.lines("First terminal"))
-    numbers = [int(number) for number in re.findall(r"ann writes report (\d+)", output)]
-    assert numbers == list(range(1, len(numbers) + 1))
+        lines = [*terminals.lines("First terminal"), *terminals.lines("Second terminal")]
+    assert lines.count("set up") == 1
+    numbers = re.findall(r"report (\d+)", "\n".join(lines))
+    assert len(set(numbers)) == len(numbers), "the counter began again"
 
 
 @pytest.mark.long
