@@ -2,7 +2,8 @@
 
     local      LocalCluster: real node processes; nodes.py and asking.py are its lower layers
     simulated  SimulatedCluster: a simulation in the thread of the test
-    plugin     the pytest fixtures; sharing.py reuses a cluster for several tests
+    plugin     the pytest fixtures; sharing.py reuses a cluster for several tests, and
+               redirection.py leads `open` and `Client()` to it
     wiring     links that a test can cut; links.py relays one link
     waiting    waits for conditions
     guardian   a helper process that ends the nodes when the test process ends

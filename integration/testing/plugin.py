@@ -1,4 +1,4 @@
-"""The pytest plugin: fixtures for a real cluster and for a client of this cluster.
+"""The pytest plugin: fixtures for a real cluster and for clients of this cluster.
 
 pytest imports this module wherever the package is installed. Therefore the module imports the kit
 only when a test uses a fixture. The options are --metastore-engine and --metastore-nodes, or
@@ -7,12 +7,13 @@ test, class or module.
 """
 
 from collections.abc import Generator, Iterator
+from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 if TYPE_CHECKING:
-    from metastore.client import Client
+    from metastore.client import Client, aio
     from metastore.testing.local import LocalCluster
     from metastore.testing.sharing import SharedClusters
 
@@ -50,7 +51,9 @@ def metastore_cluster(
     request: pytest.FixtureRequest, _metastore_clusters: "SharedClusters"
 ) -> "Iterator[LocalCluster]":
     """A running cluster of real nodes without keys. Tests share the cluster one after the other.
-    The cluster is repaired or replaced before each test."""
+    The cluster is repaired or replaced before each test. During the test, `metastore.open` and
+    `Client()` lead to this cluster, also in child processes."""
+    from metastore.testing.redirection import redirected_to
     from metastore.testing.sharing import Shape
 
     options = _options(request)
@@ -59,19 +62,41 @@ def metastore_cluster(
         shape = Shape(options)
     except ValueError as error:
         pytest.fail(f"marker metastore: {error}", pytrace=False)
-    if is_own:
-        with shape.make() as cluster:
-            yield cluster
-    else:
-        cluster = _metastore_clusters.take(shape)
+    with ExitStack() as stack:
+        if is_own:
+            cluster = stack.enter_context(shape.make())
+        else:
+            cluster = _metastore_clusters.take(shape)
+        stack.enter_context(redirected_to(cluster))
         yield cluster
-        cluster.close_clients()
 
 
 @pytest.fixture
-def metastore_client(metastore_cluster: "LocalCluster") -> "Client":
-    """A client of metastore_cluster; closed after the test."""
-    return metastore_cluster.client()
+def store(_metastore_checked_cluster: "LocalCluster") -> "Client":
+    """A client of the empty store to which `metastore.open` leads in this test."""
+    return _metastore_checked_cluster.client()
+
+
+@pytest.fixture
+def aio_store(_metastore_checked_cluster: "LocalCluster") -> "aio.Client":
+    """The fixture `store` for asyncio. It works in any event loop, and is closed after the test."""
+    return _metastore_checked_cluster.aio_client()
+
+
+@pytest.fixture
+def _metastore_checked_cluster(metastore_cluster: "LocalCluster") -> "LocalCluster":
+    """Fails if the program under test has opened its store before the test."""
+    from metastore.testing.redirection import clients_from_before
+
+    if names := clients_from_before(metastore_cluster):
+        pytest.fail(
+            f"{', '.join(names)} was opened before this test, so it does not use the cluster of "
+            "the test. Import its module in a fixture that depends on `store` "
+            "(docs/guide/testing.md). If you intend this, use `metastore_cluster.client()` instead "
+            "of `store`.",
+            pytrace=False,
+        )
+    return metastore_cluster
 
 
 def _options(request: pytest.FixtureRequest) -> dict[str, Any]:

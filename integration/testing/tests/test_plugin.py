@@ -34,14 +34,14 @@ import pytest
 
 pids = []
 
-def test_first(metastore_cluster, metastore_client):
-    metastore_client.put("k", "v")
+def test_first(metastore_cluster, store):
+    store.put("k", "v")
     assert metastore_cluster.node_ids == [1, 2]
     pids.append(metastore_cluster.pid(1))
     metastore_cluster.kill(2)
 
-def test_second(metastore_cluster, metastore_client):
-    assert metastore_client.get("k") is None
+def test_second(metastore_cluster, store):
+    assert store.get("k") is None
     assert metastore_cluster.pid(1) == pids[0], "the same cluster"
     assert metastore_cluster.running == [1, 2]
 
@@ -60,6 +60,69 @@ def test_tests_share_a_cluster_that_is_reset_before_each_test(tmp_path: Path) ->
     assert "1 failed" in done.stdout
     assert "nodes of MetaStore" in done.stdout
     assert "node 1 runs as process" in done.stdout
+
+
+REDIRECTED = """
+import asyncio, os, subprocess, sys, threading
+import pytest
+import metastore
+
+SHELL = {"METASTORE_URL": "metastore://127.0.0.1:1", "METASTORE_SECRET_FILE": "missing"}
+os.environ.update(SHELL)
+left = {}
+
+def test_every_way_leads_to_the_cluster(store, aio_store):
+    metastore.open("data").put("open", "")
+    metastore.Client().put("client", "")
+    asyncio.run(metastore.aio.open("data").put("aio", ""))
+    child = "import metastore; metastore.open('data').put('child', '')"
+    subprocess.run([sys.executable, "-c", child], check=True)
+    assert len(store.range("a", "z")) == len(asyncio.run(aio_store.range("a", "z"))) == 4
+    assert not os.path.exists("data")
+    assert "METASTORE_SECRET_FILE" not in os.environ
+
+def test_leaves_jobs_and_a_lock(store, aio_store):
+    async def start():
+        ran = asyncio.Event()
+        async def tick(): ran.set()
+        left["aio"] = aio_store.every(0.01, tick)
+        await ran.wait()
+
+    app, ran = metastore.open("data"), threading.Event()
+    left["job"] = app.every(0.01, ran.set)
+    left["lock"] = app.lock("lock").__enter__()
+    left["other"] = metastore.Client("127.0.0.1:1")
+    assert app.once("once", lambda: None) and ran.wait(30)
+    asyncio.new_event_loop().run_until_complete(start())  # the loop stays open
+
+def test_finds_none_of_them(store):
+    assert "stopped" in repr(left["job"]) and "stopped" in repr(left["aio"])
+    assert "closed" not in repr(left["other"])
+    assert not store.range(*metastore.ALL_KEYS)
+    assert store.lock("lock").acquire(blocking=False)
+
+def test_without_the_fixtures():
+    assert SHELL.items() <= os.environ.items()
+
+class TestOwnFixture:
+    @pytest.fixture
+    def store(self): return "mine"
+
+    def test_it(self, store):
+        assert store == "mine" and SHELL.items() <= os.environ.items()
+        global early
+        early = metastore.open("data")  # like a module that is imported outside a test
+
+def test_after_an_early_open(store): pass
+"""
+
+
+def test_a_program_uses_the_cluster_of_its_test_and_leaves_nothing_to_the_next(
+    tmp_path: Path,
+) -> None:
+    done = run(tmp_path, REDIRECTED, "--metastore-nodes", "1")
+    assert "5 passed, 1 error" in done.stdout, done.stdout
+    assert "test_user.early was opened before this test" in done.stdout
 
 
 WRONG = """
