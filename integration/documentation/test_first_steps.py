@@ -87,12 +87,11 @@ def run_the_service(shell: Shell) -> None:
         node["address"]
         for node in json.loads((shell.folder / "cluster" / "cluster.json").read_text())["nodes"]
     ]
-    shell.environment["METASTORE_ENDPOINTS"] = ",".join(endpoints)
-    shell.run("metastore", "put", "service/config/interval_s", "0.1")
+    shell.environment["METASTORE_URL"] = "metastore://" + ",".join(endpoints)
     with (
         shell.running("python", "shop/service.py", "ann") as ann,
         shell.running("python", "shop/service.py", "bob") as bob,
     ):
         for process, name in ((ann, "ann"), (bob, "bob")):
             assert process.stderr is not None
-            assert any(f"{name} does job" in line for line in process.stderr)
+            assert any(f"{name} does task" in line for line in process.stderr)

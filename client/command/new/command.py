@@ -14,8 +14,8 @@ PROJECT = "project"  # the folder beside this file
 def new(directory: Path) -> None:
     """Create a small service in DIRECTORY, as a starting point for your own.
 
-    The service consists of several equal processes. They find each other, elect one of them to plan
-    the work, and share the jobs. Its tests run against a real cluster.
+    The service consists of several equal processes. They open one store, one of them plans tasks
+    with `every`, and all of them do the tasks. Its tests run against a real cluster.
 
     \b
     metastore new shop

@@ -6,6 +6,7 @@ from pathlib import Path
 
 from click.testing import CliRunner
 
+from metastore.client.command.folder import stop_node
 from metastore.client.command.main import cli
 
 
@@ -15,7 +16,22 @@ def test_the_tests_of_a_new_project_pass(tmp_path: Path) -> None:
     assert "README.md" in done.output
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider"]
     tests = subprocess.run(command, cwd=tmp_path / "shop", capture_output=True, text=True)
-    assert "1 passed" in tests.stdout, tests.stdout + tests.stderr
+    assert "2 passed" in tests.stdout, tests.stdout + tests.stderr
+    assert not (tmp_path / "shop" / "data").exists()
+
+
+def test_a_new_project_runs_without_a_cluster(tmp_path: Path) -> None:
+    assert CliRunner().invoke(cli, ["new", str(tmp_path)]).exit_code == 0
+    command = [sys.executable, "service.py", "ann"]
+    with subprocess.Popen(command, cwd=tmp_path, stderr=subprocess.PIPE, text=True) as service:
+        try:
+            assert service.stderr is not None
+            assert any("ann does task 1" in line for line in service.stderr)
+        finally:
+            service.terminate()
+            service.wait()
+            stop_node(tmp_path / "data")
+    assert service.returncode == 0
 
 
 def test_a_directory_with_files_is_not_changed(tmp_path: Path) -> None:
