@@ -63,10 +63,7 @@ def metastore_cluster(
     except ValueError as error:
         pytest.fail(f"marker metastore: {error}", pytrace=False)
     with ExitStack() as stack:
-        if is_own:
-            cluster = stack.enter_context(shape.make())
-        else:
-            cluster = _metastore_clusters.take(shape)
+        cluster = stack.enter_context(shape.make()) if is_own else _metastore_clusters.take(shape)
         stack.enter_context(redirected_to(cluster))
         yield cluster
 

@@ -70,7 +70,7 @@ def clients_from_before(cluster: LocalCluster) -> list[str]:
         for module_name, module in list(sys.modules.items())
         if type(module) is type(sys)  # other kinds of modules can load themselves when asked
         for name, value in list(vars(module).items())
-        if (type(value) is Client or type(value) is aio.Client) 
+        if (type(value) is Client or type(value) is aio.Client)
         and not value._keeper.is_closing
         and not _belongs_to(value, cluster)
     ]
