@@ -8,6 +8,7 @@ only to other nodes.
 import fcntl
 import logging
 import os
+import select
 import socket
 import subprocess
 import sys
@@ -49,6 +50,8 @@ class Attachment(ForkAware):
         super().__init__()
         self.folder = folder
         self._is_closed = False
+        # Resolved now, because the working directory can change or be deleted before a restart.
+        self._start = files.Start({}, __version__, _python(), _import_path())
         self._reset()
         self._keep_attached(self._attach(settings))
 
@@ -80,8 +83,10 @@ class Attachment(ForkAware):
             self._send_leases()
 
     def _send_leases(self) -> None:
-        if self._link is not None:
-            files.send(self._link, "leases", ids=[lease.id for lease in self._leases])
+        """A node that hangs must not block a client that uses the other members. A lease that the
+        node has missed ends with its time to live, unless the next message names it."""
+        if (link := self._link) is not None and _is_writable(link):
+            files.send(link, "leases", ids=[lease.id for lease in self._leases])
 
     def close(self) -> None:
         """Never blocks, so a finalizer can call this method."""
@@ -93,7 +98,7 @@ class Attachment(ForkAware):
                     link.shutdown(socket.SHUT_RDWR)
 
     def _attach(self, settings: dict[str, str]) -> socket.socket:
-        start = files.Start(settings, __version__, _python(), _import_path())
+        start = self._start._replace(settings=settings)
         log = self.folder / files.LOG
         try:
             for _ in range(ATTEMPTS_MAX):
@@ -231,6 +236,15 @@ def _start_host(folder: Path, start: files.Start) -> None:
     if ended.returncode or (lines and not (folder / files.CONTROL).exists()):
         reason = lines[-1] if lines else f"{start.python} ended with {ended.returncode}"
         raise NodeStopped(f"the node of {folder} cannot start: {reason}")
+
+
+def _is_writable(link: socket.socket) -> bool:
+    poll = select.poll()
+    try:
+        poll.register(link, select.POLLOUT)
+    except (OSError, ValueError):  # the link was closed meanwhile
+        return False
+    return bool(poll.poll(0))
 
 
 def _check_reachable(folder: Path, address: str) -> None:

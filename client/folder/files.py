@@ -19,7 +19,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from metastore.transport.process.system import short_path
+from metastore.transport.process.system import NO_SIGPIPE, short_path
 
 CONTROL = "control"  # the Unix socket
 LOCK = "lock"  # held by the process of the node
@@ -101,7 +101,7 @@ def connect_or_none(folder: Path) -> socket.socket | None:
 def send(link: socket.socket, kind: str, **fields: object) -> None:
     """Ignores a broken link, because the reader of the link detects that."""
     with suppress(OSError):
-        link.sendall(json.dumps({"kind": kind, **fields}).encode() + b"\n")
+        link.sendall(json.dumps({"kind": kind, **fields}).encode() + b"\n", NO_SIGPIPE)
 
 
 class Reader:

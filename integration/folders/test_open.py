@@ -9,6 +9,7 @@ import stat
 import subprocess
 import sys
 import tempfile
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from pathlib import Path
 
@@ -92,6 +93,49 @@ def test_a_killed_node_is_started_again_and_locks_stay_held(programs: Programs) 
             assert store.counter("n").add() == number + 1
         lock.check()
         assert not programs.open().lock("job").acquire(timeout_s=0)
+
+
+def test_a_program_whose_working_directory_is_gone_starts_the_node_again(
+    programs: Programs,
+) -> None:
+    program = programs.start("""
+        import os, metastore
+        store = metastore.open("data", timeout_s=10)
+        os.mkdir("release"), os.chdir("release"), os.rmdir("../release")
+        print(), input()
+        store.put("key", "value")
+        print("written")
+    """)
+    next_line(program)
+    node_of(programs.folder).kill()
+    assert program.communicate("\n")[0] == "written\n"
+
+
+def test_a_message_to_a_dead_node_does_not_end_a_program_that_allows_sigpipe(
+    programs: Programs,
+) -> None:
+    program = programs.start("""
+        import signal, socket
+        from metastore.client.folder import files
+        signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+        link, node = socket.socketpair()
+        node.close()
+        files.send(link, "leases", ids=[])
+    """)
+    assert program.wait() == 0
+
+
+def test_a_node_that_hangs_does_not_block_new_leases(programs: Programs) -> None:
+    keeper = programs.open()._keeper
+    lease = keeper.shared_lease(10)
+    node = node_of(programs.folder)
+    with ThreadPoolExecutor(1) as pool:
+        node.suspend()
+        try:
+            announce = keeper.environment.end_with_process
+            pool.submit(lambda: [announce(lease) for _ in range(10_000)]).result(10)
+        finally:
+            node.resume()
 
 
 def test_only_the_owner_reaches_the_store(programs: Programs) -> None:

@@ -26,6 +26,8 @@ SOCKET_PATH_BYTES_MAX = 100  # macOS allows 103, and Linux 107
 WAKE_UP = (1).to_bytes(8, sys.byteorder)  # an eventfd takes only numbers of this size
 # On macOS, fsync leaves the data in the cache of the disk, where a power loss destroys it.
 HAS_WEAK_FSYNC = hasattr(fcntl, "F_FULLFSYNC")
+# A flag for `send`. Some programs let SIGPIPE end them, for the sake of `program | head`.
+NO_SIGPIPE: int = getattr(socket, "MSG_NOSIGNAL", 0)
 
 _fdatasync: Callable[[int], None] = getattr(os, "fdatasync", os.fsync)
 _UNSUPPORTED = (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL)
