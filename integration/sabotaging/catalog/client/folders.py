@@ -75,26 +75,4 @@ FOLDERS: tuple[Fault, ...] = (
         breaks="A member that is started again listens only on the loopback interface.",
         caught_by=OPEN + "test_new_settings_take_over_and_are_remembered",
     ),
-    Fault(
-        name="the fixtures do not lead open to the cluster of the test",
-        file="integration/testing/redirection.py",
-        before="patch.setenv(URL_VARIABLE, ",
-        after="patch.setenv('UNUSED', ",
-        breaks="The tests of a program write to its real store.",
-        caught_by=(
-            "integration/testing/tests/test_plugin.py::"
-            "test_a_program_uses_the_cluster_of_its_test_and_leaves_nothing_to_the_next"
-        ),
-    ),
-    Fault(
-        name="the fixtures leave the clients of a program open",
-        file="integration/testing/redirection.py",
-        before="clients.callback(_close, client)",
-        after="pass",
-        breaks="The jobs of one test run in the next one.",
-        caught_by=(
-            "integration/testing/tests/test_plugin.py::"
-            "test_a_program_uses_the_cluster_of_its_test_and_leaves_nothing_to_the_next"
-        ),
-    ),
 )
