@@ -15,6 +15,7 @@
     aio/           the client for asyncio
     folder/        `open`: a node for a folder, which the processes of a program share
     cluster/       status, health and backups of a whole cluster
+    integrations/  APScheduler, Celery and pydantic-settings, as `metastore.integrations`
     command/       the `metastore` command; with `folder` the only part that can import the node
 
 The package `metastore` (in root/) exports the same names. A name is loaded on its first use, so

@@ -35,6 +35,7 @@ VENV = ROOT / ".venv"
 PACKAGE_FOLDERS = {
     **{name: name for name in ("api", "client", "engines", "node", "transport")},
     **{name: f"integration/{name}" for name in ("histories", "simulator", "testing")},
+    "integrations": "client/integrations",
 }
 PACKAGE_ROOT = "client/root"  # the folder of `metastore` itself
 OVERRIDE = "METASTORE_PYTHON"

@@ -31,6 +31,7 @@ from tidy_rules import (
     FOLDERS,
     FUNCTION_LINES_MAX,
     HUMAN_WORDS,
+    INTEGRATIONS,
     LARGE_FOLDERS,
     LIBRARY,
     LINE_COLUMNS_MAX,
@@ -105,6 +106,8 @@ class Source:
         parts = self.path.parent.parts
         if "/".join(parts) == PACKAGE_ROOT:
             return ("metastore",)
+        if "/".join(parts) == INTEGRATIONS:
+            return ("metastore", "integrations")
         if parts[:1] == ("integration",) and parts[1:2] and parts[1] in TESTING:
             parts = parts[1:]
         return ("metastore", *parts)
@@ -139,7 +142,7 @@ class Source:
 
     @property
     def is_library(self) -> bool:
-        is_installed = set(self.package[1:2]) <= {*LIBRARY, *TESTING}
+        is_installed = set(self.package[1:2]) <= {*LIBRARY, *TESTING, "integrations"}
         return is_installed and not self.is_test and self.path.parts[:-1] != EXAMPLE_PROJECT
 
     @property
@@ -332,7 +335,8 @@ def check_packages(root: Path, sources: Sequence[Source]) -> Iterator[str]:
     for name in sorted(listed - found):
         yield f"pyproject.toml lists {name}, which has no module"
     for name in sorted({".".join(package.split(".")[1:2]) for package in found}):
-        folder = f"integration/{name}" if name in TESTING else name or PACKAGE_ROOT
+        elsewhere = {"": PACKAGE_ROOT, "integrations": INTEGRATIONS}
+        folder = f"integration/{name}" if name in TESTING else elsewhere.get(name, name)
         if not (root / folder / "py.typed").is_file():
             yield f"{folder}/py.typed is missing"
 

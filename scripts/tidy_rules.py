@@ -4,6 +4,7 @@ LIBRARY = ("api", "client", "engines", "node", "transport")
 # Packages inside the folder integration, e.g. metastore.histories is integration/histories
 TESTING = ("histories", "simulator", "testing")
 PACKAGE_ROOT = "client/root"  # the folder of the package `metastore` itself
+INTEGRATIONS = "client/integrations"  # the folder of metastore.integrations
 FOLDERS = (*LIBRARY, "integration", "scripts")
 # Python files without the extension .py. Ruff checks such files only if they are named.
 COMMANDS = tuple(
@@ -34,6 +35,9 @@ EXCEPTIONS: dict[tuple[str, str], str] = {
 # Library modules that no other module imports -> reason why they exist
 STANDING_ALONE = {
     "client/folder/host.py": "attachment.py starts it as a process",
+    "client/integrations/apscheduler.py": "programs import it",
+    "client/integrations/celery.py": "Celery imports it, by the setting beat_scheduler",
+    "client/integrations/pydantic_settings.py": "programs import it",
     "integration/simulator/clients/blocking_client.py": "for tests and the kits of users",
     "integration/testing/plugin.py": "pytest imports it, by its entry point",
     "node/raft/invariants.py": "tests and the simulator check the whole state after every step",
@@ -70,6 +74,7 @@ MAY_IMPORT = {
     ),
     "transport": ("metastore.transport",),
     "client": ("metastore.__version__", "metastore.client", "metastore.transport"),
+    "integrations": ("metastore.integrations", "metastore.client"),
     "api": ("metastore.api", "metastore.client", "metastore.transport"),
     "histories": ("metastore.histories",),
     "simulator": (

@@ -3,6 +3,7 @@
 from sabotaging.catalog.client.calls import CLIENT
 from sabotaging.catalog.client.connections import CONNECTIONS
 from sabotaging.catalog.client.folders import FOLDERS
+from sabotaging.catalog.client.integrations import INTEGRATIONS
 from sabotaging.catalog.client.jobs import JOBS
 from sabotaging.catalog.client.locks import LINE
 from sabotaging.catalog.client.machines import MACHINES
@@ -61,6 +62,7 @@ FAULTS: tuple[Fault, ...] = (
     *FORWARDING,
     *RECIPES,
     *JOBS,
+    *INTEGRATIONS,
     *MACHINES,
     *FOLDERS,
 )

@@ -1,0 +1,9 @@
+"""MetaStore in other libraries. The package is imported as `metastore.integrations`.
+
+apscheduler        a job store whose jobs run in only one of many processes
+celery             a scheduler with which `celery beat` can run on every machine
+last_runs          the part that both share: the election, and the times of the last runs
+pydantic_settings  a source of settings, and settings that follow the store
+
+Each library is optional, and only its own module imports it.
+"""

@@ -1,0 +1,102 @@
+"""A job store for APScheduler 3 whose jobs run in only one of many processes.
+
+The job store hides its jobs from the scheduler while another process leads. Unlike a pause of the
+scheduler, this lets it record each run before the run starts, and leaves `pause` to the program.
+"""
+
+import re
+from datetime import datetime, timedelta
+
+from metastore.client.client import Client
+from metastore.client.errors import InvalidRequest, LeaseLost
+from metastore.client.recipes.contender import TTL_S
+from metastore.client.recipes.leader import Leader
+from metastore.integrations.last_runs import LastRuns, lead
+
+try:
+    from apscheduler.job import Job
+    from apscheduler.jobstores.memory import MemoryJobStore
+    from apscheduler.schedulers.base import BaseScheduler
+except ModuleNotFoundError as error:
+    raise ImportError("this module needs APScheduler 3: pip install 'apscheduler<4'") from error
+
+_RANDOM_ID = re.compile("[0-9a-f]{32}")  # of a job that was added without an id
+
+
+class LeaderJobStore(MemoryJobStore):  # type: ignore[misc]
+    """Keeps the jobs in memory, and runs them only while this process leads. The next leader
+    continues after the last run of each job. Every process must add the same jobs.
+
+    store: a threaded client, also for an AsyncIOScheduler.
+    name: the prefix of the keys. The job stores with the same name elect one leader.
+    ttl_s: the seconds after which a leader that hangs or is cut off is replaced.
+    """
+
+    def __init__(self, store: Client, name: str = "apscheduler", *, ttl_s: int = TTL_S) -> None:
+        if not isinstance(store, Client):
+            raise InvalidRequest(f"store must be the result of metastore.open(), not {store!r}")
+        super().__init__()
+        self._store, self._name, self._ttl_s = store, name, ttl_s
+        self._leader: Leader | None = None
+        # The current leadership, and the ids of the jobs that already continue its times.
+        self._leading: tuple[LastRuns, set[str]] | None = None
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether this process runs the jobs now."""
+        return (leading := self._leading) is not None and not leading[0].lost.is_set()
+
+    def start(self, scheduler: BaseScheduler, alias: str) -> None:
+        super().start(scheduler, alias)
+        self._leader = lead(self._store, self._name, self._lead, self._ttl_s)
+
+    def shutdown(self) -> None:
+        if self._leader is not None:
+            self._leader.stop()
+        super().shutdown()
+
+    def get_due_jobs(self, now: datetime) -> list[Job]:
+        if (leading := self._leading) is None:
+            return []
+        runs, continued = leading
+        jobs = {job.id: job for job in self.get_all_jobs()}
+        for job in jobs.values():
+            if job.id not in continued and (name := _name_of(job)) in runs.inherited:
+                self._continue_after(job, runs.times[name], now)
+        continued.clear()
+        continued.update(jobs)
+        due: list[Job] = super().get_due_jobs(now)
+        if due:
+            times = {_name_of(job): job._get_run_times(now)[-1] for job in due}
+            try:
+                runs.record(times, set(map(_name_of, jobs.values())))
+            except LeaseLost:
+                return []
+        return due
+
+    def get_next_run_time(self) -> datetime | None:
+        return super().get_next_run_time() if self.is_leader else None
+
+    def _lead(self, runs: LastRuns) -> None:
+        self._leading = runs, set()
+        try:
+            self._scheduler.wakeup()
+            runs.lost.wait()
+        finally:
+            self._leading = None
+
+    def _continue_after(self, job: Job, last: datetime, now: datetime) -> None:
+        if job.next_run_time is None:  # the program has paused the job
+            return
+        # If this clock is behind that of the last leader, a cron trigger would repeat `last`.
+        following = job.trigger.get_next_fire_time(last, max(now, last + timedelta(seconds=1)))
+        if following is not None:
+            job.next_run_time = following
+            self.update_job(job)
+        elif job.next_run_time <= last:  # otherwise, a single run has got a new date
+            self._scheduler.remove_job(job.id, self._alias)
+
+
+def _name_of(job: Job) -> str:
+    """Returns a name that is the same in all processes."""
+    return f"{job.name} {job.trigger}" if _RANDOM_ID.fullmatch(job.id) else str(job.id)

@@ -1,0 +1,74 @@
+"""A scheduler with which `celery beat` can run on every machine.
+
+The thread of the leadership sends the tasks. Beat handles SIGTERM with an exception in its main
+thread, which could otherwise come between the record of a run and its message.
+"""
+
+from metastore.client.client import Client
+from metastore.client.folder.opening import open as open_folder
+from metastore.client.recipes.contender import TTL_S
+from metastore.client.recipes.leader import Leader
+from metastore.integrations.last_runs import LastRuns, lead
+
+try:
+    from celery.beat import ScheduleEntry, Scheduler
+except ModuleNotFoundError as error:
+    raise ImportError("this module needs Celery: pip install celery") from error
+
+
+class LeaderScheduler(Scheduler):  # type: ignore[misc]
+    """Sends the tasks of `beat_schedule` only while this process leads. The next leader continues
+    after the last run of each entry. These settings of the Celery app apply:
+
+    metastore_folder: the argument of `metastore.open`; "celerybeat-store" by default.
+    metastore_name: the prefix of the keys; "celery-beat/" and the name of the app by default.
+    metastore_ttl_s: the seconds after which a leader that hangs or is cut off is replaced; 10 by
+        default.
+    """
+
+    _leader: Leader | None = None
+    _runs: LastRuns
+
+    def open_store(self) -> Client:
+        """Returns the client. A subclass can return another one, such as a namespace."""
+        return open_folder(self.app.conf.get("metastore_folder", "celerybeat-store"))
+
+    def setup_schedule(self) -> None:
+        # In the order of the base class, the merge would remove the default entries again.
+        self.merge_inplace(self.app.conf.beat_schedule)
+        self.install_default_entries(self.schedule)
+
+    def tick(self) -> float:
+        if self._leader is None:
+            name = self.app.conf.get("metastore_name", f"celery-beat/{self.app.main}")
+            ttl_s = self.app.conf.get("metastore_ttl_s", TTL_S)
+            self._leader = lead(self.open_store(), name, self._lead, ttl_s)
+        return float(self.max_interval)
+
+    def reserve(self, entry: ScheduleEntry) -> ScheduleEntry:
+        _ = self.producer  # waits for the broker, so that the run stays due during its outage
+        following = next(entry)
+        self._runs.record({entry.name: following.last_run_at}, self.schedule)
+        self.schedule[entry.name] = following
+        return following
+
+    def close(self) -> None:
+        if self._leader is not None:
+            self._leader.stop()
+        super().close()
+
+    @property
+    def info(self) -> str:
+        return "    . sends only while it leads"
+
+    def _lead(self, runs: LastRuns) -> None:
+        self.app.set_current()
+        self._runs, self._heap = runs, None
+        for name, entry in self.schedule.items():
+            if name in runs.times:  # a crontab reads the hour of this time
+                entry.last_run_at = runs.times[name].astimezone(self.app.timezone)
+        # The wait for the first run of a new entry must not begin again at each hand-over.
+        runs.record({name: one.last_run_at for name, one in self.schedule.items()}, self.schedule)
+        self.logger.info("beat: This process leads now.")
+        while not runs.lost.wait(max(super().tick() or 0, 0)):
+            pass

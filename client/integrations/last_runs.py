@@ -1,0 +1,63 @@
+"""The times of the last runs of a scheduler, which only the leader of its processes can change.
+
+A scheduler records a run before it starts the run. So a former leader starts nothing, and the next
+leader repeats nothing. All times are in one key, so the runs that are due together cost one write.
+"""
+
+import heapq
+from collections.abc import Callable, Collection, Mapping
+from datetime import datetime
+
+from metastore.client import ops
+from metastore.client.client import Client
+from metastore.client.comparisons import create_revision
+from metastore.client.errors import OutcomeUnknown, Unavailable
+from metastore.client.recipes.leader import RETRY_S, Leader, Leadership
+
+# Times of jobs that the leader does not have. Another version of the program may still have them.
+UNKNOWN_MAX = 1000
+
+
+class LastRuns:
+    """The times during one leadership of this process."""
+
+    def __init__(self, store: Client, key: str, leadership: Leadership) -> None:
+        self._store, self._key, self._leadership = store, key, leadership
+        self.lost = leadership.lost
+        found = store.get(key)
+        try:
+            stored = found.json(dict) if found else {}
+            self.times = {name: datetime.fromisoformat(text) for name, text in stored.items()}
+        except (TypeError, ValueError) as error:
+            raise ValueError(f"the key {key!r} does not contain run times; delete it") from error
+        self.inherited = set(self.times)  # the jobs that have run under earlier leaders
+
+    def record(self, runs: Mapping[str, datetime], known: Collection[str]) -> None:
+        """Stores the times of `runs`. `known` has the names of all jobs of this process. Waits for
+        the cluster while this process leads, and raises LeaseLost afterwards."""
+        times = {**self.times, **runs}
+        unknown = times.keys() - known
+        for name in heapq.nsmallest(len(unknown) - UNKNOWN_MAX, unknown, key=times.__getitem__):
+            del times[name]
+        put = ops.put(self._key, json={name: time.isoformat() for name, time in times.items()})
+        entry = self._leadership._entry
+        is_leader = create_revision(self._store._namespace.short_key(entry.key)) == entry.revision
+        while True:
+            self._leadership.check()
+            try:
+                if self._store.txn(is_leader, [put]):
+                    self.times = times
+                    self.inherited.intersection_update(times)
+                    return
+                entry.lose()
+            except (Unavailable, OutcomeUnknown):
+                self.lost.wait(RETRY_S)
+
+
+def lead(store: Client, name: str, work: Callable[[LastRuns], object], ttl_s: int) -> Leader:
+    """Calls `work` in a thread whenever this process is elected. `work` must run until `lost`."""
+
+    def load_and_work(leadership: Leadership) -> None:
+        work(LastRuns(store, f"{name}/last-runs", leadership))
+
+    return store.lead_in_background(f"{name}/leader", load_and_work, ttl_s=ttl_s)

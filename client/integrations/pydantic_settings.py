@@ -1,0 +1,125 @@
+"""Settings of pydantic-settings from the keys below a prefix: read once, or kept up to date."""
+
+import logging
+import threading
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from typing import Generic, Self, TypeVar
+
+from metastore.client.client import Client
+from metastore.client.errors import InvalidRequest, OperationalError
+from metastore.client.process_bound import ForkAware, ProcessBound
+from metastore.client.results import KeyValue
+
+try:
+    from pydantic import ValidationError
+    from pydantic_settings import BaseSettings, EnvSettingsSource, SettingsError
+    from pydantic_settings.sources.utils import parse_env_vars
+except ModuleNotFoundError as error:
+    raise ImportError(
+        "this module needs pydantic-settings 2.9 or later: pip install -U pydantic-settings"
+    ) from error
+
+LOG = logging.getLogger("metastore.settings")
+
+Settings = TypeVar("Settings", bound=BaseSettings)
+
+
+class _KeySource(EnvSettingsSource):
+    """Parses keys like environment variables, so aliases, JSON and nested models work alike."""
+
+    def __init__(
+        self, settings_cls: type[BaseSettings], items: Iterable[KeyValue], prefix: str
+    ) -> None:
+        start = len(prefix.encode())
+        self._texts = {item.key[start:].decode(): item.text for item in items}
+        super().__init__(settings_cls, env_prefix="", env_nested_delimiter="/")
+
+    def _load_env_vars(self) -> Mapping[str, str | None]:
+        return parse_env_vars(
+            self._texts, self.case_sensitive, self.env_ignore_empty, self.env_parse_none_str
+        )
+
+
+class StoreSource(_KeySource):
+    """A source for `settings_customise_sources`, which reads the keys below `prefix` once. With the
+    prefix "config/", the key "config/mail/port" sets the field `port` of the model `mail`.
+
+    Raises the errors of `Client.scan`, such as Unavailable.
+    """
+
+    def __init__(self, settings_cls: type[BaseSettings], store: Client, prefix: str) -> None:
+        _check_arguments(store, prefix)
+        super().__init__(settings_cls, store.scan(prefix, prefix=True), prefix)
+
+
+class LiveSettings(ProcessBound, ForkAware, Generic[Settings]):
+    """Settings that follow the keys below `prefix`, which take precedence over the sources of the
+    class. Threads and forked processes can share this object.
+
+    Raises ValidationError or SettingsError of pydantic if the settings are invalid at the start,
+    and the errors of `Client.mirror`, such as Unavailable.
+    """
+
+    def __init__(self, settings_cls: type[Settings], store: Client, prefix: str) -> None:
+        _check_arguments(store, prefix)
+        super().__init__()
+        self._class, self._prefix, self._lock = settings_cls, prefix, threading.RLock()
+        self._mirror = store.mirror(prefix)
+        try:
+            self._items = list(self._mirror.values())
+            self._current = self._parse(self._items)
+        except BaseException:
+            self.close()
+            raise
+
+    def __repr__(self) -> str:
+        return f"<LiveSettings {self._class.__name__} of {self._prefix!r}>"
+
+    @property
+    def current(self) -> Settings:
+        """The newest valid settings. An invalid change is logged once, by the logger
+        `metastore.settings`. During an outage, the last settings stay. Raises ClientMisused after
+        `close`."""
+        self._follow_fork()
+        with self._lock, suppress(OperationalError):
+            if (items := list(self._mirror.values())) != self._items:
+                try:
+                    self._current = self._parse(items)
+                except Exception as error:  # a validator of the program can raise any error
+                    text = "invalid settings, the last valid ones stay prefix=%r: %s"
+                    LOG.error(text, self._prefix, _describe(error))
+                self._items = items
+        return self._current
+
+    def close(self) -> None:
+        """Stops following the keys."""
+        self._mirror.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def _restart(self) -> None:
+        self._lock = threading.RLock()
+
+    def _parse(self, items: list[KeyValue]) -> Settings:
+        return self._class(**_KeySource(self._class, items, self._prefix)())
+
+
+def _check_arguments(store: Client, prefix: str) -> None:
+    if not isinstance(store, Client):
+        raise InvalidRequest(f"store must be the result of metastore.open(), not {store!r}")
+    if not isinstance(prefix, str):
+        raise InvalidRequest(f'prefix must be text, such as "config/", not {prefix!r}')
+
+
+def _describe(error: Exception) -> str:
+    """Returns the fields and the causes without the values, which could be secret."""
+    if isinstance(error, ValidationError):
+        causes = [f"{'/'.join(map(str, one['loc']))}: {one['msg']}" for one in error.errors()]
+        return "; ".join(causes)
+    is_plain = isinstance(error, SettingsError | UnicodeDecodeError)
+    return str(error) if is_plain else f"a validator has raised {type(error).__name__}"
