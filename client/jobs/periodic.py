@@ -28,7 +28,7 @@ from metastore.client.jobs.function import Function
 from metastore.client.jobs.record import EVERY, Record, Run
 from metastore.client.jobs.runner import LOG, InThread, Runner
 from metastore.client.jobs.schedule import JobClock, to_schedule
-from metastore.client.jobs.servers import start_in_workers
+from metastore.client.jobs.servers import start_in_workers, stop_in_future_reloader
 from metastore.client.leases.keeper import RELEASE_S, Keeper
 from metastore.client.leases.lease_state import Entry
 from metastore.client.process_bound import ProcessBound
@@ -221,6 +221,7 @@ class PeriodicJob(BasePeriodicJob):
         if not self._scheduler._keeper.environment.has_threads:
             raise ClientMisused("a simulated cluster has no threads; use a LocalCluster")
         start_in_workers(self._start_thread)
+        stop_in_future_reloader(_stop_without_waiting)
 
     def _start_thread(self) -> None:
         scheduler = self._scheduler
@@ -307,6 +308,11 @@ def stop_jobs(keeper: Keeper | None, timeout_s: float | None) -> Iterator[float]
     deadline = time.monotonic() + (FINISH_S if timeout_s is None else timeout_s)
     while any(one.is_busy for one in awaited) and time.monotonic() < deadline:
         yield LOOK_S
+
+
+def _stop_without_waiting() -> None:
+    for job in _jobs():
+        job._scheduler.stop()
 
 
 @atexit.register  # runs before the hook of the keeper, which was registered earlier

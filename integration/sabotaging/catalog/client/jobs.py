@@ -104,4 +104,13 @@ JOBS: tuple[Fault, ...] = (
         breaks="After a reload, the master is a candidate, and can run the job.",
         caught_by=PROGRAMS + "test_the_jobs_of_gunicorn_run_in_its_workers_also_after_a_reload",
     ),
+    Fault(
+        name="jobs: the reloader of a development server runs the jobs",
+        file="client/jobs/servers.py",
+        before="elif not _is_reloader():",
+        after="else:",
+        breaks="After an edit, the job still runs the old code.",
+        caught_by="integration/frameworks/test_web_servers.py::"
+        "test_a_development_server_runs_the_job_in_its_child_with_the_edited_code",
+    ),
 )

@@ -1,0 +1,279 @@
+"""The examples of the pages about FastAPI, Flask and Django, under their real servers."""
+
+import json
+import os
+import re
+import signal
+import statistics
+import subprocess
+import sys
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+from datetime import datetime
+from functools import cached_property
+from http.client import HTTPConnection
+from itertools import pairwise
+from pathlib import Path
+from typing import NamedTuple
+
+import psutil
+import pytest
+from job_runs import WAIT_S, job_of
+from operator_tools.opened_folders import Programs
+
+from metastore import Client
+from metastore.testing.waiting import eventually
+
+PAGES = Path(__file__).resolve().parents[2] / "docs" / "integrations"
+# No test waits for this time to live, so the node must see the end of a killed worker.
+FAST_JOB = "every(0.05, report, ttl_s=600)"
+UVICORN = "-m uvicorn shop:app --workers 3 --port 0 --timeout-worker-healthcheck 30"
+FLASK = "-m gunicorn shop:app --workers 3 --bind 127.0.0.1:0"
+DJANGO = "-m gunicorn shop.wsgi --workers 3 --bind 127.0.0.1:0"
+RUNSERVER = "manage.py runserver 127.0.0.1:0"
+IN_READY = """
+from django.apps import AppConfig
+
+class Shop(AppConfig):
+    name = "shop"
+
+    def ready(self):
+        from shop.tickets import start_jobs
+        start_jobs()
+"""
+
+
+class Report(NamedTuple):
+    tick: float
+    pid: int
+    verb: str
+
+
+class Shop:
+    """The example of a page, and its server."""
+
+    server: "subprocess.Popen[bytes] | None" = None
+
+    def __init__(self, programs: Programs) -> None:
+        self._programs = programs
+        self.root = programs.root
+        self._left = 100
+
+    def write(self, page: str) -> None:
+        if page == "django":
+            command = [sys.executable, "-m", "django", "startproject", "shop", "."]
+            subprocess.run(command, cwd=self.root, check=True)
+        # Flask uses another reloader if some other package has installed watchdog.
+        (self.root / "watchdog.py").write_text("raise ImportError")
+        text = (PAGES / f"{page}.md").read_text("utf-8")
+        for name, code in re.findall(r"^```python\n# (\S+)\n(.*?)^```", text, re.M | re.S):
+            (self.root / name).write_text(code.replace("every(5, report)", FAST_JOB))
+
+    def append(self, name: str, code: str) -> None:
+        with (self.root / name).open("a") as file:
+            file.write(code)
+
+    def start(self, arguments: str) -> int:
+        """Returns the process id of the server."""
+        with (self.root / "output").open("a") as output:
+            self.server = subprocess.Popen(
+                [sys.executable, *arguments.split()],
+                cwd=self.root,
+                # With a buffer, a line is one write. gunicorn puts a socket into its home.
+                env=os.environ | {"PYTHONUNBUFFERED": "", "HOME": str(self.root)},
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+                start_new_session=True,
+            )
+        eventually("the job runs", self.reports, WAIT_S)
+        return self.server.pid
+
+    @cached_property
+    def store(self) -> Client:
+        """Opened after the start, so that the server has to start the node."""
+        return self._programs.open()
+
+    def output(self) -> str:
+        return (self.root / "output").read_text()
+
+    def reports(self) -> list[Report]:
+        found = re.findall(r"(\d{4}-\S+ \S+): process (\d+) (\w+) \d+ tickets", self.output())
+        return [
+            Report(datetime.fromisoformat(time).timestamp(), int(pid), verb)
+            for time, pid, verb in found
+        ]
+
+    def wait_for_workers(self, count: int, gone: set[int]) -> set[int]:
+        """Returns the ids of the candidates of the job, when one of them has run it."""
+
+        def candidates() -> set[int] | None:
+            job = job_of(self.store, "report")
+            ids = {one.pid for one in (job.leader, *job.waiters) if one}
+            is_running = self.reports()[-1].pid in ids
+            return ids if len(ids) == count and not ids & gone and is_running else None
+
+        workers = eventually(f"{count} workers have the job", candidates, WAIT_S)
+        assert workers <= {child.pid for child in psutil.Process(self.server.pid).children()}
+        return workers
+
+    def check_sales(self) -> None:
+        """Concurrent requests must get the next tickets. That needs both `lock` and `once`."""
+        port = eventually("the server listens", self._port_or_none, WAIT_S)
+
+        def buy(_: int) -> int:
+            with closing(HTTPConnection("127.0.0.1", port, timeout=WAIT_S)) as connection:
+                connection.request("POST", "/tickets")
+                return json.load(connection.getresponse())["ticket"]
+
+        with ThreadPoolExecutor(6) as pool:
+            tickets = sorted(pool.map(buy, range(12)), reverse=True)
+        assert tickets == list(range(self._left, self._left - 12, -1))
+        self._left -= 12
+
+    def _port_or_none(self) -> int | None:
+        server = psutil.Process(self.server.pid)
+        for process in (server, *server.children()):
+            with suppress(psutil.NoSuchProcess):
+                for connection in process.net_connections("tcp"):
+                    if connection.status == psutil.CONN_LISTEN:
+                        return connection.laddr.port
+        return None
+
+    def close(self) -> None:
+        if self.server is not None:
+            with suppress(ProcessLookupError):
+                os.killpg(self.server.pid, signal.SIGKILL)
+            self.server.wait()
+            sys.stderr.write(self.output())
+
+
+@pytest.fixture
+def shop(programs: Programs) -> Iterator[Shop]:
+    with closing(Shop(programs)) as made:
+        yield made
+
+
+def long(*values: str) -> object:
+    return pytest.param(*values, marks=pytest.mark.long)
+
+
+@pytest.mark.parametrize(
+    ("page", "server", "options"),
+    [
+        ("fastapi", UVICORN, ""),
+        ("flask", FLASK, ""),
+        long("flask", FLASK, "--preload"),
+        long("flask", FLASK, "-k gevent"),
+        ("flask", FLASK, "--preload -k gevent"),
+        long("django", DJANGO, ""),
+        ("django", DJANGO, "--preload"),
+        long("django", DJANGO, "-k gevent"),
+        long("django", DJANGO, "--preload -k gevent"),
+    ],
+    ids=lambda value: value.split()[1] if value.startswith("-m") else value.replace(" ", ""),
+)
+def test_the_job_and_the_requests_continue_after_a_kill_and_a_reload(
+    shop: Shop, page: str, server: str, options: str
+) -> None:
+    shop.write(page)
+    master = shop.start(f"{server} {options}")
+    shop.wait_for_workers(3, set())
+    shop.check_sales()
+
+    killed = shop.reports()[-1].pid
+    os.kill(killed, signal.SIGKILL)
+    workers = shop.wait_for_workers(3, {killed})
+    shop.check_sales()
+
+    os.kill(master, signal.SIGHUP)
+    shop.wait_for_workers(3, workers)
+    shop.check_sales()
+
+    shop.server.terminate()
+    shop.server.wait(WAIT_S)
+    assert job_of(shop.store, "report").state == "stopped"
+    assert "Traceback" not in shop.output()
+    assert master not in {report.pid for report in shop.reports()}
+    for earlier, later in pairwise(shop.reports()):
+        is_repeated = earlier.tick == later.tick and earlier.pid == killed != later.pid
+        assert earlier.tick < later.tick or is_repeated
+
+
+@pytest.mark.parametrize(
+    ("page", "server", "place"),
+    [
+        ("flask", "-m flask --app shop run --debug --port 0", "module"),
+        ("flask", "shop.py", "app.run"),
+        long("django", RUNSERVER, "wsgi.py"),
+        ("django", RUNSERVER, "ready"),
+    ],
+    ids=["flask run", "app.run", "runserver", "runserver with AppConfig.ready"],
+)
+def test_a_development_server_runs_the_job_in_its_child_with_the_edited_code(
+    shop: Shop, page: str, server: str, place: str
+) -> None:
+    shop.write(page)
+    if place == "app.run":
+        shop.append("shop.py", "app.run(port=0, debug=True)")
+    elif place == "ready":
+        shop.append("shop/apps.py", IN_READY)
+        shop.append("shop/settings.py", 'INSTALLED_APPS += ["shop"]')
+    reloader = shop.start(server)
+    (first,) = shop.wait_for_workers(1, {reloader})
+    shop.check_sales()
+
+    source = shop.root / ("shop.py" if page == "flask" else "shop/tickets.py")
+    (edited := shop.root / "edited").write_text(source.read_text().replace("reports", "counts"))
+    edited.replace(source)
+
+    def has_restarted() -> bool:
+        if re.search("changed, reloading|Detected change", shop.output()):
+            return True
+        source.touch()  # the first look of a reloader at the file can come after the edit
+        return False
+
+    eventually("the server restarts", has_restarted, WAIT_S)
+    shop.wait_for_workers(1, {reloader, first})
+    shop.check_sales()
+    reports = shop.reports()
+    assert reports[-1].verb == "counts"
+    assert all(earlier.tick < later.tick for earlier, later in pairwise(reports))
+    # Before `app.run`, nothing shows that the process will become a reloader.
+    assert place == "app.run" or reloader not in {report.pid for report in reports}
+    assert "Traceback" not in shop.output()
+
+
+@pytest.mark.parametrize(
+    ("page", "server"),
+    [
+        ("flask", "-m flask --app shop run --debug --no-reload --port 0"),
+        long("flask", "-m flask --app shop run --port 0"),
+        long("django", f"{RUNSERVER} --noreload"),
+    ],
+)
+def test_a_development_server_without_a_reloader_runs_the_job_itself(
+    shop: Shop, page: str, server: str
+) -> None:
+    shop.write(page)
+    assert shop.start(server) == shop.reports()[0].pid
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("options", ["", "--preload"])
+def test_the_pause_of_a_job_in_a_reload_of_gunicorn(shop: Shop, options: str) -> None:
+    """Prints the longest time between two ticks that ran; use `pytest -s`. Without a pause, it is
+    the period of 50 ms."""
+    shop.write("flask")
+    master = shop.start(f"{FLASK} {options}")
+    workers, pauses_ms = shop.wait_for_workers(3, set()), []
+    for _ in range(7):
+        first = len(shop.reports()) - 1
+        os.kill(master, signal.SIGHUP)
+        workers = shop.wait_for_workers(3, workers)
+        gaps_s = [later.tick - earlier.tick for earlier, later in pairwise(shop.reports()[first:])]
+        assert min(gaps_s) > 0
+        pauses_ms.append(round(max(gaps_s) * 1000))
+    median_ms = statistics.median(pauses_ms)
+    sys.stdout.write(f"\npause with {options or 'no option'}: {median_ms} ms of {pauses_ms}\n")
