@@ -64,7 +64,8 @@ class Shop:
         if page == "django":
             command = [sys.executable, "-m", "django", "startproject", "shop", "."]
             subprocess.run(command, cwd=self.root, check=True)
-        # Flask uses another reloader if some other package has installed watchdog.
+        # With watchdog, the reloader of Flask gets an event for each import of any other process,
+        # and falls behind when tests run side by side.
         (self.root / "watchdog.py").write_text("raise ImportError")
         text = (PAGES / f"{page}.md").read_text("utf-8")
         for name, code in re.findall(r"^```python\n# (\S+)\n(.*?)^```", text, re.M | re.S):
