@@ -39,6 +39,7 @@ CONFIRMING = {
     *(f"member {name}" for name in ("add", "promote", "remove", "update", "replace")),
     *(f"secret {name}" for name in ("create", "rotate", "finish")),
     "local",
+    "stop",
     "serve",
     "gateway",
     "etcd",  # run nodes; `local` writes cluster.json
@@ -73,7 +74,8 @@ every_command = pytest.mark.parametrize(("command", "context"), ALL)
 def test_the_help_contains_an_example_and_a_text_for_each_option(
     command: click.Command, context: click.Context
 ) -> None:
-    assert re.search(rf"^ +(.*[|(] ?)?{context.command_path}\b", command.get_help(context), re.M)
+    path = context.command_path.replace("metastore ", r"metastore (--dir \w+ )?")
+    assert re.search(rf"^ +(.*[|(] ?)?{path}\b", command.get_help(context), re.M)
     for option in command.params:
         if isinstance(option, click.Option) and not option.hidden:
             assert option.help, option.opts

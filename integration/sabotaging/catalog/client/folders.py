@@ -41,16 +41,16 @@ FOLDERS: tuple[Fault, ...] = (
     Fault(
         name="the leases of the program end with its process",
         file="client/leases/keeper.py",
-        before="if lease.is_shared:\n                    self.environment",
-        after="if True:\n                    self.environment",
+        before="if lease.is_shared:",
+        after="if True:",
         breaks="Keys disappear before their time to live has passed.",
         caught_by=DEAD + "test_a_dead_process_loses_its_locks_but_not_its_other_keys",
     ),
     Fault(
         name="a forked process names its leases on the link of its parent",
         file="client/folder/attachment.py",
-        before="self._follow_fork()\n        with self._lock:",
-        after="self._process_id = os.getpid()\n        with self._lock:",
+        before="def _restart(self) -> None:",
+        after="def _restart(self) -> None: ...\n    def _unused(self) -> None:",
         breaks="A worker loses its lock, while it works, when its parent ends.",
         caught_by=(
             DEAD + "test_the_lock_of_a_forked_child_ends_with_the_child_and_not_with_the_parent"
