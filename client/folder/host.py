@@ -189,8 +189,9 @@ def _load(given: dict[str, str], address: str) -> "Settings":
     defaults = {} if named.intersection(_PLACING) else {"listen": address}
     defaults["secret_file"] = files.SECRET
     settings = combine([("default", defaults), *sources, ("folder", {"data_dir": files.DATA})])
-    is_open = settings.insecure and "secret_file" not in named
-    return replace(settings, secret_file=None) if is_open else settings
+    if "secret_file" not in named:
+        settings = replace(settings, secret_file=None if settings.insecure else Path(files.SECRET))
+    return replace(settings, data_dir=Path(files.DATA))  # relative; see the top of this module
 
 
 def _create_files(settings: "Settings") -> None:

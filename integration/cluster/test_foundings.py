@@ -1,23 +1,25 @@
 """How nodes without data find their cluster, and that two clusters with data never merge."""
 
-import logging
+import re
 import shutil
 import signal
 from collections.abc import Callable
-from contextlib import ExitStack
-from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
 from node_processes import NodeProcesses, eventually
+from operator_tools.opened_folders import Programs
 from replicas import details
 
-from metastore import Client, Node
+from metastore import Client
+from metastore.client.command.folder import stop_node
 from metastore.client.command.main import cli
+from metastore.client.folder.files import read_last_start
 from metastore.node.exit_codes import ExitCode
+from metastore.node.storage.identity import IDENTITY_FILE, read_identity
+from metastore.testing.ports import free_ports
 
 MakeCluster = Callable[..., NodeProcesses]
-QUICK = {"heartbeat_ms": 50, "election_timeout_ms": 500}
 
 
 def voters(client: Client) -> dict[int, int]:
@@ -62,36 +64,40 @@ def test_a_node_that_was_started_alone_by_mistake_stops_and_joins_with_an_empty_
         assert client.get("acknowledged").value == b"before"
 
 
+def join(programs: Programs, name: str) -> Client:
+    """Starts a node at a new address, which joins the node of the default folder."""
+    first = read_last_start(programs.folder)
+    address = "127.0.0.1:" + "+".join(map(str, free_ports(4)))
+    return programs.open(name, address=address, join=first.address, secret_file=first.secret_file)
+
+
 def test_the_cluster_numbers_new_nodes_and_no_healthy_join_logs_a_failure(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
+    programs: Programs,
 ) -> None:
-    with ExitStack() as stack:
-        first = stack.enter_context(Node(tmp_path / "first"))
-        client = stack.enter_context(first.client(timeout_s=30))
-        for node_id in range(2, 6):
-            node = stack.enter_context(Node(tmp_path / str(node_id), join=[first.endpoint]))
-            eventually("the new node votes", lambda n=node_id: n in voters(client))
-            assert node.status().node_id == node_id
-        warnings = [r.getMessage() for r in caplog.records if r.levelno >= logging.WARNING]
-    words = ("founding", "refuse", "failed", "data_dir")
-    assert not [text for text in warnings if any(word in text for word in words)]
+    client = programs.open()
+    for node_id in range(2, 6):
+        join(programs, str(node_id))
+        eventually("the new node votes", lambda n=node_id: n in voters(client))
+        identity = read_identity(programs.root / str(node_id) / "node" / IDENTITY_FILE)
+        assert identity.node_id == node_id
+    logs = "".join(path.read_text() for path in programs.root.glob("*/node.log"))
+    assert not re.findall(r"\[(?:warning|error).*(?:founding|refuse|failed|data_dir).*", logs)
 
 
-def test_a_node_with_an_empty_disk_and_another_address_comes_back_by_its_id(tmp_path: Path) -> None:
-    with ExitStack() as stack:
-        first = stack.enter_context(Node(tmp_path / "1", **QUICK))
-        client = stack.enter_context(first.client(timeout_s=30))
-
-        def joining(node_id: int) -> Node:
-            return Node(tmp_path / str(node_id), node_id=node_id, join=[first.endpoint], **QUICK)
-
-        stack.enter_context(joining(2))
-        with joining(3):
-            eventually("all vote", lambda: len(voters(client)) == 3)
-        lost = voters(client)[3]
-        shutil.rmtree(tmp_path / "3")
-        stack.enter_context(joining(3))
-        eventually("it votes again", lambda: voters(client).get(3, lost) != lost)
+def test_a_node_with_an_empty_disk_and_another_address_comes_back_by_its_id(
+    programs: Programs, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client = programs.open()
+    join(programs, "2")
+    eventually("two vote", lambda: len(voters(client)) == 2)
+    monkeypatch.setenv("METASTORE_NODE_ID", "3")
+    with join(programs, "3"):
+        eventually("all vote", lambda: len(voters(client)) == 3)
+    stop_node(programs.root / "3")
+    lost = voters(client)[3]
+    shutil.rmtree(programs.root / "3")
+    join(programs, "3")
+    eventually("it votes again", lambda: voters(client).get(3, lost) != lost)
 
 
 def test_a_node_that_began_alone_reports_its_list_until_it_names_the_others(

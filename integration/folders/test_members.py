@@ -27,7 +27,7 @@ def secret_file(tmp_path: Path) -> Path:
 
 
 def voters_count(store: metastore.Client) -> int:
-    return sum(member.state == "member" for member in store.admin.members().members)
+    return sum(member.state == "member" for member in store.admin.members())
 
 
 def test_open_returns_without_a_quorum_and_members_stay_until_they_are_stopped(

@@ -39,7 +39,7 @@ def test_the_native_commands_show_the_status_but_no_keys(etcds: EtcdLike) -> Non
         assert "client refused" not in etcds.log(name)
         with Client([str(etcds.sockets(name))], is_pinned=True) as stranger:
             for call in (
-                stranger.members,
+                stranger.admin.members,
                 lambda: stranger.get("a"),
                 lambda: stranger.put("a", ""),
             ):

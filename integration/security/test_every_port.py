@@ -34,7 +34,7 @@ from metastore.api.web.paths import PATHS, PREFIXES
 from metastore.client import Client
 from metastore.client.command.local import layout, processes
 from metastore.client.connections.client_keys import HANDSHAKE_FAILURES
-from metastore.client.folder.files import read_last_start
+from metastore.client.folder.files import CONTROL, read_last_start
 from metastore.node.storage.identity import IDENTITY_FILE, read_identity
 from metastore.testing import LocalCluster
 from metastore.testing.ports import free_ports
@@ -284,6 +284,8 @@ def test_the_node_listens_only_at_the_ports_that_these_tests_try(node: Started) 
         for connection in process.net_connections("all")
         if connection.laddr and not connection.raddr
     }
+    if read_last_start(node.folder / "data").address:
+        found.remove(("SOCK_STREAM", CONTROL))  # a file in a folder that only its owner can enter
     urls = (node.gateway, *node.metrics)
     ports = (*node.sockets.ports, *(int(url.rpartition(":")[2]) for url in urls))
     assert found == {("SOCK_STREAM", (LOOPBACK, port)) for port in ports}

@@ -75,7 +75,7 @@ def parse_path(value: object) -> Path:
     if not isinstance(value, str | Path) or not str(value) or "\0" in str(value):
         raise ValueError("a path")
     try:
-        return Path(value)
+        return Path(value).absolute()
     except FileNotFoundError:
         raise ValueError("an absolute path, because the working directory was deleted") from None
 

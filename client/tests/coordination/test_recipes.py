@@ -203,9 +203,13 @@ def public(kind: type) -> dict[str, Any]:
     return {name: value for name, value in found.items() if not name.startswith("_")}
 
 
-@pytest.mark.parametrize("name", sorted(set(aio.__all__) - {"Client"}))
+@pytest.mark.parametrize("name", sorted(set(aio.__all__) - {"Client", "open"}))
 def test_the_asyncio_recipes_have_the_same_names_and_attributes(name: str) -> None:
     assert public(getattr(aio, name)) == public(getattr(metastore.client, name))
+
+
+def test_both_clients_are_opened_with_the_same_arguments() -> None:
+    assert inspect.signature(aio.open).parameters == inspect.signature(metastore.open).parameters
 
 
 def test_both_clients_make_their_recipes_with_the_same_arguments() -> None:
