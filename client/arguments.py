@@ -98,7 +98,8 @@ def check_timeout(timeout_s: float | None) -> None:
     """Checks the time limit of one call, in seconds. None and negative numbers are allowed. With a
     negative number, the time limit has already passed."""
     if timeout_s is not None and not _is_number(timeout_s):
-        raise InvalidRequest(f"timeout_s must be a number of seconds, not {_as_text(timeout_s)}")
+        text = f"timeout_s must be a number of seconds, not {_as_text(timeout_s)}"
+        raise InvalidRequest(text + "; a lock takes blocking=False" * (timeout_s is False))
 
 
 def check_default_timeout(timeout_s: float) -> None:

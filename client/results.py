@@ -6,7 +6,7 @@ transport.schema describes the arrays that nodes send as results.
 import json
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Any, TypeAlias, TypeVar, cast, overload
+from typing import Any, TypeAlias, TypeVar, cast, get_origin, overload
 
 from metastore.client.connections.pending_request import PendingRequest
 from metastore.client.errors import (
@@ -57,9 +57,11 @@ class HasValue:
         """Parses the value as JSON. Raises ValueError if it is not valid JSON.
 
         kind: the expected type, such as `dict`, which a type checker then takes as the type of the
-            result. Raises ValueError if the value has another type.
+            result. Raises ValueError if the value has another type. Of `list[int]`, only `list` is
+            checked.
         """
         found = json.loads(self.value)
+        kind = get_origin(kind) or kind
         if kind is float and type(found) is int:  # JSON has only one kind of number
             return float(found)
         if not isinstance(found, kind) or (kind is int and type(found) is bool):

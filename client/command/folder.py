@@ -55,6 +55,8 @@ def reach_folder(ctx: click.Context) -> files.LastStart:
             link.close()
         if link is not None or not last.others:
             attachment = Attachment(folder, {})
+            if link is None and ctx.info_name in ("status", "doctor", "ready"):
+                click.echo("metastore: the node did not run, so this command started it", err=True)
             ctx.find_root().call_on_close(attachment.close)
             last = last._replace(address=attachment.address, secret_file=attachment.secret_file)
         ctx.obj["reached"] = last

@@ -4,6 +4,7 @@ aio/opening.py has the same function for asyncio.
 """
 
 import os
+import re
 import stat
 import weakref
 from collections.abc import Sequence
@@ -28,6 +29,7 @@ from metastore.transport.encryption.secret import SecretFile
 from metastore.transport.files.private_files import DIRECTORY_MODE
 
 PREFIX = "METASTORE_"
+_ADDRESS = re.compile(r".*://.*|[^/]+:\d+")  # "./a:1" is a folder
 # A new folder may contain these names, and hidden ones.
 _EXPECTED_NAMES = {files.SECRET, files.DATA, files.LAST_START, "lost+found"}
 
@@ -75,8 +77,9 @@ def reach(folder: str | os.PathLike[str], **arguments: object) -> tuple[Target, 
     """Returns the target and the environment for the client of `open`, and raises its errors."""
     if not isinstance(folder, str | os.PathLike) or not os.fspath(folder):
         raise SettingsInvalid(f"the folder must be a path such as 'data', not {folder!r}")
-    if "://" in os.fspath(folder):
-        raise SettingsInvalid(f"open takes a folder; put a URL into {URL_VARIABLE}")
+    if isinstance(folder, str) and _ADDRESS.fullmatch(folder):
+        text = f"open takes a folder; give an address to Client, or put a URL into {URL_VARIABLE}"
+        raise SettingsInvalid(text)
     if os.environ.get(URL_VARIABLE):
         return find_target(None, None), SystemEnvironment()
     path = Path(folder).expanduser().absolute()

@@ -39,6 +39,7 @@ from metastore.client.recipes.steps import LockingClient
 PAUSE_S_MAX = 10.0  # between two looks at the system clock
 BACKOFF_S_MIN, BACKOFF_S_MAX = 1.0, 60.0  # after the cluster has refused a request
 FINISH_S = 30.0  # the time for a run to end when its client or its program ends
+QUIET_S = 0.5  # a longer wait for such a run is logged
 LOOK_S = 0.01  # between two looks of `close` at a run that must end
 
 
@@ -305,8 +306,15 @@ def stop_jobs(keeper: Keeper | None, timeout_s: float | None) -> Iterator[float]
         scheduler.stop()
     # A function that closes its client cannot wait for itself.
     awaited = [one for one in own if not one.is_calling_here()]
-    deadline = time.monotonic() + (FINISH_S if timeout_s is None else timeout_s)
-    while any(one.is_busy for one in awaited) and time.monotonic() < deadline:
+    started_at, limit_s = time.monotonic(), FINISH_S if timeout_s is None else timeout_s
+    has_warned = False
+    while busy := [one.name for one in awaited if one.is_busy]:
+        if (waited_s := time.monotonic() - started_at) >= limit_s:
+            return
+        if waited_s >= QUIET_S and not has_warned:
+            has_warned = True
+            text = "waiting at most %g s for the runs of jobs; Ctrl-C ends the wait names=%r"
+            LOG.warning(text, limit_s, busy)
         yield LOOK_S
 
 
@@ -320,7 +328,10 @@ def _finish_at_exit() -> None:
     for job in _jobs():
         if not isinstance(job, PeriodicJob):  # its event loop no longer runs
             _JOBS.pop(job)
-        elif job._scheduler._call is not None:
-            LOG.warning("the program waits for the run of a job before it exits name=%r", job.name)
-    for pause_s in stop_jobs(None, None):
-        time.sleep(pause_s)
+    try:
+        for pause_s in stop_jobs(None, None):
+            time.sleep(pause_s)
+    except KeyboardInterrupt:  # the runs count as interrupted, and the keepers do not wait for them
+        for job in _jobs():
+            with (keeper := job._scheduler._keeper).lock:
+                keeper.stoppable.clear()

@@ -20,8 +20,10 @@ def test_commands_reach_the_node_and_start_it_if_necessary(
     assert "does not run" in programs.command("stop").stdout
     assert programs.command("verify").returncode == 0
     monkeypatch.setenv("METASTORE_URL", "metastore://192.0.2.1")
+    status = programs.command("status")
+    assert "healthy" in status.stdout
+    assert "this command started it" in status.stderr
     assert programs.command("get", "key").stdout == "value\n"
-    assert "healthy" in programs.command("status").stdout
     assert "is ready" in programs.command("ready").stdout
 
 

@@ -4,6 +4,7 @@ import asyncio
 import gc
 import os
 import shutil
+import signal
 import socket
 import stat
 import subprocess
@@ -157,7 +158,7 @@ def test_a_folder_with_other_files_stays_as_it_is(programs: Programs) -> None:
     assert stat.S_IMODE(programs.folder.stat().st_mode) == 0o755
 
 
-@pytest.mark.parametrize("folder", ["", 17, "metastore://token@host", os.devnull])
+@pytest.mark.parametrize("folder", ["", 17, "metastore://token@host", "db:7001", os.devnull])
 def test_something_that_is_no_folder_is_refused(folder: str) -> None:
     with pytest.raises(metastore.SettingsInvalid, match="folder"):
         metastore.open(folder)
@@ -352,3 +353,18 @@ def test_root_starts_the_node_as_the_owner_of_the_folder(monkeypatch: pytest.Mon
         os.chown(own.folder, 65534, 65534)
         own.open().put("key", "value")
         assert {path.stat().st_uid for path in own.folder.rglob("*")} == {65534}
+
+
+def test_ctrl_c_ends_the_wait_for_a_job_at_the_exit(programs: Programs) -> None:
+    program = programs.start("""
+        import signal, sys, threading, metastore
+        sys.stderr = sys.stdout
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        has_begun = threading.Event()
+        store = metastore.open("data", timeout_s=600)
+        store.every(0.1, lambda: (has_begun.set(), threading.Event().wait()), name="endless")
+        has_begun.wait()
+    """)
+    assert "Ctrl-C ends the wait" in next_line(program)
+    program.send_signal(signal.SIGINT)
+    assert program.communicate(timeout=20) == ("", None)

@@ -284,7 +284,7 @@ def test_the_node_listens_only_at_the_ports_that_these_tests_try(node: Started) 
         for connection in process.net_connections("all")
         if connection.laddr and not connection.raddr
     }
-    if read_last_start(node.folder / "data").address:
+    if read_last_start(node.data_dir / "data").address:
         found.remove(("SOCK_STREAM", CONTROL))  # a file in a folder that only its owner can enter
     urls = (node.gateway, *node.metrics)
     ports = (*node.sockets.ports, *(int(url.rpartition(":")[2]) for url in urls))
