@@ -2,6 +2,7 @@
 
 import os
 import socket
+import time
 from pathlib import Path
 
 import click
@@ -11,6 +12,7 @@ from metastore.client.errors import NodeStopped
 from metastore.client.folder import files
 
 STOP_S_MAX = 60.0
+LOOK_S = 0.02
 _RUN_NODES = ("local", "new", "serve", "gateway", "etcd")
 
 
@@ -55,13 +57,28 @@ def reach_folder(ctx: click.Context) -> files.LastStart:
             link.close()
         if link is not None or not last.others:
             attachment = Attachment(folder, {})
-            if link is None and ctx.info_name in ("status", "doctor", "ready"):
-                click.echo("metastore: the node did not run, so this command started it", err=True)
             ctx.find_root().call_on_close(attachment.close)
             last = last._replace(address=attachment.address, secret_file=attachment.secret_file)
+            if link is None and ctx.info_name in ("status", "doctor", "ready"):
+                click.echo("metastore: the node did not run, so this command started it", err=True)
+                _wait_until_ready(last, ctx.obj["timeout_s"])
         ctx.obj["reached"] = last
     reached: files.LastStart = ctx.obj["reached"]
     return reached
+
+
+def _wait_until_ready(started: files.LastStart, limit_s: float) -> None:
+    """A node listens before it leads. Without this wait, a command would report its own start as a
+    problem."""
+    from metastore.client.client import Client
+
+    deadline = time.monotonic() + limit_s
+    with Client(started.address, secret_file=started.secret_file, timeout_s=limit_s) as client:
+        while time.monotonic() < deadline:
+            details = (one.details for one in client.admin.status().values())
+            if all(one and not one["waits_for"] for one in details):
+                return
+            time.sleep(LOOK_S)
 
 
 def _existing_folder(ctx: click.Context) -> Path:

@@ -22,7 +22,7 @@ from metastore.api.calls import ApiError, Caller, Method, methods
 from metastore.api.node_client import NodeClient
 from metastore.api.protocol.messages import rpc
 from metastore.api.services.kv import Kv
-from metastore.api.services.lease import CHOSEN_MIN, Lease
+from metastore.api.services.lease import Lease
 
 pytestmark = BOTH_ENGINES
 SEEDS = (1, 2, 3)
@@ -136,7 +136,7 @@ def comparable(answer: Answer, request: Any) -> Answer:
     if isinstance(plain, rpc.LeaseLeasesResponse):
         return plain.header, sorted(lease.ID for lease in plain.leases)
     if isinstance(plain, rpc.LeaseGrantResponse) and not request.ID:
-        assert plain.ID >= CHOSEN_MIN
+        assert plain.ID > 0  # etcd's begin with bits of its member id, so they can be small
         plain.ID = 0
     return plain
 

@@ -75,7 +75,7 @@ JOBS: tuple[Fault, ...] = (
     Fault(
         name="jobs: close does not wait for a run",
         file="client/jobs/periodic.py",
-        before="while any(one.is_busy for one in awaited) and time.monotonic() < deadline:",
+        before="while busy := [one.name for one in awaited if one.is_busy]:",
         after="while False:",
         breaks="A run loses its client at a clean exit, and is repeated.",
         caught_by=PROGRAMS + "test_a_program_that_ends_finishes_its_run_with_an_open_client",
