@@ -111,7 +111,9 @@ class LeaseClock:
         """Returns a number of seconds in which no further lease expires. It can be infinity."""
         if self._expired:
             return 0.0
-        return max(0.0, self._queue[0][0] - self._clock()) if self._queue else math.inf
+        if not self._leases or not self._queue:  # without leases, outdated times stay in the queue
+            return math.inf
+        return max(0.0, self._queue[0][0] - self._clock())
 
     def expired(self, count_max: int) -> Sequence[int]:
         """Returns at most `count_max` expired leases that still exist, in the order of their

@@ -55,6 +55,14 @@ def test_a_lease_expires_when_its_time_is_over_and_not_before(bench: Bench) -> N
     assert bench.expired() == [7]
 
 
+def test_a_revoked_lease_does_not_keep_an_idle_node_awake(bench: Bench) -> None:
+    bench.apply((7, 5))
+    assert bench.clock.next_expiry_s() == 5
+    bench.apply((7, 0))
+    bench.now_s += 6
+    assert bench.clock.next_expiry_s() == float("inf")
+
+
 def test_only_the_requested_number_of_expired_leases_is_examined(bench: Bench) -> None:
     bench.apply(*((lease, 5) for lease in range(1, 11)))
     bench.now_s += 6
