@@ -17,8 +17,11 @@ FOLDERS: tuple[Fault, ...] = (
     Fault(
         name="the node of a folder has no secret",
         file="client/folder/host.py",
-        before='defaults["secret_file"] = files.SECRET',
-        after="pass",
+        before=(
+            "settings = replace(settings, secret_file="
+            "None if settings.insecure else Path(files.SECRET))"
+        ),
+        after="settings = replace(settings, secret_file=None)",
         breaks="Every user of the machine can read and write the store through its port.",
         caught_by=OPEN + "test_only_the_owner_reaches_the_store",
     ),
