@@ -26,6 +26,7 @@ from metastore.transport.encryption.secret import (
     begin_rotation,
     create_secret_file,
     finish_rotation,
+    read_secret_file,
 )
 
 READY = "ready to serve client requests"
@@ -220,8 +221,12 @@ def test_the_gateway_of_a_node_and_a_separate_gateway_both_work_with_a_node_that
         begin_rotation(keyring.file)
         finish_rotation(keyring.file)
         eventually("the node has the new secret", lambda: "secret replaced" in cluster.log(1))
+        # The rotation has ended the old token. A gateway reads the secret file once a second.
+        (keyring.secret,) = read_secret_file(keyring.file)
+        put = ("/v3/kv/put", {"key": "YQ==", "value": "Mg=="}, keyring.url("web"))
+        assert put[-1] != token
         for gateway in (url, cluster.urls[1]):
-            assert "header" in post(gateway, "/v3/kv/put", {"key": "YQ==", "value": "Mg=="}, token)
+            eventually("it takes the new token", lambda at=gateway: "header" in post(at, *put))
         alone.send_signal(signal.SIGINT)
         assert notified.recv(1000) == b"STOPPING=1"
         assert alone.wait(20) == 0
