@@ -1,4 +1,4 @@
-"""What the store contains about a job.
+"""The record of a job in the store.
 
     _jobs/every/<name>, _jobs/once/<name>   the Record, as JSON
     the same key, then /<entry>             the queue of its processes (recipes/lock_queue.py)
