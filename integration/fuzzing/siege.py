@@ -28,6 +28,7 @@ GROWTH_MIB_MAX = 64.0  # of a node after its warm-up
 DESCRIPTORS_MORE_MAX = 8
 CHECK_EVERY_S = 0.05
 ANSWER_S_MAX = 20.0
+START_S_MAX = 60.0  # until an attacker has done its first harm
 # Limits the size of the data and the log, because nodes apply the valid part of the traffic.
 NODE_OPTIONS = ("--auto-compact-revisions", "1000", "--snapshot-entries", "5000")
 
@@ -140,6 +141,18 @@ class _Besieged:
             raise Finding(f"{self._target.name} is gone")
         self._asking.check()
 
+    def wait_for_attack(self) -> None:
+        """Waits until the node has refused something. On a busy machine, the attacker's process can
+        take longer to start than a short siege lasts.
+        """
+        deadline = time.monotonic() + START_S_MAX
+        while refused(self._asking.status()) <= refused(self._before):
+            self.go_on()
+            if time.monotonic() > deadline:
+                name, acts = self._target.name, self.attack.acts
+                raise Finding(f"{name} counted nothing of {acts} hostile acts")
+            time.sleep(CHECK_EVERY_S)
+
     def has_warmed_up(self) -> None:
         self._memory_mib = memory_mib(self._target.pid)
 
@@ -150,8 +163,6 @@ class _Besieged:
         status = self._asking.status()
         if self._target.is_alone and status["term"] != before["term"]:
             raise Finding(f"{name}: term {before['term']} became {status['term']}")
-        if refused(status) <= refused(before):
-            raise Finding(f"{name} counted nothing of {self.attack.acts} hostile acts")
         if self._memory_mib is not None:
             grown = memory_mib(pid) - self._memory_mib
             if grown > GROWTH_MIB_MAX:
@@ -184,6 +195,8 @@ def besiege(
     besieged: list[_Besieged] = []
     try:
         besieged.extend(_Besieged(context, target, seed) for target in targets)
+        for one in besieged:
+            one.wait_for_attack()
         started, is_warm = time.monotonic(), False
         while (passed := time.monotonic() - started) < seconds:
             for one in besieged:
