@@ -12,6 +12,7 @@ from metastore.api.calls import ApiError
 from metastore.api.node_client import NodeClient
 from metastore.client.cluster.cluster_health import Verdict, judge, open_gateways
 from metastore.transport import clock
+from metastore.transport.health.findings import ERROR, WARNING, Finding
 from metastore.transport.protocol.schema import Op
 
 # Seconds. A running node replies within milliseconds.
@@ -123,9 +124,12 @@ def _as_json(
     return {
         "health": verdict.health.name.lower(),
         "summary": verdict.summary,
-        "problems": [
-            {"text": problem.text, "advice": problem.advice, "stops_writes": problem.stops_writes}
-            for problem in (*verdict.problems, *open_gateways(answers))
+        "findings": [
+            finding.as_dict() | {"nodes": list(map(str, finding.nodes))}
+            for finding in (
+                Finding(ERROR if one.stops_writes else WARNING, one.text, one.advice)
+                for one in (*verdict.problems, *open_gateways(answers))
+            )
         ],
         "members": [
             {name: member.get(name, "") for name in _SHOWN_OF_MEMBERS}

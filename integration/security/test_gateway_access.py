@@ -191,7 +191,7 @@ def test_status_doctor_and_dashboard_show_a_gateway_that_serves_everybody() -> N
         assert text in done(*as_admin(opened), "status")
         doctor = run(*as_admin(opened), "doctor", "-o", "json")
         assert (doctor.returncode, text in doctor.stdout) == (1, True)
-        assert text in str(post(url, "/dashboard/api/overview", {})["problems"])
+        assert text in str(post(url, "/dashboard/api/overview", {})["findings"])
 
 
 def test_a_trusted_certificate_has_all_rights_until_auth_is_enabled(tmp_path: Path) -> None:

@@ -76,7 +76,7 @@ function show(overview) {
   plots.add(model, overview.read_ms, isNewLeader);
   showFacts(model);
   $("cluster").classList.remove("empty");
-  showProblems(overview.problems, model);
+  showProblems(overview.findings, model);
   const source = model.nodes.find((node) => node.id === overview.served_by);
   setText(
     $("source"),

@@ -35,7 +35,7 @@ export function modelOf(overview, before, now) {
     needed: Math.floor(voters.length / 2) + 1,
     running: voters.filter((node) => !node.isMissing),
     // An alarm, such as a full store. A missing leader has sentences of its own.
-    obstacle: overview.problems?.find((one) => one.stops_writes && ALARM.test(one.text)),
+    obstacle: overview.findings?.find((one) => one.severity === "error" && ALARM.test(one.text)),
     at: now,
   };
 }

@@ -139,10 +139,10 @@ export function showProblems(found, model) {
   list.dataset.shown = text;
   list.hidden = !problems.length;
   list.replaceChildren(
-    ...problems.map(({ text, advice, stops_writes }) =>
+    ...problems.map(({ text, advice, severity }) =>
       el(
         "li",
-        { class: stops_writes ? "bad" : null },
+        { class: severity === "error" ? "bad" : null },
         el("strong", {}, withCode(named(capital(text)))),
         advice && [" ", withCode(`${capital(advice)}.`)],
       ),

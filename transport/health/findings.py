@@ -1,0 +1,39 @@
+"""One thing that an operator should know about a cluster, a machine or a data directory."""
+
+from enum import StrEnum
+from typing import Any, NamedTuple
+
+
+class Severity(StrEnum):
+    """From worst to best."""
+
+    ERROR = "error"  # no client can write, a node cannot start, or data are damaged
+    WARNING = "warning"  # clients are served, but an operator should act
+    NOTE = "note"  # there may be nothing to do
+
+
+ERROR, WARNING, NOTE = Severity
+
+
+class Finding(NamedTuple):
+    """One problem, and what to do about it.
+
+    severity: "error" if no client can write, "warning" if an operator should act, or "note".
+    text: what is wrong.
+    advice: what to do. It can be empty.
+    nodes: the ids of the nodes that an operator must look at.
+    rule: the name of the rule that has found the problem, such as "no_leader".
+    """
+
+    severity: Severity
+    text: str
+    advice: str = ""
+    nodes: tuple[int, ...] = ()
+    rule: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.text}; {self.advice}" if self.advice else self.text
+
+    def as_dict(self) -> dict[str, Any]:
+        """Returns the finding with only the types of JSON."""
+        return self._asdict() | {"severity": self.severity.value, "nodes": list(self.nodes)}
