@@ -1,7 +1,7 @@
 """The connection of the gateway to its node, and through the node to the cluster.
 
 Writes and linearizable reads go to the leader. Every write belongs to a session, so a write that is
-sent again is applied only once. Reads that may return old data go to the gateway's own node. Every
+sent again is applied only once. Other reads go to the gateway's own node (see LocalReads). Every
 request contains the user of the caller (see Access). The request is repeated if users or roles
 changed in the meantime.
 """
@@ -20,7 +20,7 @@ from metastore.api.failures import TIMED_OUT, TOO_LARGE, translated
 from metastore.api.failures import AnswerTooLarge as AnswerTooLarge
 from metastore.api.failures import WatchCompacted as WatchCompacted
 from metastore.api.followed_watch import FollowedWatch
-from metastore.api.own_node import OwnNode
+from metastore.api.own_node import LocalReads, OwnNode
 from metastore.api.protocol.messages import rpc
 from metastore.api.shared_requests import Outcome, SharedRequests
 from metastore.client import errors
@@ -47,6 +47,8 @@ WATCH_BYTES_MAX = REQUEST_BYTES_MAX - 1024
 FIRST_REPORT_S = 5.0
 LISTED_S = 5.0  # the time limit of `wait_until_listed`, as in etcd
 LISTED_PAUSE_S = 0.05
+CATCH_UP_S = 1.0  # the time limit of `current_status`
+CATCH_UP_PAUSE_S = 0.02
 SHARED_MAX = 100  # users whose idle SharedRequests are kept
 LOOK_S = 1.0  # between two checks whether the own node is back
 _log = logging.getLogger("metastore.api")
@@ -112,6 +114,8 @@ class NodeClient:
         self.status_address = status_address
         self.term = 0  # the highest term in any reply
         self._revision = 0  # the highest revision in any reply
+        self._compact_revision = 0  # of the last compaction through this gateway
+        self._local_reads = LocalReads(self._send)
         self._last_cluster_id = 0  # the id of the cluster that sent the replies
         # Set once, before the first call. If it is None, callers are not checked.
         self.access: Access | None = None
@@ -185,6 +189,11 @@ class NodeClient:
         """The highest revision in any reply of the current cluster, or 0 if there was no reply
         since another cluster has replaced the old one."""
         return self._revision if self._last_cluster_id == self._discovery.cluster_id else 0
+
+    @property
+    def compact_revision(self) -> int:
+        """The highest revision that was compacted through this gateway, or 0."""
+        return self._compact_revision if self.revision else 0
 
     @property
     def leader_id(self) -> int:
@@ -286,10 +295,13 @@ class NodeClient:
     ) -> Sequence[Any]:
         """Performs one operation without a user, and returns its result. Used for the gateway
         itself, or after the gateway has checked the caller. Raises ApiError."""
-        result = (await self._perform((operation,), level, timeout_s))[-1]
-        if result[0] != Status.OK:
-            raise ApiError(Status(result[0]), result[1])
-        return result
+        return _checked((await self._perform((operation,), level, timeout_s))[-1])
+
+    async def ask_own_node(
+        self, operation: Operation, *, timeout_s: float | None = None
+    ) -> Sequence[Any]:
+        """Like `ask_as_gateway`, for a read that is about the own node, even if it is behind."""
+        return _checked((await self._send((operation,), ReadLevel.LOCAL, timeout_s)).results[-1])
 
     async def ask_together(
         self, operations: Sequence[Operation], *, timeout_s: float | None = None
@@ -337,6 +349,16 @@ class NodeClient:
         if "error" in answer:
             raise ApiError(Status.UNAVAILABLE, TIMED_OUT)
         return answer
+
+    async def current_status(self) -> dict[str, Any]:
+        """Returns the status of the own node when it has applied all that the gateway has replied.
+        Returns earlier if the node has no leader, or after CATCH_UP_S. Raises ApiError."""
+        needed, give_up_at = self._local_reads.index, clock.now() + CATCH_UP_S
+        while True:
+            status = await self.status()
+            if status["applied"] >= needed or not status["leader_id"] or clock.now() > give_up_at:
+                return status
+            await asyncio.sleep(CATCH_UP_PAUSE_S)
 
     async def statuses(
         self, addresses: Iterable[str], timeout_s: float
@@ -392,6 +414,13 @@ class NodeClient:
     async def _perform(
         self, operations: Sequence[Operation], level: ReadLevel, timeout_s: float | None
     ) -> Sequence[Sequence[Any]]:
+        if level is ReadLevel.LOCAL:
+            return (await self._local_reads.read(operations, timeout_s)).results
+        return (await self._send(operations, level, timeout_s)).results
+
+    async def _send(
+        self, operations: Sequence[Operation], level: ReadLevel, timeout_s: float | None
+    ) -> PendingRequest:
         now = clock.now()
         limit_s = self._timeout_s if timeout_s is None else timeout_s
         may_take_long = timeout_s is None and _may_delete_many(operations[-1])
@@ -411,16 +440,19 @@ class NodeClient:
         # A node that is behind may reply with an older term. The stored term never decreases.
         if self._discovery.cluster_id != self._last_cluster_id:
             if self._last_cluster_id:  # this is another cluster, perhaps with lower numbers
-                self._revision = self.term = 0
+                self._revision = self._compact_revision = self.term = self._local_reads.index = 0
             self._last_cluster_id = self._discovery.cluster_id
         if call.term > self.term:
             self.term = call.term
+        self._local_reads.on_reply(call)
+        if operations[-1][0] == validation.COMPACT and call.results[-1][0] == Status.OK:
+            self._compact_revision = max(self._compact_revision, operations[-1][1])
         if operations[-1][0] not in MEMBER_OPERATIONS:
             for result in reversed(call.results):  # the last one can be an error of another call
                 if result[0] == Status.OK:
                     self._revision = max(self._revision, result[1])
                     break
-        return call.results
+        return call
 
     async def _perform_while_led(self, call: PendingRequest) -> None:
         """Waits for a call that may take long. Without a leader, the usual time limit applies.
@@ -442,6 +474,12 @@ class NodeClient:
         self._next_look_at = now + LOOK_S
         with suppress(errors.MetastoreError):  # the call that caused this check reports the error
             self._bridge.send(PendingRequest((_PROBE,), ReadLevel.LOCAL, now + LOOK_S))
+
+
+def _checked(result: Sequence[Any]) -> Sequence[Any]:
+    if result[0] != Status.OK:
+        raise ApiError(Status(result[0]), result[1])
+    return result
 
 
 def _may_delete_many(operation: Operation) -> bool:

@@ -1,13 +1,22 @@
-"""Finds out the id of the gateway's own node from the replies at the address of this node.
+"""The gateway's own node: its id, and reads from it that never go back behind earlier replies.
 
 Read with node_client.py. The client library treats all nodes of a cluster alike. A gateway belongs
-to one node, and its responses must contain the id of this node. The module sends nothing.
+to one node, and its responses must contain the id of this node.
 """
 
-from collections.abc import Sequence
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
 
+from metastore.api.calls import ApiError, Status
+from metastore.api.failures import TIMED_OUT
 from metastore.client.connections.discovery import Discovery
-from metastore.transport.protocol.envelope import MemberAddresses
+from metastore.client.connections.pending_request import PendingRequest
+from metastore.transport.protocol.envelope import MemberAddresses, ReadLevel
+from metastore.transport.protocol.schema import Operation
+
+LEADER_WAIT_S = 3.0  # for the leader to serve a read in place of an own node that is behind
+
+Send = Callable[[Sequence[Operation], ReadLevel, float | None], Awaitable[PendingRequest]]
 
 
 class OwnNode(Discovery):
@@ -47,3 +56,50 @@ class OwnNode(Discovery):
         super().on_lost(endpoint, reason, now, is_refusal=is_refusal, pauses=pauses)
         if endpoint == self.own_address:
             self.is_reached = False
+
+
+class LocalReads:
+    """Serves the reads that need no leader, so that they see all that the gateway has replied.
+
+    An etcd member applies a write before it replies. A gateway passes on the reply of the leader at
+    once, when its own node may still be behind. So the leader repeats a read if the own node has
+    not applied `index`, the highest log index in any reply. Writes wait for nothing."""
+
+    def __init__(self, send: Send) -> None:
+        """`send` performs a request within a time limit in seconds, and raises ApiError."""
+        self.index = 0
+        self._send = send
+        self._leader_replies_count = 0
+
+    def on_reply(self, call: PendingRequest) -> None:
+        self.index = max(self.index, call.index)
+        self._leader_replies_count += call.level is not ReadLevel.LOCAL
+
+    async def read(
+        self, operations: Sequence[Operation], timeout_s: float | None
+    ) -> PendingRequest:
+        """Returns the finished request. Raises ApiError."""
+        needed = self.index
+        call = await self._send(operations, ReadLevel.LOCAL, timeout_s)
+        if call.index >= needed:
+            return call
+        # Shielded, so that clients with short deadlines also find out that there is no leader.
+        if repeated := await asyncio.shield(self._from_leader_or_none(operations)):
+            return repeated
+        call = await self._send(operations, ReadLevel.LOCAL, timeout_s)
+        if call.index < min(needed, self.index):
+            raise ApiError(Status.UNAVAILABLE, TIMED_OUT)
+        return call
+
+    async def _from_leader_or_none(self, operations: Sequence[Operation]) -> PendingRequest | None:
+        replies_count = self._leader_replies_count
+        try:
+            return await self._send(operations, ReadLevel.LINEARIZABLE, LEADER_WAIT_S)
+        except ApiError as error:
+            if error.code != Status.UNAVAILABLE:
+                raise
+        if self._leader_replies_count == replies_count:
+            # Without a majority, the own node may never get the last writes. These reads must work
+            # especially then, so the data of this node count from now on.
+            self.index = 0
+        return None

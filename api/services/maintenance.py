@@ -49,7 +49,7 @@ class Maintenance:
     async def status(self, request: Any, caller: Caller) -> Any:
         """Returns the status of this node, with or without a leader. The caller needs no
         permission."""
-        status = await self._link.status()
+        status = await self._link.current_status()
         store = status["store"]
         return rpc.StatusResponse(
             header=self._link.header(store["revision"], status["term"]),
@@ -162,8 +162,8 @@ class Maintenance:
         return revision, list(alarms), sorted({node_id for node_id, _ in replicas})
 
     async def _hash(self, revision: int) -> tuple[int, ...]:
-        operation = (int(Op.HASH), revision)
-        return tuple(await self._link.ask_as_gateway(operation, level=ReadLevel.LOCAL))
+        await self._link.current_status()  # the revision may be that of the last write
+        return tuple(await self._link.ask_own_node((int(Op.HASH), revision)))
 
     async def _check_admin(self, caller: Caller) -> None:
         """Raises ApiError if the caller is not an administrator.

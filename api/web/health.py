@@ -16,7 +16,6 @@ from metastore.api.web.answers import HEADERS, answer, json_bytes, plain
 from metastore.api.web.limits import CHECK_S
 from metastore.transport.metrics.health import is_on, why_unhealthy
 from metastore.transport.metrics.node_metrics import CONTENT_TYPE
-from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import Alarm, range_
 
 PROBED_KEY = b"health"
@@ -85,14 +84,14 @@ class Health:
     # Checks
 
     async def _local_read(self) -> str:
-        return await self._read(ReadLevel.LOCAL)
+        return await self._read(self._link.ask_own_node)
 
     async def _linearizable_read(self) -> str:
-        return await self._read(ReadLevel.LINEARIZABLE)
+        return await self._read(self._link.ask_as_gateway)
 
-    async def _read(self, level: ReadLevel) -> str:
+    async def _read(self, ask: Callable[..., Awaitable[object]]) -> str:
         try:
-            await self._link.ask_as_gateway(range_(PROBED_KEY), level=level, timeout_s=CHECK_S)
+            await ask(range_(PROBED_KEY), timeout_s=CHECK_S)
         except ApiError as error:
             return error.message
         return ""

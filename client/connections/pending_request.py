@@ -48,6 +48,7 @@ class PendingRequest:
         "deadline",
         "error",
         "follows",
+        "index",
         "is_done",
         "is_fenced_off",
         "is_forwarded",
@@ -104,6 +105,7 @@ class PendingRequest:
         self.on_done: Callable[[], None] | None = None  # must not block or raise
         self.results: Sequence[Any] = ()
         self.term = 0  # the term of the node that replied
+        self.index = 0  # of the log; see envelope.Results
         self.error: MetastoreError | None = None
         # Why the request has not been served so far.
         self.reason = "its time limit ended before it could be sent"
@@ -131,8 +133,8 @@ class PendingRequest:
         last = results[-1]
         return 0 if self.is_of_members or last[0] != schema.Code.OK else int(last[1])
 
-    def finish(self, results: Sequence[Any], term: int = 0) -> None:
-        self.results, self.term = results, term
+    def finish(self, results: Sequence[Any], term: int = 0, index: int = 0) -> None:
+        self.results, self.term, self.index = results, term, index
         self._end()
 
     def fail(self, error: MetastoreError) -> None:

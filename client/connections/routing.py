@@ -217,7 +217,7 @@ class Router:
             # The earlier attempt may have been applied before the permission was taken away.
             call.fail(error_mapping.unknown(str(results[0][1])))
         elif refusal is None:
-            call.finish(results, reply.term)
+            call.finish(results, reply.term, reply.log_index)
         elif call.is_lost or refusal == schema.REPLY_TOO_LARGE:
             call.fail(error_mapping.unknown(why_unknown(refusal)))
         else:

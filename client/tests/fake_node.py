@@ -51,6 +51,7 @@ class FakeNode:
         self.forwarded: list[Any] = []  # operations of forwarded requests, without header
         self.frames_of_messages: list[int] = []
         self.hellos_count = 0
+        self.index = 0  # the log index in its results
         self.held: list[tuple[bytes, envelope.Request]] = []
         self.changed = threading.Condition()
         self._router = cluster.open(zmq.ROUTER, node_id)
@@ -235,7 +236,8 @@ class FakeNode:
 
     def _serve(self, identity: bytes, request: envelope.Request) -> None:
         results = self.cluster.apply(request.request)
-        self._send(identity, envelope.encode_results_frame(request.request_id, results))
+        frame = envelope.encode_results_frame(request.request_id, results, index=self.index)
+        self._send(identity, frame)
 
     def _refuse(self, identity: bytes, request: envelope.Request, code: str) -> None:
         leader_id = self.cluster.leader_id

@@ -192,5 +192,5 @@ class Forwarder:
 def _with_id(frame: envelope.Results | envelope.Error, request_id: int) -> bytes:
     """Returns the frame with the client's own request id instead of the number."""
     if isinstance(frame, envelope.Results):
-        return envelope.encode_results_frame(request_id, frame.results, frame.term)
+        return envelope.encode_results_frame(request_id, frame.results, frame.term, frame.log_index)
     return envelope.encode_error(request_id, frame.code, frame.message, frame.leader_id)

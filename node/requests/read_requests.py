@@ -106,7 +106,8 @@ class ReadRequests:
         if is_hash(request.data):
             self._start_hash(request)
         elif is_about_members(request.data):
-            self._replies.answer([request.waiter], [self._members.list_reply()])
+            members = self._members.list_reply()
+            self._replies.answer([request.waiter], [members], self.reader.last_applied)
         elif self.reader.serve(request, {}):
             self.served.append(request)
         else:

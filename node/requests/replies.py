@@ -28,11 +28,15 @@ class Replies:
         """Adds an encoded frame for a connection."""
         self.by_client.setdefault(identity, []).append(frame)
 
-    def answer(self, waiters: Sequence[Waiter], results: Sequence[bytes]) -> None:
-        """Adds the encoded results of each request."""
-        term, by_client = self._core.raft.term, self.by_client
+    def answer(
+        self, waiters: Sequence[Waiter], results: Sequence[bytes], applied: int | None = None
+    ) -> None:
+        """Adds the encoded results of each request. A read must give the index that its node has
+        `applied`, because a gateway checks whether this node is behind."""
+        raft, by_client = self._core.raft, self.by_client
+        term, index = raft.term, raft.log.commit_index if applied is None else applied
         for (identity, request_id), result in zip(waiters, results, strict=True):
-            frame = envelope.encode_results_frame(request_id, result, term)
+            frame = envelope.encode_results_frame(request_id, result, term, index)
             by_client.setdefault(identity, []).append(frame)
         by_client.pop(ANSWERED[0], None)  # cheaper than a check of each waiter
 

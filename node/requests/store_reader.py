@@ -97,6 +97,6 @@ class StoreReader:
             else:
                 self._replies.refuse([request.waiter], ErrorCode.TOO_LARGE, TOO_LARGE)
         else:
-            self._replies.answer([request.waiter], [reply])
+            self._replies.answer([request.waiter], [reply], self._store.last_applied)
         self.reading_s += self._clock() - began_s
         return is_done

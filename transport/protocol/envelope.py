@@ -6,7 +6,7 @@ raises Malformed and no other exception.
     HELLO    client  [v, 1, id, cluster_id]                 cluster_id 0: any cluster
     WELCOME  node    [v, 1, id, cluster_id, node_id, leader_id, [[node_id, client, status], ...]]
     REQUEST  client  [v, 2, id, read_level, request]
-    RESULTS  node    [v, 2, id, term, results]              the term of the node that replies
+    RESULTS  node    [v, 2, id, term, index, results]       see Results
     ERROR    node    [v, 9, id, code, message, leader_id]
     FORWARD  client  [2, 10, id, request]                   a REQUEST that a follower may forward
 
@@ -78,6 +78,8 @@ class Results(NamedTuple):
     request_id: int
     results: bytes  # from schema.encode_results
     term: int = 0  # the node's term when it replied
+    # A node that has applied the log up to this index has all that the results show.
+    log_index: int = 0
 
 
 class Error(NamedTuple):
@@ -94,8 +96,8 @@ NodeFrame: TypeAlias = Welcome | Results | Error | NodeWatchFrame
 # the rest of the reply. The bytes are valid msgpack: an array of fixed size, with the request id as
 # uint 64 and the request or the results as bin 32.
 _REQUEST = struct.Struct(">BBBBQBBI")
-_RESULTS = struct.Struct(">BBBBQBQBI")
-_ARRAY_5, _UINT_64, _BIN_32 = 0x95, 0xCF, 0xC6
+_RESULTS = struct.Struct(">BBBBQBQBQBI")
+_ARRAY_5, _ARRAY_6, _UINT_64, _BIN_32 = 0x95, 0x96, 0xCF, 0xC6
 _REQUEST_HEAD = bytes((_ARRAY_5, PROTOCOL_VERSION, Kind.REQUEST, _UINT_64))
 _READ_LEVEL_MAX = int(ReadLevel.LOCAL)
 
@@ -124,16 +126,18 @@ def encode_request_frame(
     )
 
 
-def encode_results_frame(request_id: int, results: bytes, term: int = 0) -> bytes:
+def encode_results_frame(request_id: int, results: bytes, term: int = 0, index: int = 0) -> bytes:
     return (
         _RESULTS.pack(
-            _ARRAY_5,
+            _ARRAY_6,
             PROTOCOL_VERSION,
             Kind.REQUEST,
             _UINT_64,
             request_id,
             _UINT_64,
             term,
+            _UINT_64,
+            index,
             _BIN_32,
             len(results),
         )
@@ -206,10 +210,10 @@ def decode_node_frame(data: bytes) -> NodeFrame:
     fields = decode_array(data, ANSWER_FRAME_BYTES_MAX)
     kind, request_id = fields[1], fields[2]
     if kind == Kind.REQUEST:
-        check_shape(fields, (int, bytes))
-        if fields[3] < 0:
-            raise Malformed("a term is not negative", request_id)
-        return Results(request_id, fields[4], fields[3])
+        check_shape(fields, (int, int, bytes))
+        if fields[3] < 0 or fields[4] < 0:
+            raise Malformed("the term or the index is negative", request_id)
+        return Results(request_id, fields[5], fields[3], fields[4])
     if kind == Kind.ERROR:
         check_shape(fields, (str, str, int))
         return Error(*fields[2:])

@@ -64,14 +64,15 @@ class Link:
         self.changes.append(operation)
         return (0, 13)
 
-    async def ask_as_gateway(
-        self, operation: Sequence[Any], *, level: ReadLevel = ReadLevel.LINEARIZABLE
-    ) -> Sequence[Any]:
-        if operation[0] == Op.HASH:
-            self.hash_questions.append((operation[1], level))
-            if isinstance(self.hashed, ApiError):
-                raise self.hashed
-            return self.hashed
+    current_status = status
+
+    async def ask_own_node(self, operation: Sequence[Any]) -> Sequence[Any]:
+        self.hash_questions.append(operation[1])
+        if isinstance(self.hashed, ApiError):
+            raise self.hashed
+        return self.hashed
+
+    async def ask_as_gateway(self, operation: Sequence[Any]) -> Sequence[Any]:
         self.moves.append(operation)
         return (0, 12)
 
@@ -197,7 +198,7 @@ def test_checksums_have_32_bits_and_are_of_the_own_node() -> None:
     reply = ask(link, "hash_kv", rpc.HashKVRequest(revision=11))
     assert (reply.hash, reply.compact_revision, reply.hash_revision) == (5, 3, 11)
     assert reply.header.revision == 12
-    assert link.hash_questions == [(0, ReadLevel.LOCAL), (11, ReadLevel.LOCAL)]
+    assert link.hash_questions == [0, 11]
 
 
 def test_a_checksum_of_a_compacted_revision_is_refused() -> None:

@@ -73,6 +73,7 @@ class WatchLink:
 
     def __init__(self) -> None:
         self.revision = 10
+        self.compact_revision = 0
         self.newest = 10  # the node's revision
         self.access: object | None = None  # any object enables the checks of callers
         self.denials: dict[bytes, ApiError] = {}  # by key

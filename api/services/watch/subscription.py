@@ -13,6 +13,7 @@ from itertools import islice
 from typing import Any
 
 from metastore.api.calls import ApiError
+from metastore.api.failures import WatchCompacted
 from metastore.api.followed_watch import FollowedWatch
 from metastore.api.node_client import NodeClient
 from metastore.api.protocol.messages import rpc
@@ -121,7 +122,13 @@ class Subscription:
         self._kept_batch: Batch | None = None
         self._report_news = on_news
         self.node_watch: FollowedWatch | None = None
-        self.open()
+        self._compacted: WatchCompacted | None = None
+        # The own node may not have applied a compaction that this gateway has already confirmed.
+        if 0 < wanted.start_revision < link.compact_revision:
+            self._compacted = WatchCompacted(link.compact_revision)
+            self.created_revision = link.revision
+        else:
+            self.open()
 
     def open(self) -> None:
         """Opens a watch on the node at the current position. Raises ApiError."""
@@ -131,14 +138,19 @@ class Subscription:
         )
 
     @property
+    def first_revision(self) -> int:
+        """The first revision whose events the client gets, once a node has accepted the watch."""
+        return self.wanted.start_revision or self.created_revision + 1
+
+    @property
     def held_bytes(self) -> int:
         return sum(self._sizes)
 
     @property
     def has_news(self) -> bool:
         watch = self.node_watch
-        has_more = watch is not None and (bool(watch.waiting) or watch.error is not None)
-        return has_more or self._kept_batch is not None
+        has_more = watch is not None and bool(watch.waiting)
+        return has_more or self.error is not None or self._kept_batch is not None
 
     @property
     def is_settled(self) -> bool:
@@ -153,13 +165,13 @@ class Subscription:
 
     @property
     def error(self) -> ApiError | None:
-        return None if self.node_watch is None else self.node_watch.error
+        return self._compacted if self.node_watch is None else self.node_watch.error
 
     def let_go(self, *, keeps_first: bool = False) -> FollowedWatch | None:
         """Drops the waiting batches, and returns the watch on the node. The caller must close this
         watch. If `keeps_first` is true, the first batch is kept, and must be taken before the next
         `open`."""
-        watch, self.node_watch = self.node_watch, None
+        watch, self.node_watch, self._compacted = self.node_watch, None, None
         keeps_first = keeps_first and watch is not None and bool(watch.waiting)
         if watch is not None and watch.waiting and not keeps_first and watch.waiting[0].events:
             # Everything before the first waiting event may be compacted before the next `open`.
@@ -189,8 +201,17 @@ class Subscription:
             return [self._response(revision, *piece) for piece in pieces]
         if self.is_notice_due and not batch.events:
             self.is_notice_due = False
-            return [self._response(batch.revision)]
+            if self._has_begun(batch.revision):
+                return [self._response(batch.revision)]
         return ()
+
+    def _has_begun(self, reported_revision: int) -> bool:
+        """Returns whether the store has reached the start of the watch. Until then, a progress
+        report has the revision before this start, which may not exist yet."""
+        existing = max(self.created_revision, self._link.revision)
+        return reported_revision >= self.first_revision or (
+            reported_revision + 1 == self.first_revision and reported_revision <= existing
+        )
 
     def _next_batch_or_none(self) -> Batch | None:
         kept, self._kept_batch = self._kept_batch, None

@@ -3,6 +3,9 @@
 Read after subscription.py. A response means: all events up to its revision have been sent to this
 stream. So every watcher must first reach this revision, either by its events or by a progress
 report. The node sends a progress report after all earlier events.
+
+Go's client resumes every watch of the stream behind the revision of the response. So this revision
+must not lie below the start of any watch.
 """
 
 import asyncio
@@ -104,15 +107,25 @@ class Progress:
 
     def _begin(self) -> None:
         self._round_count, self._next_round_count = self._next_round_count, 0
-        # No client of this gateway can have seen a newer revision.
-        self._revision = self._link.revision
-        self._behind = {w for w in self._announced() if w.next_revision <= self._revision}
+        self._wait_for(self._link.revision)  # no client of this gateway can have seen a newer one
+
+    def _wait_for(self, revision: int) -> None:
+        self._revision = revision
+        self._behind = {w for w in self._announced() if w.next_revision <= revision}
         self._signs.ask(self._behind)
         self._end_if_complete()
 
     def _end_if_complete(self) -> None:
-        if not self._behind and self._round_count:
+        if self._behind or not self._round_count:
+            return
+        watchers = list(self._announced())
+        before_start = max((w.first_revision - 1 for w in watchers), default=0)
+        if before_start <= self._revision:
             self._answer(self._revision, self._round_count)
-            self._round_count = 0
-            if self._next_round_count:
-                self._begin()
+        elif before_start <= max(self._link.revision, *(w.created_revision for w in watchers)):
+            self._wait_for(before_start)  # a watch was created during the round
+            return
+        # As in etcd, there is no response while a watch starts in the future.
+        self._round_count = 0
+        if self._next_round_count:
+            self._begin()

@@ -12,6 +12,7 @@ from metastore.api.calls import ApiError, Caller, Method, Status
 from metastore.api.metrics import Metrics
 from metastore.api.protocol.messages import rpc
 from metastore.api.web.app import WebApp
+from metastore.transport.protocol.envelope import ReadLevel
 
 LIMIT_S = 10.0
 KV, WATCH, LEASE = "etcdserverpb.KV", "etcdserverpb.Watch", "etcdserverpb.Lease"
@@ -184,7 +185,13 @@ class ScriptedNode:
             raise ApiError(Status.UNAVAILABLE, "etcdserver: request timed out")
         return self.scripted_status
 
-    async def ask_as_gateway(self, operation: Any, *, level: Any, timeout_s: float) -> Any:
+    async def ask_own_node(self, operation: Any, *, timeout_s: float) -> Any:
+        return self._read(ReadLevel.LOCAL)
+
+    async def ask_as_gateway(self, operation: Any, *, timeout_s: float) -> Any:
+        return self._read(ReadLevel.LINEARIZABLE)
+
+    def _read(self, level: ReadLevel) -> Any:
         self.reads.append(level)
         fault = self.fault or (self.linearizable_fault if level.name == "LINEARIZABLE" else None)
         if fault is not None:

@@ -37,6 +37,17 @@ GATEWAY: tuple[Fault, ...] = (
         ),
     ),
     Fault(
+        name="a serializable read accepts the reply of an own node that is behind",
+        file="api/own_node.py",
+        before="if call.index >= needed:",
+        after="if True:",
+        breaks="A client does not see its own write, and a revoked permission still applies.",
+        caught_by=(
+            "api/tests/test_own_replies.py::"
+            "test_the_leader_decides_about_permissions_while_the_own_node_is_behind"
+        ),
+    ),
+    Fault(
         name="a reopened watch that missed nothing keeps other watches closed",
         file="api/services/watch/watch_stream.py",
         before="elif watcher is self._resuming:",

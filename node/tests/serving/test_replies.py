@@ -13,7 +13,7 @@ from metastore.transport.protocol.envelope import Error, ErrorCode, Results
 
 MakeRuntime = Callable[..., Runtime]
 CORE: Any = SimpleNamespace(
-    raft=SimpleNamespace(term=5)
+    raft=SimpleNamespace(term=5, log=SimpleNamespace(commit_index=9))
 )  # the only part of the core that results need
 WAITERS = ((b"client-1", 7), (b"client-2", 8))
 
@@ -32,9 +32,15 @@ def test_each_waiting_request_gets_its_own_results_and_the_term_of_the_node() ->
     replies = Replies(CORE)
     replies.answer(WAITERS, (b"one", b"two"))
     assert message(replies) == {
-        b"client-1": [Results(7, b"one", 5)],
-        b"client-2": [Results(8, b"two", 5)],
+        b"client-1": [Results(7, b"one", 5, 9)],
+        b"client-2": [Results(8, b"two", 5, 9)],
     }
+
+
+def test_the_reply_to_a_read_has_the_applied_index_instead_of_the_commit_index() -> None:
+    replies = Replies(CORE)
+    replies.answer(WAITERS[:1], (b"one",), 8)
+    assert message(replies) == {b"client-1": [Results(7, b"one", 5, 8)]}
 
 
 def test_fewer_results_than_waiting_requests_raise_an_error() -> None:

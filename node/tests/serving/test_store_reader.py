@@ -39,6 +39,15 @@ def slowly(full: Runtime, monkeypatch: pytest.MonkeyPatch) -> Runtime:
     return full
 
 
+def test_a_read_reports_the_applied_index_although_more_is_committed(
+    full: Runtime, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    applied = full.store.last_applied
+    monkeypatch.setattr(type(full.store), "last_applied", applied - 1)
+    ask(full, 2, get(), ReadLevel.LOCAL)
+    assert [frame.log_index for frame in full.answers()] == [applied - 1]
+
+
 @pytest.mark.parametrize("bound", ["ANSWER_FRAME_BYTES_MAX", "ANSWER_KEYS_MAX"])
 def test_a_read_whose_reply_would_be_too_large_is_refused(
     full: Runtime, monkeypatch: pytest.MonkeyPatch, bound: str

@@ -38,9 +38,9 @@ def test_encoded_requests_and_results_decode_to_the_same_values(
     frame = envelope.encode_request_frame(request_id, level, data)
     assert decode_client_frame(frame) == Request(request_id, level, data)
     assert msgpack.unpackb(frame) == [1, 2, request_id, level, data]
-    frame = envelope.encode_results_frame(request_id, data, term=LARGEST_ID)
-    assert decode_node_frame(frame) == Results(request_id, data, LARGEST_ID)
-    assert msgpack.unpackb(frame) == [1, 2, request_id, LARGEST_ID, data]
+    frame = envelope.encode_results_frame(request_id, data, term=LARGEST_ID, index=7)
+    assert decode_node_frame(frame) == Results(request_id, data, LARGEST_ID, 7)
+    assert msgpack.unpackb(frame) == [1, 2, request_id, LARGEST_ID, 7, data]
 
 
 def test_encoded_hello_welcome_and_error_frames_decode_to_the_same_values() -> None:

@@ -22,6 +22,19 @@ def test_a_watch_is_confirmed_before_its_first_events_are_sent() -> None:
     play(body)
 
 
+def test_a_new_watch_sees_a_compaction_that_the_own_node_has_not_applied() -> None:
+    async def body(reader: Reader) -> None:
+        reader.link.compact_revision = 6
+        reader.create(start_revision=5)
+        created, ended = await reader.next(), await reader.next()
+        assert (created.created, created.canceled, created.header.revision) == (True, False, 10)
+        assert (ended.canceled, ended.compact_revision, ended.watch_id) == (True, 6, 0)
+        await reader.created(start_revision=6)
+        await reader.quiet()
+
+    play(body)
+
+
 def test_creations_are_answered_in_the_order_of_the_requests() -> None:
     async def body(reader: Reader) -> None:
         reader.create(b"a")

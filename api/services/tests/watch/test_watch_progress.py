@@ -70,11 +70,46 @@ def test_a_stream_without_watches_reports_the_revision_of_the_node() -> None:
     play(body)
 
 
-def test_progress_does_not_wait_for_a_watch_with_a_future_start_revision() -> None:
+def test_no_progress_is_reported_below_the_future_start_of_a_watch() -> None:
     async def body(reader: Reader) -> None:
         await reader.created(start_revision=99)
         reader.ask_progress()
-        assert (await reader.next()).header.revision == 10
+        await reader.quiet()
+        reader.link.newest = 98
+        reader.ask_progress()
+        assert (await reader.next()).header.revision == 98
+        await reader.quiet()
+
+    play(body)
+
+
+def test_no_progress_is_reported_below_a_watch_that_was_created_after_the_request() -> None:
+    async def body(reader: Reader) -> None:
+        old = await reader.created()
+        reader.link.newest = 12
+        reader.ask_progress()
+        reader.create()
+        await reader.quiet()
+        reader.link.watches[-1].accept(15)
+        assert (await reader.next()).header.revision == 15
+        old.send_events(12)
+        await reader.quiet()
+        old.send_events(15)
+        response = await reader.next()
+        assert (response.watch_id, response.header.revision) == (-1, 15)
+
+    play(body)
+
+
+def test_a_watch_gets_no_periodic_notification_before_the_store_reaches_its_start() -> None:
+    async def body(reader: Reader) -> None:
+        watch = await reader.created(start_revision=99, progress_notify=True)
+        reader.stream._request_notices()
+        watch.send_events(98)  # the position of the watch; the store is at revision 10
+        await reader.quiet()
+        reader.stream._request_notices()
+        watch.send_events(99)
+        assert (await reader.next()).header.revision == 99
 
     play(body)
 
