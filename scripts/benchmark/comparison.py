@@ -5,14 +5,12 @@ a slow period of the machine affects all systems. Therefore the ratios of one ro
 reliable than the speeds.
 """
 
-import json
 import statistics
-import tempfile
 from collections.abc import Sequence
-from pathlib import Path
+from contextlib import ExitStack
 
 from benchmark import load
-from benchmark.contenders import Contender, Row, all_contenders, resident_bytes, settle
+from benchmark.contenders import Contender, Etcd, Gateways, MetaStore, PySyncObj, Row, settle
 
 ROWS = (
     Row("puts, 1 client", "put", 1, 1),
@@ -39,74 +37,37 @@ MORE_ROWS = (
     Row("puts of 64 KiB, 16 clients", "put", 16, 1, value_bytes=64 << 10),
     Row("1 put in 10 requests, 64 clients", "mixed", 64, 1),
 )
-MEMORY = "MB per million keys"
-RESTART = "restart with many keys, ms"
-OTHERS = ("rocksdb", "etcd", "pysyncobj")
+EARLIER = "earlier "  # before the name of a system that runs an earlier commit
 
 Samples = dict[str, list[float]]
 
 
-def run(rounds: int, seconds: float, only: str, as_json: bool, memory_keys: int) -> int:
-    """Runs the comparison and prints the results. Returns the exit code.
-
-    `memory_keys` is the number of keys for measuring memory and restart time. If it is 0, these
-    rows are left out.
-    """
-    rows = [row for row in ROWS if only in row.name]
-    results = measure(rows, rounds, seconds) if rows else {}
-    names = [name for name in (MEMORY, RESTART) if only in name]
-    if memory_keys and names:
-        measured = _many_keys(memory_keys)
-        for name in names:
-            results[name] = measured[name]
-            print(_line(name, results[name]), flush=True)
-    print(
-        "\nper second (but the last two), median; ratios are medians of each round's memory : other"
-    )
-    if as_json:
-        print(json.dumps(results))
-    return 0
+def rows_with(text: str, *, with_more: bool) -> list[Row]:
+    """Returns the rows whose name contains the text."""
+    return [row for row in (ROWS + MORE_ROWS if with_more else ROWS) if text in row.name]
 
 
-def measure(rows: Sequence[Row], rounds: int, seconds: float) -> dict[str, Samples]:
+def all_contenders() -> list[Contender]:
+    return [MetaStore("memory"), MetaStore("rocksdb"), Etcd(), Gateways(), PySyncObj()]
+
+
+def measure(
+    contenders: list[Contender], rows: Sequence[Row], rounds: int, seconds: float
+) -> dict[str, Samples]:
     """Measures the rows and prints each of them. Returns the samples of each system, by row."""
     results: dict[str, Samples] = {}
-    contenders = all_contenders()
-    with tempfile.TemporaryDirectory(prefix="metastore-bench-") as folder:
-        try:
-            for contender in contenders:
-                contender.start(Path(folder))
-            for row in rows:
-                if row.needs_keys:
-                    for contender in contenders:
-                        contender.fill(load.KEYS, load.key_of)
-                samples = _measure(contenders, row, rounds, seconds)
-                if samples:  # otherwise no system supports this row
-                    results[row.name] = samples
-                    print(_line(row.name, samples), flush=True)
-        finally:
-            for contender in contenders:
-                contender.stop()
+    with ExitStack() as stack:
+        for contender in contenders:
+            stack.enter_context(contender)
+        for row in rows:
+            if row.needs_keys:
+                for contender in contenders:
+                    contender.fill(load.KEYS)
+            samples = _measure(contenders, row, rounds, seconds)
+            if samples:  # otherwise no system supports this row
+                results[row.name] = samples
+                print(_line(row.name, samples), flush=True)
     return results
-
-
-def _many_keys(count: int) -> dict[str, Samples]:
-    """Measures each cluster alone and newly started. The results are the memory growth of one node,
-    and the time until the cluster answers again after a kill.
-    """
-    samples: dict[str, Samples] = {MEMORY: {}, RESTART: {}}
-    for contender in all_contenders():
-        with tempfile.TemporaryDirectory(prefix="metastore-bench-") as folder:
-            try:
-                contender.start(Path(folder))
-                empty_bytes = resident_bytes(contender)
-                if contender.fill(count, b"bench/memory/%09d".__mod__):
-                    grown = resident_bytes(contender) - empty_bytes
-                    samples[MEMORY][contender.name] = [grown / 1e6 * 1e6 / count]
-                    samples[RESTART][contender.name] = [contender.restart() * 1000]
-            finally:
-                contender.stop()
-    return samples
 
 
 def _measure(contenders: list[Contender], row: Row, rounds: int, seconds: float) -> Samples:
@@ -117,7 +78,7 @@ def _measure(contenders: list[Contender], row: Row, rounds: int, seconds: float)
             rate = contender.measure(row, seconds)
             if rate is not None:
                 samples.setdefault(contender.name, []).append(rate)
-            settle()
+                settle()
     return samples
 
 
@@ -134,10 +95,11 @@ def ratio_or_none(samples: Samples, own: str, other: str) -> float | None:
 
 
 def _line(name: str, samples: Samples) -> str:
+    """Returns the speed of each system. The ratio in brackets is ours to the other system's."""
     own = column_of(samples)
-    text = f"{name:32} {own:7} {statistics.median(samples[own]):>10,.0f}"
-    for other in OTHERS:
-        ratio = ratio_or_none(samples, own, other)
-        if ratio is not None:
-            text += f"   {other} {statistics.median(samples[other]):>10,.0f} ({ratio:.2f} x)"
+    text = f"{name:28} {own:7} {statistics.median(samples[own]):>8,.0f}"
+    for other in sorted(samples.keys() - {own}):
+        ours = other.removeprefix(EARLIER) if other.startswith(EARLIER) else own
+        ratio = ratio_or_none(samples, ours, other)
+        text += f"   {other} {statistics.median(samples[other]):>8,.0f} ({ratio:.2f} x)"
     return text

@@ -10,7 +10,6 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Sequence
-from pathlib import Path
 
 import psutil
 from benchmark import load
@@ -40,21 +39,17 @@ class _Usage:
 
 def run(engine: str, seconds: float) -> int:
     """Prints the costs of the rows. Returns the exit code."""
-    with tempfile.TemporaryDirectory(prefix="metastore-cost-") as folder:
-        cluster = MetaStore(engine)
-        try:
-            cluster.start(Path(folder))
-            cluster.fill(load.KEYS)
-            for row in ROWS:
-                _measure(cluster, row, seconds)
-        finally:
-            cluster.stop()
+    with MetaStore(engine) as cluster:
+        cluster.fill(load.KEYS)
+        for row in ROWS:
+            _measure(cluster, row, seconds)
     return 0
 
 
 def _measure(cluster: MetaStore, row: Row, seconds: float) -> None:
     settle()
-    pids, leader = cluster.pids_and_leader()
+    pids = [process.pid for process in cluster.processes.values()]
+    leader = pids[cluster.leader()]
     before = [_Usage(pid) for pid in pids]
     rate = cluster.measure(row, seconds) or 0.0
     after = [_Usage(pid) for pid in pids]

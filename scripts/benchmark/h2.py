@@ -6,12 +6,11 @@ import json
 import re
 import subprocess
 import tempfile
-import time
-import urllib.error
 import urllib.request
 from collections.abc import Callable, Sequence
 
 from benchmark import load
+from benchmark.servers import Member
 
 VALUE = load.VALUE
 KEY = load.key_of(0)
@@ -98,31 +97,6 @@ def _h2load(
     return float(found.group(1))
 
 
-def write_until_done(endpoints: Sequence[str], timeout_s: float) -> None:
-    """Sends one put to the endpoints in turn until one of them has applied it."""
-    key, value = (base64.b64encode(data).decode() for data in (KEY, VALUE))
-    data = json.dumps({"key": key, "value": value}).encode()
-    deadline = time.monotonic() + timeout_s
-    while time.monotonic() < deadline:
-        for endpoint in endpoints:
-            request = urllib.request.Request(f"{endpoint}/v3/kv/put", data=data)
-            try:
-                with urllib.request.urlopen(request, timeout=0.5) as response:
-                    response.read()
-                return
-            except OSError:  # not ready yet; HTTPError and URLError are subclasses
-                time.sleep(0.005)
-    raise RuntimeError("etcd accepted no write in time")
-
-
-def applied_index(endpoint: str) -> int:
-    """Returns the index up to which a member has applied the log, or -1 without an answer."""
-    try:
-        return int(str(_status(endpoint).get("raftAppliedIndex", -1)))
-    except OSError:
-        return -1
-
-
 def fill(endpoint: str, count: int, key: Callable[[int], bytes]) -> None:
     """Writes `count` keys in order, in transactions of load.BATCH puts."""
     address = endpoint.removeprefix("http://")
@@ -150,24 +124,15 @@ def read(endpoint: str) -> None:
         response.read()
 
 
-def wait_for_etcd_leader(endpoints: Sequence[str], timeout_s: float) -> str:
-    """Waits until all members reply and one of them leads. Returns its client endpoint."""
-    deadline = time.monotonic() + timeout_s
-    while time.monotonic() < deadline:
-        try:
-            answers = [_status(endpoint) for endpoint in endpoints]
-        except (urllib.error.URLError, OSError, KeyError):
-            time.sleep(0.2)
-            continue
-        for endpoint, answer in zip(endpoints, answers, strict=True):
-            if answer["header"]["member_id"] == answer.get("leader"):
-                return endpoint
-        time.sleep(0.2)
-    raise RuntimeError("etcd found no leader in time")
-
-
-def _status(endpoint: str) -> dict[str, dict[str, str]]:
+def member_or_none(endpoint: str) -> Member | None:
+    """Returns the state of a member, or None if it does not reply or knows no leader."""
     request = urllib.request.Request(f"{endpoint}/v3/maintenance/status", data=b"{}")
-    with urllib.request.urlopen(request, timeout=2) as response:
-        answer: dict[str, dict[str, str]] = json.load(response)
-    return answer
+    try:
+        with urllib.request.urlopen(request, timeout=2) as response:
+            status = json.load(response)
+    except OSError:  # HTTPError and URLError are subclasses
+        return None
+    if "leader" not in status:
+        return None
+    is_leader = status["leader"] == status["header"]["member_id"]
+    return Member(is_leader, int(status.get("raftAppliedIndex", 0)))

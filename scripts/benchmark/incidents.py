@@ -1,53 +1,42 @@
-"""Measures what users notice apart from speed: latency at a given load, idle nodes, failures and
-many keys.
+"""Measures what users notice apart from speed: latency at a given load, idle nodes, a follower
+that is behind, and many keys.
 
 Each cluster is measured alone, newly started. All systems get the same load, half of etcd's peak.
 """
 
 import signal
 import statistics
-import tempfile
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from functools import partial
-from pathlib import Path
 
 import psutil
-from benchmark.contenders import (
-    Comparable,
-    Etcd,
-    Gateways,
-    MetaStore,
-    Row,
-    cpu_seconds,
-    resident_bytes,
-    settle,
-)
+from benchmark.contenders import Comparable, Etcd, Gateways, MetaStore, Row, settle
 
 CLIENTS = 64
 IDLE_S = 10.0
-FAILURES = 3
 REPEATS = 9  # of measurements that a slow moment of the machine can spoil; the median counts
 MANY_KEYS_ROUNDS = 21
 RESUMING_S = 0.5  # for a cluster that was paused
 BEHIND = 20_000  # keys that a follower has to catch up with
 PUTS = Row("puts", "put", CLIENTS, 1)
+GETS = Row("gets", "get", CLIENTS, 1)
 PERCENTILES = (50, 99, 99.9)
 
 Measured = dict[str, float]  # result by name
 
 
-def run(
-    peaks: dict[str, float], seconds: float, keys: int, engines: tuple[str, ...]
-) -> dict[str, Measured]:
-    """Measures etcd and our engines. Returns the results of each system.
-
-    `peaks` contains etcd's requests per second for "put" and "get"."""
+def run(seconds: float, keys: int, engines: tuple[str, ...]) -> dict[str, Measured]:
+    """Measures etcd and our engines. Returns the results of each system."""
+    with Etcd() as etcd:
+        peaks = {
+            row.kind: statistics.median(etcd.measure(row, seconds) for _ in range(REPEATS))
+            for row in (PUTS, GETS)
+        }
     makers: list[Callable[[], Comparable]] = [*(partial(MetaStore, name) for name in engines), Etcd]
     results = {}
     for make in makers:
-        with _started(make()) as system:
+        with make() as system:
             found = results[system.name] = _measure(system, peaks, seconds)
             found |= _measure_many_keys(system, make, seconds, keys)
         print(f"{system.name}: {found}", flush=True)
@@ -55,24 +44,14 @@ def run(
     return results
 
 
-@contextmanager
-def _started(system: Comparable) -> Iterator[Comparable]:
-    with tempfile.TemporaryDirectory(prefix="metastore-bench-") as folder:
-        try:
-            system.start(Path(folder))
-            yield system
-        finally:
-            system.stop()
-
-
 def _measure(system: Comparable, peaks: dict[str, float], seconds: float) -> Measured:
     found: Measured = {}
     time.sleep(IDLE_S / 2)  # the start is over
-    before = cpu_seconds(system)
+    before = system.cpu_seconds()
     time.sleep(IDLE_S)
-    idle = (cpu_seconds(system) - before) / IDLE_S / len(system.processes())
+    idle = (system.cpu_seconds() - before) / IDLE_S
     found["idle node, % of a core"] = idle * 100
-    found["empty node, MB"] = resident_bytes(system) / 1e6
+    found["empty node, MB"] = system.resident_bytes() / 1e6
     for kind, peak in peaks.items():
         runs = []
         for _ in range(REPEATS):
@@ -83,11 +62,6 @@ def _measure(system: Comparable, peaks: dict[str, float], seconds: float) -> Mea
             found[f"{kind} at half of etcd's peak, {percentile:g} %, ms"] = statistics.median(
                 values
             )
-    failovers = []
-    for _ in range(FAILURES):
-        failovers.append(system.failover() * 1000)
-        time.sleep(2)  # the killed node follows again
-    found["leader killed until the next write, ms"] = statistics.median(failovers)
     found[f"follower catches up with {BEHIND:,} keys, ms"] = system.catch_up(BEHIND) * 1000
     return found
 
@@ -97,7 +71,7 @@ def _measure_many_keys(
 ) -> Measured:
     """The filled cluster and an empty one take turns, because the speed of a machine changes within
     minutes. The turns begin at once, so they include the snapshot that the filling has caused."""
-    with _started(make_empty()) as empty:
+    with make_empty() as empty:
         empty.measure(PUTS, seconds)  # creates the keys of the load
         system.fill(keys, b"bench/many/%09d".__mod__)
         ratios = [
@@ -106,32 +80,27 @@ def _measure_many_keys(
         ]
     return {
         f"puts with {keys:,} keys, % of an empty store": statistics.median(ratios) * 100,
-        f"node with {keys:,} keys, MB": resident_bytes(system) / 1e6,
+        f"node with {keys:,} keys, MB": system.resident_bytes() / 1e6,
         f"restart with {keys:,} keys, ms": system.restart() * 1000,
     }
 
 
 def _puts(system: Comparable, other: Comparable, seconds: float) -> float:
     """Returns the puts per second. The other cluster is paused, with all its background work."""
-    for process in other.processes():
+    for process in other.processes.values():
         process.send_signal(signal.SIGSTOP)
     try:
         time.sleep(RESUMING_S)
         return system.measure(PUTS, seconds) or 0.0
     finally:
-        for process in other.processes():
+        for process in other.processes.values():
             process.send_signal(signal.SIGCONT)
 
 
 def _gateway() -> Measured:
-    gateways = Gateways()
-    with tempfile.TemporaryDirectory(prefix="metastore-bench-") as folder:
-        try:
-            gateways.start(Path(folder))
-            gateways.measure(Row("", "put", CLIENTS, 1, is_grpc=True), 1.0)
-            return {"empty node, MB": _children_bytes(gateways.processes()[0].pid) / 1e6}
-        finally:
-            gateways.stop()
+    with Gateways() as gateways:
+        gateways.measure(Row("", "put", CLIENTS, 1, is_grpc=True), 1.0)
+        return {"empty node, MB": _children_bytes(gateways.processes[0].pid) / 1e6}
 
 
 def _children_bytes(pid: int) -> int:

@@ -1,6 +1,5 @@
-"""One PySyncObj process. The driver reads a number of seconds from each line of its input. It then
-writes for this time, one write after the other, and prints the operations per second. A peer only
-replicates."""
+"""One PySyncObj process. It reads a number of seconds from each line of its input. It then writes
+for this time, one write after the other, and prints the operations per second."""
 
 import sys
 import time
@@ -10,14 +9,10 @@ from pysyncobj.batteries import ReplDict
 
 
 def main() -> None:
-    role, journal, address, *others = sys.argv[1:]
+    journal, address, *others = sys.argv[1:]
     table = ReplDict()
     node = SyncObj(address, others, SyncObjConf(journalFile=journal), consumers=[table])
     node.waitReady()
-    if role == "peer":
-        while True:
-            time.sleep(60)
-    print("ready")
     for line in sys.stdin:
         seconds, count, started = float(line), 0, time.monotonic()
         while time.monotonic() - started < seconds:

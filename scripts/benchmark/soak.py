@@ -8,12 +8,13 @@ repetitions.
 
 import time
 from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from heapq import heappop, heappush
-from threading import Event, Thread
+from threading import Event
 
 import zmq
-from benchmark import load
+from benchmark import load, resets
 from benchmark.workload import BEAT_KEY, KINDS, Kind, Workload
 
 from metastore.client import MetastoreError
@@ -130,7 +131,6 @@ class Soak:
         # A heap of (time, order, caller, request id). A request id of 0 means a new request.
         self._delayed: list[tuple[float, int, Caller, int]] = []
         self._waits = 0
-        self.elections = -1
 
     def run(self, seconds: float) -> None:
         callers = [
@@ -164,7 +164,6 @@ class Soak:
 
     def _connect(self, callers: Sequence[tuple[Caller, Kind]]) -> None:
         """Connects all callers to the current leader."""
-        self.elections += 1
         leader = load.wait_for_leader(self._endpoints, 60)
         for socket in self._callers:
             self._poller.unregister(socket)
@@ -225,21 +224,30 @@ class Soak:
         )
 
 
-def run(engine: str, seconds: float, slowest_s: float, show_progress: Callable[[str], None]) -> int:
-    """Runs the soak test. Returns the exit code, which is 1 if a request took longer than
-    `slowest_s`.
+def run(
+    engine: str,
+    seconds: float,
+    slowest_s: float,
+    reset_s: float | None,
+    show_progress: Callable[[str], None],
+) -> int:
+    """Runs the soak test, with a reset of a connection every `reset_s` seconds. Returns the exit
+    code, which is 1 if there was an election or a request took longer than `slowest_s`.
     """
-    with LocalCluster(3, engine=engine, settings=SETTINGS) as cluster:
+    with LocalCluster(3, engine=engine, settings=SETTINGS) as cluster, ThreadPoolExecutor() as pool:
         endpoints = [cluster.address(node_id, "client") for node_id in cluster.node_ids]
         soak = Soak(endpoints, show_progress)
+        first_term = _term(cluster)
         is_over = Event()
-        members = Thread(target=_change_members, args=(cluster, is_over, show_progress))
-        members.start()
+        members = pool.submit(_change_members, cluster, is_over, show_progress)
+        resetting = reset_s and pool.submit(resets.reset_in_turn, cluster, reset_s, is_over)
         try:
             soak.run(seconds)
         finally:
             is_over.set()
-            members.join()
+        members.result()
+        reset_count = resetting.result() if resetting else 0
+        elections = _term(cluster) - first_term
         turns = {
             n: status["counters"]["loop.lag_ms_max"] for n, status in cluster.statuses().items()
         }
@@ -249,13 +257,20 @@ def run(engine: str, seconds: float, slowest_s: float, show_progress: Callable[[
         show_progress(
             f"{name:26} {rate:>9,.1f}/s   mean {mean_ms:>7,.1f} ms   slowest {slowest_ms:>7,.0f} ms"
         )
-    show_progress(
-        f"changes of leader: {soak.elections}; longest turn of each node's loop, ms: {turns}"
-    )
+    show_progress(f"longest turn of each node's loop, ms: {turns}")
+    show_progress(f"elections: {elections}; resets of connections: {reset_count}")
+    if reset_s and not reset_count:
+        show_progress(f"error: --resets has reset no connection; {resets.NEEDS}")
+        return 2
     too_slow = [name for name, times in soak.times.items() if times.slowest_s > slowest_s]
     if too_slow:
         show_progress(f"slower than {slowest_s:g} s: {', '.join(too_slow)}")
-    return 1 if too_slow else 0
+    return 1 if too_slow or elections else 0
+
+
+def _term(cluster: LocalCluster) -> int:
+    """Returns the term of the leader. Every election increases it, also one without a winner."""
+    return cluster.status(cluster.leader(), 30)["term"]
 
 
 def _change_members(

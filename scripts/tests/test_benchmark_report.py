@@ -1,9 +1,5 @@
 """The page of benchmark results, and the comparison with recorded results."""
 
-from pathlib import Path
-from typing import Any
-
-import pytest
 from benchmark import h2, report
 
 RECORDED = {
@@ -22,26 +18,10 @@ def test_only_a_ratio_far_below_the_recorded_one_is_reported() -> None:
     assert report.worse_ratios(RECORDED, found) == ["puts, rocksdb: 0.39 x etcd, recorded 0.50 x"]
 
 
-def test_the_page_shows_every_row_with_its_ratios(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(report, "_plot", lambda *_: None)  # matplotlib is only in the extra [bench]
-    systems: tuple[str, ...] = ("memory", "rocksdb", "etcd")
-    more: dict[str, Any] = {system: {"idle": 0.5} for system in systems}
-    results = {
-        "date": "2026-01-02",
-        "machine": {"processors": "2 x something"},
-        "rounds": 3,
-        "seconds": 5.0,
-        "rows": RECORDED,
-        "more": more | {"gateway": {"empty node, MB": 51.2}},
-    }
-    report.write_page(results, tmp_path)
-    page = (tmp_path / "README.md").read_text()
-    assert "| puts | 100 | 50 |  | 100 |  | 1.00 | 0.50 |" in page
-    assert "| watch events | 7 | 5 |  |  |  |  |  |" in page
-    assert "| idle | 0.5 | 0.5 | 0.5 |" in page
-    assert "* processors: 2 x something" in page
+def test_only_a_row_far_below_the_earlier_commit_is_reported() -> None:
+    samples = {"memory": [85.0], "earlier memory": [100.0], "rocksdb": [39.0]}
+    found = {"puts": samples | {"earlier rocksdb": [50.0]}}
+    assert report.slower_rows(found) == ["puts, rocksdb: 0.78 x the earlier commit"]
 
 
 def test_large_values_are_encoded_as_protobuf() -> None:

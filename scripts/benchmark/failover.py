@@ -1,0 +1,141 @@
+"""Measures the time from a failure of the leader to the next acknowledged write.
+
+All timeouts have their defaults. One cluster serves for all failures: the former leader comes back
+and catches up before the next one. Our client and a client of etcd write at the same moment, each
+in its own process. The client of etcd is connected to a member that survives.
+"""
+
+import random
+import signal
+import statistics
+import time
+from collections.abc import Sequence
+from contextlib import ExitStack
+from typing import NamedTuple
+
+import psutil
+from benchmark.contenders import Etcd, Gateways
+from benchmark.programs.libraries import TASKS, Aetcd, Ours, OursAsync
+from benchmark.programs.program import Program
+from benchmark.servers import Servers
+
+SYSTEMS = ("memory", "rocksdb", "etcd")
+ELECTION_TIMEOUT_MS = 1_000  # the default of MetaStore and of etcd
+# A restarted node votes only after an election timeout. The random part spreads the failures over
+# the interval between two heartbeats.
+REST_S = (1.2, 1.3)
+PEAK_S = 1.0
+
+
+class Failure(NamedTuple):
+    name: str
+    signal: signal.Signals
+    has_load: bool = False  # half of the puts per second that 64 tasks of one program reach
+
+
+FAILURES = (
+    Failure("kill -9, idle", signal.SIGKILL),
+    Failure("kill -9, half load", signal.SIGKILL, has_load=True),
+    Failure("SIGSTOP, idle", signal.SIGSTOP),
+)
+
+
+class Writer(NamedTuple):
+    """A program, and the addresses at which it reaches the members."""
+
+    program: Program
+    addresses: Sequence[str]
+
+    def avoid(self, leader: int) -> None:
+        """Connects to a follower, unless the library chooses its server."""
+        self.program.call("move", [*self.addresses[leader + 1 :], *self.addresses[:leader]])
+        self.program.call("put_until_acknowledged")
+
+
+def measure(system: str, kills: int, only: str) -> dict[str, list[float]]:
+    """Measures the failures whose name contains `only`, and prints the results. Returns the
+    milliseconds of each kill, by row."""
+    results = {}
+    with ExitStack() as stack:
+        cluster = stack.enter_context(Etcd() if system == "etcd" else Gateways(system))
+
+        def writer(library: type, addresses: Sequence[str]) -> Writer:
+            return Writer(stack.enter_context(Program(library, addresses)), addresses)
+
+        writers = {"etcd API": writer(Aetcd, cluster.urls)}
+        if system != "etcd":
+            writers = {"our client": writer(Ours, cluster.addresses), **writers}
+        load = writer(Aetcd if system == "etcd" else OursAsync, cluster.addresses)
+        for failure in (failure for failure in FAILURES if only in failure.name):
+            paced = (load, _half_of_peak(system, load)) if failure.has_load else None
+            pauses = [
+                pauses_ms(cluster, failure.signal, list(writers.values()), paced)
+                for _ in range(kills)
+            ]
+            for client, samples in zip(writers, zip(*pauses, strict=True), strict=True):
+                results[f"{failure.name}, {client}"] = list(samples)
+                print(_line(system, failure, client, samples), flush=True)
+    return results
+
+
+def pauses_ms(
+    cluster: Servers,
+    number: signal.Signals,
+    writers: Sequence[Writer],
+    paced: tuple[Writer, float] | None = None,
+) -> list[float]:
+    """Sends the signal to the leader, and brings it back afterwards. Returns the time from the
+    signal to the next acknowledged write of each writer.
+
+    `paced` is a further writer with its puts per second."""
+    leader = cluster.leader()
+    for writer in writers:
+        writer.avoid(leader)
+    if paced:
+        paced[0].avoid(leader)
+        paced[0].program.call("start_load", paced[1])
+    time.sleep(random.uniform(*REST_S))
+    has_moved = cluster.leader() != leader
+    if not has_moved:
+        pauses = _fail(cluster, leader, number, [writer.program for writer in writers])
+    if paced:
+        paced[0].program.call("stop_load")
+    if has_moved:
+        print(f"note: {cluster.name} changed its leader without a failure", flush=True)
+        return pauses_ms(cluster, number, writers, paced)
+    if number == signal.SIGSTOP:
+        cluster.processes[leader].send_signal(signal.SIGCONT)
+    else:
+        cluster.kill(leader)
+        cluster.launch(leader)
+    cluster.leader()
+    return pauses
+
+
+def _fail(
+    cluster: Servers, leader: int, number: signal.Signals, programs: Sequence[Program]
+) -> list[float]:
+    process = psutil.Process(cluster.processes[leader].pid)
+    failed_at = time.monotonic()
+    process.send_signal(number)
+    # SIGSTOP reaches the threads one after the other. Until then, the leader could still reply.
+    while number == signal.SIGSTOP and process.status() != psutil.STATUS_STOPPED:
+        time.sleep(0.001)
+    for program in programs:
+        program.send("put_until_acknowledged")
+    return [(program.receive().ended_at - failed_at) * 1000 for program in programs]
+
+
+def _half_of_peak(system: str, load: Writer) -> float:
+    load.program.call("put_until_acknowledged")
+    per_second = load.program.call("rate", ["put"], TASKS, PEAK_S).result / 2
+    print(f"{system:8} half load is {per_second:,.0f} puts per second", flush=True)
+    return per_second
+
+
+def _line(system: str, failure: Failure, client: str, samples: Sequence[float]) -> str:
+    median = statistics.median(samples)
+    text = f"{system:8} {failure.name + ', ' + client:32} median {median:6,.0f} ms"
+    if failure.signal == signal.SIGSTOP:
+        text += f" = {median / ELECTION_TIMEOUT_MS:.2f} election timeouts"
+    return f"{text}   all: {' '.join(f'{sample:.0f}' for sample in sorted(samples))}"

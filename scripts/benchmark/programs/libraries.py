@@ -1,0 +1,322 @@
+"""One adapter for each client library. All have the same methods, so a row is written only once.
+
+The methods are coroutines because of the asyncio libraries. The other adapters block in them. An
+adapter imports its library when it opens, in a process of its own (program.py).
+"""
+
+import asyncio
+import os
+import queue
+from collections.abc import Sequence
+from typing import Any
+
+KEY, LOCK = "/key", "/lock"
+VALUE = b"v" * 128
+TASKS = 64
+TTL_S = 4  # of locks; ZooKeeper's default settings allow no shorter session
+ATTEMPT_S = 0.1  # see `attempt`
+
+
+def _host_and_port(address: str) -> tuple[str, int]:
+    host, _, port = address.removeprefix("http://").rpartition(":")
+    return host, int(port)
+
+
+class Library:
+    """The interface. A method raises NotImplementedError if the library cannot do this."""
+
+    CAN_WAIT_FOR_LOCK = True
+
+    _client: Any
+    _lock: Any
+    _events: Any
+
+    async def open(self, addresses: Sequence[str]) -> None:
+        """Connects. A library that uses one server at a time takes the first address."""
+        raise NotImplementedError
+
+    async def close(self) -> None:
+        self._client.close()
+
+    async def move(self, addresses: Sequence[str]) -> None:
+        """Connects to the first address, unless the library chooses its server."""
+        await self.close()
+        await self.open(addresses)
+
+    async def put(self) -> None:
+        self._client.put(KEY, VALUE)
+
+    async def attempt(self) -> None:
+        """Puts while the leader fails. The caller begins another attempt after an error. It also
+        does so after ATTEMPT_S, because etcd lets a put to a failed leader wait for 7 seconds."""
+        await self.put()
+
+    async def get(self) -> None:
+        self._client.get(KEY)
+
+    async def lease_get(self) -> None:
+        raise NotImplementedError
+
+    async def acquire(self) -> None:
+        self._lock.acquire()
+
+    async def release(self) -> None:
+        self._lock.release()
+
+    async def watch(self) -> None:
+        """Begins to watch the key. Returns when the server has confirmed this."""
+        raise NotImplementedError
+
+    async def next_event(self) -> None:
+        next(self._events)
+
+
+class Ours(Library):
+    async def open(self, addresses: Sequence[str]) -> None:
+        import metastore
+
+        self._client = metastore.Client(addresses)
+
+    async def move(self, addresses: Sequence[str]) -> None:
+        """Does nothing, because the client follows the leader."""
+
+    async def lease_get(self) -> None:
+        self._client.get(KEY, level="lease")
+
+    async def acquire(self) -> None:
+        self._lock = self._client.lock(LOCK, ttl_s=TTL_S)
+        self._lock.acquire()
+
+    async def watch(self) -> None:
+        self._events = self._client.watch(KEY)
+
+
+class OursInFolder(Ours):
+    async def open(self, addresses: Sequence[str]) -> None:
+        import metastore
+
+        self._client = metastore.open(addresses[0])
+
+
+class _Awaited(Library):
+    """The methods that two asyncio libraries have in common."""
+
+    async def close(self) -> None:
+        await self._client.close()
+
+    async def put(self) -> None:
+        await self._client.put(KEY.encode(), VALUE)
+
+    async def get(self) -> None:
+        await self._client.get(KEY.encode())
+
+
+class OursAsync(_Awaited):
+    move = Ours.move
+
+    async def open(self, addresses: Sequence[str]) -> None:
+        from metastore import aio
+
+        self._client = aio.Client(addresses)
+
+
+class OursInFolderAsync(OursAsync):
+    async def open(self, addresses: Sequence[str]) -> None:
+        from metastore import aio
+
+        self._client = aio.open(addresses[0])
+
+
+class Aetcd(_Awaited):
+    async def open(self, addresses: Sequence[str]) -> None:
+        import aetcd
+
+        self._client = aetcd.Client(*_host_and_port(addresses[0]))
+        self._lock = self._client.lock(LOCK.encode(), TTL_S)
+        await self._client.connect()
+
+    async def acquire(self) -> None:
+        await self._lock.acquire(timeout=None)
+
+    async def release(self) -> None:
+        await self._lock.release()
+
+    async def watch(self) -> None:
+        self._events = aiter(await self._client.watch(KEY.encode()))
+
+    async def next_event(self) -> None:
+        await anext(self._events)
+
+
+class Etcd3(Library):
+    CAN_WAIT_FOR_LOCK = False  # with a current tenacity, the library raises TypeError
+
+    async def open(self, addresses: Sequence[str]) -> None:
+        # Its generated code is from 2018. The old protobuf that accepts this code without the
+        # setting has no compiled version for Python 3.11, so every user gets this implementation.
+        os.environ["PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION"] = "python"
+        import etcd3
+
+        self._client = etcd3.client(*_host_and_port(addresses[0]))
+        self._lock = self._client.lock(LOCK, TTL_S)
+
+    async def attempt(self) -> None:
+        self._client.timeout = ATTEMPT_S
+        try:
+            await self.put()
+        finally:
+            self._client.timeout = None
+
+    async def watch(self) -> None:
+        self._events, _ = self._client.watch(KEY)
+
+
+class Kazoo(Library):
+    async def open(self, addresses: Sequence[str]) -> None:
+        from kazoo.client import KazooClient
+
+        self._client = KazooClient(",".join(addresses), TTL_S, randomize_hosts=False)
+        self._client.start()
+        self._client.ensure_path(KEY)
+        self._lock = self._client.Lock(LOCK)
+
+    async def close(self) -> None:
+        self._client.stop()
+        self._client.close()
+
+    async def put(self) -> None:
+        self._client.set(KEY, VALUE)
+
+    async def watch(self) -> None:
+        self._events = queue.SimpleQueue()
+        self._client.DataWatch(KEY, lambda value, _: self._events.put(value))
+        self._events.get()  # the present value
+
+    async def next_event(self) -> None:
+        self._events.get()
+
+
+class KazooAsync(Kazoo):
+    async def put(self) -> None:
+        await self._result(self._client.set_async(KEY, VALUE))
+
+    async def get(self) -> None:
+        await self._result(self._client.get_async(KEY))
+
+    async def _result(self, pending: Any) -> None:
+        loop, is_done = asyncio.get_running_loop(), asyncio.Event()
+        pending.rawlink(lambda _: loop.call_soon_threadsafe(is_done.set))
+        await is_done.wait()
+        pending.get()
+
+
+class RedisPy(Library):
+    async def open(self, addresses: Sequence[str]) -> None:
+        import redis
+
+        self._client = redis.Redis(*_host_and_port(addresses[0]))
+        self._lock = self._client.lock(LOCK, TTL_S)
+
+    async def put(self) -> None:
+        self._client.set(KEY, VALUE)
+
+    async def watch(self) -> None:
+        self._client.config_set("notify-keyspace-events", "K$")
+        subscription = self._client.pubsub()
+        subscription.subscribe(f"__keyspace@0__:{KEY}")
+        self._events = subscription.listen()
+        next(self._events)  # the confirmation
+
+
+class RedisPyAsync(_Awaited):
+    async def open(self, addresses: Sequence[str]) -> None:
+        from redis.asyncio import Redis
+
+        host, port = _host_and_port(addresses[0])
+        self._client = Redis(host=host, port=port)
+
+    async def close(self) -> None:
+        await self._client.aclose()
+
+    async def put(self) -> None:
+        await self._client.set(KEY, VALUE)
+
+
+class Psycopg(Library):
+    """Each connection writes a row of its own. Writers of one row would wait for each other's
+    sync."""
+
+    TABLE = "CREATE TABLE IF NOT EXISTS kv (key int PRIMARY KEY, value bytea)"
+    PUT = "INSERT INTO kv VALUES (%s, %s) ON CONFLICT (key) DO UPDATE SET value = excluded.value"
+    GET = "SELECT value FROM kv WHERE key = %s"
+    TRIGGER = """
+        CREATE OR REPLACE FUNCTION announce() RETURNS trigger LANGUAGE plpgsql
+            AS 'BEGIN NOTIFY kv; RETURN NULL; END';
+        CREATE OR REPLACE TRIGGER announce AFTER UPDATE ON kv EXECUTE FUNCTION announce();
+        LISTEN kv"""
+
+    async def open(self, addresses: Sequence[str]) -> None:
+        import psycopg
+
+        self._client = psycopg.connect(addresses[0], autocommit=True)
+        self._client.execute(self.TABLE)
+
+    async def put(self) -> None:
+        self._client.execute(self.PUT, (0, VALUE))
+
+    async def get(self) -> None:
+        self._client.execute(self.GET, (0,)).fetchone()
+
+    async def acquire(self) -> None:
+        self._client.execute("SELECT pg_advisory_lock(1)")
+
+    async def release(self) -> None:
+        self._client.execute("SELECT pg_advisory_unlock(1)")
+
+    async def watch(self) -> None:
+        self._client.execute(self.TRIGGER)
+
+    async def next_event(self) -> None:
+        list(self._client.notifies(stop_after=1))
+
+
+class PsycopgAsync(Psycopg):
+    """A connection serves one request at a time, so each task has one."""
+
+    async def open(self, addresses: Sequence[str]) -> None:
+        from psycopg import AsyncConnection
+
+        connect = AsyncConnection.connect
+        self._idle = [(key, await connect(addresses[0], autocommit=True)) for key in range(TASKS)]
+        await self._idle[0][1].execute(self.TABLE)
+
+    async def close(self) -> None:
+        for _, connection in self._idle:
+            await connection.close()
+
+    async def put(self) -> None:
+        key, connection = self._idle.pop()
+        await connection.execute(self.PUT, (key, VALUE))
+        self._idle.append((key, connection))
+
+    async def get(self) -> None:
+        key, connection = self._idle.pop()
+        await (await connection.execute(self.GET, (key,))).fetchone()
+        self._idle.append((key, connection))
+
+
+class FloorClient(Library):
+    """The client of floor.py, which can only put."""
+
+    async def open(self, addresses: Sequence[str]) -> None:
+        import msgpack
+        import zmq
+
+        self._msgpack = msgpack
+        self._client = zmq.Context.instance().socket(zmq.DEALER)
+        self._client.linger = 0
+        self._client.connect(addresses[0])
+
+    async def put(self) -> None:
+        self._client.send(self._msgpack.packb((KEY, VALUE)))
+        self._msgpack.unpackb(self._client.recv())

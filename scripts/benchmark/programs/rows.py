@@ -1,0 +1,224 @@
+"""Measures what a Python program gets from MetaStore and from the systems that it replaces.
+
+All servers run at the same time. In each row, the libraries take turns for several rounds.
+"""
+
+import random
+import signal
+import statistics
+import time
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from functools import partial
+from importlib.util import find_spec
+from typing import NamedTuple
+
+from benchmark import failover
+from benchmark.comparison import Samples
+from benchmark.contenders import Etcd, MetaStore
+from benchmark.programs import libraries, systems
+from benchmark.programs.libraries import TASKS, TTL_S, Library
+from benchmark.programs.program import Program
+from benchmark.servers import Servers
+
+HANDOVERS = 5  # in one round
+EVENTS = 30  # in one round
+WAITING_S = 0.02  # until the second program waits for a lock or for an event
+REDIS_POLL_S = 0.1  # of a waiting lock; the releases are spread over this interval
+WARM_UP_S = 0.3
+JAVA_WARM_UP_S = 3.0  # for the compiler of the JVM
+
+
+class Peer(NamedTuple):
+    """A client library with its servers."""
+
+    name: str
+    module: str
+    servers: str  # the name of the system
+    library: type[Library]
+    for_tasks: type[Library] | None
+    replicates: str
+    syncs: str
+
+
+FLOOR = "floor"
+PEERS = (
+    Peer("MetaStore", "metastore", "memory", libraries.Ours, libraries.OursAsync, "yes", "yes"),
+    Peer("etcd, python-etcd3", "etcd3", "etcd", libraries.Etcd3, None, "yes", "yes"),
+    Peer("etcd, aetcd", "aetcd", "etcd", libraries.Aetcd, libraries.Aetcd, "yes", "yes"),
+    Peer(
+        "ZooKeeper, kazoo",
+        "kazoo",
+        "ZooKeeper",
+        libraries.Kazoo,
+        libraries.KazooAsync,
+        "yes",
+        "yes",
+    ),
+    Peer(
+        "`metastore.open`",
+        "metastore",
+        "folder",
+        libraries.OursInFolder,
+        libraries.OursInFolderAsync,
+        "no",
+        "yes",
+    ),
+    Peer(
+        "Redis, redis-py", "redis", "Redis", libraries.RedisPy, libraries.RedisPyAsync, "no", "no"
+    ),
+    Peer(
+        "Postgres, psycopg",
+        "psycopg",
+        "Postgres",
+        libraries.Psycopg,
+        libraries.PsycopgAsync,
+        "no",
+        "yes, but no locks",
+    ),
+    Peer(FLOOR, "zmq", FLOOR, libraries.FloorClient, None, "yes", "yes"),
+)
+
+
+class Programs(NamedTuple):
+    """The programs of one peer, which are connected to the leader."""
+
+    servers: Servers
+    first: Program
+    second: Program
+    with_tasks: Program | None
+
+
+def rate(methods: list[str], programs: Programs, seconds: float) -> float:
+    return float(programs.first.call("rate", methods, 1, seconds).result)
+
+
+def rate_of_tasks(method: str, programs: Programs, seconds: float) -> float:
+    if programs.with_tasks is None:
+        raise NotImplementedError
+    return float(programs.with_tasks.call("rate", [method], TASKS, seconds).result)
+
+
+def handover_ms(programs: Programs, _: float) -> float:
+    """Returns the time from the beginning of a release until the waiting program has the lock."""
+    delays_s = []
+    for _ in range(HANDOVERS):
+        _contend(programs.first, programs.second)
+        released_at = programs.first.call("release").started_at
+        delays_s.append(programs.second.receive().ended_at - released_at)
+        programs.second.call("release")
+    return statistics.median(delays_s) * 1000
+
+
+def handover_after_kill_ms(programs: Programs, _: float) -> float:
+    _contend(programs.second, programs.first)
+    killed_at = time.monotonic()
+    programs.second.kill()
+    acquired_at = programs.first.receive().ended_at
+    programs.first.call("release")
+    return (acquired_at - killed_at) * 1000
+
+
+def _contend(holder: Program, waiter: Program) -> None:
+    waiter.call("get")  # the waiter has started
+    holder.call("acquire")
+    waiter.send("acquire")
+    time.sleep(WAITING_S + random.uniform(0, REDIS_POLL_S))
+
+
+def watch_delay_ms(programs: Programs, _: float) -> float:
+    """Returns the time from the beginning of a put until another program has the event."""
+    programs.second.call("watch")
+    delays_s = []
+    for _ in range(EVENTS):
+        programs.second.send("next_event")
+        time.sleep(WAITING_S / 4)
+        put_at = programs.first.call("put").started_at
+        delays_s.append(programs.second.receive().ended_at - put_at)
+    programs.second.kill()  # with its watch
+    return statistics.median(delays_s) * 1000
+
+
+def failover_ms(number: signal.Signals, programs: Programs, _: float) -> float:
+    if len(programs.servers.addresses) == 1:
+        raise NotImplementedError
+    writer = failover.Writer(programs.first, programs.servers.addresses)
+    return failover.pauses_ms(programs.servers, number, [writer])[0]
+
+
+PUT = "put, per second"
+PUT_BY_TASKS = f"put by {TASKS} tasks, per second"
+LEASE_GET = 'get with `level="lease"`, per second'
+LOCK = "lock and release, per second"
+CRASH = "kill -9 of the leader until the next write, ms"
+SILENCE = "silent leader until the next write, ms"
+# The failures come last, because the programs are no longer connected to the leader after them.
+ROWS: dict[str, Callable[[Programs, float], float]] = {
+    PUT: partial(rate, ["put"]),
+    "get, per second": partial(rate, ["get"]),
+    LEASE_GET: partial(rate, ["lease_get"]),
+    PUT_BY_TASKS: partial(rate_of_tasks, "put"),
+    f"get by {TASKS} tasks, per second": partial(rate_of_tasks, "get"),
+    LOCK: partial(rate, ["acquire", "release"]),
+    "delay of a watch, ms": watch_delay_ms,
+    "hand-over of a lock, ms": handover_ms,
+    f"hand-over after kill -9 of the holder (TTL {TTL_S} s), ms": handover_after_kill_ms,
+    CRASH: partial(failover_ms, signal.SIGKILL),
+    SILENCE: partial(failover_ms, signal.SIGSTOP),
+}
+
+
+def measure(rounds: int, seconds: float, only: str) -> tuple[dict[str, Samples], list[str]]:
+    """Measures the rows whose name contains `only`, and prints each of them. Returns the samples
+    of each peer by row, and a sentence for each peer that is not installed."""
+    results = {}
+    with ExitStack() as stack:
+        running, skipped = _start(stack)
+        for name, row in ROWS.items():
+            if only not in name:
+                continue
+            samples: Samples = {}
+            for _ in range(rounds):
+                for peer, programs in running.items():
+                    if peer.name == FLOOR and name != PUT:
+                        continue
+                    if "hand-over" in name and not peer.library.CAN_WAIT_FOR_LOCK:
+                        continue
+                    with suppress(NotImplementedError):
+                        sample = row(programs, seconds)
+                        samples.setdefault(peer.name, []).append(sample)
+            results[name] = samples
+            print(name, flush=True)
+            for peer_name, values in samples.items():
+                print(f"    {peer_name:20} {statistics.median(values):10,.1f}", flush=True)
+    return results, skipped
+
+
+def _start(stack: ExitStack) -> tuple[dict[Peer, Programs], list[str]]:
+    others = (systems.ZooKeeper, systems.Folder, systems.Redis, systems.Postgres, systems.Floor)
+    by_name = {one.name: one for one in (MetaStore("memory"), Etcd(), *(new() for new in others))}
+    running, skipped = {}, []
+    for peer in PEERS:
+        servers = by_name[peer.servers]
+        if missing := servers.missing or (not find_spec(peer.module) and "extra [bench]"):
+            skipped.append(f"{peer.name} is not installed ({missing}), and was skipped.")
+            print(f"note: {skipped[-1]}", flush=True)
+            continue
+        if not servers.addresses:
+            stack.enter_context(servers)
+        leader = servers.leader()
+        addresses = servers.addresses[leader:] + servers.addresses[:leader]
+        first, second, with_tasks = (
+            library and stack.enter_context(Program(library, addresses))
+            for library in (peer.library, peer.library, peer.for_tasks)
+        )
+        running[peer] = Programs(servers, first, second, with_tasks)
+        _warm_up(running[peer], JAVA_WARM_UP_S if peer.servers == "ZooKeeper" else WARM_UP_S)
+    return running, skipped
+
+
+def _warm_up(programs: Programs, seconds: float) -> None:
+    rate(["put"], programs, seconds)
+    with suppress(NotImplementedError):
+        rate_of_tasks("put", programs, seconds)
+        rate_of_tasks("get", programs, seconds)
