@@ -5,6 +5,7 @@
     unary_call  a call with one message in each direction
     stream_call a call with a stream of messages
     call        the common beginning and end of both
+    web_request passes a request that is not gRPC to the HTTP server
     running     counts all running calls, and ends calls that must not continue
     heads       the headers of a request, and the headers and trailers of a response
     framing     the messages in the content of a request, compressed or not

@@ -6,6 +6,7 @@ Everything that the calls send in one turn of the event loop is written at once.
 import asyncio
 import logging
 import time
+from collections.abc import Callable
 from typing import Any
 
 from metastore.api.calls import ApiError, Status
@@ -15,8 +16,11 @@ from metastore.api.grpc.heads import Head, Methods, Refusal
 from metastore.api.grpc.running import Running
 from metastore.api.grpc.stream_call import StreamCall
 from metastore.api.grpc.unary_call import UnaryCall
+from metastore.api.grpc.web_request import WebRequest
 from metastore.api.http2.connection import ServerConnection
 from metastore.api.http2.events import Abandoned, Failed, Flushed, Opened, Received
+from metastore.api.http2.frames import ErrorCode
+from metastore.api.http2.requests import Request
 from metastore.api.listener.peers import Peer
 from metastore.api.metrics import Metrics
 
@@ -28,8 +32,16 @@ _log = logging.getLogger("metastore.api.grpc")
 class GrpcConnection(asyncio.Protocol):
     """For one event loop. The future `closed` is done when the connection is closed."""
 
-    def __init__(self, peer: Peer, methods: Methods, running: Running, metrics: Metrics) -> None:
-        self._peer = peer
+    def __init__(
+        self,
+        peer: Peer,
+        methods: Methods,
+        running: Running,
+        metrics: Metrics,
+        make_http_protocol: Callable[[], asyncio.Protocol],
+    ) -> None:
+        self._make_http_protocol = make_http_protocol
+        self.peer = peer
         self._running = running
         self._metrics = metrics
         self._http = ServerConnection(
@@ -38,10 +50,11 @@ class GrpcConnection(asyncio.Protocol):
             streams_max=limits.STREAMS_MAX,
             fields_bytes_max=limits.METADATA_BYTES_MAX,
         )
-        self._calls: dict[int, Call] = {}
+        self._calls: dict[int, Call | WebRequest] = {}
         self._transport: Any = None
         self._loop = asyncio.get_running_loop()
         self._check: asyncio.TimerHandle | None = None
+        self._throttle: asyncio.TimerHandle | None = None
         self._will_write = False
         self._unwritten_bytes = 0  # of messages
         self._is_shutting_down = False
@@ -74,6 +87,19 @@ class GrpcConnection(asyncio.Protocol):
             self._check = self._loop.call_later(limits.UNFINISHED_S, self._end_unfinished, set())
         if self._http.has_output or self._is_shutting_down:
             self._write_soon()
+        if self._throttle is None and (pause_s := self._http.pause_s_or_none) is not None:
+            self._transport.pause_reading()  # so that a flood waits at the client
+            self._throttle = self._loop.call_later(pause_s, self._end_throttle)
+
+    def _end_throttle(self) -> None:
+        self._throttle = None
+        if not self._transport.is_closing():
+            self.data_received(b"")
+            self._maybe_resume_reading()
+
+    def _maybe_resume_reading(self) -> None:
+        if self._throttle is None and self.is_writable and not self._transport.is_closing():
+            self._transport.resume_reading()
 
     def eof_received(self) -> bool:
         """Ends the connection. A gRPC client never closes only its sending side. On an idle stream,
@@ -88,14 +114,13 @@ class GrpcConnection(asyncio.Protocol):
 
     def resume_writing(self) -> None:
         self._writable.set()
-        if not self._transport.is_closing():
-            self._transport.resume_reading()
+        self._maybe_resume_reading()
 
     def connection_lost(self, error: Exception | None) -> None:
         self._abandon_calls()
         self._writable.set()
-        if self._check is not None:
-            self._check.cancel()
+        for timer in filter(None, (self._check, self._throttle)):
+            timer.cancel()
         if not self.closed.done():
             self.closed.set_result(None)
 
@@ -111,6 +136,17 @@ class GrpcConnection(asyncio.Protocol):
     def make_room(self, stream_id: int, size: int) -> None:
         self._write_soon()
         self._http.make_room(stream_id, size)
+
+    def reset(self, stream_id: int, code: ErrorCode) -> None:
+        self._write_soon()
+        self._http.reset(stream_id, code)
+
+    def extra_info(self, name: str) -> Any:
+        return self._transport.get_extra_info(name)
+
+    @property
+    def is_writable(self) -> bool:
+        return self._writable.is_set()
 
     async def until_writable(self) -> None:
         """Returns when a stream may send its next message. Regularly writes the data and lets other
@@ -152,15 +188,20 @@ class GrpcConnection(asyncio.Protocol):
         if self._transport is not None:
             self._transport.abort()
 
-    def _open(self, stream_id: int, head: Head | Refusal, is_complete: bool) -> None:
+    def _open(self, stream_id: int, head: Head | Refusal | Request, is_complete: bool) -> None:
         if isinstance(head, Refusal):
             self._http.send(stream_id, trailers=heads.refusal_block(*head))
             return
+        call: Call | WebRequest
         try:
-            kind = StreamCall if head.method.is_stream else UnaryCall
-            call = kind(self, stream_id, head, self._running, self._metrics)
+            if isinstance(head, Head):
+                kind = StreamCall if head.method.is_stream else UnaryCall
+                call = kind(self, stream_id, head, self._running, self._metrics)
+            else:
+                call = WebRequest(self, stream_id, head, self._running, self._make_http_protocol)
         except ApiError as fault:
-            self._http.send(stream_id, trailers=heads.refusal_block(fault))
+            http_status = b"200" if isinstance(head, Head) else b"503"
+            self._http.send(stream_id, trailers=heads.refusal_block(fault, http_status))
             return
         self._calls[stream_id] = call
         if is_complete:
@@ -169,7 +210,7 @@ class GrpcConnection(asyncio.Protocol):
     def _fail(self, event: Failed) -> None:
         _log.debug(
             "a client broke a rule of HTTP/2",
-            extra={"address": self._peer.address, "reason": event.reason},
+            extra={"address": self.peer.address, "reason": event.reason},
         )
         self._abandon_calls()
         self._write()

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from metastore.api.calls import ApiError, Caller, Method, Status
 from metastore.api.grpc.framing import ENCODINGS, IDENTITY
 from metastore.api.http2.fields import Field, write_fields
-from metastore.api.http2.requests import read_request
+from metastore.api.http2.requests import Request, read_request
 from metastore.api.listener.peers import Peer
 
 _CONTENT_TYPE = b"application/grpc"
@@ -56,19 +56,20 @@ class Methods:
         raise ApiError(Status.UNIMPLEMENTED, f"unknown service {service}")
 
 
-def head_reader(methods: Methods, peer: Peer) -> Callable[[Sequence[Field]], Head | Refusal]:
-    """Returns the function that reads the requests of a connection from `peer`."""
+def head_reader(
+    methods: Methods, peer: Peer
+) -> Callable[[Sequence[Field]], Head | Refusal | Request]:
+    """Returns the function that reads the requests of a connection from `peer`. The function
+    returns a Request if the request is not gRPC."""
 
-    def read(fields: Sequence[Field]) -> Head | Refusal:
+    def read(fields: Sequence[Field]) -> Head | Refusal | Request:
         request = read_request(fields)
         texts = dict(reversed(request.fields))  # the first of repeated fields counts
+        if not texts.get(b"content-type", b"").startswith(_CONTENT_TYPE):
+            return request
         if request.method != b"POST":
             text = f"http2: invalid method {request.method.decode(errors='replace')!r}"
             return Refusal(ApiError(Status.INTERNAL, text), b"405")
-        kind = texts.get(b"content-type", b"")
-        if not kind.startswith(_CONTENT_TYPE):
-            text = f"invalid gRPC request content-type {kind.decode(errors='replace')!r}"
-            return Refusal(ApiError(Status.INVALID_ARGUMENT, text), b"415")
         try:
             method = methods.find(request.path)
             encoding = texts.get(b"grpc-encoding", IDENTITY)

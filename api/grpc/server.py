@@ -51,10 +51,18 @@ class GrpcServer:
     def connection_count(self) -> int:
         return len(self._connections)
 
-    def make_protocol(self, peer: Peer, on_lost: Callable[[], None]) -> asyncio.Protocol:
+    def make_protocol(
+        self,
+        peer: Peer,
+        on_lost: Callable[[], None],
+        make_http_protocol: Callable[[], asyncio.Protocol],
+    ) -> asyncio.Protocol:
         """Returns a protocol for a connection from `peer`. The protocol receives all bytes, from
-        the preface of HTTP/2 on. `on_lost` is called when the connection has ended."""
-        connection = GrpcConnection(peer, self._methods, self._running, self._metrics)
+        the preface of HTTP/2 on. `on_lost` is called when the connection has ended. A protocol
+        of `make_http_protocol` serves each request that is not gRPC."""
+        connection = GrpcConnection(
+            peer, self._methods, self._running, self._metrics, make_http_protocol
+        )
 
         def forget(_: object) -> None:
             self._connections.discard(connection)

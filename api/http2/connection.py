@@ -1,7 +1,8 @@
 """The server side of an HTTP/2 connection: turns bytes into events, and responses into bytes.
 
 Uses all other modules of this folder. Checks every rule of RFC 9113 that a client can break, and
-limits frames that cause work without a request.
+slows down a client whose frames cause work without a request. A flood never ends the connection,
+because a client with many cancelled calls may also have watches there.
 """
 
 import struct
@@ -36,7 +37,7 @@ from metastore.api.http2.streams import Stream
 # so a flood of them costs a few per cent of a core.
 CONTROL_FRAMES_PER_S = 10_000
 # A reset counts as several frames, because the request may already have reached the node.
-RESET_COST = 10
+RESET_COST = 3
 YOUNG_S = 0.1  # a reset of an older stream is an ordinary cancelled or late call
 _WINDOW_REFILL_BYTES = 1 << 30
 
@@ -87,6 +88,7 @@ class ServerConnection(Generic[T]):
         # Frames that carry no request
         self._control_count = 0
         self._control_since = clock()
+        self._is_throttled = False
         self._sending.output += (
             encode_frame(
                 FrameType.SETTINGS,
@@ -110,6 +112,12 @@ class ServerConnection(Generic[T]):
         return self._has_settings or self._last_id > 0
 
     @property
+    def pause_s_or_none(self) -> float | None:
+        """The seconds until more frames are processed, if the client has sent too many. The caller
+        must stop reading for this time, and then call `receive`, even without new bytes."""
+        return max(0.0, self._control_since + 1.0 - self._clock()) if self._is_throttled else None
+
+    @property
     def has_output(self) -> bool:
         return bool(self._sending.output)
 
@@ -123,6 +131,8 @@ class ServerConnection(Generic[T]):
         if self._is_over:
             return ()
         events = self._events = []
+        if self._is_throttled:
+            self._on_control(0)
         try:
             self._unread = self._read(self._unread + data if self._unread else data)
         except ConnectionFailed as error:
@@ -136,9 +146,9 @@ class ServerConnection(Generic[T]):
         self, stream_id: int, *, headers: bytes = b"", data: bytes = b"", trailers: bytes = b""
     ) -> bool:
         """Sends the next part of a response. `headers` and `trailers` are blocks of
-        fields.write_fields, and trailers end the response. Returns False if some of the data must
-        wait for the client; the event Flushed then follows. Does nothing if the stream has
-        ended."""
+        fields.write_fields. Trailers or NO_TRAILERS end the response. Returns False if some of the
+        data must wait for the client; the event Flushed then follows. Does nothing if the stream
+        has ended."""
         stream = self._streams.get(stream_id)
         if stream is None:
             return True
@@ -166,7 +176,7 @@ class ServerConnection(Generic[T]):
     # Reading
 
     def _read(self, data: bytes) -> bytes:
-        """Returns the start of the last frame if the rest of the frame is missing."""
+        """Returns the bytes that must wait: an incomplete frame, or the rest of a flood."""
         place, end, blocks = 0, len(data), self._blocks
         if not self._has_preface:
             if not data.startswith(PREFACE):
@@ -175,7 +185,7 @@ class ServerConnection(Generic[T]):
                 raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "this is not HTTP/2")
             self._has_preface = True
             place = len(PREFACE)
-        while end - place >= HEADER_BYTES:
+        while end - place >= HEADER_BYTES and not self._is_throttled:
             high, low, kind, flags, stream_id = read_header(data, place)
             size = high << 16 | low
             if size > FRAME_BYTES_DEFAULT:
@@ -254,8 +264,11 @@ class ServerConnection(Generic[T]):
         if stream_id > self._last_id:
             self._open(stream_id, block, is_complete)
             return
-        self._blocks.read(block)
+        fields = self._blocks.read(block)
         stream = self._streams.get(stream_id)
+        if stream is None and fields and fields[0][0].startswith(b":"):
+            # Only trailers can cross the end of their stream. This is a new request.
+            raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, f"stream {stream_id} is not new")
         if stream is None or not stream.is_receiving:
             self._on_closed_stream(stream_id)
         elif not is_complete:
@@ -300,15 +313,17 @@ class ServerConnection(Generic[T]):
         self._control_count += cost
         if self._control_count > CONTROL_FRAMES_PER_S:
             now = self._clock()
-            if now - self._control_since < 1.0:
-                raise ConnectionFailed(ErrorCode.ENHANCE_YOUR_CALM, "too many frames for nothing")
-            self._control_count, self._control_since = 0, now
+            self._is_throttled = now - self._control_since < 1.0
+            if not self._is_throttled:
+                self._control_count, self._control_since = 0, now
 
     def _on_priority(self, _: int, stream_id: int, payload: bytes) -> None:
         if stream_id == 0:
             raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "a priority of no stream")
         if len(payload) != 5:
             self._fail(stream_id, ErrorCode.FRAME_SIZE_ERROR)
+        elif _U32.unpack_from(payload)[0] & STREAM_ID_MAX == stream_id:
+            raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "a stream depends on itself")
 
     def _on_reset(self, _: int, stream_id: int, payload: bytes) -> None:
         if len(payload) != 4:
@@ -329,7 +344,8 @@ class ServerConnection(Generic[T]):
             raise ConnectionFailed(ErrorCode.FRAME_SIZE_ERROR, "settings that are cut off")
         if flags & _ACK:
             return
-        for name, value in _SETTING.iter_unpack(payload):
+        # A later value replaces an earlier one. Each change of the windows visits all streams.
+        for name, value in dict(_SETTING.iter_unpack(payload)).items():
             if name == Setting.ENABLE_PUSH and value > 1:
                 raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "push is neither on nor off")
             if name == Setting.HEADER_TABLE_SIZE and value < TABLE_BYTES_DEFAULT:

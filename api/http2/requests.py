@@ -1,5 +1,6 @@
 """Checks the header fields of a request (RFC 9113, section 8)."""
 
+import re
 from collections.abc import Sequence
 from typing import NamedTuple
 
@@ -7,8 +8,9 @@ from metastore.api.http2.fields import Field
 
 _PSEUDO = (b":method", b":scheme", b":path", b":authority")
 _REQUIRED = _PSEUDO[:3]
+_NAME = re.compile(rb"[a-z0-9!#$%&'*+.^_`|~-]+")
 # Fields that control a connection of HTTP/1.1. HTTP/2 forbids them.
-_FORBIDDEN = frozenset(
+FORBIDDEN_FIELDS = frozenset(
     (b"connection", b"proxy-connection", b"keep-alive", b"transfer-encoding", b"upgrade")
 )
 
@@ -23,6 +25,7 @@ class Request(NamedTuple):
     method: bytes
     path: bytes
     fields: Sequence[Field]
+    authority: bytes = b""
 
 
 def read_request(fields: Sequence[Field]) -> Request:
@@ -37,11 +40,13 @@ def read_request(fields: Sequence[Field]) -> Request:
                 raise RequestMalformed(f"the field {name!r} is unknown, repeated or too late")
             pseudo[name] = value
             continue
-        if not name or name != name.lower() or b"\0" in name or b" " in name:
+        if not _NAME.fullmatch(name):
             raise RequestMalformed(f"{name!r} is no name of a field")
-        if name in _FORBIDDEN or (name == b"te" and value != b"trailers"):
+        if name in FORBIDDEN_FIELDS or (name == b"te" and value != b"trailers"):
             raise RequestMalformed(f"HTTP/2 has no field {name!r}")
         others.append((name, value))
     if missing := [name for name in _REQUIRED if not pseudo.get(name)]:
         raise RequestMalformed(f"the field {missing[0]!r} is missing")
-    return Request(pseudo[b":method"], pseudo[b":path"], tuple(others))
+    return Request(
+        pseudo[b":method"], pseudo[b":path"], tuple(others), pseudo.get(b":authority", b"")
+    )

@@ -24,6 +24,7 @@ _DATA, _HEADERS = int(FrameType.DATA), int(FrameType.HEADERS)
 _CONTINUATION = int(FrameType.CONTINUATION)
 _END_STREAM, _END_HEADERS = int(Flag.END_STREAM), int(Flag.END_HEADERS)
 _U32 = struct.Struct(">I")
+NO_TRAILERS = b"\x80"  # ends a response like trailers do; no valid block has these bytes
 
 
 class Sending:
@@ -146,7 +147,10 @@ class Sending:
             self.output.append(encode_frame(_CONTINUATION, ends, stream_id, part))
 
     def _finish(self, stream: Stream, trailers: bytes) -> None:
-        self._write_block(stream.id, trailers, _END_STREAM)
+        if trailers == NO_TRAILERS:
+            self.output.append(encode_frame(_DATA, _END_STREAM, stream.id, b""))
+        else:
+            self._write_block(stream.id, trailers, _END_STREAM)
         self._forget(stream)
 
     def _forget(self, stream: Stream) -> None:

@@ -32,7 +32,9 @@ class Listener:
         self,
         listen: Sequence[str],
         make_http_protocol: Callable[[], asyncio.Protocol],
-        make_grpc_protocol: Callable[[Peer, Callable[[], None]], asyncio.Protocol],
+        make_grpc_protocol: Callable[
+            [Peer, Callable[[], None], Callable[[], asyncio.Protocol]], asyncio.Protocol
+        ],
         *,
         tls: TlsFiles | None = None,
         connections_max: int = limits.CONNECTIONS_MAX,

@@ -21,6 +21,7 @@ from metastore.transport.encryption.tls import Tls
 from metastore.transport.process import system
 
 PREFACE_ENOUGH = PREFACE[:16]  # its first line; the gRPC server checks the rest
+REQUEST_LINE_BYTES = 4096  # the HTTP server checks a longer one
 _METHOD_STARTS = {bytes((letter,)) for letter in range(ord("A"), ord("Z") + 1)}
 
 _log = logging.getLogger("metastore.api.listener")
@@ -31,7 +32,9 @@ class Owner(Protocol):
 
     def make_http_protocol(self) -> asyncio.Protocol: ...
 
-    def make_grpc_protocol(self, peer: Peer, on_lost: Callable[[], None]) -> asyncio.Protocol: ...
+    def make_grpc_protocol(
+        self, peer: Peer, on_lost: Callable[[], None], make_http: Callable[[], asyncio.Protocol], /
+    ) -> asyncio.Protocol: ...
 
     def admit(self, connection: "Connection") -> bool: ...
 
@@ -118,14 +121,18 @@ class Connection(asyncio.Protocol):
 
     def _detect_protocol(self, data: bytes) -> None:
         """Checks the first bytes. Called for each new piece until there are enough bytes."""
-        if len(data) < len(PREFACE_ENOUGH) and PREFACE.startswith(data):
+        line, line_end, _ = data[:REQUEST_LINE_BYTES].partition(b"\n")
+        is_http = data[:1] in _METHOD_STARTS
+        is_http2 = data.startswith(PREFACE_ENOUGH)
+        if is_http and not line_end and len(line) < REQUEST_LINE_BYTES:
             return
         self._data = None
-        if data.startswith(PREFACE_ENOUGH):
+        if is_http2:
             self.end_deadline()  # the gRPC server has its own
-            on_lost = partial(self._owner.ended, self)
-            self._serve(self._owner.make_grpc_protocol(self._peer(), on_lost), data)
-        elif data[:1] in _METHOD_STARTS:
+            owner, on_lost = self._owner, partial(self._owner.ended, self)
+            protocol = owner.make_grpc_protocol(self._peer(), on_lost, owner.make_http_protocol)
+            self._serve(protocol, data)
+        elif is_http and (b" HTTP/" in line or not line_end):
             self._serve(_HttpSide(self._owner.make_http_protocol(), self, self._peer()), data)
         else:
             self._transport.abort()

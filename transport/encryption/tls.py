@@ -15,10 +15,9 @@ from typing import Any
 
 from metastore.transport.errors import TlsFilesInvalid
 
-# The first protocol in this list that the client offers, too, is used. gRPC clients offer only h2.
-# curl and browsers offer both. With h2 they would never get a response, because only gRPC is served
-# over HTTP/2.
-ALPN = ("http/1.1", "h2")
+# The first protocol in this list that the client offers, too, is used. A proxy offers both, and can
+# pass on gRPC only over HTTP/2.
+ALPN = ("h2", "http/1.1")
 
 _log = logging.getLogger("metastore.transport.encryption")
 _Signature = tuple[tuple[int, int, int], ...]

@@ -134,7 +134,7 @@ async def served(
         echo = Echo()
         server = GrpcServer(methods_of(echo), **options)
         listening = await asyncio.get_running_loop().create_unix_server(
-            lambda: server.make_protocol(PEER, lambda: None), path
+            lambda: server.make_protocol(PEER, lambda: None, asyncio.Protocol), path
         )
         # By default, channels to the same target share one connection.
         async with grpc.aio.insecure_channel(

@@ -12,6 +12,7 @@ from grpc_serving import LIMIT_S, PEER, PUT, RANGE, STREAM, WATCHING, Echo, meth
 from metastore.api.grpc import connection, limits
 from metastore.api.grpc.framing import framed
 from metastore.api.grpc.server import GrpcServer
+from metastore.api.http2 import connection as http2_connection
 from metastore.api.http2.fields import write_fields
 from metastore.api.http2.frames import PREFACE, FrameType, encode_frame
 from metastore.api.protocol.messages import rpc
@@ -34,7 +35,7 @@ def call(path: str, message: bytes, stream_id: int = 1, *, ends: bool = True) ->
 async def connected(echo: Echo | None = None) -> AsyncIterator[tuple[GrpcServer, Pair]]:
     server = GrpcServer(methods_of(echo or Echo()))
     listening = await asyncio.get_running_loop().create_server(
-        lambda: server.make_protocol(PEER, lambda: None), "127.0.0.1", 0
+        lambda: server.make_protocol(PEER, lambda: None, asyncio.Protocol), "127.0.0.1", 0
     )
     pair = await asyncio.open_connection(*listening.sockets[0].getsockname())
     pair[1].write(PREFACE + SETTINGS + WINDOW)
@@ -108,6 +109,32 @@ def test_the_server_ends_a_call_at_its_deadline_without_a_reset_by_the_client() 
             writer.write(headers + encode_frame(FrameType.DATA, END_STREAM, 1, message))
             await reader.readuntil(b"context deadline exceeded")
             await until(lambda: server.running_count == 0)
+
+    asyncio.run(ask())
+
+
+def test_a_watch_survives_more_cancelled_calls_than_the_server_takes_in_a_second(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(http2_connection, "CONTROL_FRAMES_PER_S", 300)
+    cancel = (8).to_bytes(4, "big")
+    calls = [
+        call(PUT, b"", i, ends=False) + encode_frame(FrameType.RST_STREAM, 0, i, cancel)
+        for i in range(3, 203, 2)
+    ]
+    request = rpc.WatchRequest(create_request={"watch_id": 77}).SerializeToString()
+    response = rpc.WatchResponse(watch_id=77, created=True).SerializeToString()
+
+    class Slow(Echo):
+        async def put(self, request: Any, caller: Any) -> Any:
+            await asyncio.Event().wait()
+
+    async def ask() -> None:
+        async with connected(Slow()) as (_, (reader, writer)):
+            writer.write(call(WATCHING, b"", ends=False) + b"".join(calls))
+            await reader.readuntil(framed(rpc.WatchResponse(created=True).SerializeToString()))
+            writer.write(encode_frame(FrameType.DATA, 0, 1, framed(request)))
+            await reader.readuntil(framed(response))
 
     asyncio.run(ask())
 

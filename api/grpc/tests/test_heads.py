@@ -18,22 +18,21 @@ from metastore.api.listener.peers import Peer
 PUT = "/etcdserverpb.KV/Put"
 
 
-def read(
-    *more: Field, method: bytes = b"POST", kind: bytes = b"application/grpc"
-) -> Head | Refusal:
+def read(*more: Field, method: bytes = b"POST") -> Head | Refusal:
     fields = [(b":method", method), (b":scheme", b"http"), (b":path", PUT.encode())]
-    return head_reader(Methods(()), Peer("a:1"))([*fields, (b"content-type", kind), *more])
+    return head_reader(Methods(()), Peer("a:1"))(
+        [*fields, (b"content-type", b"application/grpc"), *more]
+    )
 
 
 @pytest.mark.parametrize(
     ("given", "status", "text"),
     [
         (read(method=b"GET"), b"405", "invalid method 'GET'"),
-        (read(kind=b"text/html"), b"415", "invalid gRPC request content-type 'text/html'"),
         (read(), b"200", "unknown service etcdserverpb.KV"),
     ],
 )
-def test_a_wrong_http_method_content_type_or_service_is_refused(
+def test_a_wrong_http_method_or_service_is_refused(
     given: Head | Refusal, status: bytes, text: str
 ) -> None:
     assert isinstance(given, Refusal)
@@ -58,5 +57,5 @@ def test_an_error_text_is_percent_encoded_in_the_grpc_message_header() -> None:
     fault = ApiError(Status.UNKNOWN, "100 % naïve\n")
     fields = dict(FieldReader().read(failure_block(fault), 1000) or ())
     assert fields == {b"grpc-status": b"2", b"grpc-message": b"100 %25 na%C3%AFve%0A"}
-    fields = dict(FieldReader().read(refusal_block(fault, b"415"), 1000) or ())
-    assert fields[b":status"] == b"415"
+    fields = dict(FieldReader().read(refusal_block(fault, b"405"), 1000) or ())
+    assert fields[b":status"] == b"405"

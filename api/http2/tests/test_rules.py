@@ -44,6 +44,18 @@ ENDS_CONNECTION = {
         encode_frame(FrameType.HEADERS, END_HEADERS | PRIORITY, 1, u32(1) + b"\0" + BLOCK),
         ErrorCode.PROTOCOL_ERROR,
     ),
+    "a priority of a stream that depends on itself": (
+        encode_frame(FrameType.PRIORITY, 0, 1, u32(1) + b"\0"),
+        ErrorCode.PROTOCOL_ERROR,
+    ),
+    "a request on a closed stream": (
+        OPEN + encode_frame(FrameType.RST_STREAM, 0, 1, u32(8)) + OPEN,
+        ErrorCode.PROTOCOL_ERROR,
+    ),
+    "a request on a lower stream": (
+        encode_frame(FrameType.HEADERS, END_HEADERS, 5, BLOCK) + OPEN,
+        ErrorCode.PROTOCOL_ERROR,
+    ),
     "fields that cannot be read": (
         encode_frame(FrameType.HEADERS, END_HEADERS, 1, b"\x80"),
         ErrorCode.COMPRESSION_ERROR,
@@ -149,6 +161,16 @@ ENDS_STREAM = {
     "a line break in a value": (
         encode_frame(FrameType.HEADERS, END_HEADERS, 1, BLOCK + write_fields([(b"a", b"\n")])),
         ErrorCode.PROTOCOL_ERROR,
+    ),
+    "a line break in a name": (
+        encode_frame(FrameType.HEADERS, END_HEADERS, 1, BLOCK + write_fields([(b"a\r\nb", b"")])),
+        ErrorCode.PROTOCOL_ERROR,
+    ),
+    "trailers that cross the end of the stream": (
+        OPEN
+        + encode_frame(FrameType.RST_STREAM, 0, 1, u32(8))
+        + encode_frame(FrameType.HEADERS, END_HEADERS | END_STREAM, 1, TRAILERS),
+        ErrorCode.STREAM_CLOSED,
     ),
     "a path behind other fields": (
         encode_frame(
@@ -257,17 +279,6 @@ def test_a_shutdown_finishes_open_streams_and_ignores_new_ones() -> None:
 # Attacks
 
 
-def flood(data: bytes, count: int, **options: int) -> Failed | None:
-    connection = greeted(**options)
-    connection.receive(OPEN)
-    for _ in range(count):
-        for event in connection.receive(data):
-            if isinstance(event, Failed):
-                return event
-        connection.take_output()
-    return None
-
-
 @pytest.mark.parametrize(
     "frame",
     [
@@ -280,36 +291,44 @@ def flood(data: bytes, count: int, **options: int) -> Failed | None:
     ],
     ids=["pings", "settings", "priorities", "windows", "empty data", "unknown frames"],
 )
-def test_a_flood_of_useless_frames_ends_the_connection(frame: bytes) -> None:
-    assert flood(frame, CONTROL_FRAMES_PER_S - 10) is None
-    failure = flood(frame, CONTROL_FRAMES_PER_S + 10)
-    assert failure is not None
-    assert failure.code == ErrorCode.ENHANCE_YOUR_CALM
+def test_a_flood_of_useless_frames_must_wait(frame: bytes) -> None:
+    connection = greeted()
+    connection.receive(OPEN + frame * (CONTROL_FRAMES_PER_S - 10))
+    assert connection.pause_s_or_none is None
+    request = encode_frame(FrameType.HEADERS, END_HEADERS, 3, BLOCK)
+    assert opened(connection.receive(frame * 20 + request)) == []
+    connection._clock.now = 0.75  # type: ignore[attr-defined]
+    assert (connection.receive(b""), connection.pause_s_or_none) == ([], 0.25)
+    connection._clock.now = 1.0  # type: ignore[attr-defined]
+    assert opened(connection.receive(b"")) == [3]
+    assert connection.pause_s_or_none is None
 
 
-def test_pings_below_the_rate_limit_do_not_end_the_connection() -> None:
+def test_pings_below_the_rate_limit_do_not_wait() -> None:
     connection = greeted()
     ping = encode_frame(FrameType.PING, 0, 0, bytes(8))
     for second in range(5):
         connection._clock.now = 2.0 * second  # type: ignore[attr-defined]
-        assert connection.receive(ping * (CONTROL_FRAMES_PER_S - 1)) == []
+        assert connection.receive(ping * (CONTROL_FRAMES_PER_S // 2)) == []
+        assert connection.pause_s_or_none is None
 
 
-def test_rapid_resets_end_the_connection() -> None:
+def test_rapid_resets_are_only_slowed_down() -> None:
     connection = greeted()
-    for number in range(CONTROL_FRAMES_PER_S // RESET_COST + 10):
-        stream_id = 2 * number + 1
-        request = encode_frame(FrameType.HEADERS, END_HEADERS, stream_id, BLOCK)
-        reset = encode_frame(FrameType.RST_STREAM, 0, stream_id, u32(8))
-        *_, last = connection.receive(request + reset)
-        if isinstance(last, Failed):
-            assert last.code == ErrorCode.ENHANCE_YOUR_CALM
-            return
-        assert last == Abandoned(stream_id)
-    raise AssertionError("any number of resets is allowed")
+    ids = range(1, 2 * (CONTROL_FRAMES_PER_S // RESET_COST), 2)
+    events = connection.receive(
+        b"".join(
+            encode_frame(FrameType.HEADERS, END_HEADERS, i, BLOCK)
+            + encode_frame(FrameType.RST_STREAM, 0, i, u32(8))
+            for i in ids
+        )
+    )
+    assert connection.pause_s_or_none == 1.0
+    connection._clock.now = 1.0  # type: ignore[attr-defined]
+    assert opened([*events, *connection.receive(b"")]) == list(ids)
 
 
-def test_calls_that_are_cancelled_together_do_not_end_the_connection() -> None:
+def test_calls_that_are_cancelled_together_do_not_wait() -> None:
     connection = greeted(streams_max=5_000)
     ids = range(1, 6_001, 2)
     connection.receive(

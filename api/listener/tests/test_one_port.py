@@ -58,14 +58,15 @@ def test_the_protocol_is_detected_although_the_first_bytes_arrive_in_pieces(cut:
     assert asyncio.run(ask(b"P" + REQUEST[1:].replace(b"ET", b"UT", 1))) == b"HTTP/1.1 "
 
 
-@pytest.mark.parametrize("first", [b"\x16\x03\x01\x02\x00", b"\x00", b"get /"])
+@pytest.mark.parametrize(
+    "first", [b"\x16\x03\x01\x02\x00", b"\x00", b"get /", b"INVALID CONNECTION PREFACE"]
+)
 def test_a_client_that_sends_neither_http_nor_grpc_is_disconnected(first: bytes) -> None:
     async def ask() -> None:
         async with fronted() as fronted_:
             reader, writer = await asyncio.open_connection("127.0.0.1", fronted_.port)
             writer.write(first + b"\r\n\r\n")
-            found = await read_all(reader)
-            assert found == b"" or found.startswith(b"HTTP/1.1 400")
+            assert await read_all(reader) == b""
             writer.close()
             await fronted_.until(lambda: fronted_.front.connection_count == 0)
 

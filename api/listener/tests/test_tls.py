@@ -62,12 +62,12 @@ def test_grpc_and_http_are_served_by_tls_on_one_port(authority: Authority, files
 
 @pytest.mark.parametrize(
     ("offered", "agreed"),
-    [(["h2"], "h2"), (["http/1.1"], "http/1.1"), (["h2", "http/1.1"], "http/1.1")],
+    [(["h2"], "h2"), (["http/1.1"], "http/1.1"), (["h2", "http/1.1"], "h2")],
 )
-def test_alpn_selects_http2_only_if_the_client_offers_nothing_else(
+def test_alpn_selects_http2_if_the_client_offers_it(
     authority: Authority, files: TlsFiles, offered: list[str], agreed: str
 ) -> None:
-    """Only gRPC clients offer HTTP/2 alone. curl and browsers offer both, and need HTTP/1.1."""
+    """A proxy such as haproxy offers both protocols, and needs HTTP/2 for gRPC."""
 
     async def ask() -> None:
         async with fronted(files) as fronted_:

@@ -5,17 +5,6 @@ from sabotaging.faults import Fault
 
 GATEWAY: tuple[Fault, ...] = (
     Fault(
-        name="https prefers HTTP/2 for clients that also support HTTP/1.1",
-        file="transport/encryption/tls.py",
-        before='ALPN = ("http/1.1", "h2")',
-        after='ALPN = ("h2", "http/1.1")',
-        breaks="Requests of curl and browsers go to the gRPC server and never get a response.",
-        caught_by=(
-            "api/listener/tests/test_tls.py::"
-            "test_alpn_selects_http2_only_if_the_client_offers_nothing_else"
-        ),
-    ),
-    Fault(
         name="an intermediate certificate authority is not trusted without its root",
         file="transport/encryption/tls.py",
         before="context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN",
@@ -229,9 +218,7 @@ GATEWAY: tuple[Fault, ...] = (
             "A client can keep the gateway busy with endless pings, settings and resets "
             "(CVE-2023-44487)."
         ),
-        caught_by=(
-            "api/http2/tests/test_rules.py::test_a_flood_of_useless_frames_ends_the_connection"
-        ),
+        caught_by=("api/http2/tests/test_rules.py::test_a_flood_of_useless_frames_must_wait"),
     ),
     Fault(
         name="the reset of a new stream counts only as much as a ping",
@@ -243,7 +230,7 @@ GATEWAY: tuple[Fault, ...] = (
             "A client can overload the node with requests that it resets immediately "
             "(CVE-2023-44487)."
         ),
-        caught_by="api/http2/tests/test_rules.py::test_rapid_resets_end_the_connection",
+        caught_by="api/http2/tests/test_rules.py::test_rapid_resets_are_only_slowed_down",
     ),
     Fault(
         name="the size of HTTP/2 header fields is not limited",
@@ -267,6 +254,7 @@ GATEWAY: tuple[Fault, ...] = (
         name="the gateway reads requests from a client that reads no responses",
         file="api/grpc/connection.py",
         before="self._transport.pause_reading()",
+        inside="GrpcConnection.pause_writing",
         breaks="Unsent responses fill the memory of the gateway.",
         caught_by=(
             "api/grpc/tests/test_connections.py::"
