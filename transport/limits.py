@@ -48,7 +48,7 @@ BACKUP_PIECE_BYTES_MAX = 256 << 10
 
 # Connections.
 RECONNECT_MS = 20
-RECONNECT_MS_MAX = 500
+RECONNECT_MS_MAX = 40  # a node that has started waits this long for the connections of its peers
 CONNECT_TIMEOUT_MS = 1_000  # limits the wait if the network drops the first packet (SYN)
 HANDSHAKE_TIMEOUT_MS = 2_000  # a connection without a ZMTP handshake is closed
 UNACKNOWLEDGED_MS_MAX = 3_000  # TCP gives up on a silent peer, instead of retrying for minutes

@@ -30,8 +30,8 @@ FRAME_BYTES_MAX = 1 << 20  # between nodes; the complete member list is much sma
 QUEUE_MAX = 16
 
 Reply: TypeAlias = envelope.NodeFrame | NodeBackupFrame
-Wait: TypeAlias = Callable[[Socket, int, float], bool]
-"""(socket, zmq.POLLIN or POLLOUT, seconds) -> whether the socket became ready in this time."""
+Wait: TypeAlias = Callable[[zmq.Poller, float], bool]
+"""(poller, seconds) -> whether a socket of the poller became ready in this time."""
 
 
 class HandshakeEvent(NamedTuple):
@@ -41,17 +41,17 @@ class HandshakeEvent(NamedTuple):
     value: int
 
 
-def _poll(socket: Socket, events: int, seconds: float) -> bool:
-    return bool(socket.poll(int(seconds * 1000) + 1, events))
+def _poll(poller: zmq.Poller, seconds: float) -> bool:
+    return bool(poller.poll(int(seconds * 1000) + 1))
 
 
 class RequestClient:
     """Sends requests and assigns the replies to them, for use by a single thread.
 
     The client owns `socket`, a DEALER that the caller connects afterwards. It records the events in
-    the mask `handshake_events`. It waits only in the function `wait`, which can raise an exception
-    to stop the exchange. The constructor raises zmq.ZMQError if the process has no free
-    descriptors.
+    the mask `handshake_events`, and such an event ends `greet` and `request` at once. It waits only
+    in the function `wait`, which can raise an exception to stop the exchange. The constructor
+    raises zmq.ZMQError if the process has no free descriptors.
     """
 
     def __init__(self, socket: Socket, handshake_events: int, wait: Wait = _poll) -> None:
@@ -96,7 +96,9 @@ class RequestClient:
 
         Replies to other requests are kept. Raises Malformed for an invalid frame, after which the
         caller can continue to wait."""
-        deadline = time.monotonic() + timeout_s
+        return self._receive(request_id, time.monotonic() + timeout_s, ends_at_event=False)
+
+    def _receive(self, request_id: int, deadline: float, *, ends_at_event: bool) -> Reply | None:
         while self._replies[request_id] is None:
             if self._frames:
                 reply = _decode(self._frames.popleft())
@@ -104,7 +106,7 @@ class RequestClient:
                     self._replies[reply.request_id] = reply
                 continue
             left_s = deadline - time.monotonic()
-            if left_s <= 0 or not self._wait(self._socket, zmq.POLLIN, left_s):
+            if left_s <= 0 or not self._is_ready(zmq.POLLIN, left_s, ends_at_event=ends_at_event):
                 return None
             self._frames.extend(self._socket.recv_multipart(zmq.NOBLOCK))
         return self._replies.pop(request_id)
@@ -126,7 +128,7 @@ class RequestClient:
 
     def _call(self, encode: Callable[[int], bytes], timeout_s: float) -> Reply | None:
         deadline = time.monotonic() + timeout_s
-        if not self._wait(self._socket, zmq.POLLOUT, timeout_s):
+        if not self._is_ready(zmq.POLLOUT, timeout_s, ends_at_event=True):
             return None  # not connected
         try:
             request_id = self.send(encode)
@@ -134,14 +136,22 @@ class RequestClient:
             return None  # the connection was lost after the check
         while True:
             with suppress(Malformed):  # a malformed frame does not count as a reply
-                return self.receive(request_id, deadline - time.monotonic())
+                return self._receive(request_id, deadline, ends_at_event=True)
+
+    def _is_ready(self, events: int, seconds: float, *, ends_at_event: bool) -> bool:
+        """Waits until the socket is ready for `events`, and returns whether it is."""
+        poller = zmq.Poller()
+        poller.register(self._socket, events)
+        if ends_at_event:
+            poller.register(self._monitor, zmq.POLLIN)
+        return self._wait(poller, seconds) and bool(self._socket.poll(0, events))
 
 
 def connect_to_node(
     context: Context, address: str, curve: CurveClient | None, wait: Wait = _poll
 ) -> RequestClient:
-    """Returns a client with which one node talks to another. Its only handshake event is the
-    refusal of its key.
+    """Returns a client with which one node talks to another. Its handshake events are the
+    refusal of its key and the end of the connection, after which no reply can arrive.
 
     Raises BadAddress, or zmq.ZMQError if the process has no free descriptors."""
     endpoint = str(parse_connect_address(address))
@@ -153,7 +163,7 @@ def connect_to_node(
         receive_max=QUEUE_MAX,
         is_encrypted=curve is not None,
     )
-    client = RequestClient(socket, zmq.EVENT_HANDSHAKE_FAILED_AUTH, wait)
+    client = RequestClient(socket, zmq.EVENT_HANDSHAKE_FAILED_AUTH | zmq.EVENT_DISCONNECTED, wait)
     try:
         connect_socket(socket, endpoint, curve)
     except BaseException:

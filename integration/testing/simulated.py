@@ -64,7 +64,7 @@ class SimulatedCluster:
         )
         self._clients: list[Client] = []
         self._machines.start()
-        self.wait_for("a leader", lambda: self.leader() != 0, START_S_MAX)
+        self.wait_for("all nodes follow a leader", self._machines.has_settled, START_S_MAX)
 
     def __repr__(self) -> str:
         return f"<SimulatedCluster nodes={self.node_ids} leader={self.leader()} now={self.now:.3f}>"

@@ -9,7 +9,7 @@
     address_book          the addresses of all members; member_connections.py connects to them
     enrollment            gives a node without data its place, in a new cluster or in one that runs
     registration          registers this node with the leader, in its own thread
-    leader_search         starts the registration, and repeats it while there is no leader
+    leader_search         starts the registration and the first election; registers again
 
 registration.py uses registration_frames.py. The member list is stored only in the replicated log
 and its snapshots. The settings define the members only at the first start of a cluster.

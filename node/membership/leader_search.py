@@ -2,6 +2,8 @@
 
 The node may have been removed, or its data about the leader may be outdated. The answer must come
 from the cluster's leader, because the data of a single peer may be outdated, too.
+
+This module also starts the first election of a new cluster.
 """
 
 from collections.abc import Sequence
@@ -13,6 +15,7 @@ from metastore.node.codec import MalformedMessage, decode_messages
 from metastore.node.membership.address_book import AddressBook, own_record, to_record
 from metastore.node.membership.enrollment import Founders
 from metastore.node.membership.manager import MembershipManager
+from metastore.node.membership.member_record import MemberRecord
 from metastore.node.membership.registration_frames import Application
 from metastore.node.raft.messages import AppendEntries, Heartbeat
 from metastore.node.raft.node import RaftCore
@@ -21,8 +24,10 @@ from metastore.node.runtime.voting_rules import LoneVoter
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.identity import Identity
 from metastore.node.storage.identity_errors import OtherFounding
+from metastore.node.storage.recovery import BOOTSTRAP_TERM
 from metastore.transport.addresses import parse_bind_address
 from metastore.transport.peers.contract import PeerCarrier
+from metastore.transport.protocol.member_ops import Role
 
 FIRST_REVISION = 1  # of a store without any writes
 LEADERLESS_TIMEOUTS = 2  # election timeouts without a leader before a node registers again
@@ -77,11 +82,25 @@ class LeaderSearch:
         self._store = store
         self._timeout_ticks = election_timeout_ticks
         self._leaderless_ticks = 0
+        self._first_election_ticks = 0  # left for the first election of a new cluster
+
+    def on_bootstrapped(self, founders: Sequence[MemberRecord]) -> None:
+        """Lets the first voter of a new cluster start the election without a timeout.
+
+        There is no earlier leader to wait for. Only one node does this, so the votes do not
+        split. If this node fails, the others start an election after their timeout."""
+        first = next((member.node_id for member in founders if member.role == Role.VOTER), 0)
+        if first == self._core.id and not self._lone_voter.is_alone:
+            self._first_election_ticks = self._timeout_ticks
 
     def on_tick(self) -> None:
         """Raises OtherFounding if this node must not serve clients."""
         if self._peers.foreign_message is not None:
             self._check_foreign_leader(*self._peers.foreign_message)
+        if self._first_election_ticks and self._core.term == BOOTSTRAP_TERM:
+            # The pre-vote is repeated, because the other founders open their logs a moment later.
+            self._first_election_ticks -= 1
+            self._core.campaign()
         self._leaderless_ticks = 0 if self._core.hears_leader else self._leaderless_ticks + 1
         if self._leaderless_ticks >= LEADERLESS_TIMEOUTS * self._timeout_ticks:
             self._leaderless_ticks = 0

@@ -32,11 +32,11 @@ from metastore.transport.errors import BadAddress
 from metastore.transport.peers.peer_handshake import Founding
 from metastore.transport.protocol.envelope import Error, ErrorCode, Results, Welcome
 from metastore.transport.request_client import RequestClient, connect_to_node
-from metastore.transport.sockets import Context, Socket
+from metastore.transport.sockets import Context
 
-PAUSE_S = 0.05  # after the first round; doubled after each further round
+PAUSE_S = 0.025  # after the first round; doubled after each further round
 PAUSE_S_MAX = 1.0
-ENROLLMENT_PAUSE_S_MAX = 0.2  # the start of a new cluster waits for this pause
+ENROLLMENT_PAUSE_S_MAX = 0.1  # the start of a new cluster waits for this pause
 PATIENCE_S = 0.25  # for an answer from one address in the first round; doubled likewise
 PATIENCE_S_MAX = 2.0
 DECISION_S_MAX = 3.0  # for the leader to commit the registration
@@ -250,10 +250,11 @@ class Registrar:
         reason = NOBODY_ANSWERS
         for curve in self._ordered_curves():
             try:
-                with connect_to_node(self._context, address, curve, self._wait) as client:
+                with connect_to_node(self._context, address, curve, self._poll) as client:
                     greeting = client.greet(self._cluster_id, patience_s)
                     if greeting is None:
-                        if client.handshake_event() is not None:
+                        found = client.handshake_event()
+                        if found is not None and found.event == zmq.EVENT_HANDSHAKE_FAILED_AUTH:
                             reason = KEY_REFUSED
                         continue  # try the next key that the node may have
                     self._accepted_curve = curve
@@ -324,15 +325,9 @@ class Registrar:
         _Stopped."""
         self._poll(zmq.Poller(), seconds)
 
-    def _wait(self, socket: Socket, events: int, seconds: float) -> bool:
-        """Returns whether the socket becomes ready within `seconds`. Raises _Stopped."""
-        poller = zmq.Poller()
-        poller.register(socket, events)
-        return self._poll(poller, seconds)
-
     def _poll(self, poller: zmq.Poller, seconds: float | None) -> bool:
         """Returns whether a socket became ready in time. A new task ends the wait only if there is
-        no time limit."""
+        no time limit. Raises _Stopped."""
         deadline_s = None if seconds is None else time.monotonic() + seconds
         inbox = self._inbox.fileno()
         poller.register(inbox, zmq.POLLIN)

@@ -135,6 +135,8 @@ class Node:
         )
         self.connections.follow(self.recovered.membership)
         self._make_monitoring(identity)
+        if not identity.has_log:
+            self.leader_search.on_bootstrapped(founders)
 
     # Construction
 

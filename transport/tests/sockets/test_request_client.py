@@ -71,6 +71,23 @@ def test_a_greeting_skips_malformed_frames(connected: Connected) -> None:
     assert message_of(connected.client.greet(7, DEADLINE_S)) == "request 3"
 
 
+def test_a_request_ends_when_the_node_closes_the_connection() -> None:
+    """A new node closes its sockets when it has its place in a cluster, and opens them again."""
+    with zmq.Context() as context, context.socket(zmq.ROUTER) as router:
+        port = router.bind_to_random_port("tcp://127.0.0.1")
+
+        def wait(poller: zmq.Poller, seconds: float) -> bool:
+            if dict(poller.sockets)[client._socket] == zmq.POLLIN:
+                router.recv_multipart()
+                router.close(0)
+            assert poller.poll(int(seconds * 1000)), "the client waited for the time limit"
+            return True
+
+        with connect_to_node(context, f"tcp://127.0.0.1:{port}", None, wait) as client:
+            assert client.greet(7, DEADLINE_S) is None
+            assert router.closed
+
+
 def test_a_request_client_closes_its_socket_on_exit() -> None:
     with zmq.Context() as context:
         with connect_to_node(context, "tcp://127.0.0.1:1", None) as client:

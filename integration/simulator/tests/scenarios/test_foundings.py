@@ -1,4 +1,5 @@
-"""The members refuse a node that has bootstrapped its own cluster, whatever its log contains."""
+"""A new cluster elects a leader without a timeout. The members refuse a node that has bootstrapped
+its own cluster, whatever its log contains."""
 
 from collections.abc import Callable
 
@@ -43,6 +44,15 @@ def started_alone(mistaken: MistakenNode, run_until: Callable[..., bool]) -> Non
     assert run_until(lambda: node.loop is not None and node.real.core.leader_id == MISTAKEN, 10.0)
     mistaken.write()
     assert run_until(lambda: node.real.store.key_count > 0, 10.0)
+
+
+@pytest.mark.parametrize("size", [2, 3, 5])
+def test_a_new_cluster_elects_its_first_member_without_a_timeout(size: int) -> None:
+    options = {"election_timeout_ms": 60_000}
+    cluster = SimulatedCluster(Simulation(1), size=size, options=options)
+    cluster.start()
+    cluster.settle(limit_s=10.0)
+    assert {(n.real.core.leader_id, n.real.core.term) for n in cluster.running()} == {(1, 2)}
 
 
 @pytest.mark.parametrize("seed", SEEDS)
