@@ -69,11 +69,16 @@ class LocalCluster(Asking):
     def __enter__(self) -> Self:
         try:
             self.start()
-            self.leader()
+            self.wait_for("all nodes follow a leader", self._all_follow, START_S_MAX)
         except BaseException:
             self.close()
             raise
         return self
+
+    def _all_follow(self) -> bool:
+        # A new cluster can have a leader before the last node has its place.
+        leaders = [status["leader_id"] for status in self.statuses().values()]
+        return leaders == [self.leader_or_zero() or -1] * len(self.running)
 
     def __exit__(
         self,

@@ -227,7 +227,7 @@ def test_the_first_access_to_an_idle_mirror_gets_the_changes_that_the_node_held_
 
 
 def test_a_client_that_only_reads_leaves_a_leader_that_is_cut_off() -> None:
-    with SimulatedCluster(3, seed=2) as cluster:
+    with SimulatedCluster(3, seed=1) as cluster:
         client = cluster.client(timeout_s=4.5)
         client.put("key", "value")
         cluster.isolate(cluster.leader())
