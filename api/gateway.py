@@ -14,6 +14,7 @@ import zmq
 
 from metastore.api.access.authenticator import Authenticator
 from metastore.api.access.guard import Guard
+from metastore.api.access.passwords import Passwords
 from metastore.api.calls import ApiError, methods
 from metastore.api.dashboard.page_server import PATH as DASHBOARD_PATH
 from metastore.api.dashboard.page_server import PageServer
@@ -91,14 +92,18 @@ class Gateway:
         )
         stack.push_async_callback(link.close)
         authenticator = Authenticator(
-            link, settings.auth_token, needs_credential=settings.needs_credential
+            link,
+            settings.auth_token,
+            simple_ttl_s=settings.auth_token_ttl_s,
+            needs_credential=settings.needs_credential,
+            passwords=Passwords(settings.bcrypt_cost),
         )
         stack.callback(authenticator.passwords.close)
         link.access = authenticator
         snapshots = SnapshotFiles(link, context=context, security=security)
-        metrics = Metrics()
+        metrics = Metrics(settings.etcd_version)
         guard = Guard(authenticator)
-        services = services_of(link, authenticator, snapshots.messages)
+        services = services_of(link, authenticator, snapshots.messages, settings)
         table = tuple(map(guard.guarded, methods(services)))
         rules = BrowserRules()
         is_open = security is not None and not settings.needs_credential
@@ -151,6 +156,8 @@ def _tls_of(settings: GatewaySettings) -> TlsFiles | None:
         key_file=settings.cert_key_file,
         trusted_ca_file=settings.trusted_ca_file,
         client_cert_auth=settings.client_cert_auth,
+        versions=(settings.tls_min_version, settings.tls_max_version),
+        cipher_suites=settings.cipher_suites,
     )
 
 

@@ -10,8 +10,8 @@ from typing import Any
 from prometheus_client.metrics_core import Metric
 
 from metastore.api.calls import Method, Status
-from metastore.api.version import CLUSTER_VERSION, ETCD_VERSION
 from metastore.transport.metrics.node_metrics import metric, of_status, to_text
+from metastore.transport.protocol.etcd_options import ETCD_VERSION
 
 # Dashboards expect Go's names of the codes: "OK", "InvalidArgument".
 _CODE_NAMES = {
@@ -36,9 +36,11 @@ class MethodCounts:
 
 
 class Metrics:
-    """The metrics of one gateway. Both servers update them, in one thread."""
+    """The metrics of one gateway. Both servers update them, in one thread. `version` is the
+    version of etcd that the gateway reports."""
 
-    def __init__(self) -> None:
+    def __init__(self, version: str = ETCD_VERSION) -> None:
+        self.version = version
         self._methods: dict[tuple[str, str], MethodCounts] = {}
         self._received_bytes = 0
         self._sent_bytes = 0
@@ -71,8 +73,8 @@ class Metrics:
         return to_text((*self._own(), *of_status(status)))
 
     def _own(self) -> Iterator[Metric]:
-        yield metric("etcd_server_version", ((ETCD_VERSION,), 1))
-        yield metric("etcd_cluster_version", ((CLUSTER_VERSION.rpartition(".")[0],), 1))
+        yield metric("etcd_server_version", ((self.version,), 1))
+        yield metric("etcd_cluster_version", ((self.version.rpartition(".")[0],), 1))
         yield metric("etcd_server_health_success", ((), self._health_successes))
         yield metric("etcd_server_health_failures", ((), self._health_failures))
         methods = self._methods.values()

@@ -14,19 +14,27 @@ from metastore.api.services.kv import Kv
 from metastore.api.services.lease import Lease
 from metastore.api.services.lock import Lock
 from metastore.api.services.maintenance import Maintenance, Snapshots
+from metastore.api.services.watch.subscription import Shared
 from metastore.api.services.watch.watch import Watch
+from metastore.api.settings import GatewaySettings
 
 
 def services_of(
-    link: NodeClient, authenticator: Authenticator, snapshots: Snapshots
+    link: NodeClient, authenticator: Authenticator, snapshots: Snapshots, settings: GatewaySettings
 ) -> Sequence[tuple[str, object]]:
     """Returns (full name, object) pairs for calls.methods."""
-    maintenance = Maintenance(link, snapshots, moves_need_root=authenticator.needs_credential)
+    maintenance = Maintenance(
+        link,
+        snapshots,
+        moves_need_root=authenticator.needs_credential,
+        version=settings.etcd_version,
+    )
+    watches = Shared(notice_s=settings.watch_progress_ms / 1000)
     return (
         ("etcdserverpb.KV", Kv(link)),
-        ("etcdserverpb.Watch", Watch(link)),
+        ("etcdserverpb.Watch", Watch(link, shared=watches)),
         ("etcdserverpb.Lease", Lease(link)),
-        ("etcdserverpb.Cluster", Cluster(link)),
+        ("etcdserverpb.Cluster", Cluster(link, learners_max=settings.learners_max)),
         ("etcdserverpb.Maintenance", maintenance),
         ("etcdserverpb.Auth", Auth(link, authenticator)),
         ("v3lockpb.Lock", Lock(link)),

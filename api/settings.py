@@ -15,6 +15,7 @@ import click
 from metastore.api import logs
 from metastore.transport.addresses import Address, parse_node_address
 from metastore.transport.errors import BadAddress
+from metastore.transport.protocol import etcd_options
 
 DEFAULT_LISTEN = "http://127.0.0.1:2379"
 SIMPLE_TOKENS = "simple"
@@ -40,6 +41,14 @@ class GatewaySettings:
     trusted_ca_file: Path | None = None
     client_cert_auth: bool = False
     auth_token: str = SIMPLE_TOKENS
+    auth_token_ttl_s: int = etcd_options.TOKEN_TTL_S
+    bcrypt_cost: int = etcd_options.BCRYPT_COST
+    tls_min_version: str = etcd_options.TLS_VERSIONS[0]
+    tls_max_version: str = etcd_options.TLS_VERSIONS[-1]
+    cipher_suites: str = ""
+    etcd_version: str = etcd_options.ETCD_VERSION
+    watch_progress_ms: int = etcd_options.PROGRESS_MS
+    learners_max: int = etcd_options.LEARNERS_MAX
     connections_max: int = CONNECTIONS_MAX
     insecure: bool = False
     insecure_anonymous: bool = False
@@ -78,6 +87,12 @@ def check(settings: GatewaySettings) -> GatewaySettings:
         raise GatewaySettingsInvalid("https needs --cert-file and --cert-key-file")
     if settings.client_cert_auth and settings.trusted_ca_file is None:
         raise GatewaySettingsInvalid("--client-cert-auth needs --trusted-ca-file")
+    if settings.tls_min_version > settings.tls_max_version:
+        raise GatewaySettingsInvalid("--tls-min-version is above --tls-max-version")
+    try:
+        etcd_options.parse_version(settings.etcd_version)
+    except ValueError as error:
+        raise GatewaySettingsInvalid(f"--etcd-version: expected {error}") from None
     return settings
 
 
@@ -95,6 +110,16 @@ def _parse(option: str, url: str) -> tuple[str, str]:
     return parts.scheme, parts.hostname
 
 
+def _option(name: str, kind: Any, text: str) -> Callable[[Any], Any]:
+    """Returns the option for a field of GatewaySettings, with the default of this field."""
+    default = getattr(GatewaySettings, name)
+    flag = f"--{name.replace('_', '-')}"
+    return click.option(flag, type=kind, default=default, show_default=True, help=text)
+
+
+_POSITIVE = click.IntRange(min=1)
+_COSTS = click.IntRange(etcd_options.BCRYPT_COST_MIN, etcd_options.BCRYPT_COST_MAX)
+_TLS_VERSIONS = click.Choice(etcd_options.TLS_VERSIONS)
 _OPTIONS = (
     click.option(
         "--node", required=True, metavar="ADDRESS", help="The node, as HOST or HOST:PORT."
@@ -142,13 +167,15 @@ _OPTIONS = (
         metavar="SPEC",
         help="simple, or jwt,pub-key=FILE,priv-key=FILE,sign-method=NAME,ttl=10m.",
     ),
-    click.option(
-        "--connections-max",
-        type=click.IntRange(min=1),
-        default=CONNECTIONS_MAX,
-        show_default=True,
-        help="How many connections are served at once.",
-    ),
+    _option("auth_token_ttl_s", _POSITIVE, "The seconds after which an unused simple token ends."),
+    _option("bcrypt_cost", _COSTS, "The cost of the hashes of new passwords."),
+    _option("tls_min_version", _TLS_VERSIONS, "The lowest version of TLS."),
+    _option("tls_max_version", _TLS_VERSIONS, "The highest version of TLS."),
+    _option("cipher_suites", str, "The allowed cipher suites of TLS 1.2, separated by commas."),
+    _option("etcd_version", str, "The version of etcd that the gateway reports."),
+    _option("watch_progress_ms", _POSITIVE, "The interval of the progress notifications."),
+    _option("learners_max", click.IntRange(min=0), "The most learners that MemberAdd allows."),
+    _option("connections_max", _POSITIVE, "How many connections are served at once."),
     click.option(
         "--insecure", is_flag=True, help="Allow http on addresses that other machines can reach."
     ),

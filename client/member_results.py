@@ -26,6 +26,7 @@ class Member:
     priority: the Raft leadership moves to the voter with the highest priority.
     name: a name for people, or "" if the node has none.
     client_urls: the URLs of the etcd gateway of this node. Empty if the node has no gateway.
+    peer_urls: its peer URLs as etcd's flags or clients gave them. Empty for other members.
     is_leader: whether the node is the Raft leader.
     """
 
@@ -40,6 +41,7 @@ class Member:
     priority: int
     name: str
     client_urls: tuple[str, ...]
+    peer_urls: tuple[str, ...]
     is_leader: bool
 
     @property
@@ -125,8 +127,8 @@ def _member(info: Any, leader_id: int) -> Member:
     found = MemberInfo(*info)
     if found.role not in tuple(Role) or found.state not in tuple(MemberState):
         raise _unreadable()
-    urls = tuple(filter(None, found.client_urls.split(",")))
-    return Member(*found[:-1], urls, is_leader=found.node_id == leader_id)
+    client_urls, peer_urls = (tuple(filter(None, text.split(","))) for text in found[-2:])
+    return Member(*found[:-2], client_urls, peer_urls, is_leader=found.node_id == leader_id)
 
 
 def _unreadable() -> WrongVersion:

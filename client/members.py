@@ -34,7 +34,8 @@ def add(node_id: int, address: str, *, role: MemberRole = "voter", priority: int
     joins. `role` is "voter", "learner" or "witness"."""
     if role not in tuple(Role):
         raise InvalidRequest(f"the role {role!r} is none of {', '.join(Role)}")
-    return (int(ChangeKind.ADD), _id(node_id), str(role), *_address(address), _priority(priority))
+    fields = (_id(node_id), str(role), *_address(address), _priority(priority))
+    return (int(ChangeKind.ADD), *fields, "")
 
 
 def promote(node_id: int) -> Change:
@@ -54,7 +55,7 @@ def update(node_id: int, *, address: str | None = None, priority: int | None = N
         raise InvalidRequest("nothing to update; give an address or a priority")
     addresses = ("",) * 4 if address is None else _address(address)
     chosen = None if priority is None else _priority(priority)
-    return (int(ChangeKind.UPDATE), _id(node_id), *addresses, chosen)
+    return (int(ChangeKind.UPDATE), _id(node_id), *addresses, chosen, "")
 
 
 def change_of(changes: Sequence[Change], *, force: bool) -> Operation:

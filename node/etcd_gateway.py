@@ -65,10 +65,18 @@ def command_of(settings: Settings, bound: Sequence[str]) -> Sequence[str]:
         ("--cert-key-file", settings.etcd_key_file),
         ("--trusted-ca-file", settings.etcd_trusted_ca_file),
         ("--auth-token", settings.etcd_auth_token),
+        ("--auth-token-ttl-s", settings.etcd_auth_token_ttl_s),
+        ("--bcrypt-cost", settings.etcd_bcrypt_cost),
+        ("--tls-min-version", settings.etcd_tls_min_version),
+        ("--tls-max-version", settings.etcd_tls_max_version),
+        ("--cipher-suites", settings.etcd_cipher_suites),
+        ("--etcd-version", settings.etcd_version),
+        ("--watch-progress-ms", settings.etcd_watch_progress_ms),
+        ("--learners-max", settings.etcd_learners_max),
         ("--log-level", settings.log_level),
         ("--log-format", settings.log_format),
     ):
-        if value:
+        if value not in (None, ""):
             arguments += [option, str(value)]
     for option, is_on in (
         ("--client-cert-auth", settings.etcd_client_cert_auth),

@@ -59,7 +59,13 @@ def split_urls(text: str) -> Sequence[str]:
     return found
 
 
-def peer_url(address: str) -> str:
-    """Returns the URL that etcd's clients receive for the peer socket at `address`. Peer sockets do
-    not support HTTP, and etcd's clients do not connect to peer URLs."""
-    return "http://" + address.removeprefix("tcp://")
+def names_address(urls: str, address: str) -> bool:
+    """Returns whether one of the comma-separated URLs has the host and the port of `address`.
+    Raises BadAddress if one of them is not valid."""
+    return any(str(parse_url(url).address) == address for url in split_urls(urls))
+
+
+def peer_url(address: str, scheme: str = "http") -> str:
+    """Returns a URL for the peer socket at `address`, for a member that was given none. Peer
+    sockets do not support HTTP, and etcd's clients do not connect to peer URLs."""
+    return f"{scheme}://{address.removeprefix('tcp://')}"

@@ -28,6 +28,7 @@ from metastore.transport.protocol.auth_ops import (
     auth,
 )
 from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.etcd_options import TOKEN_TTL_S
 
 INVALID_TOKEN = "etcdserver: invalid auth token"
 AUTH_FAILED = "etcdserver: authentication failed, invalid user ID or password"
@@ -67,6 +68,7 @@ class Authenticator:
         link: NodeClient,
         spec: str = "simple",
         *,
+        simple_ttl_s: float = TOKEN_TTL_S,
         needs_credential: bool = False,
         passwords: Passwords | None = None,
         clock: Callable[[], float] = time.time,
@@ -76,7 +78,7 @@ class Authenticator:
         are refused, also while auth is off. Raises TokenSpecInvalid."""
         self.needs_credential = needs_credential
         self.passwords = passwords or Passwords()
-        self._tokens = read_spec(spec)
+        self._tokens = read_spec(spec, simple_ttl_s)
         self._link = link
         self._clock = clock
         self._timer = timer

@@ -6,8 +6,8 @@ time of issue) and `exp`. Key files are read once, when the gateway starts.
 """
 
 import math
-import re
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -18,12 +18,12 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from metastore.api.access.tokens import (
     TOKEN_CHARACTERS_MAX,
-    TTL_S,
     Claims,
     Grounds,
     TokenSpecInvalid,
 )
 from metastore.api.calls import ApiError, Status
+from metastore.transport.protocol.etcd_options import TOKEN_TTL_S, parse_duration_s
 
 VERIFY_ONLY = "auth: token signing attempted with verify-only key"  # the text of etcd
 
@@ -45,8 +45,6 @@ _PUBLIC_CLASSES: Mapping[str, Any] = {
     _EC: ec.EllipticCurvePublicKey,
     _ED: ed25519.Ed25519PublicKey,
 }
-_UNITS_S = {"h": 3600.0, "m": 60.0, "s": 1.0, "ms": 1e-3, "us": 1e-6, "ns": 1e-9}
-_DURATION = re.compile(r"(\d+(?:\.\d+)?)(ms|us|ns|h|m|s)")
 # As in etcd, the signature is always checked, and `iat` and `nbf` are checked if they are present.
 # All other claims are ignored, except `exp`, which the authenticator checks.
 _CHECKS: Any = {f"verify_{name}": False for name in ("exp", "aud", "iss", "sub", "jti")}
@@ -67,7 +65,7 @@ class JwtTokens:
         if family is None:
             names = ", ".join(_FAMILIES)
             raise TokenSpecInvalid(f"--auth-token: sign-method {self._method!r} is none of {names}")
-        self.ttl_s = _to_seconds(options["ttl"]) if "ttl" in options else TTL_S
+        self.ttl_s = _to_seconds(options["ttl"]) if "ttl" in options else TOKEN_TTL_S
         keys = _secret_of(options) if family == _HMAC else _keys_of(options, family)
         self._signing, self._checking = keys
         self._try_out()
@@ -170,8 +168,7 @@ def _read(options: Mapping[str, str], name: str) -> bytes:
 
 def _to_seconds(text: str) -> float:
     """Converts a duration in the format of Go, such as 10m or 1h30m."""
-    parts = _DURATION.findall(text)
-    total_s = sum(float(number) * _UNITS_S[unit] for number, unit in parts)
-    if "".join(number + unit for number, unit in parts) != text or total_s <= 0:
-        raise TokenSpecInvalid(f"--auth-token: ttl {text!r}: expected a duration like 10m")
-    return total_s
+    with suppress(ValueError):
+        if seconds := parse_duration_s(text):
+            return seconds
+    raise TokenSpecInvalid(f"--auth-token: ttl {text!r}: expected a duration like 10m")

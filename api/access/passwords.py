@@ -13,8 +13,8 @@ from typing import TypeVar
 import bcrypt
 
 from metastore.api.calls import ApiError, Status
+from metastore.transport.protocol.etcd_options import BCRYPT_COST
 
-COST = 10  # etcd's
 # bcrypt uses only this many bytes of a password. etcd ignores the rest, but the library refuses
 # longer passwords.
 BYTES_USED = 72
@@ -28,7 +28,7 @@ Result = TypeVar("Result")
 class Passwords:
     """Runs the checks of one event loop. `close` lets the threads exit."""
 
-    def __init__(self, cost: int = COST) -> None:
+    def __init__(self, cost: int = BCRYPT_COST) -> None:
         self._cost = cost
         self._threads = ThreadPoolExecutor(AT_ONCE_MAX, "password")
         self._under_way = 0

@@ -1,16 +1,17 @@
 """Reads etcd's `--auth-token`, which selects the kind of tokens."""
 
 from metastore.api.access.tokens import SimpleTokens, Tokens, TokenSpecInvalid
+from metastore.transport.protocol.etcd_options import TOKEN_TTL_S
 
 _OPTIONS = ("pub-key", "priv-key", "sign-method", "ttl")
 
 
-def read_spec(spec: str) -> Tokens:
+def read_spec(spec: str, simple_ttl_s: float = TOKEN_TTL_S) -> Tokens:
     """Returns the tokens for a value of etcd's `--auth-token`: "simple", or "jwt,key=value,…".
-    Raises TokenSpecInvalid."""
+    As in etcd, a JWT has its own option for its lifetime. Raises TokenSpecInvalid."""
     kind, *parts = spec.split(",")
     if kind in ("simple", "") and not parts:
-        return SimpleTokens()
+        return SimpleTokens(simple_ttl_s)
     if kind != "jwt":
         raise TokenSpecInvalid(f"--auth-token {spec!r}: expected simple or jwt,NAME=VALUE,…")
     options: dict[str, str] = {}

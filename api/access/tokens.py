@@ -15,7 +15,8 @@ from typing import NamedTuple, Protocol
 
 import msgpack
 
-TTL_S = 300.0  # as in etcd, for both kinds
+from metastore.transport.protocol.etcd_options import TOKEN_TTL_S
+
 SIGNATURE_BYTES = 32
 RANDOM_BYTES = 8
 TOKEN_CHARACTERS_MAX = 8192  # more than a token with the longest user name needs
@@ -78,10 +79,12 @@ class Tokens(Protocol):
 class SimpleTokens:
     """Tokens that clients cannot read. As in etcd, a token stays valid as long as it is used."""
 
-    ttl_s = TTL_S
     slides = True
     needs_secret = True
     outlives_auth = False
+
+    def __init__(self, ttl_s: float = TOKEN_TTL_S) -> None:
+        self.ttl_s = ttl_s
 
     def issue(self, grounds: Grounds, now_s: float) -> str:
         parts = (grounds.user, grounds.password_revision, int(now_s))

@@ -1,9 +1,9 @@
 """etcd's Cluster service: lists the members and their gateways, and changes the member list.
 
-A member of etcd is a node here. Its id is the node id, and its peer URL is the address of its peer
-socket. An added member is awaited until a node with its id starts. Until then it has no name and no
-client URLs. A new voter receives all data before it votes. The rules are in reconfiguration.py.
-This module itself only checks that the caller may change members.
+A member of etcd is a node here. Its id is the node id, and its first peer URL is the address of its
+peer socket. An added member is awaited until a node with its id starts. Until then it has no name
+and no client URLs. A new voter receives all data before it votes. The rules are in
+reconfiguration.py. This module itself only checks that the caller may change members.
 """
 
 import random
@@ -19,6 +19,7 @@ from metastore.client.cluster.etcd_endpoints import Place, has_distances
 from metastore.transport.protocol import member_ops
 from metastore.transport.protocol.auth_ops import Need
 from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.etcd_options import LEARNERS_MAX
 from metastore.transport.protocol.member_ops import (
     Change,
     ChangeKind,
@@ -48,7 +49,13 @@ def draw_node_id() -> int:
 class Cluster:
     """Implements `etcdserverpb.Cluster`. `draw_id` returns the id for a new member."""
 
-    def __init__(self, link: NodeClient, draw_id: Callable[[], int] = draw_node_id) -> None:
+    def __init__(
+        self,
+        link: NodeClient,
+        draw_id: Callable[[], int] = draw_node_id,
+        learners_max: int = LEARNERS_MAX,
+    ) -> None:
+        self._learners_max = learners_max
         self._link = link
         self._draw_id = draw_id
 
@@ -60,17 +67,22 @@ class Cluster:
         return rpc.MemberListResponse(header=self._link.header(), members=_messages(reply.members))
 
     async def member_add(self, request: Any, caller: Caller) -> Any:
-        """Adds a member. A member has only one peer URL here, so only the first URL of the request
-        is used."""
+        """Adds a member. All its peer URLs are listed, but nodes connect only to the first."""
         urls = rules.parse_peer_urls(request.peerURLs)
         await self._link.check(caller, Need.ADMIN)
         reply = await self._ask(member_ops.members())
         alive = await self._alive(reply)
-        rules.check_may_add(reply.members, alive, urls, is_learner=request.isLearner)
+        rules.check_may_add(
+            reply.members,
+            alive,
+            urls,
+            is_learner=request.isLearner,
+            learners_max=self._learners_max,
+        )
         place = Place(urls[0].host, urls[0].port)
         role = Role.LEARNER if request.isLearner else Role.VOTER
         node_id = self._draw_id()
-        change = members.add(node_id, str(place.addresses), role=role.value)
+        change = (int(ChangeKind.ADD), node_id, role.value, *place.addresses, 0, _listed(request))
         new_members = await self._change(change, peer=place.address("peer"))
         return rpc.MemberAddResponse(
             header=self._link.header(),
@@ -100,7 +112,7 @@ class Cluster:
         place, moved = Place(urls[0].host, urls[0].port), ("", "", "")
         if has_distances((updated.peer, updated.client, updated.status, updated.snapshot)):
             moved = place.addresses[1:]
-        change = (int(ChangeKind.UPDATE), updated.node_id, peer, *moved, None)
+        change = (int(ChangeKind.UPDATE), updated.node_id, peer, *moved, None, _listed(request))
         new_members = await self._change(change, peer=peer)
         return rpc.MemberUpdateResponse(header=self._link.header(), members=_messages(new_members))
 
@@ -140,19 +152,27 @@ class Cluster:
         return alive
 
 
+def _listed(request: Any) -> str:
+    """Returns the peer URLs of a request as the member list stores them. Programs such as kubeadm
+    find their member by comparing these texts."""
+    return ",".join(url.strip() for url in request.peerURLs)
+
+
 def _messages(infos: Sequence[MemberInfo]) -> Sequence[Any]:
     """Returns the members as messages, ordered by id as in etcd."""
-    return [_member(member) for member in sorted(infos, key=lambda member: member.node_id)]
+    # A founder reports its URLs only when it registers. Until then, the scheme is that of the rest.
+    scheme = "https" if any("https:" in member.peer_urls for member in infos) else "http"
+    return [_member(member, scheme) for member in sorted(infos, key=lambda one: one.node_id)]
 
 
-def _member(member: MemberInfo) -> Any:
+def _member(member: MemberInfo, scheme: str = "http") -> Any:
     """Returns a member as a message. A name means that the member has been started, and client URLs
     mean that it serves clients."""
     is_started = member.state != MemberState.AWAITED
     return rpc.Member(
         ID=member.node_id,
         name=(member.name or f"node-{member.node_id}") if is_started else "",
-        peerURLs=[peer_url(member.peer)],
+        peerURLs=(member.peer_urls or peer_url(member.peer, scheme)).split(","),
         clientURLs=filter(None, member.client_urls.split(",")) if is_started else (),
         isLearner=member.role == Role.LEARNER,
     )

@@ -12,10 +12,10 @@ from metastore.api.access.authenticator import INVALID_TOKEN
 from metastore.api.calls import ApiError, Caller, Status
 from metastore.api.node_client import NodeClient
 from metastore.api.protocol.messages import rpc
-from metastore.api.version import CLUSTER_VERSION, ETCD_VERSION, STORAGE_VERSION
 from metastore.transport.protocol import member_ops
 from metastore.transport.protocol.auth_ops import PERMISSION_DENIED, USER_EMPTY, Need
 from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.etcd_options import ETCD_VERSION, cluster_version_of
 from metastore.transport.protocol.schema import Alarm, Op
 
 NO_LEADER = "etcdserver: no leader"
@@ -40,8 +40,15 @@ class Maintenance:
     `moves_need_root` is for a cluster with a secret. etcd lets everybody move the leader."""
 
     def __init__(
-        self, link: NodeClient, snapshots: Snapshots, *, moves_need_root: bool = False
+        self,
+        link: NodeClient,
+        snapshots: Snapshots,
+        *,
+        moves_need_root: bool = False,
+        version: str = ETCD_VERSION,
     ) -> None:
+        self._version = version
+        self._cluster_version = cluster_version_of(version)
         self._moves_need_root = moves_need_root
         self._link = link
         self._snapshots = snapshots
@@ -53,7 +60,7 @@ class Maintenance:
         store = status["store"]
         return rpc.StatusResponse(
             header=self._link.header(store["revision"], status["term"]),
-            version=ETCD_VERSION,
+            version=self._version,
             dbSize=store["size_bytes"],
             dbSizeInUse=store["size_bytes"],
             dbSizeQuota=store["quota_bytes"],
@@ -63,7 +70,7 @@ class Maintenance:
             raftAppliedIndex=status["applied"],
             errors=_errors(status),
             isLearner=status["node_id"] in status["configuration"]["learners"],
-            storageVersion=STORAGE_VERSION,
+            storageVersion=self._cluster_version,
         )
 
     async def alarm(self, request: Any, caller: Caller) -> Any:
@@ -147,13 +154,13 @@ class Maintenance:
             raise ApiError(Status.UNKNOWN, UNKNOWN_ACTION)
         if not _VERSION.fullmatch(request.version):
             raise ApiError(Status.INVALID_ARGUMENT, BAD_VERSION)
-        major, minor = (int(part) for part in CLUSTER_VERSION.split(".")[:2])
+        major, minor = (int(part) for part in self._cluster_version.split(".")[:2])
         target = tuple(int(part) for part in request.version.split(".")[:2])
         if target != (major, minor - 1):
             raise ApiError(Status.INVALID_ARGUMENT, BAD_TARGET)
         if request.action == rpc.DowngradeRequest.ENABLE:
             raise ApiError(Status.FAILED_PRECONDITION, NOT_CAPABLE)
-        return rpc.DowngradeResponse(header=self._link.header(), version=CLUSTER_VERSION)
+        return rpc.DowngradeResponse(header=self._link.header(), version=self._cluster_version)
 
     async def _alarms(self, caller: Caller) -> tuple[int, list[int], list[int]]:
         """Returns (revision, alarms of the cluster, fenced members)."""

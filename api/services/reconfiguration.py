@@ -9,8 +9,10 @@ from collections.abc import Collection, Sequence
 
 from metastore.api.calls import ApiError, Status
 from metastore.transport.errors import BadAddress
+from metastore.transport.protocol.etcd_options import LEARNERS_MAX
 from metastore.transport.protocol.member_ops import (
     NO_SUCH_MEMBER,
+    TEXT_CHARACTERS_MAX,
     WOULD_LOSE_QUORUM,
     MemberInfo,
     MemberState,
@@ -27,7 +29,6 @@ LEARNER_NOT_READY = "etcdserver: can only promote a learner member which is in s
 TOO_MANY_LEARNERS = "etcdserver: too many learner members in cluster"
 NOT_ENOUGH_STARTED = "etcdserver: re-configuration failed due to not enough started members"
 UNHEALTHY = "etcdserver: unhealthy cluster"
-LEARNERS_MAX = 1  # etcd's default
 
 
 def parse_peer_urls(urls: Sequence[str]) -> Sequence[Url]:
@@ -37,7 +38,8 @@ def parse_peer_urls(urls: Sequence[str]) -> Sequence[Url]:
         found = [parse_url(url.strip()) for url in urls]
     except BadAddress:
         found = []
-    if not found or any(url.address.is_wildcard for url in found):
+    is_too_long = len(",".join(urls)) > TEXT_CHARACTERS_MAX
+    if not found or is_too_long or any(url.address.is_wildcard for url in found):
         raise ApiError(Status.INVALID_ARGUMENT, BAD_URLS)
     return found
 
@@ -55,6 +57,7 @@ def check_may_add(
     urls: Collection[Url],
     *,
     is_learner: bool,
+    learners_max: int = LEARNERS_MAX,
 ) -> None:
     """Raises ApiError if etcd would refuse the new member. As in etcd, dangerous changes are
     checked before invalid ones."""
@@ -68,7 +71,7 @@ def check_may_add(
         raise ApiError(Status.UNAVAILABLE, UNHEALTHY)
     check_places(members, urls, is_new_learner=is_learner)
     learners = len(members) - len(voters)
-    if is_learner and learners >= LEARNERS_MAX:
+    if is_learner and learners >= learners_max:
         raise ApiError(Status.FAILED_PRECONDITION, TOO_MANY_LEARNERS)
 
 

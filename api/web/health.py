@@ -11,11 +11,11 @@ from aiohttp import web
 from metastore.api.calls import ApiError
 from metastore.api.metrics import Metrics
 from metastore.api.node_client import NodeClient
-from metastore.api.version import CLUSTER_VERSION, ETCD_VERSION
 from metastore.api.web.answers import HEADERS, answer, json_bytes, plain
 from metastore.api.web.limits import CHECK_S
 from metastore.transport.metrics.health import is_on, why_unhealthy
 from metastore.transport.metrics.node_metrics import CONTENT_TYPE
+from metastore.transport.protocol.etcd_options import cluster_version_of
 from metastore.transport.protocol.schema import Alarm, range_
 
 PROBED_KEY = b"health"
@@ -48,7 +48,8 @@ class Health:
         return pages
 
     async def version(self, request: web.BaseRequest) -> web.StreamResponse:
-        return answer({"etcdserver": ETCD_VERSION, "etcdcluster": CLUSTER_VERSION})
+        version = self._metrics.version
+        return answer({"etcdserver": version, "etcdcluster": cluster_version_of(version)})
 
     async def health(self, request: web.BaseRequest) -> web.StreamResponse:
         """Returns the health of the node or the cluster. `?serializable=true` checks only this

@@ -24,6 +24,7 @@ class MemberReply(TypedDict):
     priority: int
     name: str
     client_urls: str
+    peer_urls: str
 
 
 class StatusReply(TypedDict):

@@ -1,15 +1,18 @@
 """Nodes that replace etcd: flags of scripts that start etcd, TLS, keys, and separate gateways."""
 
 import http.client
+import json
 import os
 import signal
 import socket
 import ssl
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
+from urllib.request import urlopen
 
 import grpc
 import pytest
@@ -73,6 +76,50 @@ def test_a_backup_is_restored_into_nodes_that_start_with_etcd_flags(etcds: EtcdL
     etcds.wait_healthy("a", "b")
     (found,) = post(etcds.clients["a"], "/v3/kv/range", {"key": body["key"]})["kvs"]
     assert found["value"] == body["value"]
+    # Without more flags, as in the manual of Kubernetes. The member moves at its start.
+    etcds.peers.clear()
+    etcds.place("c")
+    subprocess.run([*METASTORE, "restore", backup, "--data-dir", etcds.folder / "c"], check=True)
+    etcds.start("c")
+    etcds.wait_healthy("c")
+    assert members(etcds.clients["c"])["c"]["peerURLs"] == [etcds.peers["c"]]
+
+
+def test_flags_of_a_current_etcd_change_what_clients_see(etcds: EtcdLike) -> None:
+    etcds.place("a")
+    flags = "--watch-progress-notify-interval=100ms --auto-compaction-retention=200ms"
+    flags += " --max-learners=2 --auth-token-ttl=1 --bcrypt-cost=4"
+    etcds.start("a", *flags.split(), environment=[("METASTORE_ETCD_VERSION", "3.7.1")])
+    etcds.wait_healthy("a")
+    url = etcds.clients["a"]
+    assert get_json(url, "/version") == {"etcdserver": "3.7.1", "etcdcluster": "3.7.0"}
+    assert post(url, "/v3/maintenance/status", {})["version"] == "3.7.1"
+
+    for _ in range(2):
+        post(url, "/v3/kv/put", {"key": "YQ=="})
+    old = {"key": "YQ==", "revision": 2}
+    eventually("revision 2 is too old", lambda: "compacted" in str(post(url, "/v3/kv/range", old)))
+
+    watch = json.dumps({"create_request": {"key": "Yg==", "progress_notify": True}}).encode()
+    with urlopen(f"{url}/v3/watch", watch, timeout=60) as stream:
+        assert json.loads(stream.readline())["result"]["created"]
+        assert json.loads(stream.readline())["result"]["header"]["revision"] == "3"
+
+    learners = [{"peerURLs": [f"https://{name}.invalid:2380"], "isLearner": True} for name in "bcd"]
+    replies = [post(url, "/v3/cluster/member/add", learner) for learner in learners]
+    assert [one["member"]["peerURLs"] for one in replies[:2]] == [
+        one["peerURLs"] for one in learners[:2]
+    ]
+    assert "too many learner" in replies[2]["message"]
+
+    root = {"name": "root", "password": "secret"}
+    post(url, "/v3/auth/user/add", root)
+    post(url, "/v3/auth/user/grant", {"user": "root", "role": "root"})
+    post(url, "/v3/auth/enable", {})
+    assert any(b"$2a$04$" in file.read_bytes() for file in (etcds.folder / "a/wal").iterdir())
+    token = post(url, "/v3/auth/authenticate", root)["token"]
+    time.sleep(1.1)  # each use would extend the token
+    assert "invalid auth token" in post(url, "/v3/kv/range", old, token)["message"]
 
 
 @pytest.mark.long
@@ -152,7 +199,8 @@ def test_a_node_serves_clients_although_its_advertised_peer_address_is_unreachab
         environment=list(variables.items()),
     )
     etcds.wait_healthy("a")
-    assert members(etcds.clients["a"])["a"]["clientURLs"] == [etcds.clients["a"]]
+    listed = members(etcds.clients["a"])["a"]
+    assert (listed["clientURLs"], listed["peerURLs"]) == ([etcds.clients["a"]], [far])
     assert "METASTORE_PORT" in etcds.log("a")
 
 
@@ -259,13 +307,16 @@ def caller(channel: grpc.Channel) -> Callable[[str, Any, Any], Any]:
     return call
 
 
-def start_with_tls(cluster: GatewayCluster, authority: Authority, server: Sequence[Path]) -> str:
+def start_with_tls(
+    cluster: GatewayCluster, authority: Authority, server: Sequence[Path], *more: str
+) -> str:
     """Starts a node whose gateway uses TLS. Returns host:port."""
     host = cluster.urls[1].removeprefix("http://")
     cluster.node_options[1] = (
         *("--etcd", f"https://{host}", "--etcd-cert-file", str(server[0])),
         *("--etcd-key-file", str(server[1]), "--etcd-trusted-ca-file", str(authority.file)),
         "--etcd-client-cert-auth",
+        *more,
     )
     cluster.start()
     return host
@@ -287,10 +338,14 @@ def test_a_tls_gateway_serves_http_and_grpc_and_uses_the_common_name_as_the_user
 ) -> None:
     authority = Authority(tmp_path)
     server, client = (authority.issue(tmp_path, name) for name in ("server", "ann"))
-    host = start_with_tls(make_gateways(1), authority, server)
+    suites = "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305"
+    limits = ("--etcd-tls-max-version", "TLS1.2", "--etcd-cipher-suites", suites)
+    host = start_with_tls(make_gateways(1), authority, server, *limits)
     context = ssl.create_default_context(cafile=str(authority.file))
     context.load_cert_chain(*client)
     eventually("https is served", lambda: version(host, context))
+    context.set_ciphers("ECDHE-ECDSA-AES256-GCM-SHA384")  # TLS 1.3 would still work with this
+    assert not version(host, context)
     credentials = grpc.ssl_channel_credentials(
         authority.file.read_bytes(), client[1].read_bytes(), client[0].read_bytes()
     )

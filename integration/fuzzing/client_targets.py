@@ -78,10 +78,10 @@ _RESULTS = (
     ((0, 3, True, ((0, 3, None),)), (3, "no"), (0, 3, 7, 60)),
 )
 _CHANGES = (
-    (ChangeKind.ADD, 4, Role.VOTER.value, *_PLACES, 0),
-    (ChangeKind.JOIN, 4, Role.WITNESS.value, *_PLACES, 1 << 60, "four", "http://h:2379"),
-    (ChangeKind.JOIN_WITH_LOG, 5, Role.VOTER.value, *_PLACES, 1 << 60, "", "", 1 << 63, 0),
-    (ChangeKind.UPDATE, 4, *_PLACES, None),
+    (ChangeKind.ADD, 4, Role.VOTER.value, *_PLACES, 0, "https://h:2380"),
+    (ChangeKind.JOIN, 4, Role.WITNESS.value, *_PLACES, 1 << 60, "four", "http://h:2379", ""),
+    (ChangeKind.JOIN_WITH_LOG, 5, Role.VOTER.value, *_PLACES, 1 << 60, "", "", "", 1 << 63, 0),
+    (ChangeKind.UPDATE, 4, *_PLACES, None, ""),
 )
 MEMBER_REQUESTS = tuple(
     schema.encode_request((operation,))

@@ -8,6 +8,8 @@ A member proves itself by the random id of its data directory. So the node shows
 stranger. Only between `member add` and the first start can anybody claim a member, as in etcd.
 """
 
+from dataclasses import replace
+
 from metastore.node.membership.enrollment import Applicant, id_for
 from metastore.node.membership.member_record import Membership
 from metastore.node.requests.pending_proposals import is_about_members, may_be_read
@@ -24,6 +26,14 @@ NOT_ADDED = (
     "its data, run `etcdctl member remove` before that"
 )
 _ADDRESSES = slice(3, 7)  # of a change that registers a node; the directory id follows
+
+
+def with_own_directory(membership: Membership, node_id: int, directory_id: int) -> Membership:
+    """Returns the member list for `admitted_or_refusal`. A sole member that was restored knows its
+    directory before it has registered. So it can move, and no stranger can take its place."""
+    if [(member.node_id, member.directory_id) for member in membership.members] != [(node_id, 0)]:
+        return membership
+    return replace(membership, members=(replace(membership.members[0], directory_id=directory_id),))
 
 
 def admitted_or_refusal(frame: ClientFrame, membership: Membership) -> ClientFrame | str:

@@ -37,6 +37,7 @@ def own_record(settings: Settings, addresses: Sequence[str], directory_id: int) 
         directory_id=directory_id,
         name=settings.name,
         client_urls=",".join(settings.etcd_advertise),
+        peer_urls=",".join(settings.etcd_peer_urls),
         version_max=versions.CLUSTER_VERSION_MAX,
     )
 

@@ -20,7 +20,6 @@ from metastore.transport.protocol.versions import FIRST_VERSION
 
 _FORMAT_WITH_FOUNDING = 3  # for the member list only, and only if its founding has an origin
 _FORMAT = 2
-_FORMAT_WITHOUT_NAMES = 1  # from releases before the etcd API; can still be read
 _ORIGIN_BYTES = 8
 
 
@@ -34,10 +33,10 @@ class MemberRecord:
 
     `role` is the intended role. A future voter is a learner in the Raft configuration until it has
     caught up. `directory_id` identifies the data directory. If it is 0, the next data directory
-    that registers is accepted. Members with a higher `priority` are preferred as leader. `name` and
-    `client_urls` (separated by commas) are information for clients, which the cluster does not
-    use. `version_max` is the highest cluster version that the member supported when it last
-    registered."""
+    that registers is accepted. Members with a higher `priority` are preferred as leader. `name`,
+    `client_urls` and `peer_urls` (separated by commas) are information for clients, which the
+    cluster does not use. `version_max` is the highest cluster version that the member supported
+    when it last registered."""
 
     node_id: int
     role: str
@@ -49,6 +48,7 @@ class MemberRecord:
     priority: int = 0
     name: str = ""
     client_urls: str = ""
+    peer_urls: str = ""
     version_max: int = FIRST_VERSION
 
     @property
@@ -59,12 +59,6 @@ class MemberRecord:
     def votes(self) -> bool:
         """Returns whether the member votes in its intended role."""
         return self.role != Role.LEARNER
-
-    def encoded_fields(self) -> tuple[Any, ...]:
-        """Returns the fields to encode. The first version is left out, so that releases without
-        cluster versions can read the record."""
-        fields = astuple(self)
-        return fields[:-1] if self.version_max == FIRST_VERSION else fields
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,6 +129,7 @@ class Membership:
                 member.priority,
                 member.name,
                 member.client_urls,
+                member.peer_urls,
             )
             for member in self.members
         ]
@@ -179,7 +174,7 @@ class Membership:
             state.learners_next,
             state.auto_leave,
         )
-        members = [member.encoded_fields() for member in self.members]
+        members = [astuple(member) for member in self.members]
         fields = (parts, members, self.removed, self.index, self.leaving)
         if self.founding.origin:
             packed: bytes = msgpack.packb((_FORMAT_WITH_FOUNDING, *fields, self.founding))
@@ -202,7 +197,7 @@ class Membership:
             parts, members, removed, index, leaving = fields
             if type(index) is not int:
                 raise RecordDamaged("the index of an entry is a number")
-            records = _records(version, members)
+            records = _records(members)
             configuration = _configuration(parts)
             return cls(configuration, records, _ids(removed), index, _ids(leaving), founding)
         except RecordDamaged:
@@ -248,7 +243,7 @@ def _sealed(founding: Founding, put: Iterable[MemberRecord]) -> Founding:
 def encode_edits(put: Iterable[MemberRecord] = (), removed: Iterable[int] = ()) -> bytes:
     """Returns the `context` of a ConfigurationChange, with the changes of the member list that are
     not part of the Raft configuration."""
-    records = [member.encoded_fields() for member in put]
+    records = [astuple(member) for member in put]
     return msgpack.packb((_FORMAT, records, list(removed)))  # type: ignore[no-any-return]
 
 
@@ -259,7 +254,7 @@ def decode_edits(data: bytes) -> tuple[tuple[MemberRecord, ...], tuple[int, ...]
     try:
         version, records, removed = msgpack.unpackb(data, use_list=False)
         _check_format(version)
-        return _records(version, records), _ids(removed)
+        return _records(records), _ids(removed)
     except RecordDamaged:
         raise
     except Exception as error:  # the decoder's own errors have no common base
@@ -288,22 +283,17 @@ def _describe(error: Exception) -> str:
 
 
 # Member lists also come from other nodes. Values of a wrong type must not reach a socket.
-_RECORD_TYPES = (int, str, str, str, str, str, int, int, str, str)
-_TYPES_BY_FORMAT: dict[int, list[tuple[type, ...]]] = {
-    _FORMAT_WITHOUT_NAMES: [_RECORD_TYPES[:-2]],
-    _FORMAT: [_RECORD_TYPES, (*_RECORD_TYPES, int)],  # without and with `version_max`
-}
+_RECORD_TYPES = (int, str, str, str, str, str, int, int, str, str, str, int)
 
 
 def _check_format(version: Any) -> None:
-    if version not in _TYPES_BY_FORMAT:
+    if version != _FORMAT:
         raise RecordDamaged(f"members of format {version}, not {_FORMAT}")
 
 
-def _records(version: int, members: Any) -> tuple[MemberRecord, ...]:
+def _records(members: Any) -> tuple[MemberRecord, ...]:
     for values in members:
-        types = tuple(map(type, values))
-        if types not in _TYPES_BY_FORMAT[version] or values[1] not in tuple(Role):
+        if tuple(map(type, values)) != _RECORD_TYPES or values[1] not in tuple(Role):
             raise RecordDamaged("a member has fields that no member has")
     return tuple(MemberRecord(*values) for values in members)
 

@@ -17,6 +17,7 @@ from metastore.node.membership.validation import (
     check_places,
     check_priority,
     check_voters,
+    peer_urls_for,
 )
 from metastore.node.raft.model import ChangeType
 from metastore.node.settings.values import NODE_ID_MAX
@@ -34,7 +35,7 @@ from metastore.transport.protocol.versions import FIRST_VERSION
 
 __all__ = ["Nothing", "Plan", "Refused", "plan"]
 
-_JOIN_VALUES = 7  # after the role: four addresses, the data directory, the name and the URLs
+_JOIN_VALUES = 8  # after the role: four addresses, the data directory, the name, two lists of URLs
 
 
 def plan(
@@ -83,7 +84,7 @@ def _check_ids(changes: Sequence[Change]) -> None:
 
 def _add(draft: Draft, node_id: int, role: str, *values: Any) -> None:
     """Announces a node. The node becomes part of the Raft configuration when it joins."""
-    *addresses, priority = values
+    *addresses, priority, peer_urls = values
     check_addresses(node_id, addresses)
     check_priority(priority)
     listed = draft.membership.get(node_id)
@@ -100,7 +101,8 @@ def _add(draft: Draft, node_id: int, role: str, *values: Any) -> None:
             "add it with a new node_id"
         )
     peer, client, status, snapshot = addresses
-    draft.put[node_id] = MemberRecord(node_id, role, peer, client, status, snapshot, 0, priority)
+    added = MemberRecord(node_id, role, peer, client, status, snapshot, 0, priority)
+    draft.put[node_id] = replace(added, peer_urls=peer_urls_for(node_id, peer, peer_urls))
 
 
 def _enroll(draft: Draft, node_id: int, role: str, *values: Any) -> None:
@@ -126,6 +128,7 @@ def _enroll(draft: Draft, node_id: int, role: str, *values: Any) -> None:
         status=status,
         snapshot=snapshot,
         directory_id=directory_id,
+        peer_urls=peer_urls_for(node_id, peer, listed.peer_urls),
     )
 
 
@@ -144,7 +147,7 @@ def _check_applicant(
 
 def _join(draft: Draft, node_id: int, role: str, *values: Any) -> None:
     """Registers a node. Every node sends this request at each start."""
-    *addresses, directory_id, name, client_urls = values[:_JOIN_VALUES]
+    *addresses, directory_id, name, client_urls, peer_urls = values[:_JOIN_VALUES]
     (version_max,) = values[_JOIN_VALUES:] or (FIRST_VERSION,)
     peer, client, status, snapshot = addresses
     listed = draft.membership.get(node_id)
@@ -172,6 +175,8 @@ def _join(draft: Draft, node_id: int, role: str, *values: Any) -> None:
         directory_id=directory_id,
         name=name,
         client_urls=client_urls,
+        # As in etcd, the URLs of `member add` and `member update` outrank the flags of the node.
+        peer_urls=peer_urls_for(node_id, peer, listed.peer_urls, peer_urls),
         version_max=version_max,
     )
     _check_version(draft, new)
@@ -246,7 +251,7 @@ def _remove(draft: Draft, node_id: int) -> None:
 
 
 def _update(draft: Draft, node_id: int, *values: Any) -> None:
-    *addresses, priority = values
+    *addresses, priority, peer_urls = values
     member = draft.member(node_id)
     new_addresses = [
         given or present for given, present in zip(addresses, member.addresses, strict=True)
@@ -255,7 +260,13 @@ def _update(draft: Draft, node_id: int, *values: Any) -> None:
     new_priority = member.priority if priority is None else priority
     check_priority(new_priority)
     changed = replace(
-        member, peer=peer, client=client, status=status, snapshot=snapshot, priority=new_priority
+        member,
+        peer=peer,
+        client=client,
+        status=status,
+        snapshot=snapshot,
+        priority=new_priority,
+        peer_urls=peer_urls_for(node_id, peer, peer_urls, member.peer_urls),
     )
     if changed != member:
         check_addresses(node_id, filter(None, addresses))

@@ -106,6 +106,7 @@ def encode_join(record: MemberRecord, founding: Founding | None = None) -> bytes
         record.directory_id,
         record.name,
         record.client_urls,
+        record.peer_urls,
     )
     # Leaders of earlier releases do not support JOIN_WITH_LOG. The founding of their clusters has
     # the origin 0.

@@ -13,7 +13,7 @@ from metastore.transport.addresses import parse_connect_address
 from metastore.transport.errors import BadAddress
 from metastore.transport.protocol.member_ops import PRIORITY_MAX, WOULD_LOSE_QUORUM, Role
 from metastore.transport.protocol.schema import Code
-from metastore.transport.urls import split_urls
+from metastore.transport.urls import names_address, split_urls
 
 
 def check_addresses(node_id: int, addresses: Iterable[str]) -> None:
@@ -41,6 +41,15 @@ def check_client_urls(node_id: int, text: str) -> None:
         raise Refusal(
             f"metastore: node {node_id}: {error}; correct etcd_advertise", Code.INVALID_ARGUMENT
         ) from None
+
+
+def peer_urls_for(node_id: int, peer: str, *candidates: str) -> str:
+    """Returns the first list of URLs that names the address `peer`, or "". So a member that moves
+    loses its old URLs. Raises Refusal if etcd clients cannot parse the URLs."""
+    try:
+        return next((urls for urls in candidates if names_address(urls, peer)), "")
+    except BadAddress as error:
+        raise Refusal(f"metastore: node {node_id}: {error}", Code.INVALID_ARGUMENT) from None
 
 
 def check_priority(priority: int) -> None:

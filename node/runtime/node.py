@@ -17,6 +17,7 @@ from metastore.node.forwarding import frames
 from metastore.node.forwarding.forwarded import ForwardedClients
 from metastore.node.forwarding.forwarder import Forwarder
 from metastore.node.logs import core_tracer
+from metastore.node.access.strangers import with_own_directory
 from metastore.node.membership.address_book import AddressBook, to_record
 from metastore.node.membership.follower_reports import FollowerReports
 from metastore.node.membership.leader_search import LeaderSearch, make_registrar
@@ -229,6 +230,7 @@ class Node:
             store,
             quota_bytes=settings.quota_bytes,
             auto_compact_revisions=settings.auto_compact_revisions,
+            auto_compact_ms=settings.auto_compact_ms,
             tick_ms=settings.tick_ms,
         )
         self._downtime = Downtime(core, store, self.environment.stamp)
@@ -314,7 +316,8 @@ class Node:
             logger=self.log,
         )
         if settings.serves_only_gateway:
-            self.admission.membership = lambda: self.members.membership
+            own = (identity.node_id, identity.directory_id)
+            self.admission.membership = lambda: with_own_directory(self.members.membership, *own)
         instance_id = frames.instance_id_of(identity.directory_id, identity.incarnation)
         self.forwarder = Forwarder(
             core, instance_id, self.replies, sockets.peers.send, settings.heartbeat_ticks

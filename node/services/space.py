@@ -2,7 +2,8 @@
 
 With automatic compaction, only the live data count against the quota. The history uses the *room*
 that the live data leave, and is compacted before it needs more. Without automatic compaction, the
-history counts, too, as in etcd. leader_tasks.py proposes what these rules decide.
+history counts, too, as in etcd. The same holds if it is compacted only by its age. leader_tasks.py
+proposes what these rules decide.
 """
 
 import math
@@ -20,14 +21,41 @@ RESERVE_BYTES = 64 << 20
 OLD_HISTORY_SHARE = 1 / 8  # of the room; a larger history loses all that is older than AGE_MIN_S
 HISTORY_SHARE = 1 / 2  # of the room; a larger history loses newer revisions, too
 AGE_MIN_S = 300
-AGE_STEPS = 10  # the age of a revision is known to a tenth of AGE_MIN_S
+AGE_STEPS = 20  # the age of a revision is known to this part of the limit
+
+
+class _Aging:
+    """Finds the revision that the store had `age_ms` ago, by one sample in each step of time."""
+
+    def __init__(self, age_ms: int, tick_ms: int) -> None:
+        age_ticks = -(-age_ms // tick_ms)
+        self._ticks = 0
+        self._ticks_per_step = -(-age_ticks // AGE_STEPS)
+        count = -(-age_ticks // self._ticks_per_step) + 2
+        self._revisions = deque([0] * count, maxlen=count)
+
+    def on_tick(self, revision: int) -> None:
+        if self._ticks % self._ticks_per_step == 0:
+            self._revisions.append(revision)
+        self._ticks += 1
+
+    @property
+    def revision(self) -> int:
+        """A revision that is at least as old as the limit, or 0."""
+        return self._revisions[0]
 
 
 class Space:
     """Every node calls `on_tick`, so that a new leader knows the age of the history."""
 
     def __init__(
-        self, store: Store, *, quota_bytes: int, auto_compact_revisions: int, tick_ms: int
+        self,
+        store: Store,
+        *,
+        quota_bytes: int,
+        auto_compact_revisions: int,
+        tick_ms: int,
+        auto_compact_ms: int = 0,
     ) -> None:
         self._store = store
         self.quota_bytes = quota_bytes
@@ -35,15 +63,13 @@ class Space:
         self.is_compacted_automatically = auto_compact_revisions > 0
         self.has_reserve = True
         self._full_bytes = math.inf  # the lowest size of the live data since the store is full
-        self._ticks = 0
-        self._ticks_per_step = -(-AGE_MIN_S * 1000 // (AGE_STEPS * tick_ms))
-        # The revision at each of the last steps. The first item is at least AGE_MIN_S old.
-        self._revisions = deque([0] * (AGE_STEPS + 2), maxlen=AGE_STEPS + 2)
+        self._old = _Aging(AGE_MIN_S * 1000, tick_ms)
+        self._expired = _Aging(auto_compact_ms, tick_ms) if auto_compact_ms else None
 
     def on_tick(self) -> None:
-        if self._ticks % self._ticks_per_step == 0:
-            self._revisions.append(self._store.revision)
-        self._ticks += 1
+        self._old.on_tick(self._store.revision)
+        if self._expired is not None:
+            self._expired.on_tick(self._store.revision)
 
     @property
     def used_bytes(self) -> int:
@@ -69,11 +95,13 @@ class Space:
         """Returns the compaction that is due, if any. `is_deleting` states that the size still
         includes versions of the last compaction."""
         store, keep = self._store, self._kept_revisions
-        if not keep or Alarm.CORRUPT in store.alarms:
+        if Alarm.CORRUPT in store.alarms:
             return []
         compacted = max(0, store.compacted_revision)
         revision = 0 if is_deleting else self._revision_by_bytes(compacted)
-        if store.revision - compacted > 2 * keep:
+        if self._expired is not None:
+            revision = max(revision, self._expired.revision)
+        if keep and store.revision - compacted > 2 * keep:
             revision = max(revision, store.revision - keep)
         return [(int(Op.COMPACT), revision, False)] if revision > compacted else []
 
@@ -89,7 +117,7 @@ class Space:
         share, newest = self._history_share(), self._store.revision
         if share > 1:
             return newest
-        old = self._revisions[0] if share > OLD_HISTORY_SHARE else 0
+        old = self._old.revision if share > OLD_HISTORY_SHARE else 0
         if share > HISTORY_SHARE and old <= compacted:
             # The bytes of each revision are unknown. So halve the history until it is small enough.
             return (compacted + newest + 1) // 2

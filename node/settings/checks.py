@@ -62,6 +62,12 @@ def _check_gateway(settings: Settings, origins: Origins) -> None:
         if urlsplit(url).scheme == "http" and not is_loopback(f"tcp://{urlsplit(url).netloc}"):
             expected = "https, or an address of this machine alone, or insecure_plaintext = true"
             raise invalid(origins, "etcd", url, expected)
+    if len(",".join(settings.etcd_peer_urls)) > TEXT_CHARACTERS_MAX:
+        expected = f"URLs of at most {TEXT_CHARACTERS_MAX} characters together"
+        raise invalid(origins, "etcd_peer_urls", settings.etcd_peer_urls, expected)
+    if settings.etcd_tls_min_version > settings.etcd_tls_max_version:
+        expected = "at most etcd_tls_max_version"
+        raise invalid(origins, "etcd_tls_min_version", settings.etcd_tls_min_version, expected)
     if settings.etcd_client_cert_auth and settings.etcd_trusted_ca_file is None:
         expected = "false without etcd_trusted_ca_file"
         raise invalid(origins, "etcd_client_cert_auth", True, expected)

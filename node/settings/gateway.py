@@ -10,8 +10,16 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from metastore.node.settings.declaration import setting
-from metastore.node.settings.values import parse_flag, parse_path, parse_path_or_nothing
-from metastore.transport.errors import BadAddress
+from metastore.node.settings.values import (
+    MEMBERS_MAX,
+    Choice,
+    number_from,
+    parse_flag,
+    parse_path,
+    parse_path_or_nothing,
+)
+from metastore.transport.errors import BadAddress, TlsFilesInvalid
+from metastore.transport.protocol import etcd_options
 from metastore.transport.urls import Url, parse_listen_url, parse_url
 
 URLS_MAX = 16
@@ -60,6 +68,16 @@ def parse_auth_token(value: object) -> str:
     )
 
 
+def parse_cipher_suites(value: object) -> str:
+    from metastore.transport.encryption.tls import openssl_ciphers  # most nodes never load `ssl`
+
+    try:
+        openssl_ciphers(text := "" if value == "" else parse_text(value))
+    except TlsFilesInvalid as error:
+        raise ValueError(f"names like TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256 ({error})") from None
+    return text
+
+
 @dataclass(frozen=True, kw_only=True)
 class EtcdSettings:
     """The gateway runs only if `etcd` is not empty."""
@@ -69,8 +87,7 @@ class EtcdSettings:
         "The URLs at which this node serves etcd clients, each as http://HOST:PORT or "
         "https://HOST:PORT. The node starts a gateway process for them and keeps it running. This "
         "needs the extra `[etcd]`.",
-        "If the port is in use, the gateway logs it and is started again and again. The node "
-        "itself works.",
+        "If a port is in use, the node does not start (exit code 5), and names the address.",
         (),
         item="URL",
     )
@@ -79,6 +96,15 @@ class EtcdSettings:
         "The URLs that etcd clients receive in the member list. Default: `etcd`, with the host of "
         "the node's address if `etcd` listens on all interfaces.",
         "With wrong URLs, clients that use the member list cannot connect.",
+        (),
+        item="URL",
+    )
+    etcd_peer_urls: tuple[str, ...] = setting(
+        parse_urls,
+        "The peer URLs that etcd clients receive in the member list, unless `etcdctl member add` "
+        "or `member update` gave others. One of them has the host and the port of `address`. "
+        "Default: that address with http. `metastore etcd` sets this.",
+        "If no URL fits the address, the default applies. kubeadm finds its member by this URL.",
         (),
         item="URL",
     )
@@ -111,6 +137,25 @@ class EtcdSettings:
         "If it is false, clients need a token or a password, unless the cluster has no secret.",
         False,
     )
+    etcd_tls_min_version: str = setting(
+        Choice(*etcd_options.TLS_VERSIONS),
+        "The lowest version of TLS that the gateway accepts: `TLS1.2` or `TLS1.3`.",
+        "Clients without an accepted version cannot connect.",
+        etcd_options.TLS_VERSIONS[0],
+    )
+    etcd_tls_max_version: str = setting(
+        Choice(*etcd_options.TLS_VERSIONS),
+        "The highest version of TLS that the gateway accepts.",
+        "See `etcd_tls_min_version`.",
+        etcd_options.TLS_VERSIONS[-1],
+    )
+    etcd_cipher_suites: str = setting(
+        parse_cipher_suites,
+        "The cipher suites that the gateway accepts with TLS 1.2, by their standard names and "
+        "separated by commas. Default: those that Python considers secure.",
+        "Clients without one of these suites cannot connect.",
+        "",
+    )
     etcd_insecure_anonymous: bool = setting(
         parse_flag,
         "Lets the gateway serve callers without a token, a password or a certificate, as etcd "
@@ -125,4 +170,38 @@ class EtcdSettings:
         "key=FILE,sign-method=NAME`.",
         "If the nodes have different values, they refuse each other's tokens.",
         "simple",
+    )
+    etcd_auth_token_ttl_s: int = setting(
+        number_from(1, 1 << 31),
+        "The seconds after which a simple token ends if it is not used.",
+        "With a short time, idle clients must log in again. With a long one, a stolen token is "
+        "valid for longer.",
+        etcd_options.TOKEN_TTL_S,
+    )
+    etcd_bcrypt_cost: int = setting(
+        number_from(etcd_options.BCRYPT_COST_MIN, etcd_options.BCRYPT_COST_MAX),
+        "The cost of the hashes of new passwords. Each step doubles the time of a login.",
+        "With a low cost, passwords are easier to guess from a backup.",
+        etcd_options.BCRYPT_COST,
+    )
+    etcd_version: str = setting(
+        etcd_options.parse_version,
+        "The version of etcd that the gateway reports. It does not change what the gateway serves.",
+        "Programs such as kubeadm refuse a version that is too old for them, and others leave "
+        "features unused.",
+        etcd_options.ETCD_VERSION,
+    )
+    etcd_watch_progress_ms: int = setting(
+        number_from(100, 1 << 40),
+        "The interval of the progress notifications for watches that request them and have no "
+        "events. Use 5000 for Kubernetes.",
+        "With a long interval, a quiet watch that reconnects can find its revision compacted. "
+        "With a short one, many quiet watches cost processor time.",
+        etcd_options.PROGRESS_MS,
+    )
+    etcd_learners_max: int = setting(
+        number_from(0, MEMBERS_MAX),
+        "The number of learners above which `etcdctl member add --learner` is refused.",
+        "Many learners that catch up at the same time load the leader.",
+        etcd_options.LEARNERS_MAX,
     )

@@ -283,11 +283,20 @@ class Settings(CheckingSettings, MetricsSettings, EtcdSettings):
     auto_compact_revisions: int = _setting(
         number_from(0, 1 << 50),
         "The number of revisions that the history keeps if they fit into the quota. When there are "
-        "twice as many, the leader compacts the history to this length. 0 turns all automatic "
-        "compaction off. The value of the leader applies.",
+        "twice as many, the leader compacts the history to this length. 0 turns the compaction "
+        "by number and by size off. The value of the leader applies.",
         "With a small value, watches and reads of old revisions fail with `compacted` after a "
         "short interruption. With 0, old versions count against the quota, and fill it.",
         100_000,
+    )
+    auto_compact_ms: int = _setting(
+        number_from(0, 1 << 50),
+        "The age at which the history is compacted, as with etcd's periodic compaction. Revisions "
+        "stay up to a tenth longer, and ages count from the start of the node. To keep all younger "
+        "ones, set `auto_compact_revisions` to 0. 0 means no limit on the age. The value of the "
+        "leader applies.",
+        "See `auto_compact_revisions`.",
+        0,
     )
     rocksdb_driver: str = _setting(
         Choice("rocksdict", "rocksdb"),

@@ -40,26 +40,41 @@ FILE_TYPES = {"int": "number", "str": "text", "bool": "true/false", "Path": "pat
 def load(argv: Sequence[str], environment: Mapping[str, str]) -> Settings:
     """Returns the checked settings. Raises SettingsInvalid, or SystemExit(0) after `--help`."""
     flags = vars(parser().parse_args(list(argv)))
-    config = flags.pop("config", None) or environment.get(CONFIG_VARIABLE)
+    return combine([*stored(flags.pop("config", None), environment), ("flag", flags)])
+
+
+def stored(config: str | None, environment: Mapping[str, str]) -> list[tuple[str, dict[str, Any]]]:
+    """Returns the file and the environment as sources for `combine`. `config` is the value of
+    `--config`. Raises SettingsInvalid if the file cannot be read."""
+    config = config or environment.get(CONFIG_VARIABLE)
     sources = [(f"file {config}", read_file(Path(config)))] if config else []
     known = {entry.name for entry in schema()}
     variables = {k: v for k, v in _read_environment(environment).items() if k in known}
-    return combine([*sources, ("environment", variables), ("flag", flags)])
+    return [*sources, ("environment", variables)]
 
 
 def combine(sources: Sequence[tuple[str, Mapping[str, Any]]]) -> Settings:
     """Returns the checked settings. Each source is a name for error messages, and raw values as in
     a TOML file. Later sources take precedence. Raises SettingsInvalid."""
+    values, origins = parse_sources(sources)
+    for entry in schema():
+        if entry.default is MISSING and entry.name not in values:
+            raise SettingsInvalid("settings", entry.name, None, f"a value ({_help(entry)})")
+    return complete(Settings(**values), origins)
+
+
+def parse_sources(
+    sources: Sequence[tuple[str, Mapping[str, Any]]],
+) -> tuple[dict[str, Any], Origins]:
+    """Returns the values that the sources contain, and the source of each. Does not check whether
+    they fit together. Raises SettingsInvalid."""
     values: dict[str, Any] = {}
     origins: Origins = {}
     for source, raw_values in sources:
         for key, raw in raw_values.items():
             values[key] = _parse(source, key, raw)
             origins[key] = source
-    for entry in schema():
-        if entry.default is MISSING and entry.name not in values:
-            raise SettingsInvalid("settings", entry.name, None, f"a value ({_help(entry)})")
-    return complete(Settings(**values), origins)
+    return values, origins
 
 
 def parser() -> argparse.ArgumentParser:

@@ -10,14 +10,30 @@ import os
 import ssl
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import reduce
 from pathlib import Path
 from typing import Any
 
 from metastore.transport.errors import TlsFilesInvalid
+from metastore.transport.protocol.etcd_options import TLS_VERSIONS
 
 # The first protocol in this list that the client offers, too, is used. A proxy offers both, and can
 # pass on gRPC only over HTTP/2.
 ALPN = ("h2", "http/1.1")
+
+_VERSIONS = {"TLS1.2": ssl.TLSVersion.TLSv1_2, "TLS1.3": ssl.TLSVersion.TLSv1_3}
+# The suites of TLS 1.3. As in etcd, they can be named, and are always on.
+_ALWAYS_ON = ("TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256")
+# From the standard name of a suite to the name in OpenSSL.
+_RENAMED = (
+    ("TLS_RSA_WITH_", ""),
+    ("TLS_", ""),
+    ("_WITH", ""),
+    ("AES_", "AES"),
+    ("_CBC", ""),
+    ("POLY1305_SHA256", "POLY1305"),
+    ("_", "-"),
+)
 
 _log = logging.getLogger("metastore.transport.encryption")
 _Signature = tuple[tuple[int, int, int], ...]
@@ -26,12 +42,15 @@ _Signature = tuple[tuple[int, int, int], ...]
 @dataclass(frozen=True, kw_only=True)
 class TlsFiles:
     """The paths of PEM files. If `client_cert_auth` is true, the common name of a client's
-    certificate is the name of its user. This requires `trusted_ca_file`."""
+    certificate is the name of its user. This requires `trusted_ca_file`. `versions` are the lowest
+    and the highest version of TLS, and `cipher_suites` is the text for `openssl_ciphers`."""
 
     cert_file: Path
     key_file: Path
     trusted_ca_file: Path | None = None
     client_cert_auth: bool = False
+    versions: tuple[str, ...] = TLS_VERSIONS
+    cipher_suites: str = ""
 
     @property
     def paths(self) -> Sequence[Path]:
@@ -75,6 +94,28 @@ class Tls:
         return ""
 
 
+def openssl_ciphers(suites: str) -> str:
+    """Converts the comma-separated standard names of cipher suites to a list for OpenSSL. Returns
+    "" for no names, which means the default. Raises TlsFilesInvalid for a suite that this machine
+    does not have."""
+    if not suites:
+        return ""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.set_ciphers("HIGH:!aNULL")
+    available = {cipher["name"] for cipher in context.get_ciphers()}
+    names = []
+    for suite in (part.strip() for part in suites.split(",")):
+        if suite not in _ALWAYS_ON:
+            names.append(reduce(lambda name, pair: name.replace(*pair), _RENAMED, suite))
+            if names[-1] not in available or not suite.startswith("TLS_"):
+                raise TlsFilesInvalid(f"the cipher suite {suite!r} is unknown or too weak")
+    if not names:
+        raise TlsFilesInvalid(
+            "no cipher suite is for TLS 1.2; set the lowest version of TLS instead"
+        )
+    return ":".join(names)
+
+
 def _signature_of(files: TlsFiles) -> _Signature:
     """Returns a value that changes when a file changes. A missing file counts as zeros."""
     found = []
@@ -96,7 +137,9 @@ def _context_of(files: TlsFiles) -> ssl.SSLContext:
         except OSError as error:
             raise TlsFilesInvalid(f"{path}: {error.strerror}") from None
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    context.minimum_version, context.maximum_version = (_VERSIONS[name] for name in files.versions)
+    if ciphers := openssl_ciphers(files.cipher_suites):
+        context.set_ciphers(ciphers)
     context.set_alpn_protocols(list(ALPN))
     _load_certificate(context, files)
     if files.trusted_ca_file is not None:

@@ -7,6 +7,7 @@ versions                      the cluster version that each operation needs
 read_only_requests            decides which requests need no log entry
 envelope                      the frames that carry requests and results
 watch_frames, backup_frames   the frames of watches and backups
+etcd_options                  defaults and formats of the options of etcd
 raft_status                   the record that the status socket sends
 framing                       the common beginning of all frames
 """

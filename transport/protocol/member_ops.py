@@ -9,10 +9,10 @@ strict: if any bytes break the protocol, it raises MalformedRequest and no other
     [MOVE_LEADER, node_id]                         0: the leader chooses the next leader
     [CHECK_REPLICAS]                               compares the data of all replicas
 
-    change = [ADD, node_id, role, peer, client, status, snapshot, priority]
+    change = [ADD, node_id, role, peer, client, status, snapshot, priority, peer_urls]
                                                    announces a node that will join later
-             [JOIN, node_id, role, peer, client, status, snapshot, directory_id, name, client_urls]
-                                                   registers a node; sent by the node itself
+             [JOIN, node_id, role, peer, client, status, snapshot, directory_id, name, client_urls,
+              peer_urls]                           registers a node; sent by the node itself
              [JOIN_WITH_LOG, ... as JOIN ..., origin, seal]
                                                    as JOIN, for a node with a log of this founding
              [ENROLL, node_id, role, peer, client, status, snapshot, directory_id, place, digest]
@@ -20,7 +20,7 @@ strict: if any bytes break the protocol, it raises MalformedRequest and no other
                                                    request of its own (membership/enrollment.py)
              [PROMOTE, node_id]                    makes a learner a voter
              [REMOVE, node_id]                     permanent: the id cannot be used again
-             [UPDATE, node_id, peer, client, status, snapshot, priority]
+             [UPDATE, node_id, peer, client, status, snapshot, priority, peer_urls]
                                                    "" and None keep the present value
 
     MEMBERS, MEMBER_CHANGE  [OK, leader_id, cluster_id, index, [member, ...]]
@@ -30,11 +30,12 @@ strict: if any bytes break the protocol, it raises MalformedRequest and no other
     error                   [code, message]        as in schema.py
 
     member = [node_id, role, state, peer, client, status, snapshot, directory_id, priority,
-              name, client_urls]
+              name, client_urls, peer_urls]
 
 `name` is only for display. `client_urls` contains the URLs of the node's etcd gateway, separated by
-commas, or "" if the node has no gateway. For a member list, `index` is the log index of the change
-that produced it. For CHECK_REPLICAS, `index` is the log index at which the data were compared.
+commas, or "" if the node has no gateway. `peer_urls` is the address `peer` in the words of an etcd
+client or flag, or "". For a member list, `index` is the log index of the change that produced it.
+For CHECK_REPLICAS, `index` is the log index at which the data were compared.
 
 JOIN and JOIN_WITH_LOG may end with one more number: the highest cluster version that the node
 supports (versions.py). Without this number, the node supports only the first version.
@@ -54,7 +55,7 @@ from metastore.transport.protocol.validation import MalformedRequest
 MEMBERS, MEMBER_CHANGE, MOVE_LEADER, CHECK_REPLICAS = 48, 49, 50, 51
 MEMBER_OPERATIONS = frozenset((MEMBERS, MEMBER_CHANGE, MOVE_LEADER, CHECK_REPLICAS))
 CHANGES_MAX = 16  # in one request
-TEXT_CHARACTERS_MAX = 300  # of an address, a name, or all client_urls of a node
+TEXT_CHARACTERS_MAX = 300  # of an address, a name, or a list of URLs
 PRIORITY_MAX = 1000
 
 # Error texts that programs compare.
@@ -106,21 +107,22 @@ class MemberInfo(NamedTuple):
     priority: int
     name: str = ""
     client_urls: str = ""
+    peer_urls: str = ""
 
 
 Change: TypeAlias = tuple[Any, ...]
 
 _NUMBER, _TEXT, _OR_NONE = (int,), (str,), (int, type(None))
 _ADDRESSES = (_TEXT, _TEXT, _TEXT, _TEXT)
-_JOIN = (_NUMBER, _TEXT, *_ADDRESSES, _NUMBER, _TEXT, _TEXT)
+_JOIN = (_NUMBER, _TEXT, *_ADDRESSES, _NUMBER, _TEXT, _TEXT, _TEXT)
 _CHANGES: dict[int, tuple[tuple[type, ...], ...]] = {
-    ChangeKind.ADD: (_NUMBER, _TEXT, *_ADDRESSES, _NUMBER),
+    ChangeKind.ADD: (_NUMBER, _TEXT, *_ADDRESSES, _NUMBER, _TEXT),
     ChangeKind.JOIN: _JOIN,
     ChangeKind.JOIN_WITH_LOG: (*_JOIN, _NUMBER, _NUMBER),
     ChangeKind.ENROLL: (_NUMBER, _TEXT, *_ADDRESSES, _NUMBER, _NUMBER, _NUMBER),
     ChangeKind.PROMOTE: (_NUMBER,),
     ChangeKind.REMOVE: (_NUMBER,),
-    ChangeKind.UPDATE: (_NUMBER, *_ADDRESSES, _OR_NONE),
+    ChangeKind.UPDATE: (_NUMBER, *_ADDRESSES, _OR_NONE, _TEXT),
 }
 JOINS = (ChangeKind.JOIN, ChangeKind.JOIN_WITH_LOG)
 _WITH_ROLE = (ChangeKind.ADD, ChangeKind.ENROLL, *JOINS)

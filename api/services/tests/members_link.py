@@ -76,14 +76,17 @@ class MembersLink:
         self.changes.append(change)
         kind, node_id, *fields = change
         if kind == ChangeKind.ADD:
-            role, *places, priority = fields
-            self.members[node_id] = MemberInfo(node_id, role, "awaited", *places, 0, priority)
+            role, *places, priority, urls = fields
+            added = MemberInfo(node_id, role, "awaited", *places, 0, priority)
+            self.members[node_id] = added._replace(peer_urls=urls)
         elif kind == ChangeKind.REMOVE:
             del self.members[node_id]
         elif kind == ChangeKind.PROMOTE:
             self.members[node_id] = self.members[node_id]._replace(role="voter")
         elif kind == ChangeKind.UPDATE:
-            self.members[node_id] = self.members[node_id]._replace(peer=fields[0])
+            self.members[node_id] = self.members[node_id]._replace(
+                peer=fields[0], peer_urls=fields[-1]
+            )
 
 
 def play(link: MembersLink, body: Callable[[Cluster], Coroutine[Any, Any, Any]]) -> Any:

@@ -66,12 +66,22 @@ def test_the_member_list_is_linearizable_only_on_request() -> None:
 def test_the_addresses_of_a_new_member_are_derived_from_its_peer_url() -> None:
     link = three()
     reply = answer(link, "add", peerURLs=[" http://h9:2380 ", "http://h9:2381"], isLearner=True)
-    new = rpc.Member(ID=NEW_ID, peerURLs=[NEW], isLearner=True)
+    new = rpc.Member(ID=NEW_ID, peerURLs=[NEW, "http://h9:2381"], isLearner=True)
     assert (reply.header, reply.member, len(reply.members)) == (HEADER, new, 4)
     assert reply.members[3] == new
     places = ("tcp://h9:2380", "tcp://h9:5380", "tcp://h9:8380", "tcp://h9:11380")
-    assert link.changes == [(ChangeKind.ADD, NEW_ID, "learner", *places, 0)]
+    assert link.changes == [
+        (ChangeKind.ADD, NEW_ID, "learner", *places, 0, f"{NEW},http://h9:2381")
+    ]
     assert answer(three(), "add", peerURLs=[NEW]).member.isLearner is False
+
+
+def test_a_founder_that_has_not_registered_is_listed_with_the_scheme_of_the_others() -> None:
+    link = MembersLink(
+        [info(1, peer="tcp://h1:1", peer_urls="https://H1:1"), info(2, peer="tcp://h2:1")]
+    )
+    listed = [list(member.peerURLs) for member in answer(link, "list").members]
+    assert listed == [["https://H1:1"], ["https://h2:1"]]
 
 
 def test_new_member_ids_are_random_and_within_the_valid_range() -> None:
@@ -80,7 +90,17 @@ def test_new_member_ids_are_random_and_within_the_valid_range() -> None:
 
 
 @pytest.mark.parametrize(
-    "urls", [[], [""], ["h9:1"], ["tcp://h9:1"], ["http://h9"], [NEW, "x"], ["http://0.0.0.0:1"]]
+    "urls",
+    [
+        [],
+        [""],
+        ["h9:1"],
+        ["tcp://h9:1"],
+        ["http://h9"],
+        [NEW, "x"],
+        ["http://0.0.0.0:1"],
+        [NEW] * 30,
+    ],
 )
 def test_invalid_peer_urls_are_refused_before_the_permission_is_checked(urls: list[str]) -> None:
     link = three()
@@ -172,7 +192,7 @@ def test_the_peer_url_of_a_member_can_be_changed() -> None:
     link = three()
     reply = answer(link, "update", ID=3, peerURLs=[NEW])
     assert (list(reply.members[2].peerURLs), reply.header) == ([NEW], HEADER)
-    assert link.changes == [(ChangeKind.UPDATE, 3, "tcp://h9:2380", "", "", "", None)]
+    assert link.changes == [(ChangeKind.UPDATE, 3, "tcp://h9:2380", "", "", "", None, NEW)]
     assert refusal(link, "update", ID=9, peerURLs=[NEW]) == NOT_FOUND
     assert answer(link, "update", ID=3, peerURLs=[NEW])  # the same URL again
 

@@ -103,7 +103,7 @@ def test_the_status_is_that_of_the_node_not_of_the_gateway() -> None:
     assert (reply.leader, reply.raftTerm, reply.raftIndex, reply.raftAppliedIndex) == (2, 7, 30, 29)
     assert (reply.header.raft_term, reply.header.revision) == (7, 12)
     assert (reply.dbSize, reply.dbSizeInUse, reply.dbSizeQuota) == (100, 100, 5000)
-    assert (reply.version, reply.storageVersion) == ("3.5.21", "3.5.0")
+    assert (reply.version, reply.storageVersion) == ("3.6.13", "3.6.0")
     assert not reply.isLearner
     assert not reply.errors
 
@@ -278,11 +278,11 @@ def test_a_leadership_transfer_is_requested_unless_the_target_is_the_leader() ->
         (VALIDATE, "x", (3, "etcdserver: wrong downgrade target version format")),
         (VALIDATE, "3", (3, "etcdserver: wrong downgrade target version format")),
         (VALIDATE, "3.04", (3, "etcdserver: wrong downgrade target version format")),
-        (VALIDATE, "3.5", (3, "etcdserver: invalid downgrade target version")),
+        (VALIDATE, "3.6", (3, "etcdserver: invalid downgrade target version")),
         (VALIDATE, "3.3.0", (3, "etcdserver: invalid downgrade target version")),
-        (ENABLE, "3.4.0", (9, "etcdserver: not capable")),
+        (ENABLE, "3.5.0", (9, "etcdserver: not capable")),
         (CANCEL, "", (9, "etcdserver: no inflight downgrade job")),
-        (7, "3.4.0", (2, "etcdserver: unknown method")),
+        (7, "3.5.0", (2, "etcdserver: unknown method")),
     ],
 )
 def test_a_downgrade_is_refused(action: int, version: str, fault: tuple[int, str]) -> None:
@@ -290,7 +290,7 @@ def test_a_downgrade_is_refused(action: int, version: str, fault: tuple[int, str
     assert fault_of(Link(), "downgrade", request) == fault
 
 
-@pytest.mark.parametrize("version", ["3.4", "3.4.9"])
+@pytest.mark.parametrize("version", ["3.5", "3.5.9"])
 def test_a_downgrade_by_one_version_is_valid(version: str) -> None:
     reply = ask(Link(), "downgrade", rpc.DowngradeRequest(action=VALIDATE, version=version))
-    assert reply.version == "3.5.0"
+    assert reply.version == "3.6.0"

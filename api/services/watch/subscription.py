@@ -20,12 +20,12 @@ from metastore.api.protocol.messages import rpc
 from metastore.api.services.watch import watch_messages
 from metastore.api.services.watch.watch_messages import FRAGMENT_BYTES_MAX, EventEncoder
 from metastore.client.watches.watch_state import Batch
+from metastore.transport.protocol.etcd_options import PROGRESS_MS
 from metastore.transport.protocol.watch_frames import WatchEvent, WatchFlag
 
 OPENING_S_MAX = 7.0  # for a node to accept a watch
 ENCODED_AT_ONCE = 5_000  # events; the gateway serves no other call while it encodes them
 SLICE_BYTES = 64 << 10  # of a response with more events
-NOTICE_S = 600.0  # without events, until a watch that requested it reports its progress
 # The limit for the readers of all streams. Above it, the watches of slow readers are closed on the
 # node.
 HELD_BYTES_MAX = 64 << 20
@@ -52,7 +52,7 @@ class Shared:
     held: Held = field(default_factory=Held)
     held_bytes_max: int = HELD_BYTES_MAX
     encoder: EventEncoder = field(default_factory=EventEncoder)
-    notice_s: float = NOTICE_S
+    notice_s: float = PROGRESS_MS / 1000  # between two progress notifications
     opening_s_max: float = OPENING_S_MAX
     fragment_bytes_max: int = FRAGMENT_BYTES_MAX
 

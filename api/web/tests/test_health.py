@@ -7,8 +7,8 @@ import pytest
 from web_serving import Served, served
 
 from metastore.api.calls import ApiError, Status
-from metastore.api.version import ETCD_VERSION
 from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.etcd_options import ETCD_VERSION
 
 TIMED_OUT = "etcdserver: request timed out"
 LATE = ApiError(Status.UNAVAILABLE, TIMED_OUT)
@@ -37,7 +37,7 @@ async def health_of(one: Served, path: str = "/health") -> tuple[int, str, str]:
 def test_the_version_page_returns_the_versions_of_etcd() -> None:
     async def body(one: Served) -> None:
         answer = await one.get("/version")
-        assert answer.value == {"etcdserver": ETCD_VERSION, "etcdcluster": "3.5.0"}
+        assert answer.value == {"etcdserver": ETCD_VERSION, "etcdcluster": "3.6.0"}
         assert answer.headers["Content-Type"] == "application/json"
 
     run(body)

@@ -64,7 +64,7 @@ def test_the_metrics_of_the_node_have_the_names_of_etcd() -> None:
         for name, value in NUMBERS.items():
             assert named(found, name) == value, name
         assert named(found, "etcd_server_id", server_id="ff") == 1
-        assert named(found, "etcd_cluster_version", cluster_version="3.5") == 1
+        assert named(found, "etcd_cluster_version", cluster_version="3.6") == 1
         fsync = "etcd_disk_wal_fsync_duration_seconds"
         for bound, count in (("0.001", 4), ("0.002", 6), ("+Inf", 7)):
             assert named(found, f"{fsync}_bucket", le=bound) == count

@@ -13,15 +13,14 @@ from typing import NamedTuple
 import click
 
 from metastore.client.client import Client
-from metastore.client.command.etcd.etcd_flags import (
+from metastore.client.command.etcd.etcd_flag_table import (
     PEER_CERTIFICATES,
-    PEER_SWITCHES,
     REFUSED,
     USED,
     USED_SWITCHES,
     WITHOUT_EFFECT,
-    read_flags,
 )
+from metastore.client.command.etcd.etcd_flags import read_flags
 from metastore.client.command.etcd.etcd_mapping import Plan, data_dir, node_arguments, plan_of
 from metastore.client.command.terminal.forwarding import (
     FORWARDED,
@@ -29,6 +28,7 @@ from metastore.client.command.terminal.forwarding import (
     forwarded_argument,
 )
 from metastore.client.errors import Unavailable
+from metastore.transport.protocol.etcd_options import ETCD_VERSION
 
 ASK_S = 15.0
 STATUS_S = 3.0  # a member that is down delays the start by this time
@@ -66,9 +66,9 @@ def etcd(ctx: click.Context, arguments: tuple[str, ...]) -> None:
         return
     if arguments and arguments[0].lstrip("-") == "version":
         from metastore import __version__
-        from metastore.api.version import ETCD_VERSION
 
-        click.echo(f"etcd Version: {ETCD_VERSION}\nmetastore Version: {__version__}")
+        version = os.environ.get("METASTORE_ETCD_VERSION") or ETCD_VERSION
+        click.echo(f"etcd Version: {version}\nmetastore Version: {__version__}")
         return
     from metastore.node.process import main
 
@@ -132,8 +132,7 @@ def _ask_the_cluster(plan: Plan, secret_file: str | None) -> Numbers:
         if member["peer"] == peer:
             return Numbers(member["node_id"], newest["cluster_id"])
     raise click.UsageError(
-        f"the cluster has no member at {peer.replace('tcp', 'http')}: add it first "
-        "(`etcdctl member add`)"
+        f"the cluster has no member at {plan.peer_urls}: add it first (`etcdctl member add`)"
     )
 
 
@@ -144,10 +143,15 @@ def _help() -> str:
 def _described() -> Sequence[str]:
     lines = [f"  --{name} {default!r}" for name, default in USED.items()]
     lines += [f"  --{name} 'false'" for name in USED_SWITCHES]
-    lines += ["", "Taken, without an effect here:", "  " + ", ".join(WITHOUT_EFFECT)]
+    lines += [
+        "",
+        "Accepted, and without an effect that clients could see:",
+        "  " + ", ".join(WITHOUT_EFFECT),
+    ]
     lines += ["", "Refused, unless METASTORE_SECRET_FILE encrypts the traffic between nodes:"]
-    lines += ["  " + ", ".join(("https peer URLs", *PEER_CERTIFICATES, *PEER_SWITCHES))]
-    return [*lines, "", "Refused:", *(f"  --{name}: {reason}" for name, reason in REFUSED.items())]
+    lines += ["  " + ", ".join(("https peer URLs", *PEER_CERTIFICATES))]
+    lines += ["", "Refused, except with the default of etcd:"]
+    return [*lines, *(f"  --{name} {one.default!r}: {one.advice}" for name, one in REFUSED.items())]
 
 
 _HELP = """Usage: metastore etcd [flags]
@@ -163,6 +167,6 @@ Example:
     --listen-client-urls http://127.0.0.1:2379 \\
     --advertise-client-urls http://127.0.0.1:2379
 
-Flags, with their defaults:"""
+Flags, with their defaults (those of etcd 3.5 also with experimental- before the name):"""
 _AFTERWARDS = """The node's own settings that have no flag of etcd's are taken from METASTORE_*
 variables, as with `metastore serve`: METASTORE_ENGINE=rocksdb, METASTORE_SECRET_FILE=…"""

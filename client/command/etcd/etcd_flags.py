@@ -1,4 +1,4 @@
-"""Parses the flags and ETCD_* variables of etcd, and defines how MetaStore treats each of them.
+"""Parses the flags and ETCD_* variables of etcd, and its configuration file.
 
 Used by etcd.py. The syntax is that of Go: one dash or two, `=` or a space, and a switch without a
 value is true. As in etcd, the command line has priority over the environment. This module does not
@@ -11,139 +11,23 @@ from pathlib import Path
 
 import click
 
+from metastore.client.command.etcd.etcd_flag_table import (
+    CONFIG_FILE,
+    DURATIONS,
+    FEATURE_GATES,
+    NAMES,
+    PEER_CERTIFICATES,
+    REFUSED,
+    SWITCHES,
+    USED,
+    USED_SWITCHES,
+    WITHOUT_EFFECT,
+)
+
 ENVIRONMENT = "ETCD_"
 _TRUE, _FALSE = ("true", "1", "t"), ("false", "0", "f")
 
-# Flags that have an effect, with etcd's defaults. A default is "" if it depends on another flag.
-USED: Mapping[str, str] = {
-    "name": "default",
-    "data-dir": "",
-    "listen-client-urls": "http://localhost:2379",
-    "advertise-client-urls": "http://localhost:2379",
-    "listen-peer-urls": "http://localhost:2380",
-    "initial-advertise-peer-urls": "http://localhost:2380",
-    "initial-cluster": "",
-    "initial-cluster-token": "etcd-cluster",
-    "initial-cluster-state": "new",
-    "listen-metrics-urls": "",
-    "snapshot-count": "100000",
-    "quota-backend-bytes": "0",
-    "heartbeat-interval": "100",
-    "election-timeout": "1000",
-    "auto-compaction-mode": "periodic",
-    "auto-compaction-retention": "0",
-    "auth-token": "simple",
-    "cert-file": "",
-    "key-file": "",
-    "trusted-ca-file": "",
-    "log-level": "info",
-}
-USED_SWITCHES = (
-    "client-cert-auth",
-    "peer-auto-tls",
-    "unsafe-no-fsync",
-    "experimental-initial-corrupt-check",
-)
-# Accepted without an effect, because MetaStore has its own solution for these topics.
-WITHOUT_EFFECT = (
-    "wal-dir",
-    "max-snapshots",
-    "max-wals",
-    "backend-bbolt-freelist-type",
-    "backend-batch-interval",
-    "backend-batch-limit",
-    "max-txn-ops",
-    "max-request-bytes",
-    "grpc-keepalive-min-time",
-    "grpc-keepalive-interval",
-    "grpc-keepalive-timeout",
-    "logger",
-    "log-outputs",
-    "log-rotation-config-json",
-    "metrics",
-    "cors",
-    "host-whitelist",
-    "bcrypt-cost",
-    "auth-token-ttl",
-    "max-concurrent-streams",
-    "cipher-suites",
-    "tls-min-version",
-    "tls-max-version",
-    "self-signed-cert-validity",
-    "discovery-fallback",
-    "discovery-srv-name",
-    "v2-deprecation",
-    "listen-client-http-urls",
-    "proxy-failure-wait",
-    "proxy-refresh-interval",
-    "proxy-dial-timeout",
-    "proxy-write-timeout",
-    "proxy-read-timeout",
-    "raft-read-timeout",
-    "raft-write-timeout",
-    "experimental-bootstrap-defrag-threshold-megabytes",
-    "experimental-compact-hash-check-time",
-    "experimental-compaction-batch-limit",
-    "experimental-compaction-sleep-interval",
-    "experimental-corrupt-check-time",
-    "experimental-distributed-tracing-address",
-    "experimental-distributed-tracing-instance-id",
-    "experimental-distributed-tracing-sampling-rate",
-    "experimental-distributed-tracing-service-name",
-    "experimental-downgrade-check-time",
-    "experimental-max-learners",
-    "experimental-snapshot-catchup-entries",
-    "experimental-warning-apply-duration",
-    "experimental-warning-unary-request-duration",
-    "experimental-watch-progress-notify-interval",
-)
-SWITCHES_WITHOUT_EFFECT = (
-    "pre-vote",
-    "strict-reconfig-check",
-    "initial-election-tick-advance",
-    "enable-pprof",
-    "socket-reuse-port",
-    "socket-reuse-address",
-    "debug",
-    "enable-grpc-gateway",
-    "enable-log-rotation",
-    "experimental-compact-hash-check-enabled",
-    "experimental-enable-distributed-tracing",
-    "experimental-enable-lease-checkpoint",
-    "experimental-enable-lease-checkpoint-persist",
-    "experimental-memory-mlock",
-    "experimental-peer-skip-client-san-verification",
-    "experimental-stop-grpc-service-on-defrag",
-    "experimental-txn-mode-write-with-shared-buffer",
-)
-_V2 = "there is no v2 API"
-# Refused unless the value is etcd's default, because the user would not get the requested
-# behaviour.
-REFUSED: Mapping[str, str] = {
-    "discovery": "give --initial-cluster",
-    "discovery-srv": "give --initial-cluster",
-    "discovery-proxy": "give --initial-cluster",
-    "force-new-cluster": "run `metastore recover` on the data directory",
-    "auto-tls": "give --cert-file and --key-file",
-    "client-crl-file": "revoked certificates are not looked up; change --trusted-ca-file",
-    "client-cert-allowed-hostname": "any certificate of --trusted-ca-file is let in",
-    "enable-v2": _V2,
-    "experimental-enable-v2v3": _V2,
-    "proxy": _V2,
-}
-# Certificates for the traffic between nodes. MetaStore uses its own keys instead, so these flags
-# require such keys.
-PEER_CERTIFICATES = (
-    "peer-cert-file",
-    "peer-key-file",
-    "peer-trusted-ca-file",
-    "peer-crl-file",
-    "peer-cert-allowed-cn",
-    "peer-cert-allowed-hostname",
-)
-PEER_SWITCHES = ("peer-client-cert-auth",)
-CONFIG_FILE = "config-file"
-_OFF = ("", "false", "off")  # values that turn a flag off
+_EXPERIMENTAL = "experimental-"
 _SECTIONS = {"client-transport-security": "", "peer-transport-security": "peer-"}
 
 
@@ -169,7 +53,11 @@ def read_flags(arguments: Sequence[str], environ: Mapping[str, str]) -> EtcdFlag
     MetaStore does not support."""
     flags = EtcdFlags(dict(USED) | dict.fromkeys(USED_SWITCHES, "false"))
     flags.has_keys = bool(environ.get("METASTORE_SECRET_FILE"))
-    names = {f"{ENVIRONMENT}{name.upper().replace('-', '_')}": name for name in _all_names()}
+    names = {
+        ENVIRONMENT + f"{prefix}{name}".upper().replace("-", "_"): name
+        for name in NAMES
+        for prefix in ("", _EXPERIMENTAL)
+    }
     from_environment = {names[name]: value for name, value in environ.items() if name in names}
     options = _split(arguments)
     file = dict(options).get(CONFIG_FILE) or from_environment.get(CONFIG_FILE)
@@ -189,27 +77,23 @@ def read_flags(arguments: Sequence[str], environ: Mapping[str, str]) -> EtcdFlag
     return flags
 
 
-def _all_names() -> Sequence[str]:
-    ignored = (*WITHOUT_EFFECT, *SWITCHES_WITHOUT_EFFECT, *REFUSED)
-    return (*USED, *USED_SWITCHES, *ignored, *PEER_CERTIFICATES, *PEER_SWITCHES, CONFIG_FILE)
-
-
 def _split(arguments: Sequence[str]) -> Sequence[tuple[str, str]]:
     """Returns (name, value) in order. A switch without a value has the value "true"."""
     found: list[tuple[str, str]] = []
     rest = list(arguments)
     while rest:
         argument = rest.pop(0)
-        name, equals, value = argument.lstrip("-").partition("=")
+        written, equals, value = argument.lstrip("-").partition("=")
+        name = written.removeprefix(_EXPERIMENTAL)
         if not argument.startswith("-") or not name:
             raise click.UsageError(f"{argument!r} is not a valid flag")
-        if name not in _all_names():
-            raise click.UsageError(f"--{name} is not a known flag of etcd")
-        if not equals and _is_switch(name):
+        if name not in NAMES:
+            raise click.UsageError(f"--{written} is not a known flag of etcd")
+        if not equals and name in SWITCHES:
             value = "true"
         elif not equals:
             if not rest:
-                raise click.UsageError(f"--{name} needs a value")
+                raise click.UsageError(f"--{written} needs a value")
             value = rest.pop(0)
         found.append((name, value))
     return found
@@ -228,15 +112,16 @@ def _take_file(flags: EtcdFlags, path: Path) -> None:
         raise click.UsageError(f"--config-file {path} cannot be read: {text}") from None
     if not isinstance(document, dict):
         raise click.UsageError(f"--config-file {path}: expected settings like `name: node1`")
-    settings = {str(name): value for name, value in document.items()}
+    settings = {str(name).removeprefix(_EXPERIMENTAL): value for name, value in document.items()}
     for section, prefix in _SECTIONS.items():
         values = settings.pop(section, None) or {}
         settings |= {f"{prefix}{name}": value for name, value in dict(values).items()}
     for name, value in settings.items():
-        if name not in _all_names():
+        if name not in NAMES:
             flags.remarks.append(f"{path}: {name} is not a setting of etcd and has no effect")
         elif value not in (None, "", []):
-            _take(flags, name, _to_text(value), f"{path}: {name}")
+            unit = "ns" if name in DURATIONS and isinstance(value, int) else ""
+            _take(flags, name, _to_text(value) + unit, f"{path}: {name}")
 
 
 def _to_text(value: object) -> str:
@@ -246,29 +131,42 @@ def _to_text(value: object) -> str:
     return str(value).lower() if isinstance(value, bool) else str(value)
 
 
-def _is_switch(name: str) -> bool:
-    refused = ("force-new-cluster", "auto-tls", "enable-v2")
-    return name in (*USED_SWITCHES, *SWITCHES_WITHOUT_EFFECT, *PEER_SWITCHES, *refused)
-
-
 def _take(flags: EtcdFlags, name: str, value: str, source: str) -> None:
-    if _is_switch(name):
+    if name in SWITCHES:
         value = _to_switch(value, source)
-    if name in USED or name in USED_SWITCHES:
+    if name == "feature-gates":
+        _take_gates(flags, value, source)
+    elif name in USED or name in USED_SWITCHES:
         flags.values[name] = value
         flags.given.add(name)
     elif name in REFUSED:
-        if value not in _OFF:
-            raise click.UsageError(f"{source}: {REFUSED[name]}")
-    elif name in PEER_CERTIFICATES or name in PEER_SWITCHES:
-        if value not in _OFF and not flags.has_keys:
+        if value not in ("", REFUSED[name].default):
+            raise click.UsageError(f"{source}: {REFUSED[name].advice}")
+        if value == "*":  # etcd's default, but MetaStore is stricter
+            flags.remarks.append(f"{source}: {REFUSED[name].advice}")
+    elif name in PEER_CERTIFICATES:
+        if value not in ("", "false") and not flags.has_keys:
             raise click.UsageError(
                 f"{source}: nodes do not use certificates between each other. Set "
                 "METASTORE_SECRET_FILE (`metastore secret create` makes one)"
             )
-        flags.remarks.append(f"{source} has no effect here; nodes use METASTORE_SECRET_FILE")
-    elif name != CONFIG_FILE:
-        flags.remarks.append(f"{source} has no effect here")
+        flags.remarks.append(f"{source} has no effect here: nodes use METASTORE_SECRET_FILE")
+    elif name in WITHOUT_EFFECT:
+        flags.remarks.append(f"{source} has no effect here: {WITHOUT_EFFECT[name]}")
+
+
+def _take_gates(flags: EtcdFlags, text: str, source: str) -> None:
+    """Reads `NAME=true,...`. A gate that is named outranks AllAlpha."""
+    pairs = [part.partition("=") for part in text.replace(" ", "").split(",") if part]
+    for gate, _, value in sorted(pairs, key=lambda pair: pair[0] != "AllAlpha"):
+        if gate not in FEATURE_GATES:
+            known = ", ".join(FEATURE_GATES)
+            raise click.UsageError(f"{source}: {gate!r} is none of the feature gates {known}")
+        switch = _to_switch(value, f"{source} {gate}")
+        if FEATURE_GATES[gate]:
+            _take(flags, FEATURE_GATES[gate], switch, f"{source} {gate}")
+        else:
+            flags.remarks.append(f"{source} {gate} has no effect here: it tunes the code of etcd")
 
 
 def _to_switch(value: str, source: str) -> str:

@@ -16,10 +16,25 @@ import click
 from metastore.client.cluster.etcd_endpoints import Place as Place
 from metastore.client.command.etcd.etcd_flags import EtcdFlags, read_flags
 from metastore.transport.addresses import Address
+from metastore.transport.protocol.etcd_options import parse_duration_s
 
 DEFAULT_CLUSTER = "default=http://localhost:2380"
 _DEFAULT_QUOTA_BYTES = 2 << 30  # the default quota of etcd, which is also the default here
-KEPT_REVISIONS = 100_000  # the default of the node
+_HOUR_MS = 3_600_000
+_PROGRESS_MS_MIN = 100  # etcd also raises a shorter interval to this one
+# Flags whose value becomes a setting unchanged. Without the flag, the METASTORE_* variable applies.
+_SAME_VALUES = {
+    "cert-file": "--etcd-cert-file",
+    "key-file": "--etcd-key-file",
+    "trusted-ca-file": "--etcd-trusted-ca-file",
+    "tls-min-version": "--etcd-tls-min-version",
+    "tls-max-version": "--etcd-tls-max-version",
+    "cipher-suites": "--etcd-cipher-suites",
+    "auth-token-ttl": "--etcd-auth-token-ttl-s",
+    "bcrypt-cost": "--etcd-bcrypt-cost",
+    "max-learners": "--etcd-learners-max",
+    "snapshot-catchup-entries": "--snapshot-trailing-entries",
+}
 _LEVELS = {"debug": "debug", "info": "info", "warn": "warning", "warning": "warning"}
 
 
@@ -33,6 +48,7 @@ class Plan:
     own: Place
     listen: Place
     is_new: bool
+    peer_urls: str  # of this member in --initial-cluster, as they were written
 
     @property
     def others(self) -> Sequence[Place]:
@@ -86,6 +102,7 @@ def plan_of(flags: EtcdFlags) -> Plan:
         members[name],
         _places("listen-peer-urls", flags["listen-peer-urls"])[0],
         state == "new",
+        ",".join(part.partition("=")[2] for part in text.split(",") if part.startswith(f"{name}=")),
     )
 
 
@@ -103,16 +120,18 @@ def _check_peer_tls(flags: EtcdFlags, has_https: bool) -> None:
         flags.remarks.append("--peer-auto-tls has no effect: the peer URLs are http, not https")
 
 
-def founders_of(name: str, initial_cluster: str, token: str) -> tuple[int, str, tuple[str, ...]]:
-    """Returns the node id, the cluster id and the `--members` that `metastore etcd` uses
-    for these flags. Raises click.UsageError if the flags are inconsistent."""
-    flags = read_flags(["--initial-cluster", initial_cluster, "--name", name], {})
-    members = _parse_cluster(initial_cluster, flags)
-    if name not in members:
-        raise click.UsageError(f"--initial-cluster has no member of this node's --name, {name!r}")
-    own = members[name]
-    plan = Plan(name, token, members, own, own, is_new=True)
-    return plan.node_id(name), plan.cluster_name, plan.founders(plan.node_id(name))
+def founders_of(given: Mapping[str, str]) -> tuple[int, str, tuple[str, ...]]:
+    """Returns the node id, the cluster id and the `--members` that `metastore etcd` uses for these
+    values of flags. Raises click.UsageError if the flags are inconsistent."""
+    flags = read_flags([f"--{name}={value}" for name, value in given.items()], {})
+    flags.has_keys = True  # only the start needs the secret
+    if "initial-advertise-peer-urls" not in given:
+        parts = (part.partition("=") for part in flags["initial-cluster"].split(","))
+        own = [url for name, _, url in parts if name == flags["name"]]
+        flags.values["initial-advertise-peer-urls"] = ",".join(own) or flags["listen-peer-urls"]
+    plan = plan_of(flags)
+    node_id = plan.node_id(plan.name)
+    return node_id, plan.cluster_name, plan.founders(node_id)
 
 
 def _advertised_peer_urls(flags: EtcdFlags) -> str:
@@ -132,7 +151,9 @@ def _parse_cluster(text: str, flags: EtcdFlags) -> dict[str, Place]:
             raise click.UsageError(f"--initial-cluster {part!r}: expected NAME=URL")
         place = _place("initial-cluster", url)
         if name in members:
-            flags.remarks.append(f"{name} has several peer URLs; only the first one is used")
+            flags.remarks.append(
+                f"{name} has several peer URLs; nodes connect only to the first one"
+            )
         members.setdefault(name, place)
     return members
 
@@ -161,12 +182,12 @@ def node_arguments(
     arguments += ["--cluster-id", str(cluster_id)]
     arguments += ["--listen", str(Place(_bindable(plan.listen.host), plan.listen.port).addresses)]
     if plan.own.port:  # otherwise the node advertises the ports that the system assigns
-        arguments += ["--address", str(plan.own.addresses)]
+        arguments += ["--address", str(plan.own.addresses), "--etcd-peer-urls", plan.peer_urls]
     if plan.is_new and plan.own.port:
         arguments += ["--members", ",".join(plan.founders(node_id))]
     elif not plan.is_new:
         arguments += ["--join", ",".join(str(place.addresses) for place in plan.others)]
-    return [*arguments, *_gateway_arguments(flags), *_limits(flags)]
+    return [*arguments, *_gateway_arguments(flags), *_limits(flags), *_intervals(flags)]
 
 
 def data_dir(flags: EtcdFlags) -> str:
@@ -181,18 +202,17 @@ def _gateway_arguments(flags: EtcdFlags) -> Sequence[str]:
     arguments: list[str] = []
     for flag, option in (
         ("listen-client-urls", "--etcd"),
+        ("listen-client-http-urls", "--etcd"),
         ("listen-metrics-urls", "--etcd-metrics"),
     ):
         for url in filter(None, flags[flag].split(",")):
             arguments += [option, url]
     if "advertise-client-urls" in flags.given or "listen-client-urls" not in flags.given:
         arguments += ["--etcd-advertise", flags["advertise-client-urls"]]
-    for flag, option in (
-        ("cert-file", "--etcd-cert-file"),
-        ("key-file", "--etcd-key-file"),
-        ("trusted-ca-file", "--etcd-trusted-ca-file"),
-    ):
-        if flags[flag]:
+    if flags["listen-client-http-urls"]:
+        flags.remarks.append("--listen-client-http-urls: every client URL serves gRPC and HTTP")
+    for flag, option in _SAME_VALUES.items():
+        if flag in flags.given and flags[flag]:
             arguments += [option, flags[flag]]
     if flags.is_on("client-cert-auth"):
         arguments += ["--etcd-client-cert-auth", "true"]
@@ -207,25 +227,48 @@ def _limits(flags: EtcdFlags) -> Sequence[str]:
         *("--quota-bytes", str(max(0, quota))),  # in both systems, a negative value means no quota
         *("--heartbeat-ms", str(_number(flags, "heartbeat-interval"))),
         *("--election-timeout-ms", str(_number(flags, "election-timeout"))),
-        *("--auto-compact-revisions", str(_kept_revisions(flags))),
+        *_retention(flags),
         *("--sync", "never" if flags.is_on("unsafe-no-fsync") else "always"),
-        *("--corruption-check-at-start", flags.values["experimental-initial-corrupt-check"]),
+        *("--corruption-check-at-start", flags["initial-corrupt-check"]),
         *("--log-level", _LEVELS.get(flags["log-level"], "error")),
-        *("--log-format", "json"),
+        *("--log-format", flags["log-format"]),
     ]
 
 
-def _kept_revisions(flags: EtcdFlags) -> int:
-    retention = flags["auto-compaction-retention"]
-    if retention in ("", "0"):
-        return 0
-    if flags["auto-compaction-mode"] == "revision":
-        return _number(flags, "auto-compaction-retention")
-    flags.remarks.append(
-        f"--auto-compaction-retention {retention}: history is kept by revisions here, not by time: "
-        f"the last {KEPT_REVISIONS}"
-    )
-    return KEPT_REVISIONS
+def _retention(flags: EtcdFlags) -> Sequence[str]:
+    """Returns the options for the automatic compaction. As in etcd, only one rule applies."""
+    flag, mode = "auto-compaction-retention", flags["auto-compaction-mode"] or "periodic"
+    if mode not in ("periodic", "revision"):
+        raise click.UsageError(f"--auto-compaction-mode {mode!r}: expected periodic or revision")
+    if mode == "revision" or not flags[flag]:
+        return ["--auto-compact-revisions", str(_number(flags, flag) if flags[flag] else 0)]
+    is_hours = flags[flag].isdecimal()
+    age_ms = _number(flags, flag) * _HOUR_MS if is_hours else _duration_ms(flags, flag)
+    return [
+        "--auto-compact-revisions",
+        "0",
+        *(("--auto-compact-ms", str(age_ms)) if age_ms else ()),
+    ]
+
+
+def _intervals(flags: EtcdFlags) -> Sequence[str]:
+    """Returns the options for the durations that were given. 0 means the default."""
+    arguments: list[str] = []
+    for flag, option, least_ms in (
+        ("watch-progress-notify-interval", "--etcd-watch-progress-ms", _PROGRESS_MS_MIN),
+        ("corrupt-check-time", "--corruption-check-ms", 1),
+    ):
+        if flag in flags.given and (interval_ms := _duration_ms(flags, flag)):
+            arguments += [option, str(max(least_ms, interval_ms))]
+    return arguments
+
+
+def _duration_ms(flags: EtcdFlags, name: str) -> int:
+    try:
+        seconds = parse_duration_s(flags[name])
+    except ValueError as error:
+        raise click.UsageError(f"--{name} {flags[name]!r}: expected {error}") from None
+    return max(1, round(seconds * 1000)) if seconds else 0
 
 
 def _number(flags: EtcdFlags, name: str) -> int:

@@ -3,8 +3,10 @@
 The offline tools of the node are imported only when the command runs.
 """
 
+import os
+from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import click
 
@@ -13,21 +15,49 @@ from metastore.client.command.folder import remember
 from metastore.client.command.terminal.outputs import InputPath
 from metastore.client.command.terminal.progress import progress_bar
 
+_OF_ETCD = ("name", "initial_cluster", "initial_cluster_token", "initial_advertise_peer_urls")
+_OF_SERVE = ("cluster_id", "node_id", "members")
+_SWITCHES = ("--skip-hash-check", "--mark-compacted")
+
+
+class _Target(NamedTuple):
+    """The member to create. `etcd_name` is None unless `metastore etcd` will run it."""
+
+    data_dir: Path
+    engine: str
+    cluster_id: str
+    node_id: int
+    members: Sequence[str]
+    etcd_name: str | None = None
+
+
+class _Command(click.Command):
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Also accepts `--switch=true` and `--switch=false`, as scripts for etcdutl write them."""
+        written = {f"{switch}=true": [switch] for switch in _SWITCHES}
+        written |= {f"{switch}=false": [] for switch in _SWITCHES}
+        return super().parse_args(ctx, [new for old in args for new in written.get(old, [old])])
+
 
 @click.command(
+    cls=_Command,
     epilog="Exit codes: 0 restored, 1 refused or the backup is damaged, 3 a file could not be read "
-    "or written, or the engine is not installed."
+    "or written, or the engine is not installed.",
 )
 @click.argument("file", type=InputPath())
-@click.option(
-    "--data-dir", required=True, type=click.Path(path_type=Path), help="A new or empty directory."
-)
+@click.option("--data-dir", type=click.Path(path_type=Path), help="A new or empty directory.")
+@click.option("--config", metavar="FILE", help="The settings file of `serve` (METASTORE_CONFIG).")
 @click.option(
     "--cluster-id",
     metavar="NEWNAME",
     help="The id of the new cluster. Choose another one than that of the old cluster.",
 )
-@click.option("--node-id", type=click.IntRange(min=1), metavar="ID", help="The id of this member.")
+@click.option(
+    "--node-id",
+    type=click.IntRange(min=1),
+    metavar="ID",
+    help="The id of this member. [default: as for `serve`]",
+)
 @click.option(
     "--members",
     multiple=True,
@@ -36,26 +66,17 @@ from metastore.client.command.terminal.progress import progress_bar
     "were removed from the old cluster are refused. [default: only this node]",
 )
 @click.option(
-    "--name", metavar="NAME", help="For a node that `metastore etcd` will run: its --name."
+    "--name",
+    metavar="NAME",
+    help="As for `metastore etcd`, if it will run the member. [default: default]",
 )
-@click.option(
-    "--initial-cluster",
-    metavar="NAME=URL,...",
-    help="Use this with --name instead of --cluster-id, --node-id and --members, as with `etcdctl "
-    "snapshot restore`.",
-)
-@click.option(
-    "--initial-cluster-token",
-    metavar="TOKEN",
-    default="etcd-cluster",
-    help="As for `metastore etcd`.  [default: etcd-cluster]",
-)
+@click.option("--initial-cluster", metavar="NAME=URL,...", help="As for `metastore etcd`.")
+@click.option("--initial-cluster-token", metavar="TOKEN", help="As for `metastore etcd`.")
+@click.option("--initial-advertise-peer-urls", metavar="URL,...", help="As for `metastore etcd`.")
 @click.option(
     "--engine",
     type=click.Choice(["memory", "rocksdb"]),
-    default="memory",
-    show_default=True,
-    help="Engine of the new node. Every backup works with every engine.",
+    help="Engine of the new node. Every backup works with every engine. [default: memory]",
 )
 @click.option(
     "--bump-revision",
@@ -71,26 +92,32 @@ from metastore.client.command.terminal.progress import progress_bar
     is_flag=True,
     help="Accept an etcd database without a hash, copied from a data directory.",
 )
+@click.option(
+    "--mark-compacted",
+    is_flag=True,
+    help="As for etcdutl. With --bump-revision, all earlier revisions always count as compacted.",
+)
+@click.option("--wal-dir", metavar="DIR", help="Has no effect, because the log is in --data-dir.")
+@click.option("--initial-memory-map-size", type=int, hidden=True, expose_value=False)  # for bbolt
 @click.pass_context
 def restore(
     ctx: click.Context,
+    /,
     file: Path,
-    data_dir: Path,
-    cluster_id: str | None,
-    node_id: int | None,
-    members: tuple[str, ...],
-    name: str | None,
-    initial_cluster: str | None,
-    initial_cluster_token: str,
-    engine: str,
     bump_revision: int | None,
     skip_hash_check: bool,
+    **flags: Any,
 ) -> None:
     """Create the data directory of one member of a new cluster from the backup FILE. Run the
     command for every member with the same FILE, and then start all members.
 
     \b
     metastore restore monday.backup --data-dir node-1 --cluster-id new --node-id 1
+
+    Like `serve`, the command takes the directory, the engine, the ids and the members from
+    METASTORE_* variables and from the settings file, unless flags give them. With the flags of
+    `etcdutl snapshot restore`, or without any ids and members, it creates a member for `metastore
+    etcd`.
 
     The keys, their revisions and the leases are restored, and leases get their full time to live.
     Sessions and history are not restored: all revisions up to the raised one count as compacted, so
@@ -101,44 +128,80 @@ def restore(
     from metastore.node.offline.restore import Refused, founders_in, new_identity, restore
     from metastore.node.settings.schema import parse_cluster_id
 
-    if (name is None) != (initial_cluster is None):
-        ctx.fail("--name and --initial-cluster need each other")
-    if name is not None and initial_cluster is not None:
-        from metastore.client.command.etcd.etcd_mapping import founders_of
-
-        if cluster_id is not None or node_id is not None or members:
-            ctx.fail("use --name and --initial-cluster, or --cluster-id, --node-id and --members")
-        node_id, cluster_id, members = founders_of(name, initial_cluster, initial_cluster_token)
-    if cluster_id is None or node_id is None:
-        ctx.fail("--cluster-id and --node-id are needed, or --name and --initial-cluster")
+    target = _target(ctx, {name: value for name, value in flags.items() if value})
     try:
-        identity = new_identity(parse_cluster_id(cluster_id), node_id, engine)
-        founders = founders_in(members or str(node_id))
+        identity = new_identity(parse_cluster_id(target.cluster_id), target.node_id, target.engine)
+        founders = founders_in(target.members or str(target.node_id))
     except ValueError as error:
         raise click.UsageError(f"expected {error}", ctx) from None
-    _check_bump(ctx, file, bump_revision)
+    _check_bump(ctx, file, bump_revision, flags["mark_compacted"])
+    if flags["wal_dir"]:
+        click.echo("metastore: --wal-dir has no effect, because the log is in --data-dir", err=True)
     options: Any = {"bump_revision": bump_revision, "skip_hash_check": skip_hash_check}
     try:
         with progress_bar() as show:
-            result = restore(file, data_dir, identity, founders, show, **options)
+            result = restore(file, target.data_dir, identity, founders, show, **options)
     except (*NOT_READ, *BAD, Refused) as error:
         click.echo(f"metastore: nothing was restored: {text_of(error)}", err=True)
         is_refused = isinstance(error, Refused) or is_damage(error)
         ctx.exit(ExitCode.FAILED if is_refused else ExitCode.UNAVAILABLE)
-    start = _prepare_start(ctx, cluster_id, engine, name)
-    click.echo(f"{data_dir}: node {node_id} of cluster {cluster_id}, {_summary(result)}; {start}")
+    member = f"node {target.node_id} of cluster {target.cluster_id}"
+    click.echo(f"{target.data_dir}: {member}, {_summary(result)}; {_prepare_start(ctx, target)}")
     click.echo(_members_line([member.node_id for member in founders]))
     _report_leases(file, result.keys_without_lease)
 
 
-def _prepare_start(ctx: click.Context, cluster_id: str, engine: str, name: str | None) -> str:
+def _target(ctx: click.Context, flags: Mapping[str, Any]) -> _Target:
+    """Combines the flags that were given with the settings. Raises click.UsageError."""
+    from metastore.node.settings.placement import placed
+    from metastore.node.settings.schema import Settings, SettingsInvalid
+    from metastore.node.settings.sources import parse_sources, stored
+
+    try:
+        # A folder keeps its own settings.
+        sources = stored(flags.get("config"), {} if ctx.obj["folder"] else os.environ)
+        values, origins = parse_sources(sources)
+        written = {key: raw for _, source in sources for key, raw in source.items()} | dict(flags)
+        engine = written.get("engine", "memory")
+        data_dir = flags.get("data_dir", values.get("data_dir"))
+        if flags.keys() & _OF_ETCD or not written.keys() & _OF_SERVE:
+            return _target_for_etcd(ctx, flags, data_dir, engine)
+        if data_dir is None or "cluster_id" not in written:
+            ctx.fail("--data-dir and --cluster-id are needed, as flags or as settings")
+        members, node_id = written.get("members", ()), flags.get("node_id", values.get("node_id"))
+        if node_id is None:
+            values |= parse_sources([("flag", {"members": members})])[0] | {"data_dir": data_dir}
+            node_id = placed(Settings(**values), origins).node_id
+    except SettingsInvalid as error:
+        raise click.UsageError(str(error), ctx) from None
+    if not node_id:
+        ctx.fail("--node-id is needed for a node with the setting `join`")
+    return _Target(data_dir, engine, str(written["cluster_id"]), node_id, members)
+
+
+def _target_for_etcd(
+    ctx: click.Context, flags: Mapping[str, Any], data_dir: Path | None, engine: str
+) -> _Target:
+    from metastore.client.command.etcd.etcd_mapping import founders_of
+
+    if flags.keys() & _OF_SERVE:
+        ctx.fail("use --name and --initial-cluster, or --cluster-id, --node-id and --members")
+    given = {name.replace("_", "-"): flags[name] for name in _OF_ETCD if name in flags}
+    node_id, cluster_id, members = founders_of(given)
+    name = flags.get("name", "default")
+    return _Target(data_dir or Path(f"{name}.etcd"), engine, cluster_id, node_id, members, name)
+
+
+def _prepare_start(ctx: click.Context, target: _Target) -> str:
     """Returns how the restored node is started."""
     if (folder := ctx.obj["folder"]) is not None:
-        remember(folder, cluster_id=cluster_id, engine=engine)
+        remember(folder, cluster_id=target.cluster_id, engine=target.engine)
         return "the next program that opens the folder starts it"
-    if name is not None:
-        return f"start it with `metastore etcd --name {name}` and the same --initial-cluster"
-    return f"start it with --cluster-id {cluster_id} --engine {engine}"
+    if target.etcd_name is None:
+        return f"start it with --cluster-id {target.cluster_id} --engine {target.engine}"
+    engine = "" if target.engine == "memory" else f"METASTORE_ENGINE={target.engine} "
+    command = f"{engine}metastore etcd --name {target.etcd_name}"
+    return f"start it with `{command}` and the same --initial-cluster"
 
 
 def _members_line(node_ids: list[int]) -> str:
@@ -157,11 +220,15 @@ def _summary(result: Any) -> str:
     return f"{result.key_count} keys, revision {result.revision}"
 
 
-def _check_bump(ctx: click.Context, file: Path, bump_revision: int | None) -> None:
-    """Raises click.UsageError if `--bump-revision 0` is used with a file that is not an etcd
-    snapshot."""
+def _check_bump(
+    ctx: click.Context, file: Path, bump_revision: int | None, mark_compacted: bool
+) -> None:
+    """Raises click.UsageError if the revision would stay, although the file or a flag rules that
+    out."""
     from metastore.node.offline.etcd.snapshot_file import is_etcd_snapshot
 
+    if mark_compacted and not bump_revision:
+        ctx.fail("--mark-compacted needs --bump-revision above 0")
     if bump_revision == 0 and not is_etcd_snapshot(file):
         text = "the revision of a backup has to be raised; only that of an etcd snapshot may stay"
         raise click.UsageError(text, ctx)

@@ -50,8 +50,8 @@ def test_the_member_list_comes_from_the_leader_and_marks_the_leader(make_cluster
     cluster.infos = [leading, awaited]
     with client_of(cluster[1]) as client:
         assert client.admin.members() == (
-            Member(*awaited[:-2], "", (), is_leader=False),
-            Member(*leading[:-2], "b", ("http://b:1", "https://b:2"), is_leader=True),
+            Member(*awaited[:-3], "", (), (), is_leader=False),
+            Member(*leading[:-3], "b", ("http://b:1", "https://b:2"), (), is_leader=True),
         )
         assert client.admin.cluster_id == cluster.cluster_id
         cluster[1].requests.clear()
@@ -82,12 +82,12 @@ def test_every_member_change_is_encoded_as_the_protocol_requires(cluster: Any) -
     assert [
         ([list(change) for change in some], forced) for some, forced in changes_of(cluster)
     ] == [
-        ([[ChangeKind.ADD, 4, "witness", *SOCKETS, 3]], False),
+        ([[ChangeKind.ADD, 4, "witness", *SOCKETS, 3, ""]], False),
         ([[ChangeKind.PROMOTE, 4]], False),
         ([[ChangeKind.REMOVE, 4], [ChangeKind.REMOVE, 5]], True),
-        ([[ChangeKind.UPDATE, 4, "", "", "", "", 0]], False),
-        ([[ChangeKind.UPDATE, 4, *SOCKETS, None]], False),
-        ([[ChangeKind.REMOVE, 1], [ChangeKind.ADD, 4, "voter", *SOCKETS, 0]], False),
+        ([[ChangeKind.UPDATE, 4, "", "", "", "", 0, ""]], False),
+        ([[ChangeKind.UPDATE, 4, *SOCKETS, None, ""]], False),
+        ([[ChangeKind.REMOVE, 1], [ChangeKind.ADD, 4, "voter", *SOCKETS, 0, ""]], False),
     ]
     assert cluster.leader.headers == []  # membership changes use no session
 

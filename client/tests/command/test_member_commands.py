@@ -74,8 +74,10 @@ def test_member_list_as_json_contains_every_field(cluster: Any, run: Run) -> Non
     reported = json.loads(run("member", "list", "-o", "json").stdout)
     urls = ["http://h1:2379", "https://h1:2380"]
     assert reported == [
-        named._asdict() | {"client_urls": urls, "is_leader": True, "address": "h1:1"},
-        info(2)._asdict() | {"client_urls": [], "is_leader": False, "address": "h2:1"},
+        named._asdict()
+        | {"client_urls": urls, "peer_urls": [], "is_leader": True, "address": "h1:1"},
+        info(2)._asdict()
+        | {"client_urls": [], "peer_urls": [], "is_leader": False, "address": "h2:1"},
     ]
 
 
@@ -106,7 +108,7 @@ def test_member_add_prints_the_command_that_starts_the_node(cluster: Any, run: R
         *("--join", "h1:1", "--role", "witness", "--address", "h4:1"),
     ]
     places = info(4)[3:7]
-    assert changes_of(cluster) == [(((1, 4, "witness", *places, 2),), False)]
+    assert changes_of(cluster) == [(((1, 4, "witness", *places, 2, ""),), False)]
     cluster.infos = [info(1), info(4)]
     again = run("member", "add", "4", "h4:1")
     assert again.stdout == "node 4 is here already, as a voter\n"
@@ -134,8 +136,8 @@ def test_member_update_prints_the_new_settings(cluster: Any, run: Run) -> None:
     moved = run("member", "update", "1", "--address", "h9:1")
     assert "start node 1 with this address from now on" in moved.stderr
     assert changes_of(cluster) == [
-        (((5, 1, "", "", "", "", 0),), False),
-        (((5, 1, *info(9)[3:7], None),), False),
+        (((5, 1, "", "", "", "", 0, ""),), False),
+        (((5, 1, *info(9)[3:7], None, ""),), False),
     ]
 
 

@@ -67,6 +67,40 @@ def test_restore_accepts_members_with_addresses_and_roles(backup: Path, tmp_path
     assert "node_id 4, role witness, state member, peer tcp://127.0.0.1:8001" in shown
 
 
+def test_restore_reads_the_settings_of_serve(
+    backup: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    data, file = tmp_path / "data", tmp_path / "settings.toml"
+    file.write_text(
+        f'data_dir = "{data}"\ncluster_id = "old"\naddress = "127.0.0.1:8011"\n'
+        'members = ["127.0.0.1:8001", "127.0.0.1:8011"]\nengine = "memory"'
+    )
+    monkeypatch.setenv("METASTORE_ENGINE", "rocksdb")
+    made = run("restore", backup, "--config", file, "--cluster-id", "new")
+    assert made.stdout.startswith(f"{data}: node 2 of cluster new"), made.output
+    assert "the members are 1, 2" in made.stdout
+    assert "engine rocksdb" in run("inspect", data).stdout
+    monkeypatch.setenv("METASTORE_ENGINE", "sqlite")
+    refused = restore(backup, tmp_path / "other")
+    assert (refused.exit_code, "environment: engine" in refused.stderr) == (2, True)
+
+
+def test_restore_takes_the_flags_of_etcdutl(
+    backup: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    flags = (
+        "--name=a --initial-cluster=a=https://a:2380,b=https://b:2380 --initial-cluster-token=t "
+        "--wal-dir=w --skip-hash-check=true --bump-revision=7 --mark-compacted "
+        "--initial-memory-map-size=1"
+    )
+    wrong = run("restore", backup, *flags.split(), "--initial-advertise-peer-urls=https://b:2380")
+    assert (wrong.exit_code, (tmp_path / "a.etcd").exists()) == (2, False)
+    made = run("restore", backup, *flags.split(), "--initial-advertise-peer-urls=https://a:2380")
+    assert made.stdout.startswith("a.etcd: "), made.output
+    assert "revision 10; start it with `metastore etcd --name a`" in made.stdout
+
+
 def test_restore_refuses_the_id_of_a_removed_node(backup: Path, tmp_path: Path) -> None:
     refused = restore(backup, tmp_path / "data", "--members", "1,7")
     assert refused.exit_code == 1
@@ -81,6 +115,8 @@ def test_restore_refuses_the_id_of_a_removed_node(backup: Path, tmp_path: Path) 
         ("--bump-revision", "0"),
         ("--engine", "sqlite"),
         ("--node-id", "0"),
+        ("--name", "a"),
+        ("--mark-compacted", "--skip-hash-check"),
     ],
 )
 def test_wrong_usage_of_restore_exits_with_2_and_creates_no_directory(

@@ -11,7 +11,7 @@ import pytest
 
 from metastore.client.command.etcd.etcd_flags import read_flags
 from metastore.client.command.etcd.etcd_mapping import Place, Plan, node_arguments, plan_of
-from metastore.node.settings.schema import Settings
+from metastore.node.settings.schema import Settings, SettingsInvalid
 from metastore.node.settings.sources import load
 
 THREE = "a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380"
@@ -70,6 +70,16 @@ def test_a_boolean_flag_does_not_take_the_next_argument_as_its_value() -> None:
         (["--proxy", "on"], "no v2 API"),
         (["--force-new-cluster"], "metastore recover"),
         (["--enable-v2"], "no v2 API"),
+        (["--max-txn-ops=1000"], "always 128"),
+        (["--max-request-bytes=10485760"], "always 1572864"),
+        (["--max-concurrent-streams=10"], "always 16384"),
+        (["--strict-reconfig-check=false"], "--force"),
+        (["--enable-grpc-gateway=false"], "always served"),
+        (["--cors=https://a.example"], "only the dashboard"),
+        (["--metrics=extensive"], "use basic"),
+        (["--discovery-token=t"], "give --initial-cluster"),
+        (["--feature-gates=Nothing=true"], "none of the feature gates"),
+        (["--feature-gates=InitialCorruptCheck"], "neither true nor false"),
     ],
 )
 def test_invalid_and_unsupported_flags_are_refused_with_an_explanation(
@@ -81,7 +91,8 @@ def test_invalid_and_unsupported_flags_are_refused_with_an_explanation(
 
 def test_flags_without_an_effect_are_accepted_and_reported() -> None:
     flags = read_flags(["--max-wals", "3", "--enable-v2=false", "--pre-vote"], {})
-    assert flags.remarks == ["--max-wals has no effect here", "--pre-vote has no effect here"]
+    named = [remark.partition(" has no effect here: ")[0] for remark in flags.remarks]
+    assert named == ["--max-wals", "--pre-vote"]
 
 
 @pytest.mark.parametrize(
@@ -174,16 +185,6 @@ def test_flags_for_limits_times_and_urls_become_options_of_the_node() -> None:
     assert {name: reported[name] for name in expected} == expected
 
 
-def test_retention_by_time_is_replaced_by_revisions_and_reported() -> None:
-    flags = read_flags(["--auto-compaction-retention", "8h"], {})
-    reported = node_arguments(flags, plan_of(flags), 7, "c")
-    assert reported[reported.index("--auto-compact-revisions") + 1] == "100000"
-    assert "by revisions here, not by time" in flags.remarks[0]
-    assert "--auto-compact-revisions 0" in " ".join(
-        node_arguments(read_flags((), {}), plan(), 7, "c")
-    )
-
-
 # Commands that start etcd also start a node
 
 
@@ -216,11 +217,59 @@ def test_empty_variables_count_as_unset() -> None:
 
 
 @pytest.mark.parametrize(
-    "flag",
-    ["--experimental-watch-progress-notify-interval=5s", "-experimental-max-learners=2"],
+    ("flags", "setting", "value"),
+    [
+        ("--watch-progress-notify-interval=5s", "etcd_watch_progress_ms", 5000),
+        ("-experimental-watch-progress-notify-interval 1m0.5s", "etcd_watch_progress_ms", 60_500),
+        ("--watch-progress-notify-interval=1ms", "etcd_watch_progress_ms", 100),
+        ("--watch-progress-notify-interval=0", "etcd_watch_progress_ms", 600_000),
+        ("--auto-compaction-retention=8", "auto_compact_ms", 8 * 3_600_000),
+        ("--auto-compaction-retention=5m", "auto_compact_ms", 300_000),
+        ("--auto-compaction-retention=5m", "auto_compact_revisions", 0),
+        ("--auto-compaction-mode=revision --auto-compaction-retention=8", "auto_compact_ms", 0),
+        (
+            "--feature-gates=LeaseCheckpoint=true,InitialCorruptCheck=true",
+            "corruption_check_at_start",
+            True,
+        ),
+        (
+            "--feature-gates=InitialCorruptCheck=false,AllAlpha=true",
+            "corruption_check_at_start",
+            False,
+        ),
+        ("--corrupt-check-time=2h", "corruption_check_ms", 7_200_000),
+        ("--experimental-max-learners=2", "etcd_learners_max", 2),
+        ("--snapshot-catchup-entries=7", "snapshot_trailing_entries", 7),
+        ("--auth-token-ttl=7", "etcd_auth_token_ttl_s", 7),
+        ("--bcrypt-cost=7", "etcd_bcrypt_cost", 7),
+        ("--tls-min-version=TLS1.3", "etcd_tls_min_version", "TLS1.3"),
+        ("--tls-max-version=TLS1.2", "etcd_tls_max_version", "TLS1.2"),
+        ("--log-format=console", "log_format", "console"),
+        (
+            "--listen-client-http-urls=http://localhost:1",
+            "etcd",
+            ("http://localhost:2379", "http://localhost:1"),
+        ),
+    ],
 )
-def test_flags_with_a_duration_or_number_are_not_read_as_boolean(flag: str) -> None:
-    assert "has no effect here" in read_flags([flag], {}).remarks[0]
+def test_a_flag_becomes_a_setting(flags: str, setting: str, value: object) -> None:
+    assert getattr(settings(*flags.split()), setting) == value
+
+
+@pytest.mark.parametrize(
+    "flags",
+    [
+        "--watch-progress-notify-interval=5",
+        "--auto-compaction-retention=-1h",
+        "--auto-compaction-mode=daily",
+        "--cipher-suites=TLS_RSA_WITH_RC4_128_SHA",
+        "--tls-min-version=TLS1.3 --tls-max-version=TLS1.2",
+        "--bcrypt-cost=99",
+    ],
+)
+def test_an_invalid_value_is_refused_before_the_start(flags: str) -> None:
+    with pytest.raises((click.UsageError, SettingsInvalid), match="expected"):
+        settings(*flags.split())
 
 
 def test_the_default_initial_cluster_is_valid_with_any_node_name() -> None:
@@ -261,15 +310,17 @@ peer-transport-security:
   auto-tls: true
 log-outputs: [stderr, /tmp/x]
 not-of-etcd: 1
+experimental-watch-progress-notify-interval: 5000000000
 """
     )
     flags = read_flags(["--name", "from-flag", "--config-file", str(file)], {"ETCD_NAME": "x"})
     assert (flags["name"], flags["data-dir"], flags["snapshot-count"]) == ("from-file", "", "5000")
     assert flags["cert-file"] == "server.pem"
     assert flags.is_on("peer-auto-tls")
-    assert flags.remarks == [
+    assert flags["watch-progress-notify-interval"] == "5000000000ns"
+    assert [remark.partition(" here: ")[0] for remark in flags.remarks] == [
         f"--config-file {file}: all other flags and variables are ignored",
-        f"{file}: log-outputs has no effect here",
+        f"{file}: log-outputs has no effect",
         f"{file}: not-of-etcd is not a setting of etcd and has no effect",
     ]
     file.write_text("- no settings")

@@ -33,7 +33,7 @@ _LEFT_OUT = (
     (r"(\"(?:keys|size)\" : )\d+", r"\1COUNT"),
     (r"(hash\"?(?: ?: ?))\d+", r"\1HASH"),
     (r"(?m)^[0-9a-f]{1,8}, \d+, \d+, ", "HASH, REVISION, COUNT, "),
-    (r"\b3\.5\.\d+\b", "VERSION"),
+    (r"\b3\.[56]\.\d+\b", "VERSION"),
     (r"\b\d+(?:\.\d+)? [kM]?B\b", "SIZE"),
     (r"\b\d+\.\d+(?:ms|µs|Âµs|s)\b", "TIME"),
     (r"\b\d{4}-\d\d-\d\dT[\d:.]+Z", "TIME"),

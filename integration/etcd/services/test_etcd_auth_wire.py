@@ -195,7 +195,7 @@ def etcd(tmp_path: Path) -> Iterator[Place]:
 def test_users_have_the_same_permissions_over_grpc_and_http_as_in_etcd(
     make_gateways: Any, etcd: Place
 ) -> None:
-    cluster = make_gateways(1, ("--sync", "never"))
+    cluster = make_gateways(1, ("--sync", "never", "--etcd-version", "3.5.1"))
     cluster.start_with_gateways()
     ours = Place(cluster.urls[1])
     for place in (etcd, ours):

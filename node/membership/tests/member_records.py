@@ -49,8 +49,8 @@ def awaiting(membership: Membership, member: MemberRecord) -> Membership:
     return membership.changed(membership.configuration, put=[member], index=membership.index + 1)
 
 
-def add(node_id: int, role: str = "voter", priority: int = 0) -> Change:
-    return (ChangeKind.ADD, node_id, role, *places(node_id), priority)
+def add(node_id: int, role: str = "voter", priority: int = 0, peer_urls: str = "") -> Change:
+    return (ChangeKind.ADD, node_id, role, *places(node_id), priority, peer_urls)
 
 
 def join(
@@ -61,9 +61,10 @@ def join(
     directory_id: int | None = None,
     name: str = "",
     client_urls: str = "",
+    peer_urls: str = "",
 ) -> Change:
     number = directory(node_id) if directory_id is None else directory_id
-    reported = (number, name, client_urls)
+    reported = (number, name, client_urls, peer_urls)
     return (ChangeKind.JOIN, node_id, role, *places(node_id, host), *reported)
 
 
@@ -76,6 +77,9 @@ def remove(node_id: int) -> Change:
 
 
 def update(
-    node_id: int, addresses: Addresses = ("", "", "", ""), priority: int | None = None
+    node_id: int,
+    addresses: Addresses = ("", "", "", ""),
+    priority: int | None = None,
+    peer_urls: str = "",
 ) -> Change:
-    return (ChangeKind.UPDATE, node_id, *addresses, priority)
+    return (ChangeKind.UPDATE, node_id, *addresses, priority, peer_urls)

@@ -1,6 +1,5 @@
 """The cluster version is the lowest version that the members have registered."""
 
-import msgpack
 import pytest
 from member_plans import made, refusal
 from member_records import awaiting, founded, join, record, three, with_learner
@@ -29,12 +28,6 @@ def test_an_announced_node_does_not_lower_the_version() -> None:
 
 def test_the_versions_survive_a_snapshot() -> None:
     assert Membership.decode(UPGRADED.encode()).cluster_version == 2
-
-
-def test_the_first_version_is_encoded_as_in_releases_without_versions() -> None:
-    _, _, members, *_ = msgpack.unpackb(three().encode())
-    assert {len(fields) for fields in members} == {10}
-    assert decode_member_request(encode_join(record(3))).changes == (join(3),)
 
 
 @pytest.mark.parametrize("has_log", [False, True])

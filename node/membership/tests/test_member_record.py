@@ -51,23 +51,12 @@ def damaged(**fields: object) -> bytes:
 
 
 UNNAMED = (1, "voter", "a", "b", "c", "d", 77, 5)
-NAMED = (*UNNAMED, "one", "http://h1:2379")
+NAMED = (*UNNAMED, "one", "http://h1:2379", "https://h1:2380", 1)
 
 
 def test_a_record_of_this_version_is_read() -> None:
     made = Membership.decode(damaged(members=[NAMED]))
     assert (made.configuration.voters, made.members) == ((1,), (MemberRecord(*NAMED),))
-
-
-def test_a_record_from_before_members_had_names_is_read() -> None:
-    made = Membership.decode(damaged(format=1, members=[UNNAMED]))
-    assert made.members == (MemberRecord(*UNNAMED, name="", client_urls=""),)
-
-
-def test_edits_from_before_members_had_names_are_read() -> None:
-    # Such records are in the logs of nodes that ran the previous release.
-    put, removed = decode_edits(msgpack.packb((1, [UNNAMED], [2])))
-    assert (put, removed) == ((MemberRecord(*UNNAMED, name="", client_urls=""),), (2,))
 
 
 @pytest.mark.parametrize(
@@ -78,11 +67,11 @@ def test_edits_from_before_members_had_names_are_read() -> None:
         damaged(format=3),
         damaged(format=1, members=[NAMED]),
         damaged(members=[UNNAMED]),
-        damaged(members=[(*UNNAMED, "one", None)]),
+        damaged(members=[(*UNNAMED, "one", None, "", 1)]),
         damaged(configuration=((1,), (), (), False)),
         damaged(configuration=((1,), (), (), (), 0)),
-        damaged(members=[(1, "king", "a", "b", "c", "d", 0, 0, "", "")]),
-        damaged(members=[(1, "voter", "a", "b", "c", b"d", 0, 0, "", "")]),
+        damaged(members=[(1, "king", "a", "b", "c", "d", 0, 0, "", "", "", 1)]),
+        damaged(members=[(1, "voter", "a", "b", "c", b"d", 0, 0, "", "", "", 1)]),
         damaged(removed=("x",)),
         damaged(index=None),
         damaged(leaving=1),

@@ -55,7 +55,7 @@ def test_a_lease_of_an_idle_sole_node_expires_on_time(bench: Bench) -> None:
 
 def test_a_node_with_a_second_member_does_not_sleep(bench: Bench) -> None:
     addresses = [f"tcp://127.0.0.1:{port}" for port in (1, 2, 3, 4)]
-    bench.do(member_change([(ChangeKind.ADD, 2, "learner", *addresses, 0)]))
+    bench.do(member_change([(ChangeKind.ADD, 2, "learner", *addresses, 0, "")]))
     assert idle(bench, 5) >= 24
 
 

@@ -72,7 +72,7 @@ class Leases:
 
 
 class Bench:
-    def __init__(self, quota_bytes: int = 1000, kept_revisions: int = 100) -> None:
+    def __init__(self, quota_bytes: int = 1000, kept_revisions: int = 100, age_ms: int = 0) -> None:
         self.core, self.store, self.leases = Core(), Store(), Leases()
         self.is_stopping = False
         self.propose_waiting: Callable[[], object] = bool
@@ -85,6 +85,7 @@ class Bench:
                 quota_bytes=quota_bytes,
                 auto_compact_revisions=kept_revisions,
                 tick_ms=1000,
+                auto_compact_ms=age_ms,
             ),
             propose_waiting=lambda: self.propose_waiting(),
         )
@@ -241,6 +242,20 @@ def test_old_revisions_are_compacted_when_twice_the_configured_number_exists(ben
     bench.apply_all()
     bench.store.compacted_revision = 101
     assert bench.tick() == []
+
+
+@pytest.mark.parametrize("age_s", [1, 7, 59, 3600])
+def test_compaction_by_age_keeps_every_younger_revision_and_few_older_ones(age_s: int) -> None:
+    bench = Bench(kept_revisions=0, age_ms=age_s * 1000)
+    for second in range(1, 3 * age_s + 5):
+        bench.store.revision = second
+        for operation in bench.tick():
+            assert isinstance(operation, tuple)
+            assert operation[0] == COMPACT
+            assert operation[1] <= second - age_s
+            bench.store.compacted_revision = operation[1]
+        bench.apply_all()
+        assert second - max(0, bench.store.compacted_revision) <= age_s * 1.15 + 2
 
 
 def test_without_automatic_compaction_the_history_stays_and_fills_the_store() -> None:

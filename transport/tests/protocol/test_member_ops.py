@@ -29,12 +29,12 @@ from metastore.transport.protocol.validation import MalformedRequest
 
 PLACES = ("tcp://h4:1", "tcp://h4:2", "tcp://h4:3", "tcp://h4:4")
 ONE_OF_EACH: dict[ChangeKind, Change] = {
-    ChangeKind.ADD: (1, 4, "witness", *PLACES, 10),
-    ChangeKind.JOIN: (2, 4, "voter", *PLACES, (1 << 64) - 1, "four", "http://h4:2379"),
-    ChangeKind.JOIN_WITH_LOG: (7, 4, "voter", *PLACES, 99, "four", "", (1 << 64) - 1, 0),
+    ChangeKind.ADD: (1, 4, "witness", *PLACES, 10, "https://h4:2380"),
+    ChangeKind.JOIN: (2, 4, "voter", *PLACES, (1 << 64) - 1, "four", "http://h4:2379", ""),
+    ChangeKind.JOIN_WITH_LOG: (7, 4, "voter", *PLACES, 99, "four", "", "", (1 << 64) - 1, 0),
     ChangeKind.PROMOTE: (3, 4),
     ChangeKind.REMOVE: (4, 4),
-    ChangeKind.UPDATE: (5, 4, "", "tcp://h9:2", "", "", None),
+    ChangeKind.UPDATE: (5, 4, "", "tcp://h9:2", "", "", None, ""),
     ChangeKind.ENROLL: (6, 0, "voter", "a", "b", "c", "d", 77, 4, 9),
 }
 
@@ -100,7 +100,7 @@ def test_a_registration_may_end_with_a_cluster_version(kind: ChangeKind) -> None
 def test_no_field_takes_a_value_of_another_type(kind: ChangeKind, wrong: object) -> None:
     change = ONE_OF_EACH[kind]
     for place in range(1, len(change)):
-        may_be_none = kind is ChangeKind.UPDATE and place == len(change) - 1
+        may_be_none = kind is ChangeKind.UPDATE and place == len(change) - 2
         if not (wrong is None and may_be_none):
             changed = [*change[:place], wrong, *change[place + 1 :]]
             assert "in the wrong place" in refusal_of(changed)
@@ -118,7 +118,7 @@ def test_a_number_in_place_of_a_text_is_refused_and_vice_versa(kind: ChangeKind)
 @pytest.mark.parametrize("number", [-1, -(1 << 63)])
 def test_a_negative_number_in_a_membership_request_is_refused(number: int) -> None:
     assert "no number of 64 bits" in refusal_of([3, number])
-    assert "no number of 64 bits" in refusal_of([5, 4, "", "", "", "", number])
+    assert "no number of 64 bits" in refusal_of([5, 4, "", "", "", "", number, ""])
     assert "no number of 64 bits" in refusal([[MOVE_LEADER, number]])
 
 
@@ -135,7 +135,7 @@ def test_an_unknown_role_is_refused(kind: ChangeKind) -> None:
 
 def test_an_address_over_the_length_limit_is_refused() -> None:
     longest = "t" * TEXT_CHARACTERS_MAX
-    update = [5, 4, longest, "", "", "", None]
+    update = [5, 4, longest, "", "", "", None, ""]
     assert decode_member_request(msgpack.packb([[MEMBER_CHANGE, [update], False]])).changes
     update[2] += "t"
     assert "301 characters is too long" in refusal_of(update)

@@ -116,7 +116,7 @@ def test_a_registered_member_may_move_to_the_addresses_of_another_member() -> No
     # Two members may have swapped their addresses. If this were refused, each of them would wait
     # until the record of the other one changes.
     member = record(3)
-    change = (2, 3, "voter", *places(2), member.directory_id, "", "")
+    change = (2, 3, "voter", *places(2), member.directory_id, "", "", "")
     _, put = made(three(), change)
     assert [one.addresses for one in put] == [places(2)]
 
@@ -233,3 +233,20 @@ def test_a_change_of_an_unknown_member_is_refused(change: Change) -> None:
 def test_a_change_of_a_removed_member_is_refused(change: Change) -> None:
     message = refusal(REMOVED_5, change, code=Code.NOT_FOUND)
     assert message == ("metastore: there is no such member: 5; it was removed and cannot come back")
+
+
+def test_peer_urls_stay_as_they_were_given_until_the_member_moves() -> None:
+    given, other = "https://Here:40,https://spare:1", "http://here:40"
+    _, (added,) = made(three(), add(4, peer_urls=given))
+    awaited = awaiting(three(), added)
+
+    def urls_after(change: Change) -> str:
+        _, (member,) = made(awaited, change)
+        return member.peer_urls
+
+    assert urls_after(join(4, peer_urls=other)) == urls_after(update(4, priority=1)) == given
+    assert urls_after(update(4, peer_urls=other)) == other
+    assert urls_after(join(4, host="there", peer_urls="https://there:40")) == "https://there:40"
+    assert urls_after(join(4, host="there", peer_urls=other)) == ""
+    assert urls_after(update(4, places(4, "there"))) == ""
+    assert isinstance(planned(three(), add(4, peer_urls="here:40")), Refused)

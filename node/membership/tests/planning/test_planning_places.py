@@ -48,13 +48,13 @@ BAD = "tcp://*:1"
 @pytest.mark.parametrize(
     "change",
     [
-        (1, 4, "voter", *places(4)[:3], BAD, 0),
-        (2, 4, "voter", BAD, *places(4)[1:], 5, "", ""),
-        (2, 3, "voter", BAD, *places(3)[1:], directory(3), "", ""),
+        (1, 4, "voter", *places(4)[:3], BAD, 0, ""),
+        (2, 4, "voter", BAD, *places(4)[1:], 5, "", "", ""),
+        (2, 3, "voter", BAD, *places(3)[1:], directory(3), "", "", ""),
         update(3, ("", "", BAD, "")),
-        (1, 4, "voter", *places(4)[:3], "tcp://0.0.0.0:7044", 0),
-        (1, 4, "voter", *places(4)[:3], "", 0),
-        (2, 4, "voter", *places(4)[:3], "nowhere", 5, "", ""),
+        (1, 4, "voter", *places(4)[:3], "tcp://0.0.0.0:7044", 0, ""),
+        (1, 4, "voter", *places(4)[:3], "", 0, ""),
+        (2, 4, "voter", *places(4)[:3], "nowhere", 5, "", "", ""),
     ],
     ids=str,
 )
@@ -67,8 +67,8 @@ def test_an_address_must_be_one_that_others_can_reach(change: Change) -> None:
 @pytest.mark.parametrize(
     "change",
     [
-        (1, 4, "voter", *places(4)[:3], places(2)[0], 0),
-        (2, 4, "voter", places(2)[0], *places(4)[1:], 5, "", ""),
+        (1, 4, "voter", *places(4)[:3], places(2)[0], 0, ""),
+        (2, 4, "voter", places(2)[0], *places(4)[1:], 5, "", "", ""),
         update(3, ("", places(2)[0], "", "")),
     ],
     ids=str,
@@ -82,7 +82,9 @@ def test_an_address_of_another_member_is_refused(change: Change) -> None:
 
 def test_an_unregistered_founder_cannot_register_with_the_address_of_another_member() -> None:
     membership = founded(record(1), record(2), record(3, directory_id=0))
-    assert "is an address of node 2" in refusal(membership, (2, 3, "voter", *places(2), 5, "", ""))
+    assert "is an address of node 2" in refusal(
+        membership, (2, 3, "voter", *places(2), 5, "", "", "")
+    )
 
 
 def test_two_members_can_swap_addresses_in_one_request() -> None:
@@ -94,7 +96,7 @@ def test_an_address_is_free_if_its_member_is_removed_in_the_same_request() -> No
     assert isinstance(planned(three(), remove(3), update(2, places(3))), Plan)
 
 
-@pytest.mark.parametrize("change", [(1, 4, "voter", *places(4)[:3], places(4)[0], 0)])
+@pytest.mark.parametrize("change", [(1, 4, "voter", *places(4)[:3], places(4)[0], 0, "")])
 def test_one_address_for_two_sockets_is_refused(change: Change) -> None:
     message = refusal(three(), change, code=Code.INVALID_ARGUMENT)
     assert message == (

@@ -17,7 +17,7 @@ from metastore.node.storage.identity_errors import JoinRefused
 from metastore.transport.protocol.member_ops import decode_member_request
 
 PLACES = ("tcp://d:1", "tcp://d:2", "tcp://d:3", "tcp://d:4")
-REPORTED = ("four", "http://d:2379,https://d:2380")
+REPORTED = ("four", "http://d:2379,https://d:2380", "https://d:1")
 OWN = MemberRecord(4, "witness", *PLACES, 99, 0, *REPORTED)
 INFO = (4, "witness", "member", *PLACES, 99, 0, *REPORTED)
 

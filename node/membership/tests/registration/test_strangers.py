@@ -17,6 +17,7 @@ from member_records import (
     update,
 )
 
+from metastore.node.access.strangers import with_own_directory
 from metastore.node.access.strangers import NOT_ADDED, ONLY_THE_GATEWAY, admitted_or_refusal
 from metastore.node.membership.member_record import Membership
 from metastore.transport.protocol import member_ops, schema
@@ -94,6 +95,12 @@ def test_a_restored_member_registers_at_its_address() -> None:
     restored = founded(record(1), record(2, directory_id=0))
     assert outcome(restored, join(2)) == join(2)
     assert outcome(restored, join(2, host="elsewhere")) == NOT_ADDED
+
+
+def test_a_sole_restored_member_moves_and_no_stranger_takes_its_place() -> None:
+    restored = with_own_directory(founded(record(1, directory_id=0)), 1, record(1).directory_id)
+    assert outcome(restored, join(1, host="elsewhere")) == join(1, host="elsewhere")
+    assert outcome(restored, join(1, directory_id=OTHER)) == NOT_ADDED
 
 
 def test_a_removed_node_reaches_the_leader_which_stops_it() -> None:
