@@ -11,13 +11,13 @@ from metastore.engines.contract import DurableLog, Store
 from metastore.node.access.admission import AdmissionLimits, RequestAdmission
 from metastore.node.access.held_frames import HeldFrames
 from metastore.node.access.node_keys import NodeSecurity
+from metastore.node.access.strangers import with_own_directory
 from metastore.node.consistency.checker import ConsistencyChecker
 from metastore.node.consistency.fence import Fence
 from metastore.node.forwarding import frames
 from metastore.node.forwarding.forwarded import ForwardedClients
 from metastore.node.forwarding.forwarder import Forwarder
 from metastore.node.logs import core_tracer
-from metastore.node.access.strangers import with_own_directory
 from metastore.node.membership.address_book import AddressBook, to_record
 from metastore.node.membership.follower_reports import FollowerReports
 from metastore.node.membership.leader_search import LeaderSearch, make_registrar

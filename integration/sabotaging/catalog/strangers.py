@@ -214,6 +214,15 @@ OPEN_PORTS: tuple[Fault, ...] = (
         caught_by=STRANGER,
     ),
     Fault(
+        name="strangers: the listed cipher suites are ignored",
+        file="transport/encryption/tls.py",
+        before="context.set_ciphers(ciphers)",
+        after="pass",
+        breaks="Clients connect with cipher suites that the operator has ruled out.",
+        caught_by="integration/etcd/test_etcd_start.py::"
+        "test_a_tls_gateway_serves_http_and_grpc_and_uses_the_common_name_as_the_user",
+    ),
+    Fault(
         name="strangers: a registration moves a member",
         file="node/access/strangers.py",
         before="kept = addresses if len(membership.members) == 1 else member.addresses",

@@ -309,4 +309,15 @@ MEMBERS: tuple[Fault, ...] = (
             "test_a_new_node_of_an_earlier_release_is_refused"
         ),
     ),
+    Fault(
+        name="a registration replaces the peer URLs that a member was added with",
+        file="node/membership/planning.py",
+        before="peer_urls=peer_urls_for(node_id, peer, listed.peer_urls, peer_urls),",
+        after="peer_urls=peer_urls,",
+        breaks="kubeadm does not find a member, and deletes its data while it still votes.",
+        caught_by=(
+            "node/membership/tests/planning/test_planning.py::"
+            "test_peer_urls_stay_as_they_were_given_until_the_member_moves"
+        ),
+    ),
 )

@@ -217,6 +217,17 @@ NODE: tuple[Fault, ...] = (
         ),
     ),
     Fault(
+        name="compaction by age removes young revisions",
+        file="node/services/space.py",
+        before="count = -(-age_ticks // self._ticks_per_step) + 2",
+        after="count = -(-age_ticks // self._ticks_per_step)",
+        breaks="Reads and watches lose history that the operator wanted to keep.",
+        caught_by=(
+            "node/tests/services/test_leader_tasks.py::"
+            "test_compaction_by_age_keeps_every_younger_revision_and_few_older_ones"
+        ),
+    ),
+    Fault(
         name="the quota alarm is cleared as soon as the size is below the quota",
         file="node/services/space.py",
         before="if is_on and (not quota or size < quota * QUOTA_CLEAR_SHARE):",

@@ -17,8 +17,12 @@ from member_records import (
     update,
 )
 
-from metastore.node.access.strangers import with_own_directory
-from metastore.node.access.strangers import NOT_ADDED, ONLY_THE_GATEWAY, admitted_or_refusal
+from metastore.node.access.strangers import (
+    NOT_ADDED,
+    ONLY_THE_GATEWAY,
+    admitted_or_refusal,
+    with_own_directory,
+)
 from metastore.node.membership.member_record import Membership
 from metastore.transport.protocol import member_ops, schema
 from metastore.transport.protocol.envelope import ReadLevel, Request
