@@ -188,10 +188,14 @@ def _unpack_snapshot(value: Any) -> Snapshot:
     return Snapshot(_integer(index), _integer(term), state, _bytes(data))
 
 
-def _ids(value: Any) -> tuple[int, ...]:
+def _order(value: Any) -> tuple[int, ...]:
     if type(value) is not list or len(value) > MEMBERS_MAX:
         raise MalformedMessage(f"a list of members is no array of at most {MEMBERS_MAX}")
-    ids = tuple(map(_node_id, value))
+    return tuple(map(_node_id, value))
+
+
+def _ids(value: Any) -> tuple[int, ...]:
+    ids = _order(value)
     if any(low >= high for low, high in pairwise(ids)):
         raise MalformedMessage("a list of members is not ascending")
     return ids
@@ -248,6 +252,8 @@ def _integers(*names: str) -> tuple[_Field, ...]:
 _ENTRIES: _Field = ("entries", _pack_entries, _unpack_entries)
 _REJECTED: _Field = ("rejected", None, _flag)
 _FORCED: _Field = ("forced", None, _flag)
+_PROMISE: _Field = ("asks_for_promise", None, _flag)
+_SUCCESSORS: _Field = ("successors", None, _order)
 _CONTEXT: _Field = ("context", None, _context)
 _SNAPSHOT: _Field = ("snapshot", _pack_snapshot, _unpack_snapshot)
 # The `sender` of TransferLeadership is the intended new leader. Another node may forward the
@@ -259,7 +265,7 @@ _PREV_LOG = _integers("prev_log_index", "prev_log_term", "commit_index")
 _SHAPES: dict[type[m.Message], _Shape] = {
     m.AppendEntries: _Shape(1, (*_PREV_LOG, _ENTRIES), _check_append),
     m.AppendEntriesReply: _Shape(2, (*_integers("index", "hint_index", "hint_term"), _REJECTED)),
-    m.Heartbeat: _Shape(3, _integers("commit_index", "read_sequence")),
+    m.Heartbeat: _Shape(3, (*_integers("commit_index", "read_sequence"), _PROMISE, _SUCCESSORS)),
     m.HeartbeatReply: _Shape(4, _integers("read_sequence")),
     m.RequestVote: _Shape(5, (*_LAST_LOG, _FORCED)),
     m.RequestVoteReply: _Shape(6, (_REJECTED,)),

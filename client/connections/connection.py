@@ -5,6 +5,7 @@ new one. Therefore all requests that were in flight on the old connection are ce
 thread-safe: all methods are called while the driver's lock is held.
 """
 
+import math
 from collections import deque
 from collections.abc import Callable, Iterator
 
@@ -18,6 +19,7 @@ from metastore.transport.protocol import envelope
 CONNECT_S_MAX = 2.0  # seconds for the node to answer the first HELLO
 # Seconds without a message while replies are due. Then the client sends a HELLO.
 SILENCE_S_MAX = 1.0
+SLOW_S = 0.5  # seconds without a message of the leader; then the client asks the other nodes
 DOUBT_S_MAX = 0.5  # seconds for the reply to this HELLO; a working node replies in its next turn
 FRAMES_MAX = 512  # the maximum number of frames in a multipart message
 # The maximum size of a multipart message in bytes, unless a single frame is larger.
@@ -56,6 +58,8 @@ class Connection:
         self.streams: dict[int, WatchState] = {}  # by the request id of the WATCH
         self.greeting_ids: set[int] = set()  # request ids of HELLO frames without a reply
         self.greeted_cluster_id = 0  # the cluster id in the last HELLO
+        # The HELLO that waits for a new leader: its request id (0: none), `other_than` and time.
+        self.question_id, self.other_than, self.asked_at = 0, 0, -math.inf
         self.made_at = now()
         self.heard_at = self.made_at
         self._unanswered_since = 0.0  # when the first request after heard_at was sent
@@ -72,6 +76,12 @@ class Connection:
             # node can be full.
             self._greeted_at = self._now()
         self._outbox.append((request_id, envelope.encode_hello(request_id, cluster_id)))
+
+    def ask_for_leader(self, request_id: int, cluster_id: int, other_than: int) -> None:
+        """Queues a HELLO that the node answers when it knows a leader other than this one. The
+        reply is never overdue."""
+        self.question_id, self.other_than, self.asked_at = request_id, other_than, self._now()
+        self.queue_notice(envelope.encode_hello(request_id, cluster_id, other_than))
 
     def queue(self, request_id: int, call: PendingRequest, *, is_forwarded: bool = False) -> None:
         """Queues a call. With `is_forwarded`, the node forwards the call to the leader if the node
@@ -100,7 +110,9 @@ class Connection:
             if not self.channel.send([frame for _, frame in batch]):
                 self._outbox.extendleft(reversed(batch))
                 return
-            expects_reply = any(request_id != NO_ANSWER for request_id, _ in batch)
+            # A HELLO must not restart the time of calls that already wait.
+            expected = self.waiting or self.greeting_ids
+            expects_reply = any(key in expected or key in self.streams for key, _ in batch)
             if expects_reply and self._unanswered_since <= self.heard_at:
                 self._unanswered_since = now
             for request_id, _ in batch:
@@ -175,9 +187,13 @@ class Connection:
         is_ignored = self._is_greeted() and now - self._greeted_at > DOUBT_S_MAX
         return is_ignored and self._is_reply_overdue(now)
 
-    def _is_reply_overdue(self, now: float) -> bool:
+    def is_slow(self, now: float) -> bool:
+        """Returns whether a reply is so late that another node may lead soon."""
+        return self._is_reply_overdue(now, SLOW_S)
+
+    def _is_reply_overdue(self, now: float, limit_s: float = SILENCE_S_MAX) -> bool:
         is_expected = bool(self.waiting) or self._unanswered_since > self.heard_at
-        return is_expected and now - max(self.heard_at, self._unanswered_since) > SILENCE_S_MAX
+        return is_expected and now - max(self.heard_at, self._unanswered_since) > limit_s
 
     def _is_greeted(self) -> bool:
         """Returns whether a HELLO is in flight and no message has arrived since."""

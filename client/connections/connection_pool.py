@@ -17,9 +17,9 @@ from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.protocol import envelope
 from metastore.transport.protocol.envelope import ErrorCode
 
-GREETING_S = 0.05  # seconds between two HELLO frames to one node during the search for the leader
+QUESTION_S_MIN = 0.05  # seconds between two equal questions about the leader to one node
 REFRESH_S = 1.0  # seconds between two updates of the member list while there are no errors
-GREETING_S_MAX = 1.0  # seconds after which the client no longer waits for the reply to a HELLO
+QUESTION_S_MAX = 3.0  # seconds after which the client repeats a question without a reply
 PATIENCE_S = 0.1  # seconds for an endpoint to answer before the client tries the next one
 DETOUR_S = 0.3  # seconds for the leader to answer before another node is asked to forward
 DIRECT_AGAIN_S = 5.0  # seconds between two attempts to reach the leader while another node forwards
@@ -55,16 +55,18 @@ class ConnectionPool:
         return next(self._request_ids)
 
     def ask_everyone(self, now: float) -> None:
-        """Sends a HELLO to every node that the client can reach, to find the members and the
-        leader."""
+        """Asks every node that the client can reach for the members and a working leader."""
+        other_than = self.discovery.failed_leader_id(now)
         for endpoint in self.discovery.endpoints():
             connection = self.connection_or_none(endpoint, now)
-            greeted_at = self._greeted_at.get(endpoint, 0.0)
-            if connection is None or not connection.is_ready or now - greeted_at < GREETING_S:
-                continue
-            if connection.greeting_ids and now - greeted_at < GREETING_S_MAX:
-                continue
-            self.greet(connection, now)
+            if connection is not None and connection.is_ready:
+                self.ask_for_leader(connection, other_than, now)
+
+    def ask_for_leader(self, connection: Connection, other_than: int, now: float) -> None:
+        """Asks the node to reply when it knows a leader with another id than `other_than`."""
+        pause_s = QUESTION_S_MAX if connection.question_id else QUESTION_S_MIN
+        if other_than != connection.other_than or now - connection.asked_at >= pause_s:
+            connection.ask_for_leader(self.next_id(), self.discovery.cluster_id, other_than)
 
     def refresh(self, now: float) -> None:
         """Sends a HELLO to the connected nodes every REFRESH_S seconds. All nodes can move to new
@@ -86,6 +88,8 @@ class ConnectionPool:
         reach the leader, returns the connection to a node that forwards requests; see
         `is_detour`."""
         if now < self.discovery.pause.until:
+            if not self.discovery.leader_id:
+                self.ask_everyone(now)
             return None
         endpoint = self.discovery.leader_endpoint_or_none()
         direct = None if endpoint is None else self._direct_or_none(endpoint, now)
@@ -223,6 +227,10 @@ class ConnectionPool:
             return
         connection.is_ready = True
         self.discovery.on_reached(connection.endpoint)
+        if welcome.request_id == connection.question_id:
+            connection.question_id = 0
+            if welcome.leader_id not in (0, connection.other_than):
+                self.discovery.pause.until = 0.0  # the client has waited for this
 
     def on_greeting_failed(self, connection: Connection, failure: envelope.Error) -> None:
         connection.greeting_ids.discard(failure.request_id)

@@ -62,6 +62,7 @@ class Discovery:
         self._redirects_count = 0
         self._answered: set[str] = set()  # endpoints where a node of the cluster has answered
         self._logged_leader_id = 0
+        self._failed_leader = (0, 0.0)  # its id, and until when a new leader is expected
         self._lost_at: dict[str, float] = {}  # endpoint -> when a working connection broke
         # True while the client cannot reach the leader, and another node forwards requests to it.
         self.is_detouring = False
@@ -200,6 +201,7 @@ class Discovery:
             self.reason = f"{address_for_client(endpoint)}: {reason}"
         if endpoint in self._node_of:
             self._lost_at[endpoint] = now
+            self.suspect_leader(endpoint, now)
         if pauses:
             if endpoint not in self._pauses:  # once for each outage, not for each attempt
                 LOG.warning(
@@ -234,6 +236,19 @@ class Discovery:
                 LOG.warning("leader does not answer: endpoint=%s", address_for_client(endpoint))
                 self._silent_leaders.add(endpoint)
             self.leader_id = self._logged_leader_id = 0
+
+    def suspect_leader(self, endpoint: str, now: float) -> bool:
+        """Records that the node at this endpoint may have failed. Returns whether it is the
+        leader."""
+        is_leader = endpoint == self.leader_endpoint_or_none()
+        if is_leader:
+            self._failed_leader = (self.leader_id, now + ELECTION_S)
+        return is_leader
+
+    def failed_leader_id(self, now: float) -> int:
+        """Returns the leader that has just failed, which other nodes may still report, or 0."""
+        node_id, until = self._failed_leader
+        return node_id if now < until else 0
 
     def is_out_of_reach(self, endpoint: str, now: float) -> bool:
         """Returns whether the client fails to connect to the endpoint. Returns False during the

@@ -156,14 +156,21 @@ class Router:
                 self.discovery.on_served()
                 self._finish(call, reply)
         elif isinstance(reply, envelope.Welcome):
-            was_leader = reply.node_id == self.discovery.leader_id
-            self.nodes.on_welcome(connection, reply)
-            if was_leader and not reply.leader_id:
-                self._move_reads(connection)
+            self._on_welcome(connection, reply, now)
         elif reply.request_id in connection.greeting_ids:
             self.nodes.on_greeting_failed(connection, reply)
         elif not self.watching.on_failure(connection, reply, now):
             self._on_failure(connection, reply, now)
+
+    def _on_welcome(self, connection: Connection, welcome: envelope.Welcome, now: float) -> None:
+        was_leader = welcome.node_id == self.discovery.leader_id
+        former = self.nodes.connections.get(self.discovery.leader_endpoint_or_none() or "")
+        self.nodes.on_welcome(connection, welcome)
+        if was_leader and not welcome.leader_id:
+            self._move_reads(connection)
+        is_new = not was_leader and welcome.leader_id == welcome.node_id == self.discovery.leader_id
+        if is_new and former is not None and former.is_slow(now):
+            self._move_all(former, sent_before=now)  # the former leader may be stopped
 
     def _move_reads(self, connection: Connection) -> None:
         """Takes the reads away from a leader that has lost its majority. It would refuse a write at
@@ -231,6 +238,8 @@ class Router:
         if call is None:
             return
         call.reason = text
+        if failure.code in (ErrorCode.UNAVAILABLE, ErrorCode.OUTCOME_UNKNOWN):
+            self.nodes.ask_for_leader(connection, failure.leader_id, now)  # its news end the pause
         if call.is_forwarded and failure.code == ErrorCode.WRONG_VERSION:
             self._on_not_forwarding(connection, call)
         elif call.is_forwarded and failure.code in _TRY_LATER:
@@ -308,6 +317,10 @@ class Router:
                 self._on_silent(connection, now)
             elif connection.is_doubtful(now):
                 self._on_doubtful(connection, now)
+            elif connection.is_slow(now) and self.discovery.suspect_leader(
+                connection.endpoint, now
+            ):
+                self.nodes.ask_everyone(now)
         self.nodes.refresh(now)
         for connection in self.watching.silent(now):
             self._drop(connection, "no sign of life for a watch", now)
@@ -324,10 +337,15 @@ class Router:
 
     def _on_silent(self, connection: Connection, now: float) -> None:
         self.discovery.on_silent(connection.endpoint, SILENT if connection.is_ready else NO_ANSWER)
+        self._move_all(connection, sent_before=now - SILENCE_S_MAX)
+        self.nodes.ask_everyone(now)
+
+    def _move_all(self, connection: Connection, *, sent_before: float) -> None:
+        """Takes the watches, and the calls that may be sent again, away from a silent node."""
         movable = [
             request_id
             for request_id, call in connection.waiting.items()
-            if call.may_be_sent_again() and now - call.sent_at > SILENCE_S_MAX
+            if call.may_be_sent_again() and call.sent_at < sent_before
         ]
         for request_id in movable:
             call = connection.late[request_id] = connection.waiting.pop(request_id)
@@ -335,7 +353,6 @@ class Router:
             self._park(call, is_lost=True)
         connection.late = {rid: call for rid, call in connection.late.items() if not call.is_done}
         self.watching.on_owing(connection, is_silent=True)
-        self.nodes.ask_everyone(now)
 
     def _give_up(self, call: PendingRequest) -> None:
         error = ReplicaCorrupt if call.is_fenced_off else Unavailable

@@ -58,6 +58,8 @@ class StandingCheckers:
         self.emptied: set[int] = set()  # nodes whose disk was replaced with an empty one
         self.rotten: set[int] = set()  # nodes whose disks were damaged
         self.excused: set[int] = set()  # nodes whose disks were made to lose durable data
+        self.trusts_clocks = False  # whether no clock drifts or jumps
+        self._nodes: dict[int, SimulatedNode] = {}
 
     def forget_disk(self, node_id: int) -> None:
         """Drops the stored votes of a node, because its disk was replaced with an empty one."""
@@ -71,6 +73,7 @@ class StandingCheckers:
 
     def on_start(self, node: SimulatedNode) -> None:
         core = node.real.core
+        self._nodes[node.node_id] = node
         durable = self._durable.get(node.node_id)
         if durable is not None and core.term < durable.term and node.node_id not in self.excused:
             raise Violation(
@@ -91,6 +94,8 @@ class StandingCheckers:
             progress.role is not Role.LEADER or progress.term != core.term
         ):
             self._check_new_leader(node)
+            if self.trusts_clocks:
+                self._check_leases(node)
         if core.commit_index > progress.commit_index:
             self._check_committed(node, progress.commit_index)
         if real.store.last_applied > progress.last_applied:
@@ -130,6 +135,16 @@ class StandingCheckers:
                 f"node {node.node_id} leads in term {core.term} without entry {last} of term "
                 f"{term}, which was committed (its log ends at {log.last_index})"
             )
+
+    def _check_leases(self, leader: SimulatedNode) -> None:
+        """Checks that no former leader would still serve a read by its lease."""
+        term = leader.real.core.term
+        for node in self._nodes.values():
+            if node.loop is None or node.real.core.term >= term or node.real.lone_voter.is_alone:
+                continue
+            if node.real.core.lease_index_or_none() is not None and node.real.ticks.is_current():
+                text = f"while node {node.node_id} holds the lease of term {node.real.core.term}"
+                raise Violation(f"node {leader.node_id} leads in term {term} {text}")
 
     def _check_committed(self, node: SimulatedNode, checked_index: int) -> None:
         """Checks that an index has the same committed entry on all nodes, permanently."""

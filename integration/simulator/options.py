@@ -19,8 +19,8 @@ DISKS = ("slow disk", "failing sync", "full disk", "bit rot")
 CHANGES = ("transfer", "new member", "removed member", "emptied disk", "learner", "witness")
 # Drawn separately, so that the other faults of a seed stay the same.
 FOUNDINGS = ("other founding",)
-# Drawn from its own random numbers, so that runs of other seeds stay the same.
-ONE_REACHED = "one reached node"
+# Drawn from their own random numbers, so that runs of other seeds stay the same.
+ONE_REACHED, RESET = "one reached node", "reset"
 KINDS = (*KILLS, *CUTS, *SLEEPS, *DISKS, *CHANGES)
 RECIPES = ("lock", "semaphore", "lead", "queue", "counter", "barrier", "registry", "replica")
 
@@ -113,7 +113,9 @@ def _kinds(chance: random.Random) -> tuple[str, ...]:
 
 
 def _reach(chance: random.Random) -> tuple[str, ...]:
-    return (ONE_REACHED,) if chance.random() < 0.2 else ()
+    return tuple(
+        kind for kind, share in ((ONE_REACHED, 0.2), (RESET, 0.4)) if chance.random() < share
+    )
 
 
 def _recipes(chance: random.Random) -> tuple[str, ...]:

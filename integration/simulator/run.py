@@ -76,6 +76,7 @@ class Run:
         self._trace = trace
         self.nemesis = Nemesis(self.simulation, self.cluster, self.options, skip, self._trace_line)
         trusts_clocks = not (self.options.processor.drift_max or "clock jump" in self.options.kinds)
+        self.cluster.checkers.trusts_clocks = trusts_clocks
         self.load = Load(
             self.simulation,
             self.cluster.networks.clients,

@@ -62,6 +62,7 @@ class Forwarder:
         self._unanswered_bytes = 0
         self._next_number = 1
         self._leader = (NO_NODE, 0)  # id and term of the leader
+        self._lost_term = 0  # of a leader that this node has given up, until it follows one again
         self._start = 1  # number of the first request for this leader
         self._tick = self._last_sent_tick = 0
 
@@ -97,6 +98,13 @@ class Forwarder:
         if leader == self._leader:
             return
         # Only the former leader can still report the outcome of its requests.
+        if leader == (NO_NODE, self._leader[1]):
+            self._lost_term = leader[1]
+        elif leader[0] and leader[1] > self._lost_term > 0:
+            self._lost_term = 0  # the others have lost it, too, so its answers will hardly come
+            self._refuse_unanswered(list(self._pending))
+        elif leader[0]:
+            self._lost_term = 0
         latest_tick = self._tick + FAREWELL_TICKS
         for pending in self._pending.values():
             pending.expires_tick = min(pending.expires_tick, latest_tick)
@@ -140,8 +148,7 @@ class Forwarder:
         expired = [
             number for number, pending in self._pending.items() if pending.expires_tick < self._tick
         ]
-        text = "the request was forwarded, and no answer of the leader came back"
-        self._replies.refuse(self._pop_waiters(expired), ErrorCode.OUTCOME_UNKNOWN, text)
+        self._refuse_unanswered(expired)
         has_sent = self._start < self._next_number
         if self._pending and has_sent and self._tick - self._last_sent_tick >= ASK_TICKS:
             self._last_sent_tick = self._tick
@@ -176,6 +183,10 @@ class Forwarder:
         self._refuse_queue(reason)
         unknown = self._pop_waiters(list(self._pending))
         self._replies.refuse(unknown, ErrorCode.OUTCOME_UNKNOWN, reason)
+
+    def _refuse_unanswered(self, numbers: Iterable[int]) -> None:
+        text = "the request was forwarded, and no answer of the leader came back"
+        self._replies.refuse(self._pop_waiters(numbers), ErrorCode.OUTCOME_UNKNOWN, text)
 
     def _refuse_queue(self, reason: str) -> None:
         waiters = [waiter for waiter, _ in self._queue]

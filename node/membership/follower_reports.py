@@ -55,6 +55,10 @@ class FollowerReports:
             self._set_listeners()
         elif core.leader_id and core.commit_index - self._store.last_applied > BACKLOG_ENTRIES:
             self._send(core.leader_id, BACKLOG)
+        self.report_watches()
+
+    def report_watches(self) -> None:
+        """Reports the watches of this node, if it has any. A new leader must get this at once."""
         if self._has_watches():
             self.on_watch()
 

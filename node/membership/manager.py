@@ -149,6 +149,9 @@ class MembershipManager:
         self.on_applied(self._core.last_applied)
         if not led_term or self._transfer.is_running:
             return
+        self._core.set_successors(
+            self._promotion.successors(self.membership, self.presence.alive())
+        )
         if not self._is_busy:
             self._maybe_start_change()
         elif self._promotion.is_unfit(self._node_id):

@@ -54,9 +54,8 @@ class Promotion:
             if membership.state_of(member) is MemberState.JOINING
         ]
 
-    def successor_or_none(self, membership: Membership, alive: Collection[int]) -> int | None:
-        """Returns the member that should lead if this leader must stop leading, or None if no
-        member can.
+    def successors(self, membership: Membership, alive: Collection[int]) -> tuple[int, ...]:
+        """Returns the members that can lead after this leader, the best one first.
 
         Among members with almost complete logs, the highest priority wins. Otherwise the longest
         log wins."""
@@ -66,8 +65,13 @@ class Promotion:
             priority = member.priority if self._is_near(member) else -1
             return (priority, self._match_index(member), -member.node_id)
 
-        candidates = self._possible_leaders(membership, alive)
-        return max(candidates, key=rank).node_id if candidates else None
+        candidates = sorted(self._possible_leaders(membership, alive), key=rank, reverse=True)
+        return tuple([member.node_id for member in candidates])
+
+    def successor_or_none(self, membership: Membership, alive: Collection[int]) -> int | None:
+        """Returns the member that should lead if this leader must stop leading, or None if no
+        member can."""
+        return next(iter(self.successors(membership, alive)), None)
 
     def preferred_or_none(
         self, membership: Membership, alive: Collection[int], tick: int

@@ -3,6 +3,7 @@
     raft                            the rule for terms, and the handler of each message
     model, messages, state          the data types, the messages, and the state of one server
     elections, leadership           who may lead, and how a leader steps down or transfers
+    succession                      who campaigns first when the leader is lost
     replication, heartbeats         how entries reach the followers; also progress.py
     log, unstable, storage          the log, its end in memory, and the interface to the disk
     proposals, membership, changes  new entries, and membership changes

@@ -58,6 +58,12 @@ class RaftConfig:
     tracer: Tracer | None = None
 
     @property
+    def turn_ticks(self) -> int:
+        """The time between the campaigns of two successors. The first tick can end at once, so
+        this is at least one heartbeat, which is longer than a round trip."""
+        return self.heartbeat_ticks + 1
+
+    @property
     def committed_bytes_max(self) -> int:
         return self.max_committed_bytes_per_ready or self.max_append_bytes
 

@@ -111,6 +111,9 @@ def on_vote_request(raft: RaftState, request: AnyVoteRequest) -> None:
 
     A node votes for only one candidate per term: the first whose log is at least as up-to-date as
     the node's own log."""
+    if raft.is_promised and not request.forced:
+        # This node may no longer know the leader, for example after it has seen a higher term.
+        return raft.drop(request, "a leader may still hold a lease")
     is_pre_vote = type(request) is RequestPreVote
     can_vote = (
         raft.voted_for == request.sender
@@ -154,6 +157,8 @@ def is_barred_by_lease(raft: RaftState, request: AnyVoteRequest) -> bool:
     ):
         return False
     _emit_on_request(raft, EventKind.VOTE_IGNORED_BY_LEASE, request, remaining=remaining)
+    if isinstance(request, RequestPreVote):
+        raft.ignored_pre_vote = (raft.ticks, request)
     return True
 
 

@@ -10,7 +10,7 @@ from metastore.node.raft.state import RaftState
 
 def on_send_heartbeats(raft: RaftState, _message: SendHeartbeats) -> None:
     """Sends heartbeats when the heartbeat timer has expired."""
-    if raft.config.check_quorum:
+    if raft.config.check_quorum and raft.ticks < raft.lease_wanted_until:
         raft.reads.begin_round(raft.ticks)
     broadcast_heartbeats(raft)
 
@@ -20,7 +20,7 @@ def broadcast_heartbeats(raft: RaftState) -> None:
 
     The replies also confirm pending reads."""
     commit_index = raft.log.commit_index
-    sequence = raft.reads.sequence_to_confirm
+    sequence, asks_for_promise = raft.reads.sequence_to_confirm, raft.reads.asks_for_promise
     for node in raft.tracker.ids:
         if node == raft.id:
             continue
@@ -35,6 +35,8 @@ def broadcast_heartbeats(raft: RaftState) -> None:
                 term=raft.term,
                 commit_index=commit,
                 read_sequence=sequence,
+                asks_for_promise=asks_for_promise,
+                successors=raft.successors,
             )
         )
         progress.sent_commit = commit
@@ -44,6 +46,9 @@ def on_heartbeat(raft: RaftState, heartbeat: Heartbeat) -> None:
     """Updates the follower's commit index and replies to the leader.
 
     The caller has already recorded the sender as the leader."""
+    if heartbeat.asks_for_promise:
+        raft.promised_until = raft.ticks + raft.config.election_timeout_ticks
+    raft.successors = heartbeat.successors
     commit_index = heartbeat.commit_index
     if not raft.config.is_synced:
         term, matching = raft.matching

@@ -112,11 +112,16 @@ class InstallSnapshot(_Message):
 class Heartbeat(_Message):
     """A heartbeat of the leader. `read_sequence` is the newest number in the leader's ReadQueue, or
     0 if no read or lease needs a confirmation. The follower returns this number in its reply, which
-    also confirms all earlier numbers."""
+    also confirms all earlier numbers.
+
+    With `asks_for_promise`, the reply renews the leader's lease, and the follower elects no other
+    leader for an election timeout. `successors` is the order of succession.py."""
 
     name: ClassVar[str] = "MsgHeartbeat"
     commit_index: int = 0
     read_sequence: int = 0
+    asks_for_promise: bool = False
+    successors: tuple[int, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -10,7 +10,7 @@ from copy import deepcopy
 from dataclasses import dataclass
 
 from metastore.node.raft import messages as m
-from metastore.node.raft import replication
+from metastore.node.raft import reads, replication, succession
 from metastore.node.raft.config import RaftConfig
 from metastore.node.raft.configuration import Configuration
 from metastore.node.raft.errors import LocalMessageRefused, PeerNotFound, ProposalDropped
@@ -27,7 +27,6 @@ from metastore.node.raft.model import (
 )
 from metastore.node.raft.progress import Progress
 from metastore.node.raft.raft import Raft
-from metastore.node.raft.reads import lease_index_or_none
 from metastore.node.raft.ready import Ready, ReadyMaker
 
 STORAGE_THREADS = (APPEND_THREAD, APPLY_THREAD)
@@ -167,6 +166,22 @@ class RaftCore:
         The follower can then vote for a candidate even if the leader sent a message recently."""
         self.raft.step(m.ForgetLeader())
 
+    def lose_leader(self) -> bool:
+        """Reports that the leader is probably down. This follower forgets the leader, and campaigns
+        when its turn has come.
+
+        Returns False, and changes nothing, if this node has promised the leader a lease or knows no
+        order of successors."""
+        return succession.lose_leader(self.raft)
+
+    def set_successors(self, node_ids: tuple[int, ...]) -> None:
+        """Sets the order in which the followers of this leader campaign if they lose it."""
+        self.raft.successors = node_ids
+
+    def want_lease(self) -> None:
+        """Reports a read that could use a lease. Without such reads, a leader gets no lease."""
+        reads.want_lease(self.raft)
+
     def report_unreachable(self, node_id: int) -> None:
         """Reports that the last message to `node_id` was not delivered."""
         self.raft.step(m.ReportUnreachable(sender=node_id))
@@ -238,7 +253,7 @@ class RaftCore:
         Returns None if this node is not the leader, has committed no entry of its term, or has no
         valid lease. The lease is measured in ticks, so the driver must deliver all due ticks first.
         """
-        return lease_index_or_none(self.raft)
+        return reads.lease_index_or_none(self.raft)
 
     @property
     def may_propose_change(self) -> bool:
@@ -312,7 +327,7 @@ class RaftCore:
         """Returns whether this node leads, or the leader sent a message within an election timeout.
 
         `leader_id` alone does not show this. A node that starts no elections, such as a learner,
-        keeps its `leader_id` even if the leader has sent nothing for a long time."""
+        can keep its `leader_id` even if the leader has sent nothing for a long time."""
         raft = self.raft
         is_fresh = raft.election_elapsed < raft.config.election_timeout_ticks
         return raft.leader_id != NO_NODE and (is_fresh or raft.role is Role.LEADER)

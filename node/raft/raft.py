@@ -18,6 +18,7 @@ from metastore.node.raft import (
     reads,
     replication,
     snapshotting,
+    succession,
 )
 from metastore.node.raft import messages as m
 from metastore.node.raft.events import EventKind
@@ -63,7 +64,7 @@ EVERY_ROLE: dict[type[m.Message], Handler] = {
     m.ForgetLeader: ignore,
     m.Campaign: elections.on_campaign,
     m.RequestVote: elections.on_vote_request,
-    m.RequestPreVote: elections.on_vote_request,
+    m.RequestPreVote: succession.on_pre_vote_request,
     m.StorageAppendReply: durability.on_storage_append_reply,
     m.StorageApplyReply: durability.on_storage_apply_reply,
 }
@@ -127,8 +128,9 @@ class Raft(RaftState):
         self.ticks += 1
         self.election_elapsed += 1
         if self.role is Role.LEADER:
-            self._tick_as_leader()
-        elif self.election_elapsed >= self.randomized_election_timeout and self.is_promotable:
+            return self._tick_as_leader()
+        succession.on_tick(self)
+        if self.election_elapsed >= self.randomized_election_timeout and self.is_promotable:
             self.election_elapsed = 0
             self.step(m.Campaign(sender=self.id, to=self.id))
 

@@ -30,12 +30,10 @@ class ReadQueue:
 
     __slots__ = ("_rounds", "acknowledged", "lease_tick", "parked", "pending", "sequence")
 
-    def __init__(self, tick: int) -> None:
-        # The lease is measured from this tick. At this tick or later, a quorum still accepted this
-        # leader and no other. The first value is the tick of the election, because a leader uses
-        # its lease only after it has committed an entry of its term. The quorum that stored this
-        # entry accepted the leader after the election.
-        self.lease_tick = tick
+    def __init__(self, lease_tick: int) -> None:
+        # The lease is measured from this tick. At this tick or later, a quorum promised to elect no
+        # other leader for an election timeout.
+        self.lease_tick = lease_tick
         self._rounds: deque[tuple[int, int]] = deque(maxlen=ROUNDS_MAX)  # (sequence, tick)
         self.sequence = 0
         self.pending: deque[PendingRead] = deque()
@@ -50,6 +48,12 @@ class ReadQueue:
     @property
     def is_waiting(self) -> bool:
         return bool(self.pending or self._rounds)
+
+    @property
+    def asks_for_promise(self) -> bool:
+        """Returns whether the next heartbeats must ask for a promise. The reply to any heartbeat
+        confirms all earlier rounds, so they must while a round is unconfirmed."""
+        return bool(self._rounds)
 
     def end_lease(self) -> None:
         """Ends the lease until a quorum replies to a heartbeat round that begins after this call.

@@ -7,11 +7,13 @@ leader must also prove that it still leads, by the heartbeat replies of a quorum
 from dataclasses import replace
 
 from metastore.node.raft.config import ReadOnly
-from metastore.node.raft.heartbeats import broadcast_heartbeats
-from metastore.node.raft.messages import HeartbeatReply, ReadIndex, ReadIndexReply
+from metastore.node.raft.heartbeats import broadcast_heartbeats, on_send_heartbeats
+from metastore.node.raft.messages import HeartbeatReply, ReadIndex, ReadIndexReply, SendHeartbeats
 from metastore.node.raft.model import NO_NODE, ReadState, Role
 from metastore.node.raft.quorum import joint_commit
 from metastore.node.raft.state import RaftState
+
+LEASE_WANTED_TIMEOUTS = 2  # election timeouts for which a leader renews an unused lease
 
 
 def on_read_index_as_leader(raft: RaftState, request: ReadIndex) -> None:
@@ -32,6 +34,20 @@ def on_read_index_as_leader(raft: RaftState, request: ReadIndex) -> None:
     broadcast_heartbeats(raft)
 
 
+def want_lease(raft: RaftState) -> None:
+    """Makes this leader get a lease, or keep it for a while.
+
+    Followers that have promised a lease must wait for its end before they replace a crashed leader.
+    So a leader has a lease only while reads use it."""
+    if raft.role is not Role.LEADER:
+        return
+    was_wanted = raft.ticks < raft.lease_wanted_until
+    until = raft.ticks + LEASE_WANTED_TIMEOUTS * raft.config.election_timeout_ticks
+    raft.lease_wanted_until = max(raft.lease_wanted_until, until)
+    if not was_wanted:
+        on_send_heartbeats(raft, SendHeartbeats())
+
+
 def lease_index_or_none(raft: RaftState) -> int | None:
     """Returns the index at which this leader may serve a read without sending a message (§6.4.1).
 
@@ -50,9 +66,9 @@ def _is_only_voter(raft: RaftState) -> bool:
 def _holds_lease(raft: RaftState) -> bool:
     """Returns whether this leader has a valid lease, so that no other leader can exist yet.
 
-    During the lease, a quorum ignores candidates, because its members received a message from this
-    leader recently. CheckQuorum alone is not sufficient, because it runs only once per election
-    timeout. A replaced leader could then serve reads for almost two election timeouts."""
+    During the lease, a quorum ignores candidates, as its replies to heartbeats have promised.
+    CheckQuorum alone is not sufficient, because it runs only once per election timeout. A replaced
+    leader could then serve reads for almost two election timeouts."""
     # A node that received TimeoutNow can win an election during the lease.
     if not raft.config.check_quorum or raft.timeout_now_sent:
         return False

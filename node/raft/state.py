@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from metastore.node.raft.changes import Changer, restore
-from metastore.node.raft.config import RaftConfig
+from metastore.node.raft.config import RaftConfig, ReadOnly
 from metastore.node.raft.configuration import Configuration, Tracker
 from metastore.node.raft.errors import ProposalDropped
 from metastore.node.raft.events import EventKind
@@ -16,10 +16,12 @@ from metastore.node.raft.log import RaftLog
 from metastore.node.raft.messages import (
     AppendEntriesReply,
     Message,
+    RequestPreVote,
     RequestPreVoteReply,
     RequestVoteReply,
 )
 from metastore.node.raft.model import (
+    NO_LIMIT,
     NO_NODE,
     ConfigurationState,
     Entry,
@@ -102,7 +104,14 @@ class RaftState:
         self.randomized_election_timeout = self.config.election_timeout_ticks
 
         # Linearizable reads, and the leader's lease for them
-        self.reads = ReadQueue(self.ticks)
+        self.reads = ReadQueue(-NO_LIMIT)
+        self.lease_wanted_until = 0  # a tick; the leader renews its lease only while it is used
+        self.promised_until = 0  # a tick; a leader's lease relies on this node not voting earlier
+
+        # Quick failover (succession.py)
+        self.successors: tuple[int, ...] = ()  # as announced by the leader of this term
+        self.turn_tick = NO_LIMIT  # at which this follower campaigns, after it has lost its leader
+        self.ignored_pre_vote: tuple[int, RequestPreVote | None] = (0, None)  # and its tick
 
     def _begin(self, hard_state: HardState, configuration_state: ConfigurationState) -> None:
         """Restores the state from storage and starts as a follower (§5.2)."""
@@ -163,6 +172,11 @@ class RaftState:
         return is_voter and not (is_witness or self.stands_back)
 
     @property
+    def is_promised(self) -> bool:
+        """Returns whether this node has promised a leader to elect no other one yet."""
+        return self.ticks < self.promised_until
+
+    @property
     def has_committed_in_term(self) -> bool:
         """Returns whether an entry of the current term is committed.
 
@@ -201,7 +215,9 @@ class RaftState:
             invariant(term > self.term, "the term goes backwards")
             self.term = term
             self.voted_for = NO_NODE
+            self.successors = ()
         self.leader_id = NO_NODE
+        self.turn_tick = NO_LIMIT
         self.election_elapsed = 0
         self.heartbeat_elapsed = 0
         ticks = self.config.election_timeout_ticks
@@ -210,7 +226,11 @@ class RaftState:
         self.timeout_now_sent = False
         self.pending_change_index = 0
         self.uncommitted_bytes = 0
-        self.reads = ReadQueue(self.ticks)
+        # With lease-based reads, followers never forget a leader. The replies that commit its first
+        # entry are then promises, and its lease begins with the election.
+        is_lease_based = self.config.read_only is ReadOnly.LEASE
+        self.reads = ReadQueue(self.ticks if is_lease_based else -NO_LIMIT)
+        self.lease_wanted_until = NO_LIMIT if is_lease_based else 0
         self.tracker.reset_votes()
         last_index = self.log.last_index
         for node, old in self.tracker.progress.items():

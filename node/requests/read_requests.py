@@ -58,6 +58,7 @@ class ReadRequests:
             self.pending.add(request, self._ticks.count)
 
     def _lease_holds(self) -> bool:
+        self._core.want_lease()
         index = self._core.lease_index_or_none()
         # The process may have been paused after this turn had counted its ticks.
         return index is not None and index <= self.reader.last_applied and self._ticks.is_current()

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from metastore.node.consistency.checker import ConsistencyChecker
 from metastore.node.membership.address_book import AddressBook
 from metastore.node.membership.manager import MembershipManager
-from metastore.node.raft.model import Role
+from metastore.node.raft.model import NO_NODE, Role
 from metastore.node.raft.node import RaftCore
 from metastore.node.requests.pending_proposals import (
     Request,
@@ -27,6 +27,8 @@ from metastore.node.requests.write_requests import STOPPING, WriteRequests
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ErrorCode, Hello
 from metastore.transport.protocol.envelope import Request as ClientRequest
+
+QUESTION_TIMEOUTS = 2  # election timeouts for which a HELLO can wait for a new leader
 
 
 class RequestHandler:
@@ -51,6 +53,9 @@ class RequestHandler:
         self._checker = checker
         self._replies = replies
         self.is_stopping = False  # whether new writes are refused
+        self._tick = 0
+        # The HELLO that waits for a new leader, and the tick of its arrival, by connection.
+        self._questions: dict[bytes, tuple[Hello, int]] = {}
 
     def hello(self, identity: bytes, hello: Hello) -> None:
         cluster_id = self._members.cluster_id
@@ -61,11 +66,38 @@ class RequestHandler:
             )
             self._replies.refuse([(identity, hello.request_id)], ErrorCode.WRONG_CLUSTER, message)
             return
-        members = self._address_book.shown_to_clients()
+        if hello.other_than is not None and identity in self._questions:
+            self._welcome(identity, self._questions.pop(identity)[0])  # replaced by this one
+        if self._must_wait(hello):
+            self._questions[identity] = (hello, self._tick)
+        else:
+            self._welcome(identity, hello)
+
+    def _must_wait(self, hello: Hello) -> bool:
+        return hello.other_than is not None and self._core.leader_id in (NO_NODE, hello.other_than)
+
+    def _welcome(self, identity: bytes, hello: Hello) -> None:
+        core, members = self._core, self._address_book.shown_to_clients()
         frame = envelope.encode_welcome(
-            hello.request_id, cluster_id, self._core.id, self._core.leader_id, members
+            hello.request_id, self._members.cluster_id, core.id, core.leader_id, members
         )
         self._replies.add(identity, frame)
+
+    def on_new_leader(self) -> None:
+        """Answers the clients that wait for a new leader, and asks it for a read index."""
+        questions, self._questions = self._questions, {}
+        for identity, (hello, _) in questions.items():
+            self._welcome(identity, hello)
+        self.reads.pending.hurry()
+
+    def on_tick(self) -> None:
+        """Answers the clients that have waited in vain for a new leader."""
+        self._tick += 1
+        oldest = self._tick - QUESTION_TIMEOUTS * self._core.raft.config.election_timeout_ticks
+        for identity, (hello, tick) in list(self._questions.items()):
+            if tick <= oldest:
+                del self._questions[identity]
+                self._welcome(identity, hello)
 
     def request(self, identity: bytes, frame: ClientRequest) -> None:
         arrival_s = self._replies.times.arrival_s

@@ -3,6 +3,7 @@
     loop                         the main loop, which shows the order of a turn
     node                         creates all components of a node, and owns them
     message_filter               decides which messages the core may process; uses voting_rules.py
+    failover                     decides whether a closed connection means that the leader is down
     effects                      carries out the work that the core returns in a Ready
     disk                         the disk thread: makes entries durable
     outbox                       collects the messages to other nodes during a turn

@@ -73,6 +73,7 @@ class NodeLoop:
         self.sleep_s_max = SLEEP_S_MAX
         self.enrolled: Enrolled | None = None
         self._last_led_term = 0
+        self._known_leader = (0, 0)  # id and term
         self.has_more = False  # whether the next turn has work even without new input
         self._had_requests = False  # since the last tick
         self._has_sent_only_heartbeats = False
@@ -99,10 +100,15 @@ class NodeLoop:
             node.sockets.clients.pollable,
             node.inbox.fileno(),
         )
-        poller = Poller((peers, clients, inbox))
+        monitors: frozenset[int] | None = None
         try:
             while not self.is_stopped:
+                if monitors is not node.sockets.peers.monitors:
+                    monitors = node.sockets.peers.monitors
+                    poller = Poller((peers, clients, inbox, *monitors))
                 arrived = poller.wait(0.0 if self.has_more else self.next_turn_s - self._clock())
+                if not monitors.isdisjoint(arrived):
+                    node.sockets.peers.check_connections()
                 self._has_items = inbox in arrived
                 self._has_peers, self._has_clients = peers in arrived, clients in arrived
                 self.turn()
@@ -168,6 +174,7 @@ class NodeLoop:
         input_count = len(items)
         if self._has_peers:
             input_count += self._take_peers()
+        self._follow_leader()
         if self._has_clients:
             input_count += self._take_clients()
         if node.admission.held.identities:
@@ -192,7 +199,8 @@ class NodeLoop:
             has_more = node.reads.serve() or has_more
         has_messages = bool(node.outbox.by_peer)
         self._send()
-        self.has_more = node.continue_work(is_idle=not input_count and not has_more) or has_more
+        has_more = node.continue_work(is_idle=not input_count and not has_more) or has_more
+        self.has_more = has_more or bool(node.sockets.peers.closed)  # found while sending
         if ticks or input_count:  # a socket also wakes the loop after it has sent a message
             node.ticks.deferred = 0
         if ticks:
@@ -344,7 +352,10 @@ class NodeLoop:
         payloads = node.sockets.peers.drain(PEER_BUDGET)
         for peer in node.sockets.peers.take_restarted():
             node.core.report_restarted(peer)
+            node.failover.on_restarted(peer)
         for sender, payload in payloads:
+            if sender == node.failover.lost_id and node.failover.ignores_lost_leader():
+                continue
             node.members.presence.heard(sender)
             try:
                 if payload.startswith(NOT_MSGPACK):
@@ -437,6 +448,21 @@ class NodeLoop:
             self._serve_clients(later)
         held.flush()
 
+    def _follow_leader(self) -> None:
+        """Gives up a leader whose connection has ended. If there is a new one, continues at once
+        with everything that has waited for it."""
+        node = self.node
+        raft, closed = node.core.raft, node.sockets.peers.closed
+        if closed:
+            node.failover.on_closed(closed)
+            closed.clear()
+        if self._known_leader == (raft.leader_id, raft.term):
+            return
+        self._known_leader = (raft.leader_id, raft.term)
+        if raft.leader_id:
+            node.requests.on_new_leader()
+            node.follower_reports.report_watches()
+
     def _on_leadership_changed(self) -> None:
         """Handles the gain or the loss of leadership.
 
@@ -447,6 +473,4 @@ class NodeLoop:
         if self._last_led_term:
             self.node.requests.give_up("the leader changed before the outcome was known")
         self._last_led_term = led_term
-        if led_term and self.node.lone_voter.is_alone:
-            self.node.reads.pending.hurry()  # reads that came directly after the start
         self.node.health.look_at_leader()  # the leadership may last less than a tick

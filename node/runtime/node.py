@@ -42,6 +42,7 @@ from metastore.node.requests.store_reader import StoreReader
 from metastore.node.requests.write_requests import WriteRequests
 from metastore.node.runtime.effects import Effects
 from metastore.node.runtime.environment import Environment
+from metastore.node.runtime.failover import Failover
 from metastore.node.runtime.message_filter import MessageFilter
 from metastore.node.runtime.outbox import Outbox
 from metastore.node.runtime.ticks import Ticks
@@ -336,6 +337,7 @@ class Node:
         is_restart = identity.incarnation > 1
         former_lease = FormerLease(self.ticks, settings.election_timeout_ticks, is_restart)
         self.filter = MessageFilter(core, former_lease, self.lost_tail, self.log)
+        self.failover = Failover(core, former_lease, self.environment.sleepless_clock)
 
     def _make_monitoring(self, identity: Identity) -> None:
         """Creates the components that monitor this node and register it with the cluster."""
@@ -449,6 +451,7 @@ class Node:
         self.follower_reports.on_tick()
         self.members.on_tick()
         self.forwarder.on_tick()
+        self.requests.on_tick()
         self.readiness.on_tick()
         self.health.look_at_leader()
         if self.security is not None:

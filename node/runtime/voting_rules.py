@@ -23,13 +23,17 @@ class FormerLease:
         self._ticks = ticks
         self._ends_at = election_timeout_ticks if is_restart else 0
 
+    @property
+    def is_running(self) -> bool:
+        return self._ticks.count < self._ends_at
+
     def refuses(self, message: Message) -> bool:
         """Returns whether this node must ignore the message.
 
         A forced request is accepted, as in the core, because the leader itself transfers its
         leadership."""
         return (
-            self._ticks.count < self._ends_at
+            self.is_running
             and isinstance(message, RequestVote | RequestPreVote)
             and not message.forced
         )

@@ -11,6 +11,16 @@ from metastore.transport.peers.peer_handshake import Founding
 
 
 class PeerCarrier(Protocol):
+    # The peers whose open connection was ended by the other side. The owner removes them.
+    closed: set[int]
+    # Descriptors for a Poller. If it returns one, check_connections() must be called. After a
+    # change, this is another object.
+    monitors: frozenset[int]
+
+    def check_connections(self) -> None:
+        """Updates the state of all connections, and `closed`."""
+        ...
+
     @property
     def foreign_message(self) -> tuple[int, bytes] | None:
         """The last message that was refused because its sender belongs to another founding of this

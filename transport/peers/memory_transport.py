@@ -115,7 +115,16 @@ class MemoryPeerTransport:
         self._sent: dict[int, int] = {}
         self._received: dict[int, int] = {}
         self._refusals: dict[str, Refusal] = {}
+        self.closed: set[int] = set()
+        self.monitors: frozenset[int] = frozenset()
         network.listen(address, self)
+
+    def on_reset(self, address: str) -> None:
+        """Records that the connection to this address has ended."""
+        self.closed.update(peer for peer, known in self._addresses.items() if known[0] == address)
+
+    def check_connections(self) -> None:
+        """Does nothing, because `on_reset` updates `closed` at once."""
 
     def send(self, node_id: int, payload: bytes) -> bool:
         candidates = self._addresses.get(node_id)

@@ -5,9 +5,9 @@ secret. If no node or the wrong node answers, the next endpoint is tried.
 """
 
 import itertools
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 import zmq
 
@@ -85,10 +85,12 @@ class PeerConnection:
         "_is_in_handshake",
         "_is_reached",
         "_monitor",
+        "_on_closed",
         "_question_sent_at",
         "_sends_until_check",
         "_socket",
         "is_connected",
+        "monitor_descriptor",
         "refusal",
     )
 
@@ -98,12 +100,15 @@ class PeerConnection:
         header: bytes,
         endpoints: Sequence[PeerEndpoint],
         now: float,
+        on_closed: Callable[[], None] = lambda: None,
     ) -> None:
         """Connects to the first endpoint in the background.
 
         `endpoints` contains at least one endpoint with a valid address, the most likely one first.
         `header` begins every message and names the sender and the receiver. `now` is in seconds of
-        a monotonic clock. Raises zmq.ZMQError if the process has no free descriptors."""
+        a monotonic clock. `on_closed` is called when the other side has ended an open connection.
+        Raises zmq.ZMQError if the process has no free descriptors."""
+        self._on_closed = on_closed
         self._context = context
         self._header = header
         self._endpoints = tuple(endpoints)
@@ -140,6 +145,8 @@ class PeerConnection:
         self.is_connected = False
         self.refusal: Refusal | None = None
         self._sends_until_check = _SENDS_PER_VERDICT_CHECK
+        self.monitor_descriptor = cast("int", monitor.getsockopt(zmq.FD))
+        self._read_monitor()  # libzmq signals the descriptor only after it was found empty
 
     def is_connected_with(self, curve: CurveClient) -> bool:
         """Returns whether the peer has proved that it listens with this server key."""
@@ -244,6 +251,8 @@ class PeerConnection:
         while has_message(self._monitor):
             event = receive(self._monitor)[0]
             number = int.from_bytes(event[:2], "little")
+            if self.is_connected and number == zmq.EVENT_DISCONNECTED:
+                self._on_closed()
             self.is_connected = number == zmq.EVENT_HANDSHAKE_SUCCEEDED
             if number == zmq.EVENT_CONNECTED:
                 self._is_reached = True

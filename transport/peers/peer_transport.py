@@ -9,6 +9,7 @@ import logging
 import math
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import zmq
@@ -97,6 +98,8 @@ class PeerTransport:
         self._clock = clock
         self._addresses: dict[int, tuple[str, ...]] = {}
         self._links: dict[int, PeerConnection] = {}
+        self.closed: set[int] = set()
+        self.monitors: frozenset[int] = frozenset()
         self._dropped = Counters()
         self._refused = Counters()
         self._sent: dict[int, int] = {}
@@ -304,6 +307,16 @@ class PeerTransport:
                 self._refused_by[peer] = link.refusal
                 advice = _ADVICE[link.refusal]
                 _log.warning("node %s refuses this node: %s%s", peer, link.refusal, advice)
+        self._update_monitors()
+
+    def _update_monitors(self) -> None:
+        monitors = frozenset([link.monitor_descriptor for link in self._links.values()])
+        if monitors != self.monitors:
+            self.monitors = monitors
+
+    def check_connections(self) -> None:
+        for link in self._links.values():
+            link.check_state()
 
     def _update_links(self) -> None:
         """Opens, moves and closes links, so that they fit the members. If the process has no free
@@ -323,6 +336,7 @@ class PeerTransport:
                 except zmq.ZMQError as error:
                     self._must_update_links = True
                     self._log_lack_of_sockets(error)
+        self._update_monitors()
 
     def _update_link(self, peer: int, endpoints: Sequence[PeerEndpoint]) -> None:
         now = self._clock()
@@ -330,7 +344,8 @@ class PeerTransport:
             self._links[peer].follow(endpoints, now)
             return
         header = encode_header(self._header._replace(to=peer))
-        self._links[peer] = PeerConnection(self._context, header, endpoints, now)
+        on_closed = partial(self.closed.add, peer)
+        self._links[peer] = PeerConnection(self._context, header, endpoints, now, on_closed)
         self._sent.setdefault(peer, 0)
 
     def _log_lack_of_sockets(self, error: zmq.ZMQError) -> None:
@@ -351,8 +366,7 @@ class PeerTransport:
     @property
     def refusals(self) -> dict[int, str]:
         """Returns {node id: why this peer refuses this node} for the current connections."""
-        for link in self._links.values():
-            link.check_state()
+        self.check_connections()
         return {peer: str(link.refusal) for peer, link in self._links.items() if link.refusal}
 
     @property
@@ -369,8 +383,7 @@ class PeerTransport:
         """Returns a copy of the counters: {"sent" | "received": {peer: messages},
         "dropped" | "refused": {peer: {reason: count}}, "connected": [peer, ...]}.
         Peer 0 stands for all unknown senders."""
-        for link in self._links.values():
-            link.check_state()
+        self.check_connections()
         return {
             "sent": dict(self._sent),
             "received": dict(self._received),

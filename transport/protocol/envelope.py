@@ -4,6 +4,7 @@ A ZeroMQ message can carry many frames. Decoding is strict: if any bytes break t
 raises Malformed and no other exception.
 
     HELLO    client  [v, 1, id, cluster_id]                 cluster_id 0: any cluster
+             client  [v, 1, id, cluster_id, other_than]     the node waits for another leader
     WELCOME  node    [v, 1, id, cluster_id, node_id, leader_id, [[node_id, client, status], ...]]
     REQUEST  client  [v, 2, id, read_level, request]
     RESULTS  node    [v, 2, id, term, index, results]       see Results
@@ -49,8 +50,12 @@ class ReadLevel(IntEnum):
 
 
 class Hello(NamedTuple):
+    """With `other_than`, the node replies when it knows a leader with another id or term, or after
+    two election timeouts. So a client learns of a new leader without polling."""
+
     request_id: int
     cluster_id: int
+    other_than: int | None = None  # a node id, or 0 if any leader will do
 
 
 class Request(NamedTuple):
@@ -145,8 +150,9 @@ def encode_results_frame(request_id: int, results: bytes, term: int = 0, index: 
     )
 
 
-def encode_hello(request_id: int, cluster_id: int = 0) -> bytes:
-    return pack((PROTOCOL_VERSION, Kind.HELLO, request_id, cluster_id))
+def encode_hello(request_id: int, cluster_id: int = 0, other_than: int | None = None) -> bytes:
+    fields = (PROTOCOL_VERSION, Kind.HELLO, request_id, cluster_id)
+    return pack(fields if other_than is None else (*fields, other_than))
 
 
 def encode_welcome(
@@ -191,8 +197,8 @@ def decode_client_frame(data: bytes) -> ClientFrame:
         request = _checked_request(fields[3], request_id)
         return Request(request_id, ReadLevel.LINEARIZABLE, request, may_be_forwarded=True)
     if kind == Kind.HELLO:
-        check_shape(fields, (int,))
-        return Hello(request_id, fields[3])
+        check_shape(fields, (int, int) if len(fields) > 4 else (int,))
+        return Hello(*fields[2:])
     frame = decode_client_watch_frame(fields) or decode_client_backup_frame(fields)
     if frame is not None:
         return frame

@@ -12,7 +12,7 @@ from metastore.simulator.faults.fault_targets import Harm, Mend
 from metastore.simulator.faults.member_faults import MEMBER_HARMS
 from metastore.simulator.machine.node import SimulatedNode
 from metastore.simulator.networks.peer_network import OUTSIDE
-from metastore.simulator.options import ONE_REACHED
+from metastore.simulator.options import ONE_REACHED, RESET
 
 __all__ = ["HARMS", "Harm"]
 
@@ -110,6 +110,21 @@ def _one_way_cut(harm: Harm) -> Mend:
     return links.heal
 
 
+def _reset(harm: Harm) -> Mend:
+    """Resets connections to a leader that continues, as a firewall does. The firewall may also drop
+    all later messages of the leader, which clients can still reach."""
+    leader = harm.cluster.leader_or_none()
+    others = [node_id for node_id in harm.shuffled() if leader and node_id != leader.node_id]
+    if leader is None or not others:
+        return None
+    sources = others[: harm.chance.choice((1, len(others), len(others)))]
+    for source in sources:
+        harm.cluster.networks.peers.reset(source, leader.node_id)
+    mend = harm.cut_between([leader.node_id], sources) if harm.chance.random() < 0.5 else None
+    harm.what = f"of {sorted(sources)} to {leader.node_id}" + (", and a cut" if mend else "")
+    return mend
+
+
 def _sleep(harm: Harm) -> Mend:
     return _put_to_sleep(harm, harm.any_running())
 
@@ -187,6 +202,7 @@ HARMS: dict[str, Callable[[Harm], Mend]] = {
     "isolated leader": _isolated_leader,
     "bridge": _bridge,
     "lonely node": _lonely_node,
+    RESET: _reset,
     ONE_REACHED: _one_reached,
     "sleep": _sleep,
     "sleeping leader": _sleeping_leader,

@@ -27,6 +27,7 @@ from metastore.simulator.machine.environment import Networks, SimulatedEnvironme
 from metastore.simulator.machine.process import SimulatedProcess
 from metastore.simulator.machine.quiet_logger import QuietLogger
 from metastore.simulator.networks.conditions import ProcessorConditions
+from metastore.simulator.networks.peer_network import machine_of
 from metastore.simulator.simulation import Simulation
 from metastore.transport.protocol.member_ops import Role
 
@@ -244,7 +245,7 @@ class SimulatedNode:
 
     def kill(self) -> None:
         """Ends the process as SIGKILL does. The page cache of the machine survives."""
-        self._die()
+        self._exit()
         self.disk.kill()
 
     def lose_power(self) -> None:
@@ -271,6 +272,11 @@ class SimulatedNode:
     def wake(self) -> None:
         if self.process is not None:
             self.process.wake()
+
+    def _exit(self) -> None:
+        """Ends the process on a machine that continues, so the peers notice the end."""
+        self._die()
+        self._networks.peers.reset_all_to(machine_of(self.settings.binds.peer))
 
     def _die(self) -> None:
         """Ends the process at once. None of its scheduled events run."""
@@ -301,6 +307,6 @@ class SimulatedNode:
                 loop.end()
         except Exception as failure:  # closing a broken disk fails again
             self.ended_by = self.ended_by or failure
-        self._die()
+        self._exit()
         self.disk.kill()
         self._watchers.on_end(self, error)

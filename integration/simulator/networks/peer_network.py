@@ -1,4 +1,4 @@
-"""The simulated network between nodes: delays, losses, duplicates, one-way cuts, stragglers.
+"""The simulated network between nodes: delays, losses, duplicates, cuts, stragglers, resets.
 
 Each node uses the transport of transport/peers/memory_transport.py. Therefore the same code as with
 ZeroMQ decides which messages are admitted, refused and counted. Machines have numbers, and their
@@ -7,7 +7,7 @@ snapshot_network.py carries snapshots. All three networks share the cuts.
 """
 
 from collections.abc import Iterable
-from functools import cache
+from functools import cache, partial
 
 from metastore.simulator.networks.conditions import NetworkConditions
 from metastore.simulator.simulation import Simulation
@@ -69,6 +69,7 @@ class PeerNetwork(MemoryNetwork):
         super().__init__(0)
         self._simulation = simulation
         self._chance = simulation.chance("network")
+        self._resets = simulation.chance("resets")
         self._conditions = conditions
         self._links = links
         # The latest arrival time, if the order is kept.
@@ -105,6 +106,21 @@ class PeerNetwork(MemoryNetwork):
         description = f"message {machine_of(source.address)} > {machine_of(receiver.address)}"
         self._simulation.after(delay_s, deliver, description)
 
+    def reset(self, source: int, target: int) -> None:
+        """Ends the connection that the machine `source` has opened to the machine `target`. The
+        news can overtake messages in the other direction, which use another connection."""
+        transport = self.receiver_or_none(address_of(source, "peer"))
+        if transport is not None:
+            delay_s = self._resets.uniform(0.0, self._conditions.delay_s_max)
+            notify = partial(transport.on_reset, address_of(target, "peer"))
+            self._simulation.after(delay_s, notify, f"reset {source} > {target}")
+
+    def reset_all_to(self, target: int) -> None:
+        """Ends the connections to a machine, as its kernel does when the process has ended."""
+        for source in map(machine_of, self._listening):
+            if not self._links.is_cut(target, source):
+                self.reset(source, target)
+
     def _delay_s(self, source: str, target: str) -> float:
         conditions, chance = self._conditions, self._chance
         delay_s = chance.uniform(conditions.delay_s_min, conditions.delay_s_max)
@@ -128,6 +144,10 @@ class SimulatedPeers(MemoryPeerTransport):
 
     def arrive(self, source: MemoryPeerTransport, header: bytes, payload: bytes) -> None:
         super().arrive(source, header, payload)
+        self.on_arrival()
+
+    def on_reset(self, address: str) -> None:
+        super().on_reset(address)
         self.on_arrival()
 
 

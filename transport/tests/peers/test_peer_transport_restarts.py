@@ -14,6 +14,7 @@ from metastore.transport import limits
 from metastore.transport.errors import BindFailed
 from metastore.transport.peers import peer_connection, peer_transport
 from metastore.transport.peers.peer_transport import PeerTransport
+from metastore.transport.poller import Poller
 
 NOWHERE = "tcp://127.0.0.1:1"
 RESTARTS = 200
@@ -194,3 +195,16 @@ def test_without_the_immediate_option_a_returning_peer_receives_old_messages(
     assert kept[0] == b"0"
     # Even then, the short queue limits the number.
     assert len(kept) == limits.PEER_SEND_QUEUE_MAX
+
+
+def test_the_end_of_a_peer_wakes_a_poller_and_is_reported(
+    node: Opener, eventually: Eventually
+) -> None:
+    two = node(2, {1: NOWHERE})
+    one = node(1, {2: two.address, 3: NOWHERE})
+    eventually(lambda: one.counters()["connected"] == [2])
+    two.close()
+    while not one.closed:
+        assert Poller(one.monitors).wait(30.0)
+        one.check_connections()
+    assert one.closed == {2}

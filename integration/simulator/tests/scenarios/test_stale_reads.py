@@ -32,6 +32,9 @@ class Play:
         self.others = [node for node in self.cluster.nodes.values() if node is not leader]
         self.reader = Connection(self.cluster, leader)
         self.reader.write("old")
+        for _ in range(2):  # the first read makes the leader ask for a lease
+            self.reader.ask(ReadLevel.LEASE)
+            assert self.reader.value_read() == b"old"
 
     def wait(self, condition: Callable[[], bool], limit_s: float = 30.0) -> None:
         assert self.simulation.run_until(condition, limit_s)
@@ -95,7 +98,9 @@ def test_a_restarted_node_elects_no_new_leader_while_a_leader_lease_may_be_valid
     play.cluster.links.partition([play.leader.node_id], [rival.node_id])
     raft = rival.real.core.raft
     play.wait(lambda: rival.real.core.role is not Role.FOLLOWER)
-    play.wait(lambda: raft.randomized_election_timeout - raft.election_elapsed == 4)
+    while raft.randomized_election_timeout - raft.election_elapsed != 4:
+        play.reader.ask(ReadLevel.LEASE)
+        play.reader.value_read()
     follower.kill()
     play.simulation.run_for(down_s)
     follower.start()
@@ -147,3 +152,36 @@ def test_a_pause_in_the_middle_of_a_loop_turn_ends_the_lease_of_the_leader(
     monkeypatch.setattr(peers, "drain", pause)
     play.simulation.run_for(0.2)
     assert play.reader.value_read(0.3) != b"old"
+
+
+@pytest.mark.parametrize("is_restarted", [False, True])
+def test_reset_connections_elect_no_new_leader_while_the_lease_is_valid(is_restarted: bool) -> None:
+    """A firewall resets the connections to the leader, and then drops its messages. A restarted
+    follower has no record of its promise."""
+    play = Play(1)
+    leader, network = play.leader, play.cluster.networks.peers
+    play.cluster.checkers.trusts_clocks = True
+    if is_restarted:
+        _leave_the_promise_to_a_restarted_node(play)
+    assert leader.real.core.lease_index_or_none() is not None
+    for node in play.others:
+        network.reset(node.node_id, leader.node_id)
+    play.cluster.links.partition([leader.node_id], [node.node_id for node in play.others])
+    play.write_new_without(leader)
+    play.reader.ask(ReadLevel.LEASE)
+    assert play.reader.value_read(0.05) != b"old"
+
+
+def _leave_the_promise_to_a_restarted_node(play: Play) -> None:
+    """Only one follower promises the last rounds of the lease, and is then restarted."""
+    raft = play.leader.real.core.raft
+    promiser, other = play.others
+    play.wait(lambda: not other.real.core.raft.is_promised)
+    play.cluster.links.cut(play.leader.node_id, other.node_id)
+    play.reader.ask(ReadLevel.LEASE)
+    play.reader.value_read()
+    raft.lease_wanted_until = 0
+    promiser.kill()
+    promiser.start()
+    play.cluster.links.heal()
+    play.simulation.run_for(0.25)

@@ -25,9 +25,12 @@ ELECTION_TIMEOUT_TICKS = 10
 
 
 def leader(**settings: Any) -> Server:
-    """Returns node 1 of 3 as the leader, after it has committed its first entry."""
+    """Returns node 1 of 3 as the leader, after it has committed its first entry. Reads use its
+    lease."""
     server = Server(1, check_quorum=True, **settings)
     server.lead()
+    server.core.want_lease()
+    server.read()
     return server
 
 
@@ -38,6 +41,7 @@ def lease_of(server: Server) -> int | None:
 
 def heard(server: Server, *nodes: int) -> None:
     """Lets these nodes answer the heartbeats of the next tick."""
+    server.core.want_lease()
     server.tick()
     beats = [one for one in server.read() if isinstance(one, Heartbeat) and one.to in nodes]
     assert len(beats) == len(nodes)
@@ -47,12 +51,31 @@ def heard(server: Server, *nodes: int) -> None:
         )
 
 
-def test_a_leader_holds_its_lease_from_the_first_commit_of_its_term() -> None:
-    server = Server(1, check_quorum=True)
+def test_with_lease_based_reads_a_leader_holds_its_lease_from_the_first_commit() -> None:
+    server = Server(1, check_quorum=True, read_only=ReadOnly.LEASE)
     server.elect()
     assert lease_of(server) is None
-    server = leader()
+    server = leader(read_only=ReadOnly.LEASE)
     assert lease_of(server) == server.core.commit_index
+
+
+def test_replies_that_promise_nothing_give_no_lease() -> None:
+    network = Network.of(3, check_quorum=True)
+    network.campaign(1)
+    assert lease_of(network[1]) is None
+    network.beat(1)
+    assert lease_of(network[1]) is None
+    network[1].core.want_lease()
+    network.settle()
+    assert lease_of(network[1]) is not None
+
+
+def test_every_heartbeat_that_can_confirm_a_round_asks_for_a_promise() -> None:
+    server = leader()  # the heartbeats of its first round were lost
+    server.step(ReadIndex(context=b"read"))
+    assert [one.asks_for_promise for one in server.read() if isinstance(one, Heartbeat)] == [
+        True
+    ] * 2
 
 
 def test_a_leader_with_replies_from_a_majority_keeps_its_lease() -> None:
@@ -100,6 +123,7 @@ def test_a_leader_has_no_lease_during_a_leadership_transfer() -> None:
 
 def test_a_change_of_the_configuration_ends_the_lease_until_the_new_quorum_answers() -> None:
     server = leader()
+    heard(server, 2, 3)
     server.core.apply_change(ConfigurationChange((Change(ChangeType.ADD_VOTER, 4),)))
     assert lease_of(server) is None
     heard(server, 2, 3)
@@ -143,6 +167,7 @@ def test_a_removed_leader_needs_a_reply_of_the_remaining_voter_to_confirm_a_read
 
 def test_a_lease_ended_by_the_driver_is_renewed_by_new_heartbeat_replies() -> None:
     server = leader()
+    heard(server, 2)
     server.core.end_lease()
     assert lease_of(server) is None
     heard(server, 2)

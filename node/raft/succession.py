@@ -1,0 +1,65 @@
+"""Quick failover: followers that have lost their leader campaign in turns (decision 0027).
+
+In plain Raft, each follower waits for a random time, so that the votes rarely split. Here, the
+leader announces an order of successors in its heartbeats. The first one campaigns as soon as the
+leader is lost, and each other one a little later. The order affects only the time of a campaign,
+never its result. Without an announced order, nothing in this module has an effect.
+"""
+
+from metastore.node.raft import elections
+from metastore.node.raft.events import EventKind
+from metastore.node.raft.messages import Campaign, RequestPreVote
+from metastore.node.raft.model import NO_LIMIT, NO_NODE, Role
+from metastore.node.raft.state import RaftState
+
+
+def on_tick(raft: RaftState) -> None:
+    """Gives up a leader that has been silent for an election timeout, or takes this node's turn."""
+    if raft.leader_id == NO_NODE:
+        _maybe_take_turn(raft)
+    elif raft.election_elapsed >= raft.config.election_timeout_ticks:
+        lose_leader(raft)
+
+
+def lose_leader(raft: RaftState) -> bool:
+    """Forgets the leader, which is probably down. Returns False if this follower must keep it."""
+    if not raft.successors or raft.leader_id in (NO_NODE, raft.id) or raft.is_promised:
+        return False
+    raft.emit(EventKind.LEADER_FORGOTTEN, leader=raft.leader_id, term=raft.term)
+    raft.leader_id = NO_NODE
+    raft.election_elapsed = 0  # the random timeout must not end among the turns
+    order = raft.successors
+    place = order.index(raft.id) if raft.id in order else len(order)
+    raft.turn_tick = raft.ticks + place * raft.config.turn_ticks
+    # The first successor can notice the loss a moment earlier, and asks only once.
+    tick, request = raft.ignored_pre_vote
+    raft.ignored_pre_vote = (0, None)
+    is_recent = raft.ticks - tick <= raft.config.turn_ticks
+    if request is not None and request.term > raft.term and is_recent:
+        on_pre_vote_request(raft, request)
+    _maybe_take_turn(raft)
+    return True
+
+
+def on_pre_vote_request(raft: RaftState, request: RequestPreVote) -> None:
+    """Answers the request, and decides whether this node or the sender campaigns."""
+    elections.on_vote_request(raft, request)
+    if not raft.successors:
+        return
+    own = (raft.log.last_term, raft.log.last_index)
+    other = (request.last_log_term, request.last_log_index)
+    is_rival = raft.role is Role.PRE_CANDIDATE and request.term > raft.term
+    if is_rival and (other, raft.id) > (own, request.sender):
+        # Two turns overlap, for example because the order had just changed. If both nodes won their
+        # pre-votes, the votes would split.
+        raft.become_follower(raft.term, NO_NODE)
+    elif other < own and raft.turn_tick != NO_LIMIT:
+        raft.turn_tick -= raft.config.turn_ticks  # the sender cannot win, so its turn is over
+        _maybe_take_turn(raft)
+
+
+def _maybe_take_turn(raft: RaftState) -> None:
+    if raft.ticks >= raft.turn_tick and raft.role is Role.FOLLOWER and raft.leader_id == NO_NODE:
+        raft.turn_tick = NO_LIMIT
+        if raft.is_promotable:
+            elections.on_campaign(raft, Campaign(sender=raft.id, to=raft.id))
