@@ -22,7 +22,7 @@ from metastore.client.results import KeyValue
 SAVE_COMMANDS = 1_000  # between two save points, or so many bytes; more if the state is large
 SAVE_BYTES = 4 << 20
 RECORD_BYTES = 64  # that the store needs for a command besides its value
-WATCH_S = 15.0  # until the log is read without the watch; a failover takes one to two seconds
+WATCH_S = 15.0  # until the log is read without the watch; a failover can take a second
 ARRIVED_S_MAX = 1.0  # for applying commands, if they arrive faster than they are applied
 LOG = logging.getLogger("metastore.client")
 

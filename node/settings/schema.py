@@ -220,11 +220,11 @@ class Settings(CheckingSettings, MetricsSettings, EtcdSettings):
     )
     election_timeout_ms: int = _setting(
         number_from(10, 600_000),
-        "The time without a heartbeat after which a node starts an election. The actual time is "
-        "random, between one and two times this value. The value is at least "
+        "The time without a heartbeat after which the followers replace the leader. If the process "
+        "of the leader ends, they do not wait for it. The value is at least "
         f"{HEARTBEATS_PER_ELECTION_MIN} heartbeats.",
         "If it is too short, a busy node starts elections. If it is too long, writes wait that "
-        "long after a crash of the leader.",
+        "long after the leader has lost its power or its network.",
         1000,
     )
     tick_ms: int = _setting(

@@ -11,7 +11,7 @@ from dataclasses import replace
 import pytest
 
 from metastore.node.runtime.disk import DiskWriter
-from metastore.simulator.options import Options, draw
+from metastore.simulator.options import RESET, Options, draw
 from metastore.simulator.run import Run
 from metastore.simulator.seeds import Totals, failures, play
 from metastore.simulator.shrinking import Shrinking
@@ -78,3 +78,11 @@ def test_shrinking_a_failing_run_reduces_the_number_of_its_faults(
 def test_shrinking_a_run_without_a_violation_raises_an_error() -> None:
     with pytest.raises(ValueError, match="does not fail"):
         Shrinking(3).run(short(3))
+
+
+@pytest.mark.parametrize("seed", range(1, 5))
+def test_resets_of_connections_under_reads_by_the_lease_cause_no_violation(seed: int) -> None:
+    options = Options(kinds=(RESET,), pause_s=0.6, fault_s=3.0, clients=2, watchers=0)
+    outcome = Run(seed, options=options).play()
+    assert outcome.faults
+    assert not outcome.violation

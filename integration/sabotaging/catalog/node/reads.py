@@ -7,6 +7,8 @@ integration/README.md.
 from sabotaging.faults import Fault
 
 _PLAYS = "integration/simulator/tests/scenarios/test_stale_reads.py::"
+_LEASES = "node/raft/tests/reads/test_leases.py::"
+_RESET = _PLAYS + "test_reset_connections_elect_no_new_leader_while_the_lease_is_valid"
 
 READS: tuple[Fault, ...] = (
     Fault(
@@ -59,5 +61,47 @@ READS: tuple[Fault, ...] = (
             "After a pause in the middle of a loop turn, a replaced leader returns old data (F2)."
         ),
         caught_by=_PLAYS + "test_a_pause_in_the_middle_of_a_loop_turn_ends_the_lease_of_the_leader",
+    ),
+    Fault(
+        name="a follower promises nothing for the lease of its leader",
+        file="node/raft/heartbeats.py",
+        before="if heartbeat.asks_for_promise:",
+        after="if False:",
+        breaks="A replaced leader serves old data by its lease (F2).",
+        caught_by="integration/simulator/tests/test_seeds.py::"
+        "test_resets_of_connections_under_reads_by_the_lease_cause_no_violation",
+    ),
+    Fault(
+        name="a restarted node campaigns after a reset, despite its former promise",
+        file="node/runtime/failover.py",
+        before="if is_flapping or self._former_lease.is_running:",
+        after="if is_flapping:",
+        breaks="A replaced leader serves old data by its lease (F2).",
+        caught_by=_RESET,
+    ),
+    Fault(
+        name="a promise ends when the follower sees a higher term",
+        file="node/raft/elections.py",
+        before="if raft.is_promised and not request.forced:",
+        after="if False:",
+        breaks="A replaced leader serves old data by its lease (F2).",
+        caught_by="node/raft/tests/elections/test_succession.py::"
+        "test_a_promise_lasts_although_the_follower_has_seen_a_higher_term",
+    ),
+    Fault(
+        name="a new leader has a lease that nobody has promised",
+        file="node/raft/state.py",
+        before="self.reads = ReadQueue(self.ticks if is_lease_based else -NO_LIMIT)",
+        after="self.reads = ReadQueue(self.ticks)",
+        breaks="A replaced leader serves old data by its lease (F2).",
+        caught_by=_LEASES + "test_replies_that_promise_nothing_give_no_lease",
+    ),
+    Fault(
+        name="heartbeats that confirm a round ask for no promise",
+        file="node/raft/read_queue.py",
+        before="return bool(self._rounds)",
+        after="return bool(self._rounds) and not self.pending",
+        breaks="A replaced leader serves old data by its lease (F2).",
+        caught_by=_LEASES + "test_every_heartbeat_that_can_confirm_a_round_asks_for_a_promise",
     ),
 )
