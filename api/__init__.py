@@ -11,7 +11,6 @@
                        small operations of many calls in one request; also own_node, followed_watch
     failures           translates the errors of the client library into those of etcd
     dashboard/         the page for browsers
-    logs               the gateway's log
     protocol/          the messages of etcd v3
     snapshot/          etcd's snapshots; importing/ is for `metastore import`, not for the gateway
 

@@ -1,10 +1,26 @@
 """Runs `python -m metastore.api`, which serves the etcd API of one node. See process.py."""
 
+import gc
+import os
 import signal
 import sys
 
 from metastore.transport.files.private_files import make_new_files_private
 from metastore.transport.process.standard_streams import open_missing_streams
+
+
+def _import_aiohttp() -> None:
+    """Imports aiohttp without the certificates of the system. aiohttp loads them for its HTTP
+    client, which a gateway never uses. This took a tenth of the start."""
+    before = os.environ.get("SSL_CERT_FILE")
+    os.environ["SSL_CERT_FILE"] = os.devnull
+    import aiohttp  # noqa: F401
+
+    if before is None:
+        del os.environ["SSL_CERT_FILE"]
+    else:
+        os.environ["SSL_CERT_FILE"] = before
+
 
 if __name__ == "__main__":
     # Loading takes a second. Ctrl-C must end the process without a traceback during this time.
@@ -12,7 +28,11 @@ if __name__ == "__main__":
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     open_missing_streams()  # before gRPC is loaded, which opens file descriptors
     make_new_files_private()
+    gc.disable()  # modules contain no garbage, so each collection would only delay the start
+    _import_aiohttp()
 
     from metastore.api.process import main
 
+    gc.freeze()
+    gc.enable()
     sys.exit(main(sys.argv[1:]))

@@ -17,13 +17,13 @@ from typing import Any
 
 import click
 
-from metastore.api import logs
 from metastore.api.access.tokens import TokenSpecInvalid
 from metastore.api.calls import ApiError
 from metastore.api.gateway import Gateway
 from metastore.api.settings import GatewaySettings, GatewaySettingsInvalid, options
 from metastore.client.errors import InvalidRequest
 from metastore.transport.errors import TlsFilesInvalid
+from metastore.transport.process import log_lines
 from metastore.transport.process.service_manager import WATCHDOG_SHARE, ServiceManager
 
 EXIT_OK, EXIT_CONFIGURATION, EXIT_NETWORK = 0, 2, 5  # the same codes as the node's
@@ -40,7 +40,7 @@ def main(argv: Sequence[str]) -> int:
         return EXIT_CONFIGURATION
     if not isinstance(settings, GatewaySettings):  # --help
         return EXIT_OK
-    logs.configure(settings.log_level, settings.log_format)
+    log_lines.configure(settings.log_level, settings.log_format, is_root=True)
     try:
         asyncio.run(_serve(settings, ServiceManager(os.environ)))
     except (GatewaySettingsInvalid, TlsFilesInvalid, TokenSpecInvalid, InvalidRequest) as error:

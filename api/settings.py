@@ -12,9 +12,9 @@ from urllib.parse import urlsplit
 
 import click
 
-from metastore.api import logs
 from metastore.transport.addresses import Address, parse_node_address
 from metastore.transport.errors import BadAddress
+from metastore.transport.process import log_lines
 from metastore.transport.protocol import etcd_options
 
 DEFAULT_LISTEN = "http://127.0.0.1:2379"
@@ -186,14 +186,14 @@ _OPTIONS = (
     ),
     click.option(
         "--log-level",
-        type=click.Choice(logs.LEVELS),
+        type=click.Choice(log_lines.LEVELS),
         default="info",
         show_default=True,
         help="The lowest level of events that are logged.",
     ),
     click.option(
         "--log-format",
-        type=click.Choice(logs.FORMATS),
+        type=click.Choice(log_lines.FORMATS),
         default="console",
         show_default=True,
         help="The format of the log: console for people, or json with one object per line.",

@@ -15,6 +15,6 @@
     diagnosis/                 the checks of `metastore doctor` on this machine
 
 codec.py encodes the messages between nodes. etcd_gateway.py runs the gateway of the node.
-failures.py maps each failure to a code in exit_codes.py. logs.py configures logging, and
+failures.py maps each failure to a code in exit_codes.py. logs.py has the logger, and
 gc_tuning.py the garbage collector.
 """

@@ -11,7 +11,6 @@ refused, because the core would treat the message as local.
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
 from itertools import pairwise
 from typing import Any
 
@@ -20,6 +19,7 @@ import msgpack
 from metastore.node.membership.member_record import Membership
 from metastore.node.raft import messages as m
 from metastore.node.raft.model import ConfigurationState, Entry, EntryType, RaftFailed, Snapshot
+from metastore.transport.process.quick_dataclass import dataclass
 
 PAYLOAD_BYTES_MAX = 64 << 20
 MESSAGES_MAX = 1 << 16  # in one payload

@@ -14,8 +14,8 @@ import gc
 def disable_while_loading() -> None:
     """Disables the collector until freeze_and_enable is called.
 
-    A state that is being loaded contains no garbage. The collector would examine this state again
-    each time the state has grown by a quarter."""
+    Modules and a state that are being loaded contain no garbage. The collector would examine
+    them again each time they have grown by a quarter."""
     gc.disable()
 
 

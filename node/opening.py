@@ -147,12 +147,12 @@ def _open_loop(
     security: NodeSecurity | None,
     founders: Sequence[MemberRecord],
 ) -> "NodeLoop":
+    gc_tuning.disable_while_loading()
     from metastore.node.runtime.loop import NodeLoop
     from metastore.node.runtime.node import Node
     from metastore.node.runtime.system_environment import SystemEnvironment
 
     logger = logs.get_logger(node_id=settings.node_id)
-    gc_tuning.disable_while_loading()
     store, raft_log = open_engine(settings, directory)
     with ExitStack() as undo:
         undo.callback(store.close)

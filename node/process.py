@@ -23,7 +23,7 @@ from metastore.node.failures import describe
 from metastore.node.monitoring.service_state import ServiceState
 from metastore.node.settings.schema import Settings
 from metastore.node.settings.sources import load, unknown_variables
-from metastore.transport.process import system
+from metastore.transport.process import log_lines, system
 from metastore.transport.process.service_manager import ServiceManager
 
 if TYPE_CHECKING:
@@ -69,7 +69,7 @@ def run_node(
     with suppress(OSError, ValueError):  # standard error may be unusable
         faulthandler.enable()
     service = ServiceState(ServiceManager(variables), has_gateway=bool(settings.etcd))
-    logs.configure(settings.log_level, settings.log_format)
+    log_lines.configure(settings.log_level, settings.log_format)
     logger = logs.get_logger(node_id=settings.node_id)
     if ignored := unknown_variables(variables):
         logger.warning("variables ignored, no setting has their names", names=list(ignored))

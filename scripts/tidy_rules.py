@@ -63,10 +63,11 @@ RAFT_MAY_IMPORT = {
 # For each folder, the project's modules that it may import, including their submodules.
 MAY_IMPORT = {
     "": ("metastore.client",),  # `metastore` itself
-    "node/raft": ("metastore.node.raft",),
+    "node/raft": ("metastore.node.raft", "metastore.transport.process.quick_dataclass"),
     "node": ("metastore.__version__", "metastore.node", "metastore.engines", "metastore.transport"),
     "engines": (
         "metastore.engines",
+        "metastore.transport.process.quick_dataclass",
         "metastore.transport.process.system",
         "metastore.transport.protocol.schema",
         "metastore.transport.protocol.auth_ops",

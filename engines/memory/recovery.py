@@ -6,7 +6,6 @@ point. Any other damage raises StorageDamaged and leaves the segments unchanged.
 
 import re
 import struct
-from dataclasses import dataclass
 from itertools import pairwise
 from pathlib import Path
 
@@ -21,6 +20,7 @@ from metastore.engines.memory.segments import (
     is_torn,
     records,
 )
+from metastore.transport.process.quick_dataclass import dataclass
 
 _NAME = re.compile(r"log-([0-9]{16})\.segment")
 _UNFINISHED = ".unfinished"

@@ -19,11 +19,11 @@ record can be a write that a power loss interrupted.
 import struct
 import zlib
 from collections.abc import Iterator
-from dataclasses import dataclass
 from enum import IntEnum
 from typing import NamedTuple
 
 from metastore.engines.contract import SnapshotMeta
+from metastore.transport.process.quick_dataclass import dataclass
 
 FORMAT_VERSION = 1
 RECORD_BYTES_MAX = 256 << 20  # of the payload of one record

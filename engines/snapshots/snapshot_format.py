@@ -17,7 +17,6 @@ FACTS blocks. Nothing follows the footer. The file contains only versions that c
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
-from dataclasses import dataclass
 from itertools import groupby
 from operator import itemgetter
 from pathlib import Path
@@ -29,6 +28,7 @@ from metastore.engines.records import KEY, MOD, KeyValue, record_bytes
 from metastore.engines.snapshots.background import PAUSE_S
 from metastore.engines.snapshots.hashing import visible
 from metastore.engines.snapshots.snapshot_blocks import BlockReader, encode_blocks
+from metastore.transport.process.quick_dataclass import dataclass
 
 # No other thread can run while a block is packed. Packing must take well under a millisecond.
 BLOCK_ITEMS_MAX = 256

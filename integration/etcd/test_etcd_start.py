@@ -289,7 +289,7 @@ def test_ctrl_c_during_the_imports_of_a_gateway_ends_the_process_without_a_trace
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as loading:
         assert loading.stderr is not None
         # This is one of the first modules to be imported.
-        while not loading.stderr.readline().endswith("metastore.api.logs\n"):
+        while not loading.stderr.readline().endswith("metastore.api.calls\n"):
             assert loading.poll() is None
         loading.send_signal(signal.SIGINT)
         message = loading.stderr.read()

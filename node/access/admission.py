@@ -7,7 +7,6 @@ with a fixed limit for its memory.
 """
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from itertools import islice
 from typing import Any, Final, TypeVar
 
@@ -17,6 +16,7 @@ from metastore.node.access.held_frames import HeldFrames
 from metastore.node.forwarding.forwarded import is_forwarded
 from metastore.node.membership.member_record import Membership
 from metastore.transport.client_socket import OWN_GATEWAY, ClientMessage
+from metastore.transport.process.quick_dataclass import dataclass
 from metastore.transport.protocol.auth_ops import UNKNOWN_TOKEN, as_token
 from metastore.transport.protocol.envelope import ClientFrame, encode_error
 from metastore.transport.protocol.framing import ErrorCode

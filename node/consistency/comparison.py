@@ -8,10 +8,10 @@ wrong.
 
 from collections import Counter
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass
 from enum import StrEnum
 
 from metastore.engines.snapshots.digests import UNREADABLE
+from metastore.transport.process.quick_dataclass import dataclass
 
 
 class Verdict(StrEnum):

@@ -6,7 +6,6 @@ message then passes the same gate and the same request handler as any other mess
 
 import struct
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 
 from metastore.node.forwarding import frames
 from metastore.node.raft.model import Role
@@ -14,6 +13,7 @@ from metastore.node.raft.node import RaftCore
 from metastore.node.runtime.outbox import PAYLOAD_BYTES_AIM
 from metastore.transport.client_socket import ClientMessage, Delivery
 from metastore.transport.limits import PEER_PAYLOAD_BYTES_MAX
+from metastore.transport.process.quick_dataclass import dataclass
 from metastore.transport.protocol.envelope import ErrorCode, ReadLevel, Request, encode_error
 
 # Only libzmq creates ids that begin with a zero byte, and all of those have 5 bytes. So the longer

@@ -12,7 +12,7 @@ different directories at the same address. docs/decisions/0019 has the argument.
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from itertools import count
 from typing import NamedTuple
 
@@ -22,6 +22,7 @@ from metastore.node.settings.schema import Settings
 from metastore.node.storage.identity import Identity
 from metastore.node.storage.recovery import BOOTSTRAP_INDEX
 from metastore.transport.addresses import NodeAddress
+from metastore.transport.process.quick_dataclass import dataclass
 from metastore.transport.protocol.member_ops import Change, ChangeKind
 
 # An applicant asks several times in this time. After it, the applicant may have joined a cluster.

@@ -9,7 +9,6 @@ next leader. No request ends with an unknown outcome.
 
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 from typing import Any, Protocol
 
@@ -35,6 +34,7 @@ from metastore.node.raft.node import RaftCore
 from metastore.node.requests.pending_proposals import Waiter
 from metastore.node.requests.replies import Replies
 from metastore.node.settings.values import MEMBERS_MAX
+from metastore.transport.process.quick_dataclass import dataclass
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.framing import ErrorCode
 from metastore.transport.protocol.member_ops import (

@@ -7,7 +7,7 @@ members. All nodes that applied the same entries have the same list.
 
 import hashlib
 from collections.abc import Iterable, Sequence
-from dataclasses import astuple, dataclass, field, replace
+from dataclasses import astuple, field, replace
 from typing import Any
 
 import msgpack
@@ -15,6 +15,7 @@ import msgpack
 from metastore.engines.contract import EntryUnreadable
 from metastore.node.raft.model import ConfigurationChange, ConfigurationState, Entry
 from metastore.transport.peers.peer_handshake import UNNAMED, Founding
+from metastore.transport.process.quick_dataclass import dataclass
 from metastore.transport.protocol.member_ops import MemberInfo, MemberState, Role
 from metastore.transport.protocol.versions import FIRST_VERSION
 

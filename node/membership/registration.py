@@ -13,7 +13,6 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
 from enum import Enum, auto
 from itertools import islice
 from typing import TypeAlias
@@ -30,6 +29,7 @@ from metastore.transport.addresses import address_for_client
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.errors import BadAddress
 from metastore.transport.peers.peer_handshake import Founding
+from metastore.transport.process.quick_dataclass import dataclass
 from metastore.transport.protocol.envelope import Error, ErrorCode, Results, Welcome
 from metastore.transport.request_client import RequestClient, connect_to_node
 from metastore.transport.sockets import Context

@@ -6,8 +6,10 @@ module.
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any
+
+from metastore.transport.process.quick_dataclass import dataclass
 
 PERIOD_S = 60.0
 

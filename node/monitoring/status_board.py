@@ -12,7 +12,7 @@ import time
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, field
 from typing import Any
 
 from metastore import __version__
@@ -20,6 +20,7 @@ from metastore.engines.contract import RaftStatus
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.identity import Identity
 from metastore.transport.metrics.histogram import DURATION_BOUNDS_S, Histogram
+from metastore.transport.process.quick_dataclass import dataclass
 from metastore.transport.protocol import versions
 from metastore.transport.protocol.member_ops import MemberInfo
 from metastore.transport.status_socket import UnknownMethod

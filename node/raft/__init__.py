@@ -13,6 +13,5 @@
     node                            the interface for the runtime: takes messages, returns a Ready
 
 config.py, errors.py and events.py define the settings, the exceptions and the log events of the
-core. Tests check the conditions in invariants.py after each step. quick_dataclass.py makes the
-creation of messages cheaper.
+core. Tests check the conditions in invariants.py after each step.
 """

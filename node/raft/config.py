@@ -3,13 +3,13 @@
 This module contains only values. No file, flag or environment variable is read here.
 """
 
-from dataclasses import dataclass
 from enum import Enum
 from typing import Protocol
 
 from metastore.node.raft.events import Tracer
 from metastore.node.raft.model import APPEND_THREAD, APPLY_THREAD, NO_LIMIT, NO_NODE
 from metastore.node.raft.storage import LogReader
+from metastore.transport.process.quick_dataclass import dataclass
 
 
 class ReadOnly(Enum):

@@ -7,7 +7,7 @@ logs. Local messages are never sent over the network.
 from typing import ClassVar, TypeAlias
 
 from metastore.node.raft.model import NO_NODE, Entry, HardState, Snapshot
-from metastore.node.raft.quick_dataclass import dataclass
+from metastore.transport.process.quick_dataclass import dataclass
 
 _NO_SNAPSHOT = Snapshot()
 

@@ -4,10 +4,10 @@ This module contains plain values without decision logic.
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from enum import Enum, IntEnum
 
-from metastore.node.raft import quick_dataclass
+from metastore.transport.process.quick_dataclass import dataclass
 
 NO_NODE = 0
 # Reserved ids of the two storage threads in asynchronous mode; no node may use them.
@@ -71,7 +71,7 @@ class EntryType(IntEnum):
     CONFIGURATION = 2
 
 
-@quick_dataclass.dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True)
 class Entry:
     """One log entry. `data` is opaque for NORMAL entries. For the other types, `data` is an encoded
     ConfigurationChange."""
@@ -98,7 +98,7 @@ def total_bytes(entries: Sequence[Entry]) -> int:
     return payload_bytes(entries) + len(entries) * ENTRY_OVERHEAD_BYTES
 
 
-@quick_dataclass.dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True)
 class HardState:
     """State that must be durable before the node sends any reply that depends on it (see `PROMISES`
     in state.py)."""
@@ -112,7 +112,7 @@ class HardState:
         return not (self.term or self.voted_for or self.commit_index)
 
 
-@quick_dataclass.dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True)
 class SoftState:
     leader_id: int = NO_NODE
     role: Role = Role.FOLLOWER
@@ -198,7 +198,7 @@ class ConfigurationChange:
         return cls(changes, Transition(data[0]), data[end:])
 
 
-@quick_dataclass.dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True)
 class ReadState:
     """The read index of a linearizable read. The node may serve the read when last_applied >=
     read_index. `context` is the value that the caller passed with the read."""

@@ -6,10 +6,10 @@ the log nor other peers are accessed.
 """
 
 from collections import deque
-from dataclasses import dataclass
 from enum import Enum
 
 from metastore.node.raft.model import RaftFailed
+from metastore.transport.process.quick_dataclass import dataclass
 
 
 class ProgressState(Enum):

@@ -21,8 +21,8 @@ from metastore.node.raft.model import (
     SoftState,
     total_bytes,
 )
-from metastore.node.raft.quick_dataclass import dataclass
 from metastore.node.raft.raft import Raft
+from metastore.transport.process.quick_dataclass import dataclass
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,7 +8,7 @@ backup open, so the file stays complete even if the store deletes it.
 import hashlib
 import os
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import field
 from functools import partial
 from typing import TypeAlias
 
@@ -16,6 +16,7 @@ from metastore.engines.contract import SnapshotMeta, Store
 from metastore.engines.files import Files
 from metastore.engines.snapshots.background import BackgroundWork
 from metastore.engines.snapshots.snapshot_format import SnapshotReader
+from metastore.transport.process.quick_dataclass import dataclass
 from metastore.transport.protocol.backup_frames import (
     BackupRequest,
     ClientBackupFrame,

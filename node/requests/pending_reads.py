@@ -7,11 +7,12 @@ confirmation that started before a read arrived must not serve the read.
 
 from collections import deque
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import NamedTuple
 
 from metastore.engines.reading.response_budget import Kept
 from metastore.node.requests.pending_proposals import Request
+from metastore.transport.process.quick_dataclass import dataclass
 
 READ_RETRY_TICKS = 5  # then repeat the request, because a message may have been lost
 READ_TIMEOUT_TICKS = 50  # then refuse the read, because no quorum replied

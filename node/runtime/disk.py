@@ -8,13 +8,13 @@ operation fails, the thread reports the error to the loop, which stops the node.
 import threading
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from queue import Empty, SimpleQueue
 from typing import Literal, TypeAlias
 
 from metastore.engines.contract import DurableLog, SnapshotMeta
 from metastore.node.monitoring.status_board import SyncLatencies
 from metastore.node.raft.messages import StorageAppend
+from metastore.transport.process.quick_dataclass import dataclass
 
 SyncMode: TypeAlias = Literal["always", "interval", "never"]
 

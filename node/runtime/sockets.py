@@ -6,7 +6,6 @@ threads, which reach the loop only through its inbox.
 
 import contextlib
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from secrets import token_hex
 from typing import Any
 
@@ -29,6 +28,7 @@ from metastore.transport.encryption.curve_keys import (
 )
 from metastore.transport.encryption.secret import Secret
 from metastore.transport.peers.peer_transport import PeerTransport
+from metastore.transport.process.quick_dataclass import dataclass
 from metastore.transport.snapshots.snapshot_receiver import SnapshotReceiver, SnapshotSender
 from metastore.transport.status_socket import StatusServer, anybody
 

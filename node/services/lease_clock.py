@@ -13,10 +13,10 @@ The clock stands still during a large delete, because no renewal is applied mean
 import math
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from heapq import heapify, heappop, heappush
 
 from metastore.engines.contract import Store
+from metastore.transport.process.quick_dataclass import dataclass
 
 CHECKPOINT_INTERVAL_S = 10.0
 CHECKPOINT_TTL_MIN_S = 10  # a lease with less remaining time is not worth a log entry

@@ -7,10 +7,8 @@ here.
 
 import argparse
 import re
-import tomllib
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import MISSING, Field
-from difflib import get_close_matches
 from pathlib import Path
 from types import UnionType
 from typing import Any, NoReturn, get_args
@@ -125,6 +123,8 @@ class _Parser(argparse.ArgumentParser):
 
 def read_file(path: Path) -> dict[str, Any]:
     """Returns the raw values of a TOML file. Raises SettingsInvalid."""
+    import tomllib  # slow to load, and many nodes have no file
+
     try:
         with path.open("rb") as file:
             return tomllib.load(file)
@@ -157,6 +157,8 @@ def _read_environment(environment: Mapping[str, str]) -> dict[str, str]:
 def _parse(source: str, key: str, raw: object) -> Any:
     entry = next((entry for entry in schema() if entry.name == key), None)
     if entry is None:
+        from difflib import get_close_matches  # slow to load
+
         names = [entry.name for entry in schema()]
         similar = get_close_matches(key, names, n=1)
         examples = f", such as {similar[0]}" if similar else f": {', '.join(names)}"

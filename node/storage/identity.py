@@ -14,7 +14,7 @@ import shutil
 import time
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
 
@@ -28,6 +28,7 @@ from metastore.node.storage.identity_errors import NotYetJoined as NotYetJoined
 from metastore.node.storage.identity_errors import RemovedFromCluster as RemovedFromCluster
 from metastore.transport.files.private_files import keep_mode
 from metastore.transport.process import system
+from metastore.transport.process.quick_dataclass import dataclass
 
 IDENTITY_FILE = "identity"
 LOCK_FILE = "lock"

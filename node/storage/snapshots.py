@@ -7,7 +7,6 @@ InstallSnapshot are sent together with the file (docs/internals/wire-format.md).
 
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -19,6 +18,7 @@ from metastore.node.raft.model import Snapshot
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.recovery import BOOTSTRAP_INDEX, LogMirror, to_meta, to_snapshot
 from metastore.node.storage.witness import write_empty_snapshot
+from metastore.transport.process.quick_dataclass import dataclass
 
 WITNESS_FOLDER = "for-witnesses"  # below the data directory; for snapshots without data
 TRAILING_BYTES_SHARE = 4  # entries kept before a snapshot use at most this part of bytes_max

@@ -13,6 +13,7 @@ import pytest
 from metastore.node import logs
 from metastore.node.raft.configuration import Configuration
 from metastore.node.raft.events import EventKind
+from metastore.transport.process import log_lines
 
 
 @pytest.fixture(autouse=True)
@@ -33,7 +34,7 @@ def pipe() -> Iterator[tuple[int, int]]:
 
 def json_lines(level: str, *events: tuple[EventKind, dict[str, Any]]) -> list[dict[str, object]]:
     stream = io.StringIO()
-    logs.configure(level, "json", stream)
+    log_lines.configure(level, "json", stream)
     trace = logs.core_tracer(logs.get_logger(node_id=1), level)
     for kind, fields in events:
         trace(kind, fields)
@@ -78,7 +79,7 @@ def test_an_event_below_the_log_level_is_not_formatted() -> None:
 
 def test_console_lines_contain_the_event_and_its_fields_as_text() -> None:
     stream = io.StringIO()
-    logs.configure("info", "console", stream)
+    log_lines.configure("info", "console", stream)
     logs.get_logger(node_id=4).info("node started", sync="always")
     assert "node started" in stream.getvalue()
     assert "sync=always" in stream.getvalue()
@@ -86,14 +87,14 @@ def test_console_lines_contain_the_event_and_its_fields_as_text() -> None:
 
 def test_a_value_cannot_add_a_line_or_a_field_to_the_text() -> None:
     stream = io.StringIO()
-    logs.configure("info", "console", stream)
+    log_lines.configure("info", "console", stream)
     logs.get_logger().warning("client refused", who="a\nb", why="c d=e", ids=[1])
     assert stream.getvalue().endswith(" ids=[1] who='a\\nb' why='c d=e'\n")
 
 
 def test_lines_of_the_standard_librarys_logging_are_structured_too() -> None:
     stream = io.StringIO()
-    logs.configure("info", "json", stream)
+    log_lines.configure("info", "json", stream)
     log = logging.getLogger("metastore.transport.peers.peer_transport")
     log.debug("not shown")
     log.warning("peer %d is %s", 2, "refused")
@@ -102,17 +103,26 @@ def test_lines_of_the_standard_librarys_logging_are_structured_too() -> None:
     assert line["part"] == "metastore.transport.peers.peer_transport"
 
 
+def test_the_extra_fields_of_a_record_are_part_of_its_line() -> None:
+    stream = io.StringIO()
+    log_lines.configure("info", "json", stream)
+    logging.getLogger("metastore.api").info("ready", extra={"listen": "here"})
+    line = json.loads(stream.getvalue())
+    assert line.keys() == {"event", "listen", "part", "level", "timestamp"}
+    assert (line["event"], line["listen"]) == ("ready", "here")
+
+
 def test_configuring_the_logs_twice_does_not_duplicate_lines() -> None:
     stream = io.StringIO()
-    logs.configure("info", "json", stream)
-    logs.configure("info", "json", stream)
+    log_lines.configure("info", "json", stream)
+    log_lines.configure("info", "json", stream)
     logging.getLogger("metastore.engines").error("once")
     assert len(stream.getvalue().splitlines()) == 1
 
 
 def test_an_exception_is_part_of_its_line() -> None:
     stream = io.StringIO()
-    logs.configure("info", "json", stream)
+    log_lines.configure("info", "json", stream)
     try:
         raise ValueError("why")
     except ValueError:
@@ -127,7 +137,7 @@ def test_log_lines_are_dropped_without_waiting_while_the_pipe_is_full(
     os.set_blocking(descriptor, False)
     capacity = os.write(descriptor, bytes(1 << 20))
     os.set_blocking(descriptor, True)
-    writer = logs.LossyWriter(descriptor)
+    writer = log_lines.LossyWriter(descriptor)
     writer.write("one\n")
     writer.write("two\n")
     assert writer.lost == 2
@@ -140,9 +150,9 @@ def test_log_lines_are_dropped_without_waiting_while_the_pipe_is_full(
 def test_a_line_that_is_written_in_pieces_is_complete_or_counted_as_lost(
     pipe: tuple[int, int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(logs.select, "PIPE_BUF", 512)  # as on macOS
+    monkeypatch.setattr(log_lines.select, "PIPE_BUF", 512)  # as on macOS
     reader, descriptor = pipe
-    writer, line = logs.LossyWriter(descriptor), "x" * 2000 + "\n"
+    writer, line = log_lines.LossyWriter(descriptor), "x" * 2000 + "\n"
     writer.write(line)
     assert os.read(reader, 4096) == line.encode()
     with monkeypatch.context() as filling:
@@ -155,7 +165,7 @@ def test_a_line_that_is_written_in_pieces_is_complete_or_counted_as_lost(
 
 def test_a_log_line_that_is_too_long_for_a_pipe_is_truncated(pipe: tuple[int, int]) -> None:
     reader, descriptor = pipe
-    logs.LossyWriter(descriptor).write("x" * 100_000 + "\n")
+    log_lines.LossyWriter(descriptor).write("x" * 100_000 + "\n")
     line = os.read(reader, 200_000)
     assert len(line) <= 4096
     assert line.endswith(b"x...\n")
@@ -166,6 +176,6 @@ def test_log_lines_are_dropped_without_an_error_after_the_reader_closed_the_pipe
 ) -> None:
     reader, descriptor = pipe
     os.close(reader)
-    writer = logs.LossyWriter(descriptor)
+    writer = log_lines.LossyWriter(descriptor)
     writer.write("one\n")
     assert writer.lost == 1

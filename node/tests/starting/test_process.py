@@ -24,6 +24,7 @@ from metastore.node.raft.model import LogLost, RaftFailed
 from metastore.node.settings.schema import SettingsInvalid, parse_cluster_id
 from metastore.node.storage.identity import open_data_directory
 from metastore.transport.errors import BindFailed, InvariantViolated
+from metastore.transport.process import log_lines
 
 ANY_PORTS = ["--address=127.0.0.1:0"]
 
@@ -61,7 +62,7 @@ def run_with(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> Callable[[StubLoop], tuple[int, Path]]:
     data_dir = tmp_path / "data"
-    monkeypatch.setattr(logs, "configure", lambda *_: None)
+    monkeypatch.setattr(log_lines, "configure", lambda *_: None)
 
     def run(loop: StubLoop) -> tuple[int, Path]:
         def make_node(settings: Any, _: Any, store: Any, log: Any, *__: Any) -> Any:
@@ -241,7 +242,7 @@ def test_an_engine_that_is_not_installed_is_refused_before_the_directory_is_crea
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Otherwise, the directory would belong to an engine that cannot run."""
-    monkeypatch.setattr(logs, "configure", lambda *_: None)
+    monkeypatch.setattr(log_lines, "configure", lambda *_: None)
     monkeypatch.setattr(opening, "find_spec", lambda name: None)
     data_dir = tmp_path / "data"
     code = process.main(["--node-id", "1", "--data-dir", str(data_dir), "--engine", "rocksdb"])
@@ -258,7 +259,7 @@ def test_an_engine_library_that_cannot_be_loaded_is_a_configuration_error(
     def fail(*_: object, **__: object) -> None:
         raise EngineMissing("a library is missing")
 
-    monkeypatch.setattr(logs, "configure", lambda *_: None)
+    monkeypatch.setattr(log_lines, "configure", lambda *_: None)
     monkeypatch.setattr(opening, "find_spec", lambda name: name)
     monkeypatch.setattr("metastore.engines.rocksdb.store.open_database", fail)
     data_dir = str(tmp_path / "data")
@@ -359,7 +360,24 @@ import sys
 from metastore.node import process
 from metastore.node.runtime import loop, system_environment
 import metastore.engines.memory.store, metastore.engines.memory.wal
-large = "asyncio click importlib.metadata prometheus_client psutil rich ssl structlog".split()
+large = "asyncio click importlib.metadata prometheus_client psutil rich ssl".split()
+large += "difflib tempfile tomllib".split()
 sys.exit(" ".join(name for name in large if name in sys.modules) or 0)
+"""
+    subprocess.run([sys.executable, "-c", code], check=True)
+
+
+def test_the_imports_of_a_node_compile_the_methods_of_only_a_few_dataclasses() -> None:
+    """The standard decorator takes 2 ms for each class. A node has a hundred classes."""
+    code = """
+import dataclasses
+standard, compiled = dataclasses._process_class, []
+def counted(cls, has_init, *options):
+    compiled.extend([cls.__name__] * has_init)
+    return standard(cls, has_init, *options)
+dataclasses._process_class = counted
+from metastore.node import process
+from metastore.node.runtime import loop, system_environment
+assert 0 < len(compiled) < 40, compiled
 """
     subprocess.run([sys.executable, "-c", code], check=True)
