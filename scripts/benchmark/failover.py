@@ -19,7 +19,6 @@ from benchmark.programs.libraries import TASKS, Aetcd, Ours, OursAsync
 from benchmark.programs.program import Program
 from benchmark.servers import Servers
 
-SYSTEMS = ("memory", "rocksdb", "etcd")
 ELECTION_TIMEOUT_MS = 1_000  # the default of MetaStore and of etcd
 # A restarted node votes only after an election timeout. The random part spreads the failures over
 # the interval between two heartbeats.

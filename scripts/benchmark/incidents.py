@@ -1,5 +1,5 @@
-"""Measures what users notice apart from speed: latency at a given load, idle nodes, a follower
-that is behind, and many keys.
+"""Measures what users notice apart from speed: latency at a given load, idle nodes, many keys, and
+the time that nodes need to start.
 
 Each cluster is measured alone, newly started. All systems get the same load, half of etcd's peak.
 """
@@ -7,10 +7,12 @@ Each cluster is measured alone, newly started. All systems get the same load, ha
 import signal
 import statistics
 import time
+from collections import defaultdict
 from collections.abc import Callable
 from functools import partial
 
 import psutil
+from benchmark.comparison import Samples
 from benchmark.contenders import Comparable, Etcd, Gateways, MetaStore, Row, settle
 
 CLIENTS = 64
@@ -44,6 +46,21 @@ def run(seconds: float, keys: int, engines: tuple[str, ...]) -> dict[str, Measur
     return results
 
 
+def starts(system: str, rounds: int) -> Samples:
+    """Measures new clusters of etcd or of one engine. Returns the milliseconds, by row."""
+    found: Samples = defaultdict(list)
+    for _ in range(rounds):
+        with Etcd() if system == "etcd" else MetaStore(system) as cluster:
+            found["three new nodes"].append(cluster.start_s * 1000)
+            found[f"a follower that lacks {BEHIND:,} keys"].append(cluster.catch_up(BEHIND) * 1000)
+        if system != "etcd":
+            with Gateways(system) as gateways:
+                found["three new nodes with gateways"].append(gateways.start_s * 1000)
+    for name, samples in found.items():
+        print(f"{system:8} {name:36} median {statistics.median(samples):6,.0f} ms", flush=True)
+    return found
+
+
 def _measure(system: Comparable, peaks: dict[str, float], seconds: float) -> Measured:
     found: Measured = {}
     time.sleep(IDLE_S / 2)  # the start is over
@@ -62,7 +79,6 @@ def _measure(system: Comparable, peaks: dict[str, float], seconds: float) -> Mea
             found[f"{kind} at half of etcd's peak, {percentile:g} %, ms"] = statistics.median(
                 values
             )
-    found[f"follower catches up with {BEHIND:,} keys, ms"] = system.catch_up(BEHIND) * 1000
     return found
 
 

@@ -34,6 +34,7 @@ class Servers:
         self.name = name
         self.missing = ""  # how to install the system, if it is not installed
         self.addresses: list[str] = []  # for clients, by place
+        self.start_s = 0.0  # until all processes served
         self.processes: dict[int, subprocess.Popen[Any]] = {}
         self._options: dict[str, Any] = {}  # for Popen
 
@@ -45,12 +46,18 @@ class Servers:
         """Returns None if the process does not reply or knows no leader."""
         raise NotImplementedError
 
+    def version_text(self) -> str:
+        """Returns a text whose first number is the version, or an empty text."""
+        return ""
+
     def __enter__(self) -> Self:
         self._folder = tempfile.TemporaryDirectory(prefix="metastore-bench-")
         try:
             self._commands = self._prepare(Path(self._folder.name))
+            started_at = time.monotonic()
             self.launch(*range(len(self._commands)))
             self.leader()
+            self.start_s = time.monotonic() - started_at
         except BaseException:
             self.__exit__()
             raise

@@ -1,7 +1,13 @@
 """The page of benchmark results, and the comparison with recorded results."""
 
-from benchmark import h2, report
+from pathlib import Path
 
+from benchmark import h2, report
+from benchmark.pages import tables
+from benchmark.programs import rows
+from environment import ROOT
+
+PAGES = ("README.md", "docs/benchmarks/README.md")
 RECORDED = {
     "puts": {"memory": [90.0, 100.0, 300.0], "rocksdb": [50.0] * 3, "etcd": [100.0] * 3},
     "gRPC puts": {"gateway": [50.0], "etcd": [100.0]},
@@ -22,6 +28,36 @@ def test_only_a_row_far_below_the_earlier_commit_is_reported() -> None:
     samples = {"memory": [85.0], "earlier memory": [100.0], "rocksdb": [39.0]}
     found = {"puts": samples | {"earlier rocksdb": [50.0]}}
     assert report.slower_rows(found) == ["puts, rocksdb: 0.78 x the earlier commit"]
+
+
+def _pages(results: tables.Results, folder: Path) -> list[str]:
+    """Returns the README and the page of the benchmarks, as they are written from the results."""
+    (folder / "docs" / "benchmarks").mkdir(parents=True)
+    (folder / "README.md").write_text((ROOT / "README.md").read_text())
+    tables.write(results, folder)
+    return [(folder / name).read_text() for name in PAGES]
+
+
+def test_the_pages_contain_the_stored_results(tmp_path: Path) -> None:
+    current = [(ROOT / name).read_text() for name in PAGES]
+    assert _pages(report.read(), tmp_path) == current, "run `scripts/bench pages`"
+
+
+def test_the_best_replicated_system_is_bold_and_a_missing_one_is_named(tmp_path: Path) -> None:
+    samples = {
+        "MetaStore": [1, 20, 900],
+        "etcd, python-etcd3": [1234],
+        "etcd, aetcd": [700],
+        "Redis, redis-py": [5000],
+    }
+    results = report.read()
+    results["programs"]["rows"] = dict.fromkeys(rows.ROWS, samples)
+    results["programs"]["skipped"] = ["ZooKeeper is not installed."]
+    readme, page = _pages(results, tmp_path)
+    assert "|  | MetaStore | etcd | Redis |" in readme
+    assert f"| {rows.PUT} | 20 | **1,230** | 5,000 |" in readme
+    assert f"| {rows.CRASH} | **20** | 700 | 5,000 |" in readme
+    assert "ZooKeeper is not installed." in page
 
 
 def test_large_values_are_encoded_as_protobuf() -> None:

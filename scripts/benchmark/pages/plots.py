@@ -22,7 +22,6 @@ STYLE = {
     "axes.spines.top": False,
     "axes.spines.right": False,
 }
-LANES = {"MetaStore": "MetaStore", "ZooKeeper, kazoo": "ZooKeeper", "etcd, aetcd": "etcd"}
 
 
 def draw(results: Mapping[str, Any], folder: Path) -> None:
@@ -95,7 +94,10 @@ def _programs(rows: Mapping[str, Samples]) -> Figure:
 
 def _failover(samples: Samples) -> Figure:
     """Draws a timeline for each system, with the median pause of its writes."""
-    pauses_ms = {LANES[peer]: statistics.median(samples[peer]) for peer in LANES if peer in samples}
+    pauses_ms: dict[str, float] = {}
+    for peer in sorted(samples, key=lambda peer: statistics.median(samples[peer])):
+        system = peer.partition(",")[0]  # with its best library, as in the table of the README
+        pauses_ms.setdefault(system, statistics.median(samples[peer]))
     end_ms = max(pauses_ms.values()) * 1.25
     start_ms = -end_ms / 8
     figure = Figure(figsize=(8, 2.5), layout="constrained")
@@ -103,7 +105,7 @@ def _failover(samples: Samples) -> Figure:
     for lane, pause_ms in enumerate(pauses_ms.values()):
         axes.barh(lane, end_ms - start_ms, 0.6, start_ms, color=GREEN)
         bar = axes.barh(lane, pause_ms, 0.6, color=RED)
-        axes.bar_label(bar, [f"{number(round(pause_ms))} ms"], padding=5, fontweight="bold")
+        axes.bar_label(bar, [f"{number(pause_ms)} ms"], padding=5, fontweight="bold")
     axes.axvline(0, color="black", linewidth=1)
     axes.set_yticks(range(len(pauses_ms)), pauses_ms, fontsize=11)
     axes.set(xlim=(start_ms, end_ms), ylim=(len(pauses_ms) - 0.5, -0.5))

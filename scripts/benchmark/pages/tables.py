@@ -14,7 +14,7 @@ from benchmark.programs import rows as programs
 Results = Mapping[str, Any]
 
 TITLES = {"memory": "memory", "rocksdb": "RocksDB", "etcd": "etcd"}
-README_PEERS = ("MetaStore", "etcd, aetcd", "ZooKeeper, kazoo", "Redis, redis-py")
+README_SERVERS = ("memory", "etcd", "ZooKeeper", "Redis")
 README_ROWS = (
     programs.CRASH,
     programs.SILENCE,
@@ -34,6 +34,7 @@ have 128 bytes unless a row says otherwise. All figures are medians.
 ## What a Python program gets
 
 {programs_context}
+Versions: {versions}.
 
 ![The rows of the table as bars](programs.svg)
 
@@ -42,9 +43,9 @@ have 128 bytes unless a row says otherwise. All figures are medians.
 The best figure of the replicated systems is bold, and so is that of the single servers.
 {skipped}
 * The replicated systems have three nodes. MetaStore uses the memory engine, and `metastore.open`
-  has one node. All servers and libraries have their default settings.
+  has one node. All servers have their default settings. Each system is warmed up, the JVM longest.
 * **The floor** is a put through three Python processes with pyzmq, msgpack and a synced log, but
-  without Raft and without a store. A single put of MetaStore cannot be faster.
+  without Raft and without a store. It is the limit for a single put of MetaStore.
 * A get of MetaStore and of etcd is linearizable, so the leader asks a majority. With
   `level="lease"`, it relies on its clock instead. ZooKeeper replies from the copy of one server,
   which can be outdated.
@@ -57,7 +58,8 @@ The best figure of the replicated systems is bold, and so is that of the single 
   process. The other systems wait for the time to live of the lock.
 * The programs connect to the leader. Before a failure of the leader, those of etcd and ZooKeeper
   move to a follower, which is their best case. They repeat a failed put at once, and a put to etcd
-  also after 100 ms without a reply. The program for MetaStore makes one call.
+  also after 100 ms without a reply. kazoo reconnects without its default backoff. The program for
+  MetaStore makes one call.
 * A silent leader is stopped with SIGSTOP. The default timeout for this is 1 s in MetaStore and in
   etcd, and 10 s in ZooKeeper.
 
@@ -73,6 +75,14 @@ election timeout of {timeout_ms:,} ms. The range of all failures is in brackets.
 Our client and a client of etcd (aetcd, at a member that survives) write at the same moment. Half
 load is half of the puts per second that 64 tasks of a Python program get from this system.
 
+## Starting and catching up
+
+{starts_context}
+
+The milliseconds from the start of the processes until every node serves and has caught up.
+
+{starts}
+
 ## Speed under load generators
 
 {speed_context}
@@ -84,7 +94,7 @@ per second. The systems take turns, and the ratios are medians of the rounds.
 
 {speed}
 
-## Latency, catching up and size
+## Latency and size
 
 {size_context}
 
@@ -100,9 +110,11 @@ def write(results: Results, root: Path) -> None:
     page = PAGE.format(
         **{f"{part}_context": _context(part, results[part]) for part in results},
         programs=_programs(results["programs"]["rows"]),
+        versions=", ".join(results["programs"]["versions"]),
         skipped="".join(f"{sentence}\n" for sentence in results["programs"]["skipped"]),
         timeout_ms=ELECTION_TIMEOUT_MS,
-        failover=_failover(results["failover"]["systems"]),
+        failover=_with_ranges(results["failover"]["systems"]),
+        starts=_with_ranges(results["starts"]["systems"]),
         speed=_speed(results["speed"]["rows"]),
         size=_table(
             TITLES.values(),
@@ -140,42 +152,50 @@ def _programs(rows: Mapping[str, Samples]) -> str:
         ["syncs each write", *(peer.syncs for peer in peers)],
     ]
     for name, samples in rows.items():
-        lines.append([name, *_cells(name, samples, peers)])
+        lines.append([name, *_cells(name, samples, [[peer] for peer in peers])])
         if programs.FLOOR in samples:
             floor = number(statistics.median(samples[programs.FLOOR]))
             lines.append(["the floor of a put, per second", floor, *[""] * (len(peers) - 1)])
     return _table((peer.name for peer in peers), lines)
 
 
-def _cells(name: str, samples: Samples, peers: Sequence[programs.Peer]) -> list[str]:
-    """Returns the median of each peer. The best one among comparable peers is bold."""
-    medians = {p: statistics.median(samples[p.name]) for p in peers if p.name in samples}
+def _cells(name: str, samples: Samples, columns: Sequence[Sequence[programs.Peer]]) -> list[str]:
+    """Returns the best median of the peers in each column. The best one among the replicated
+    systems is bold, and so is the best one among the others."""
     best = min if name.endswith("ms") else max
-    cells = dict.fromkeys(peers, "")
-    for peer, median in medians.items():
-        rivals = [value for other, value in medians.items() if other.replicates == peer.replicates]
-        is_best = len(rivals) > 1 and median == best(rivals)
-        cells[peer] = f"**{number(median)}**" if is_best else number(median)
-    return list(cells.values())
+    medians: dict[bool, dict[int, float]] = {True: {}, False: {}}
+    for place, peers in enumerate(columns):
+        if found := [statistics.median(samples[p.name]) for p in peers if p.name in samples]:
+            medians[peers[0].replicates == "yes"][place] = best(found)
+    cells = [""] * len(columns)
+    for rivals in medians.values():
+        for place, median in rivals.items():
+            is_best = len(rivals) > 1 and median == best(rivals.values())
+            cells[place] = f"**{number(median)}**" if is_best else number(median)
+    return cells
 
 
 def _readme_table(rows: Mapping[str, Samples]) -> str:
-    peers = [p for p in programs.PEERS if p.name in README_PEERS and p.name in rows[programs.PUT]]
-    lines = [[name, *_cells(name, rows[name], peers)] for name in README_ROWS]
-    lines.append(["replicates and syncs each write", *(peer.replicates for peer in peers)])
-    return _table((peer.name for peer in peers), lines)
+    """Returns a table with one column for each system, whichever library is better."""
+    peers = [peer for peer in programs.PEERS if peer.name in rows[programs.PUT]]
+    columns = [found for s in README_SERVERS if (found := [p for p in peers if p.servers == s])]
+    lines = [[name, *_cells(name, rows[name], columns)] for name in README_ROWS]
+    lines.append(["replicates", *(column[0].replicates for column in columns)])
+    lines.append(["syncs each write", *(column[0].syncs for column in columns)])
+    return _table((column[0].name.partition(",")[0] for column in columns), lines)
 
 
-def _failover(systems: Mapping[str, Samples]) -> str:
+def _with_ranges(systems: Mapping[str, Samples]) -> str:
+    """Returns a table of the medians, with the range of the samples in brackets."""
+
     def cell(samples: Sequence[float] | None) -> str:
         if samples is None:
             return ""
         return f"{statistics.median(samples):,.0f} ({min(samples):,.0f} to {max(samples):,.0f})"
 
-    return _table(
-        (f"{TITLES[name]}, {len(next(iter(systems[name].values())))} times" for name in TITLES),
-        ([row, *(cell(systems[name].get(row)) for name in TITLES)] for row in systems["memory"]),
-    )
+    lines = [[row, *(cell(systems[name].get(row)) for name in TITLES)] for row in systems["memory"]]
+    counts = [str(min(map(len, systems[name].values()))) for name in TITLES]
+    return _table(TITLES.values(), [*lines, ["samples in each row", *counts]])
 
 
 def _speed(rows: Mapping[str, Samples]) -> str:

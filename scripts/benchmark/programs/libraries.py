@@ -5,6 +5,7 @@ adapter imports its library when it opens, in a process of its own (program.py).
 """
 
 import asyncio
+import logging
 import os
 import queue
 from collections.abc import Sequence
@@ -175,7 +176,12 @@ class Kazoo(Library):
     async def open(self, addresses: Sequence[str]) -> None:
         from kazoo.client import KazooClient
 
-        self._client = KazooClient(",".join(addresses), TTL_S, randomize_hosts=False)
+        logging.getLogger("kazoo").setLevel(logging.ERROR)  # it warns of each failed connection
+        # The default backoff would hide how soon the servers have a new leader.
+        retry = {"max_tries": -1, "delay": 0.02, "backoff": 1}
+        self._client = KazooClient(
+            ",".join(addresses), TTL_S, randomize_hosts=False, connection_retry=retry
+        )
         self._client.start()
         self._client.ensure_path(KEY)
         self._lock = self._client.Lock(LOCK)

@@ -4,14 +4,16 @@ All servers run at the same time. In each row, the libraries take turns for seve
 """
 
 import random
+import re
 import signal
 import statistics
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from functools import partial
+from importlib.metadata import version
 from importlib.util import find_spec
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from benchmark import failover
 from benchmark.comparison import Samples
@@ -26,7 +28,7 @@ EVENTS = 30  # in one round
 WAITING_S = 0.02  # until the second program waits for a lock or for an event
 REDIS_POLL_S = 0.1  # of a waiting lock; the releases are spread over this interval
 WARM_UP_S = 0.3
-JAVA_WARM_UP_S = 3.0  # for the compiler of the JVM
+JAVA_WARM_UP_S = 5.0  # for the compiler of the JVM
 
 
 class Peer(NamedTuple):
@@ -74,7 +76,7 @@ PEERS = (
         libraries.Psycopg,
         libraries.PsycopgAsync,
         "no",
-        "yes, but no locks",
+        "yes, except locks",
     ),
     Peer(FLOOR, "zmq", FLOOR, libraries.FloorClient, None, "yes", "yes"),
 )
@@ -142,6 +144,8 @@ def watch_delay_ms(programs: Programs, _: float) -> float:
 def failover_ms(number: signal.Signals, programs: Programs, _: float) -> float:
     if len(programs.servers.addresses) == 1:
         raise NotImplementedError
+    for idle in filter(None, (programs.second, programs.with_tasks)):
+        idle.kill()  # or it would use the processors to reconnect
     writer = failover.Writer(programs.first, programs.servers.addresses)
     return failover.pauses_ms(programs.servers, number, [writer])[0]
 
@@ -168,30 +172,41 @@ ROWS: dict[str, Callable[[Programs, float], float]] = {
 }
 
 
-def measure(rounds: int, seconds: float, only: str) -> tuple[dict[str, Samples], list[str]]:
+def measure(rounds: int, seconds: float, only: str) -> dict[str, Any]:
     """Measures the rows whose name contains `only`, and prints each of them. Returns the samples
-    of each peer by row, and a sentence for each peer that is not installed."""
-    results = {}
+    of each peer by row, the versions, and a sentence for each peer that is not installed."""
     with ExitStack() as stack:
         running, skipped = _start(stack)
-        for name, row in ROWS.items():
-            if only not in name:
-                continue
-            samples: Samples = {}
-            for _ in range(rounds):
-                for peer, programs in running.items():
-                    if peer.name == FLOOR and name != PUT:
-                        continue
-                    if "hand-over" in name and not peer.library.CAN_WAIT_FOR_LOCK:
-                        continue
-                    with suppress(NotImplementedError):
-                        sample = row(programs, seconds)
-                        samples.setdefault(peer.name, []).append(sample)
-            results[name] = samples
-            print(name, flush=True)
-            for peer_name, values in samples.items():
-                print(f"    {peer_name:20} {statistics.median(values):10,.1f}", flush=True)
-    return results, skipped
+        rows = {name: _measure(name, running, rounds, seconds) for name in ROWS if only in name}
+        return {"rows": rows, "versions": _versions(running), "skipped": skipped}
+
+
+def _measure(name: str, running: dict[Peer, Programs], rounds: int, seconds: float) -> Samples:
+    samples: Samples = {}
+    peers = [
+        peer
+        for peer in running
+        if peer.name != FLOOR or name == PUT
+        if peer.library.CAN_WAIT_FOR_LOCK or not name.startswith("hand-over")
+    ]
+    for peer in peers * rounds:
+        with suppress(NotImplementedError):
+            sample = ROWS[name](running[peer], seconds)
+            samples.setdefault(peer.name, []).append(sample)
+    print(name)
+    for peer_name, values in samples.items():
+        print(f"    {peer_name:20} {statistics.median(values):10,.1f}", flush=True)
+    return samples
+
+
+def _versions(running: dict[Peer, Programs]) -> list[str]:
+    versions = []
+    for peer, programs in running.items():
+        if found := re.search(r"\d[\d.]+", programs.servers.version_text()):
+            versions.append(f"{peer.servers} {found[0]}")
+        if peer.module not in ("metastore", "zmq"):
+            versions.append(f"{peer.name.partition(', ')[2]} {version(peer.module)}")
+    return versions
 
 
 def _start(stack: ExitStack) -> tuple[dict[Peer, Programs], list[str]]:

@@ -51,6 +51,9 @@ class ZooKeeper(Servers):
         reply = _reply(self.addresses[place], b"srvr")  # a server has a mode when it has caught up
         return Member(b"Mode: leader" in reply) if b"Mode: " in reply else None
 
+    def version_text(self) -> str:
+        return _reply(self.addresses[0], b"srvr").decode()
+
 
 class Redis(Servers):
     def __init__(self) -> None:
@@ -65,6 +68,9 @@ class Redis(Servers):
 
     def _member_or_none(self, place: int) -> Member | None:
         return Member(True) if b"PONG" in _reply(self.addresses[0], b"PING\nQUIT\n") else None
+
+    def version_text(self) -> str:
+        return subprocess.check_output(["redis-server", "--version"], text=True)
 
 
 class Postgres(Servers):
@@ -88,6 +94,9 @@ class Postgres(Servers):
     def _member_or_none(self, place: int) -> Member | None:
         asked = subprocess.run([self._programs / "pg_isready", "-q", "-d", self.addresses[0]])
         return Member(True) if asked.returncode == 0 else None
+
+    def version_text(self) -> str:
+        return subprocess.check_output([self._programs / "postgres", "--version"], text=True)
 
     def kill(self, *places: int) -> None:
         """Ends the server at once. After SIGKILL, its shared memory would stay allocated."""
