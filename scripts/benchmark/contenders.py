@@ -134,6 +134,33 @@ class MetaStore(Comparable):
             client.get(load.key_of(0), timeout_s=RESTART_S)
 
 
+class EarlierMetaStore(MetaStore):
+    """The nodes of another commit, whose files are in `tree`. The load generator of that commit
+    drives them, because the protocol may have changed since."""
+
+    def __init__(self, engine: str, tree: Path) -> None:
+        super().__init__(engine, tree / "packages")
+        self._scripts = tree / "scripts"
+
+    def measure(self, row: Row, seconds: float) -> float | None:
+        if row.is_grpc:
+            return None
+        if row.kind == "watch":
+            return float(self._call("fan_out.run", seconds))
+        arguments = (row.kind, row.clients, row.in_flight, seconds, row.value_bytes)
+        return float(self._call("load.run", *arguments))
+
+    def fill(self, count: int, key: Callable[[int], bytes] = load.key_of) -> bool:
+        self._call("load.fill", count)
+        return True
+
+    def _call(self, function: str, *arguments: object) -> bytes:
+        call = f"{function}{(self._endpoints, *arguments)!r}"
+        code = f"from benchmark import fan_out, load; print({call})"
+        command = [*self._prefix, sys.executable, "-c", code]
+        return subprocess.check_output(command, cwd=self._scripts)
+
+
 class Gateways(MetaStore):
     """Three nodes with a gateway each. All load goes to the leader's gateway."""
 

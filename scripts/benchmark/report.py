@@ -19,7 +19,7 @@ from typing import Any
 import psutil
 from benchmark import comparison
 from benchmark.comparison import EARLIER, Samples
-from benchmark.contenders import Contender, Gateways, MetaStore, Row
+from benchmark.contenders import Contender, EarlierMetaStore, Gateways, MetaStore, Row
 from environment import ROOT, link_packages
 
 from metastore.transport.process.system import sync_data
@@ -63,7 +63,7 @@ def _with_earlier(commit: str, folder: Path) -> list[Contender]:
     subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
     packages = folder / "packages"
     link_packages(folder, packages)
-    earlier = [*(MetaStore(name, packages) for name in ENGINES), Gateways(packages=packages)]
+    earlier = [*(EarlierMetaStore(name, folder) for name in ENGINES), Gateways(packages=packages)]
     for contender in earlier:
         contender.name = EARLIER + contender.name
     pairs = zip([*map(MetaStore, ENGINES), Gateways()], earlier, strict=True)
