@@ -10,10 +10,11 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, NamedTuple, Protocol
+from typing import Any
 
 import zmq
 
+from metastore.api.access.identity import NOBODY, Access, Identity
 from metastore.api.calls import ApiError, Caller, Status
 from metastore.api.failures import STOPPED as STOPPED
 from metastore.api.failures import TIMED_OUT, TOO_LARGE, translated
@@ -53,45 +54,8 @@ SHARED_MAX = 100  # users whose idle SharedRequests are kept
 LOOK_S = 1.0  # between two checks whether the own node is back
 _log = logging.getLogger("metastore.api")
 _PROBE: Operation = range_(b"\0")  # a read of one key, which normally does not exist
-
-
-class Identity(NamedTuple):
-    """A caller as the node identifies it. `user` is "" for an anonymous caller. `token_key` is the
-    public key of a token of `metastore token create`."""
-
-    user: str
-    auth_revision: int
-    token_key: str = ""
-
-    @property
-    def header(self) -> Operation:
-        if self.token_key:
-            return auth_ops.as_token(self.token_key)
-        return auth_ops.as_user(self.user, self.auth_revision)
-
-
-NOBODY = Identity("", 0)
 _ANONYMOUS = auth_ops.as_user("", 1 << 62)  # no user was looked up, so no revision is too new
 _OUTDATED = (auth_ops.AUTH_OLD_REVISION, auth_ops.UNKNOWN_TOKEN)
-
-
-class Access(Protocol):
-    """Identifies callers. Implemented by access/."""
-
-    async def identity_of(
-        self, caller: Caller, level: ReadLevel = ReadLevel.LINEARIZABLE
-    ) -> Identity:
-        """Returns the user of the caller. LOCAL accepts the data of the own node, so no leader is
-        needed. Raises ApiError if the token is not valid."""
-        ...
-
-    def known_or_none(self, caller: Caller) -> Identity | None:
-        """Returns the user of the caller, or None if `identity_of` has to ask the cluster."""
-        ...
-
-    async def refresh(self, level: ReadLevel = ReadLevel.LINEARIZABLE) -> None:
-        """Reads the auth state again, because users or roles have changed."""
-        ...
 
 
 class NodeClient:
@@ -235,13 +199,28 @@ class NodeClient:
     ) -> Sequence[Any]:
         """Performs one operation as the user of the caller, and returns its result. result[1] is
         the revision. Raises ApiError."""
+        return (await self.ask_all(caller, (operation,), level=level, timeout_s=timeout_s))[-1]
+
+    async def ask_all(
+        self,
+        caller: Caller,
+        operations: Sequence[Operation],
+        *,
+        level: ReadLevel = ReadLevel.LINEARIZABLE,
+        timeout_s: float | None = None,
+    ) -> Sequence[Sequence[Any]]:
+        """Performs operations in one request as the user of the caller, and returns their results.
+        Raises ApiError if the request or its last operation was refused."""
         if self.access is None:
-            return await self.ask_as_gateway(operation, level=level, timeout_s=timeout_s)
+            results = await self._perform(operations, level, timeout_s)
+            if results[-1][0] != Status.OK:
+                raise ApiError(Status(results[-1][0]), results[-1][1])
+            return results
         for attempt in range(STALE_ATTEMPTS_MAX):
             identity = await self.access.identity_of(caller, level)
-            result = (await self._perform((identity.header, operation), level, timeout_s))[-1]
-            if result[0] == Status.OK:
-                return result
+            results = await self._perform((identity.header, *operations), level, timeout_s)
+            if (result := results[-1])[0] == Status.OK:
+                return results
             if result[1] not in _OUTDATED:
                 break
             if attempt:  # the node that replied has newer users and roles than the own node
@@ -361,13 +340,13 @@ class NodeClient:
             await asyncio.sleep(CATCH_UP_PAUSE_S)
 
     async def statuses(
-        self, addresses: Iterable[str], timeout_s: float
+        self, addresses: Iterable[str], timeout_s: float, method: str = "status"
     ) -> Mapping[str, dict[str, Any]]:
         """Returns the replies of several status sockets by address. If a node does not reply in
         time, its value is {"error": …}."""
         request = asyncio.ensure_future(
             asyncio.to_thread(
-                ask_statuses, self._context, tuple(addresses), timeout_s, self.security
+                ask_statuses, self._context, tuple(addresses), timeout_s, self.security, method
             )
         )
         # A thread that waits for a status cannot be cancelled. `close` waits for the thread,

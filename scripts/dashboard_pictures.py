@@ -6,7 +6,14 @@ python3 scripts/dashboard_pictures.py --all DIR     writes every screen at two w
 """
 
 import argparse
+import contextlib
+import itertools
+import json
+import logging
+import math
 import sys
+import threading
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -16,14 +23,24 @@ import environment
 GUIDE = environment.ROOT / "docs" / "guide"
 # Width and height in pixels, and the colour scheme.
 DEVICES = {"desktop": (1100, 760, "light"), "phone": (390, 760, "dark")}
-IN_THE_GUIDE = {("failover", "desktop"), ("keys", "desktop")}
-PLOTTED_MS = 4_000  # the plots get one value per second
-KEYS = {
-    "config/port": ("80", "8080"),
-    "config/features": ('{"search": true}', '{"search": true, "export": false}'),
-    "workers/host-a": ("10.0.0.1:80",),
-    "workers/host-b": ("10.0.0.2:80",),
-}
+# The screens that the guide shows, with their height in pixels.
+IN_THE_GUIDE = {"failover": 1480, "keys": 660, "activity": 1120}
+PLOTTED_S = 25  # before and after the failure; the plots get a value every five seconds
+TIMEOUTS = {"heartbeat_ms": 100, "election_timeout_ms": 1000}  # the defaults of a real node
+SHOWN_MS = 1_000
+FEATURES = {"search": True, "export": {"formats": ["csv", "pdf"], "rows_max": 50_000}}
+LONG_KEY = "config/" + "a-very-long-name-" * 30 + "end"
+KEYS = [
+    ("config/features", '{"search": true}'),
+    ("config/features", json.dumps(FEATURES)),
+    ("config/port", "8080"),
+    ("config/logo.png", b"\x89PNG\r\n" + bytes(range(200))),
+    ("config/regions/eu", "frankfurt"),
+    ("config/regions/us", "ohio"),
+    (LONG_KEY, "1"),
+    *((f"users/{number:05}", "{}") for number in range(15_000)),
+    *((f"orders/{number // 10:03}/{number}", "{}") for number in range(5_000)),
+]
 
 
 def main() -> int:
@@ -40,53 +57,114 @@ def main() -> int:
 
     if CHROMIUM is None:
         parser.error("there is no Chromium; install it, for example with `apt install chromium`")
-    with LocalCluster(etcd=True) as cluster, running_browser() as browser:
+    cluster = LocalCluster(etcd=True, settings={"cluster_name": "shop-production", **TIMEOUTS})
+    with cluster, running_browser() as browser, contextlib.ExitStack() as stack:
         pages = {
             device: browser.new_page(
                 viewport={"width": width, "height": height}, color_scheme=scheme
             )
             for device, (width, height, scheme) in DEVICES.items()
         }
-        for screen in screens(cluster, list(pages.values())):
+        for page in pages.values():
+            page.on("pageerror", lambda error: print(error.stack, file=sys.stderr))
+        start_programs(cluster, stack)
+        for screen in screens(cluster, list(pages.values()), stack):
             for device, page in pages.items():
                 if folder is not None:
                     page.screenshot(path=folder / f"{screen}-{device}.png", full_page=True)
-                elif (screen, device) in IN_THE_GUIDE:
-                    page.screenshot(path=GUIDE / f"dashboard-{screen}.png")
+                elif screen in IN_THE_GUIDE and device == "desktop":
+                    clip = {"x": 0, "y": 0, "width": 1100, "height": IN_THE_GUIDE[screen]}
+                    path = GUIDE / f"dashboard-{screen}.png"
+                    page.screenshot(path=path, full_page=True, clip=clip)
     return 0
 
 
-def screens(cluster: Any, pages: list[Any]) -> Iterator[str]:
+def start_programs(cluster: Any, stack: contextlib.ExitStack) -> None:
+    """Stores 20,000 keys, and starts clients that hold locks, run jobs and write."""
+    from metastore.client import MetastoreError, ops
+
+    def in_background(function: Any) -> None:
+        def call() -> None:
+            with contextlib.suppress(MetastoreError):  # the client is closed at the end
+                function()
+
+        threading.Thread(target=call, daemon=True).start()
+
+    def write() -> None:
+        for step in itertools.count():
+            first.batch([ops.add("visits")] * round(12 + 8 * math.sin(step / 20)))
+            time.sleep(0.1)
+
+    def send_reports() -> None:
+        raise ConnectionError("the mail server does not answer")
+
+    logging.disable()  # of the job that fails
+    first, *others = (stack.enter_context(cluster.client()) for _ in range(3))
+    for start in range(0, len(KEYS), 1000):
+        first.batch([ops.put(*pair) for pair in KEYS[start : start + 1000]])
+    for number, client in enumerate((first, *others)):
+        held = (
+            client.lock("invoices/2041"),
+            client.semaphore("exports", 2),
+            client.election("mailer"),
+        )
+        for one in held:
+            in_background(one.__enter__)
+        stack.callback(repr, held)  # a lock that nobody refers to is released
+        client.every(10, lambda: None, name="expire_carts")
+        client.put(f"workers/web-{number}", f"10.0.0.{number}:80", ttl_s=600)
+    first.every(15, send_reports)
+    first.once("migration-7", lambda: None)
+    mails = first.queue("mails", max_attempts=1)
+    for number in range(40):
+        mails.put(json={"to": f"user{number}@example.org"})
+    for reason in ("550 mailbox unavailable", "TimeoutError('no reply within 30 s')"):
+        mails.take().fail(reason)
+    stack.callback(repr, mails.take())  # holds the job
+    in_background(write)
+
+
+def screens(cluster: Any, pages: list[Any], stack: contextlib.ExitStack) -> Iterator[str]:
     """Yields the name of each screen while all pages show it."""
 
-    def wait_for(headline: str) -> None:
+    def show(name: str, address: str, text: str, button: str = "") -> str:
         for page in pages:
-            page.locator("#headline").filter(has_text=headline).wait_for()
-        pages[0].wait_for_timeout(PLOTTED_MS)
+            page.goto(f"{cluster.etcd_endpoints[serving - 1]}/dashboard/#/{address}")
+            if button:
+                page.get_by_role("button", name=button).click()
+            page.get_by_text(text).locator("visible=true").first.wait_for()
+        pages[0].wait_for_timeout(SHOWN_MS)
+        return name
 
-    with cluster.client() as client:
-        for key, values in KEYS.items():
-            for value in values:
-                client.put(key, value)
     first = cluster.leader()
     serving, last = cluster.others(first)
-    for page in pages:
-        page.goto(f"{cluster.etcd_endpoints[serving - 1]}/dashboard/")
-    wait_for("All 3 nodes run.")
-    yield "healthy"
-    for page in pages:
-        page.click("#show-keys")
-        page.get_by_text("config/features").click()
-        page.get_by_text('"export"').last.wait_for()
-    yield "keys"
+    time.sleep(PLOTTED_S)
+    yield show("healthy", "cluster", "All 3 nodes run.")
+    yield show("folders", "keys", "users/")
+    yield show("many-keys", "keys?prefix=users/", "00099")
+    yield show("long-key", f"keys?prefix=config/&key={LONG_KEY}", "Revision")
+    yield show("hex", "keys?prefix=config/&key=config/logo.png", "Revision")
+    features = "keys?prefix=config/&key=config/features"
+    yield show("keys", features, "Revision")
+    yield show("editor", features, "Format JSON", button="Edit")
+    with cluster.client() as client:
+        client.put("config/features", '{"search": false}')
+    yield show("conflict", features, "Nothing was saved", button="Save")
+    yield show("activity", "activity", "2 dead jobs")
+    show("", "cluster", "All 3 nodes run.")
+    cluster.kill(first)
+    pages[0].wait_for_timeout(1000 * PLOTTED_S)
+    yield show("failover", "cluster", "Writes continue")
+    stack.close()
+    cluster.kill(last)
+    yield show("no-majority", "cluster", "The cluster has no leader")
+    yield show("no-majority-keys", "keys?prefix=config/&key=config/port", "may be outdated")
+    cluster.kill(serving)
     for page in pages:
         page.click("#show-cluster")
-    cluster.kill(first)
-    wait_for("has taken over")
-    yield "failover"
-    cluster.kill(last)
-    wait_for("Writes wait until")
-    yield "no-majority"
+        page.locator("#cluster-notice").filter(has_text="no answer").wait_for()
+    pages[0].wait_for_timeout(SHOWN_MS)
+    yield "no-answer"
 
 
 if __name__ == "__main__":

@@ -26,6 +26,7 @@ _SHOWN = (
     "commit",
     "applied",
     "version",
+    "cluster_name",
     "engine",
     "durability",
     "encrypted",
@@ -59,6 +60,13 @@ class Overview:
             # If all pages have left meanwhile, asyncio would log the exception as lost.
             task.add_done_callback(lambda done: done.cancelled() or done.exception())
         return await asyncio.shield(task)
+
+    async def replying(self) -> dict[int, str]:
+        """Returns the status addresses of the nodes that reply at present, by node id."""
+        nodes = (await self.read())["nodes"]
+        return {
+            node: at for node, at in self._places.items() if "state" in nodes.get(str(node), ())
+        }
 
     async def _collect(self) -> dict[str, Any]:
         try:

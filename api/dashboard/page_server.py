@@ -4,28 +4,37 @@ The page sends all requests for data with POST. A browser adds the origin of the
 requests, and web/browsers.py checks it.
 """
 
+import asyncio
+import re
+from base64 import b64decode
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any
 
 from aiohttp import web
 
 from metastore.api.calls import ApiError, Caller, Status
+from metastore.api.dashboard import contents, history
 from metastore.api.dashboard.overview import Overview
 from metastore.api.dashboard.page_files import PageFiles
+from metastore.api.dashboard.user_reads import ANY_USER, UserReads
+from metastore.api.failures import translated
 from metastore.api.node_client import NodeClient
 from metastore.api.web.answers import NOT_FOUND, WRONG_METHOD, answer, plain, refusal
 from metastore.api.web.browsers import BrowserRules
 from metastore.api.web.call_headers import caller_of
 from metastore.api.web.incoming import read_json
+from metastore.client.errors import MetastoreError
+from metastore.transport import clock
 from metastore.transport.protocol.auth_ops import AuthAction, auth
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.member_ops import MOVE_LEADER
-from metastore.transport.protocol.schema import Op
 
 PATH = "/dashboard"
 TRANSFER_S = 15.0
-BODY_BYTES_MAX = 4096
-NO_NODE = 'metastore: the body must be {"node_id": "ID"}'
+HISTORY_S = 3.0  # the wait for the records of the nodes
+HISTORY_FRESH_S = 1.0  # pages that ask within this time get the same records
+BODY_BYTES_MAX = 64 << 10
 
 Reply = Callable[[Caller, Any], Awaitable[dict[str, Any]]]
 
@@ -39,7 +48,13 @@ class PageServer:
         self._rules = rules
         self._files = PageFiles()
         self._overview = Overview(link, is_open=is_open)
+        self._history: tuple[float, dict[str, Any]] = (-HISTORY_FRESH_S, {})  # with its time
+        self._history_lock = asyncio.Lock()
         self._replies: dict[str, Reply] = {
+            "api/history": self._read_history,
+            "api/folder": self._read_folder,
+            "api/key": self._read_key,
+            "api/activity": self._read_activity,
             "api/overview": self._read_overview,
             "api/session": self._describe_session,
             "api/transfer": self._transfer,
@@ -61,36 +76,68 @@ class PageServer:
             return answer(await reply(caller_of(request), body))
         except ApiError as error:
             return refusal(error)
+        except MetastoreError as error:
+            return refusal(translated(error))
 
     async def _read_overview(self, caller: Caller, _: Any) -> dict[str, Any]:
         await self._check_user(caller)
-        return {**await self._overview.read(), "gateways": sorted(self._rules.gateways)}
+        return await self._overview.read() | {
+            "gateways": sorted(self._rules.gateways),
+            "cluster_id": f"{self._link.cluster_id:x}",
+        }
+
+    async def _read_history(self, caller: Caller, _: Any) -> dict[str, Any]:
+        await self._check_user(caller)
+        async with self._history_lock:
+            if clock.now() - self._history[0] >= HISTORY_FRESH_S:
+                places = await self._overview.replying()
+                found = await self._link.statuses(places.values(), HISTORY_S, "history")
+                replies = {node: found[at] for node, at in places.items() if "samples" in found[at]}
+                self._history = clock.now(), history.join(replies, clock.now())
+        return self._history[1]
+
+    async def _read_folder(self, caller: Caller, body: Any) -> dict[str, Any]:
+        prefix, start = _bytes_in(body, "prefix"), _bytes_in(body, "start")
+        return await self._read(caller, partial(contents.read_folder, prefix=prefix, start=start))
+
+    async def _read_key(self, caller: Caller, body: Any) -> dict[str, Any]:
+        key, revision = _bytes_in(body, "key"), _number_in(body, "revision", "0")
+        return await self._read(caller, partial(contents.read_key, key=key, revision=revision))
+
+    async def _read_activity(self, caller: Caller, body: Any) -> dict[str, Any]:
+        prefix = _bytes_in(body, "prefix")
+        return await self._read(caller, partial(contents.read_activity, prefix=prefix))
+
+    async def _read(
+        self, caller: Caller, read: Callable[[UserReads], Awaitable[dict[str, Any]]]
+    ) -> dict[str, Any]:
+        reads = UserReads(self._link, caller)
+        await reads.begin()
+        return await read(reads) | {"is_current": reads.is_current}
 
     async def _describe_session(self, caller: Caller, _: Any) -> dict[str, Any]:
         await self._check_user(caller)
-        return {"is_admin": await self._is_admin(caller)}
+        prefixes = await UserReads(self._link, caller).readable_prefixes()
+        return {
+            "is_admin": await self._is_admin(caller),
+            "prefixes": list(map(contents.text_of, prefixes)),
+        }
 
     async def _transfer(self, caller: Caller, body: Any) -> dict[str, Any]:
         """Transfers the leadership to the node `node_id`. Only administrators may do this."""
-        node_id = body.get("node_id") if isinstance(body, dict) else None
-        if not isinstance(node_id, str) or not (node_id.isascii() and node_id.isdigit()):
-            raise ApiError(Status.INVALID_ARGUMENT, NO_NODE)
-        if int(node_id) >= 1 << 64:
-            raise ApiError(Status.INVALID_ARGUMENT, NO_NODE)
+        node_id = _number_in(body, "node_id")
         await self._check_admin(caller)
-        move = (MOVE_LEADER, int(node_id))
+        move = (MOVE_LEADER, node_id)
         result = await self._link.ask_as_gateway(move, timeout_s=TRANSFER_S)
         return {"leader_id": str(result[1])}
 
     async def _check_user(self, caller: Caller) -> None:
         """Raises ApiError if the caller must be a user, and is none.
 
-        Every user may ask for a lease with its keys, and the lease 0 never exists. The own node
-        answers, so the page also works without a leader. A node that is behind may still answer by
-        the users of a moment ago."""
+        The own node answers, so the page also works without a leader. A node that is behind may
+        still answer by the users of a moment ago."""
         if self._link.access is not None:
-            request = (int(Op.LEASE_TIME_TO_LIVE), 0, True)
-            await self._link.ask(caller, request, level=ReadLevel.LOCAL)
+            await self._link.ask(caller, ANY_USER, level=ReadLevel.LOCAL)
 
     async def _is_admin(self, caller: Caller) -> bool:
         try:
@@ -104,6 +151,20 @@ class PageServer:
     async def _check_admin(self, caller: Caller) -> None:
         """Raises ApiError if the caller is no administrator. Only administrators may list users."""
         await self._link.ask(caller, auth(AuthAction.USER_LIST))
+
+
+def _bytes_in(body: Any, name: str) -> bytes:
+    try:
+        return b64decode(body.get(name, ""), validate=True)
+    except (AttributeError, TypeError, ValueError):
+        raise ApiError(Status.INVALID_ARGUMENT, f"metastore: {name} must be in base64") from None
+
+
+def _number_in(body: Any, name: str, default: str = "") -> int:
+    text = body.get(name, default) if isinstance(body, dict) else None
+    if not (isinstance(text, str) and re.fullmatch("[0-9]{1,20}", text) and int(text) < 1 << 64):
+        raise ApiError(Status.INVALID_ARGUMENT, f"metastore: {name} must be a number in quotes")
+    return int(text)
 
 
 def _check_size(size: int) -> None:

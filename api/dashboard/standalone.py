@@ -1,8 +1,7 @@
 """Serves the page without a gateway, for `metastore dashboard`.
 
 The page has the permissions of the client that started the command. So every request needs the
-secret that is part of the printed address. Other users of the machine do not have it. The server
-only reads keys, and can transfer the leadership.
+secret that is part of the printed address. Other users of the machine do not have it.
 """
 
 import secrets
@@ -18,14 +17,12 @@ from metastore.api.listener.listener import Listener
 from metastore.api.metrics import Metrics
 from metastore.api.node_client import NodeClient
 from metastore.api.services.kv import Kv
-from metastore.api.services.watch.watch import Watch
 from metastore.api.web.app import WebApp
 from metastore.api.web.browsers import BrowserRules
 from metastore.client.connections.client_keys import ClientSecurity
 
 HOST = "127.0.0.1"
 CONNECTIONS_MAX = 100
-_METHODS = ("Range", "Watch")
 
 
 class StandaloneDashboard:
@@ -73,8 +70,8 @@ class StandaloneDashboard:
         stack.push_async_callback(link.close)
         await link.start(self._reach_s)
         rules = BrowserRules(secret=self._secret, open_path=PATH)
-        services = (("etcdserverpb.KV", Kv(link)), ("etcdserverpb.Watch", Watch(link)))
-        table = [method for method in methods(services) if method.name in _METHODS]
+        calls = methods((("etcdserverpb.KV", Kv(link)),))
+        table = [method for method in calls if method.name == "Txn"]  # to change a key
         metrics = Metrics()
         dashboard = PATH, PageServer(link, rules).serve
         web = WebApp(table, link, metrics, rules=rules, dashboard=dashboard)

@@ -31,7 +31,6 @@ NO_ADDRESS = f"its address is not known; {ADD_ADDRESS}"
 NOT_LET_IN = "not_let_in"  # error code: the node is reachable, but refuses this client
 _TROUBLES = HANDSHAKE_FAILURES | zmq.EVENT_CLOSED
 LOOKUP_POLL_S = 0.005  # seconds between two checks of a host name that is being resolved
-STATUS_QUESTION = msgpack.packb({"method": "status"})
 
 
 def ask_statuses(
@@ -39,11 +38,14 @@ def ask_statuses(
     addresses: Iterable[str],
     timeout_s: float,
     security: ClientSecurity | None = None,
+    method: str = "status",
 ) -> dict[str, dict[str, Any]]:
     """Returns the replies by address. If a node does not reply within `timeout_s` seconds in total,
     its value is {"error": …}."""
     deadline = time.monotonic() + timeout_s
-    questions = [_Question(context, address, security) for address in dict.fromkeys(addresses)]
+    questions = [
+        _Question(context, address, security, method) for address in dict.fromkeys(addresses)
+    ]
     try:
         for question in questions:
             question.ask()
@@ -73,8 +75,13 @@ class _Question:
     the other. `answer` is None until the request has ended."""
 
     def __init__(
-        self, context: "zmq.Context[Any]", address: str, security: ClientSecurity | None
+        self,
+        context: "zmq.Context[Any]",
+        address: str,
+        security: ClientSecurity | None,
+        method: str,
     ) -> None:
+        self._request = msgpack.packb({"method": method})
         self.address = address
         self.answer: dict[str, Any] | None = None
         self.trouble = ""  # why there may be no reply
@@ -145,7 +152,7 @@ class _Question:
 
     def _send(self) -> None:
         with suppress(zmq.Again):  # the connection has already failed, and the monitor reports why
-            self.sockets[0].send(STATUS_QUESTION, zmq.NOBLOCK)
+            self.sockets[0].send(self._request, zmq.NOBLOCK)
 
     def _on_not_connected(self) -> None:
         """Tries the next IP address once. After that, libzmq reconnects automatically."""

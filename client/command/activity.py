@@ -96,7 +96,7 @@ def _job_row(job: JobInfo) -> tuple[str, ...]:
         _who(job.leader) if job.leader else "-",
         _when(since),
         "\n".join(waiting) or "-",
-        _when(job.next_tick),
+        _when(job.next_tick, past="overdue"),
         _result(job.last_run) if job.last_run else "-",
     )
 
@@ -111,13 +111,13 @@ def _who(one: Participant) -> str:
     return f"lease {one.lease:x}" if one.host is None else f"{one.host}:{one.pid}"
 
 
-def _when(time: datetime | None) -> str:
+def _when(time: datetime | None, past: str = "ago") -> str:
     if time is None:
         return "-"
     seconds = (time - datetime.now(UTC)).total_seconds()
     size_s, unit = next((one for one in _UNITS if abs(seconds) >= 2 * one[0]), (1, "s"))
     amount = f"{abs(seconds) / size_s:.0f} {unit}"
-    return f"in {amount}" if seconds > 0 else f"{amount} ago"
+    return f"in {amount}" if seconds > 0 else f"{amount} {past}"
 
 
 def _name(name: bytes) -> str:

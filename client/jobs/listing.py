@@ -1,4 +1,5 @@
-"""Reads the locks and the jobs of a cluster, for `metastore locks` and `metastore jobs`.
+"""Reads the locks, jobs, queues and leases of a cluster, for `metastore locks`, `metastore jobs`
+and the dashboard.
 
 Each holder and each waiter has a key under a lease, so the keys of all leases lead to them without
 a scan of the store. The results consist of several reads, and are no snapshot of one revision.
@@ -6,24 +7,47 @@ Times are those of the clock of the process that has written them. The functions
 the whole store, not a namespace of it.
 """
 
+import math
+import re
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import suppress
+from collections.abc import AsyncGenerator, Iterable, Sequence
+from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Literal
+from typing import Any, Literal, Protocol
 
 from metastore.client import ops
+from metastore.client.calls.paging import scan_pages
 from metastore.client.client import Client
 from metastore.client.errors import AnswerTooLarge, PermissionDenied, RequestRefused
 from metastore.client.jobs.record import EVERY, JOBS, ONCE, Outcome, Record, Run, decode_record
 from metastore.client.jobs.schedule import to_datetime
+from metastore.client.keys import prefix_range
+from metastore.client.recipes.coroutine_runner import run
+from metastore.client.recipes.job import DeadJob, decode_dead_job, queue_prefix
 from metastore.client.recipes.lock_queue import label_or_none, name_or_none
-from metastore.client.results import BatchResult, KeyValue, RangeResult, TimeToLive, decode_only
+from metastore.client.results import (
+    BatchResult,
+    KeyValue,
+    LeaseList,
+    RangeResult,
+    TimeToLive,
+    decode_only,
+)
 from metastore.transport.protocol.schema import Operation
 
 BATCH_OPERATIONS = 500
+JOB_BYTES = 2000  # the part of a dead job that a listing contains
 _JOB_ROLE = "job"
+_IN_QUEUE = re.compile(rb"(.+)/(?:jobs|taken|attempts|dead|errors)/#[0-9]{20}\Z", re.DOTALL)
+
+
+class Reader(Protocol):
+    """The steps of recipes/steps.py that a listing needs."""
+
+    async def perform(self, operations: Sequence[Operation]) -> list[BatchResult]: ...
+
+    async def range(self, key: bytes, range_end: bytes, **options: Any) -> RangeResult: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,55 +103,211 @@ class JobInfo:
     next_tick: datetime | None
 
 
+@dataclass(frozen=True, slots=True)
+class LeaseInfo:
+    """`ttl_s` is the remaining time. The process is known if it has a lock or a job under this
+    lease."""
+
+    lease: int
+    ttl_s: int
+    granted_ttl_s: int
+    keys: tuple[bytes, ...]
+    host: str | None
+    pid: int | None
+
+
+@dataclass(frozen=True, slots=True)
+class Claim:
+    """A job of a queue that a worker has taken, or that waits for its next attempt."""
+
+    key: bytes
+    is_delayed: bool
+    lease: int
+    host: str | None
+    pid: int | None
+
+
+@dataclass(frozen=True, slots=True)
+class QueueInfo:
+    """`claims` and `dead_jobs` contain only the first ones. Idle workers leave no trace in the
+    store."""
+
+    name: bytes
+    waiting_count: int
+    claim_count: int
+    dead_count: int
+    claims: tuple[Claim, ...]
+    dead_jobs: tuple[DeadJob, ...]
+
+
 def read_locks(client: Client, prefix: bytes = b"") -> list[LockInfo]:
     """Returns the locks, semaphores, elections and barriers that have a participant, by name.
 
     With a prefix, reads all keys that start with it. Without one, needs the permission to read all
     keys, and raises PermissionDenied otherwise.
     """
-    if prefix:
-        found = client.scan(prefix, prefix=True, keys_only=True)
-        keys = [item.key for item in found if name_or_none(item.key, item.lease)]
-    else:
-        keys = list(_entry_keys(client))
-    results = _read_all(client, [ops.get(key) for key in keys if _role_of(key) != _JOB_ROLE])
-    items = [item for result in results for item in decode_only([result], RangeResult).items]
-    return [_lock_info(name, queue) for name, queue in sorted(_queues(items).items())]
+    return run(Listing(client._lock_steps(), prefix).locks())
 
 
 def read_jobs(client: Client, namespace: bytes = b"") -> list[JobInfo]:
     """Returns the jobs of a namespace, by name. Without a namespace, adds the namespaces in which a
     job has a process now, if the client may list all leases."""
-    namespaces = {namespace}
+    listing, namespaces = Listing(client._lock_steps()), {namespace}
     if not namespace:
         with suppress(PermissionDenied):
-            keys = (key for key in _entry_keys(client) if _role_of(key) == _JOB_ROLE)
-            namespaces.update(key.partition(JOBS)[0] for key in keys)
-    jobs = [job for one in namespaces for job in _jobs_in(client, one)]
-    return sorted(jobs, key=lambda job: (job.namespace, job.name, job.schedule))
+            namespaces |= run(listing.active_namespaces())
+    return run(listing.jobs(namespaces))
 
 
-def _entry_keys(client: Client) -> Iterator[bytes]:
-    leases = client.admin.leases()
-    results = _read_all(client, [ops.lease_time_to_live(lease, keys=True) for lease in leases])
-    for lease, result in zip(leases, results, strict=True):
-        yield from (
-            key for key in decode_only([result], TimeToLive).keys if name_or_none(key, lease)
+class Listing:
+    """Reads what has a name with `prefix`. The leases and the keys are read at most once.
+
+    A search of the keys ends after about `searched_keys_max` keys, and then sets `is_partial`."""
+
+    def __init__(
+        self, reader: Reader, prefix: bytes = b"", *, searched_keys_max: float = math.inf
+    ) -> None:
+        self._reader = reader
+        self._prefix = prefix
+        self._searched_keys_max = searched_keys_max
+        self._found: list[KeyValue] | None = None
+        self._leases: dict[int, LeaseInfo] | None = None
+        self.is_partial = False
+
+    async def locks(self) -> list[LockInfo]:
+        keys = [key for key in await self._entry_keys() if _role_of(key) != _JOB_ROLE]
+        items = [item for found in await self._ranges(map(ops.get, keys)) for item in found]
+        return [_lock_info(name, queue) for name, queue in sorted(_queues(items).items())]
+
+    async def active_namespaces(self) -> set[bytes]:
+        """Returns the namespaces in which a job has a process."""
+        keys = await self._entry_keys()
+        return {key.partition(JOBS)[0] for key in keys if _role_of(key) == _JOB_ROLE}
+
+    async def job_namespaces(self) -> set[bytes]:
+        """Returns the namespaces with jobs, also those without a process. Searches the keys."""
+        keys = (item.key for item in await self._search() if JOBS in item.key)
+        namespaces = {key.partition(JOBS)[0] for key in keys} | await self.active_namespaces()
+        return {one for one in namespaces | {self._prefix} if one.startswith(self._prefix)}
+
+    async def jobs(self, namespaces: Iterable[bytes]) -> list[JobInfo]:
+        jobs = []
+        for namespace, kind in ((one, kind) for one in namespaces for kind in (EVERY, ONCE)):
+            items = [item async for page in self._pages(namespace + kind) for item in page]
+            queues = _queues(items)
+            for item in items:
+                with suppress(RequestRefused, OverflowError):  # not a record, or not a time
+                    record, name = decode_record(item), item.key.removeprefix(namespace + kind)
+                    jobs.append(_job_info(namespace, name, record, queues.get(item.key, [])))
+        return sorted(jobs, key=lambda job: (job.namespace, job.name, job.schedule))
+
+    async def queue_names(self) -> list[bytes]:
+        """Returns the names of the queues that have jobs. Searches the keys."""
+        keys = [item.key for item in await self._search()]
+        keys += (key for lease in await self.leases() for key in lease.keys)
+        names = {found[1] for found in map(_IN_QUEUE.match, keys) if found}
+        return sorted(name for name in names if (name + b"/").startswith(self._prefix))
+
+    async def queue(self, name: bytes, rows_max: int) -> QueueInfo:
+        """Returns a queue with at most `rows_max` claims, and as many dead jobs."""
+        jobs, taken, dead, errors = (
+            queue_prefix(name, kind) for kind in ("jobs", "taken", "dead", "errors")
+        )
+        all_jobs, claimed, given_up = await self._ranges(
+            ops.range(prefix, prefix=True, keys_only=True, limit=rows_max)
+            for prefix in (jobs, taken, dead)
+        )
+        leases, claims, dead_jobs = await self._leases_by_id(), [], []
+        for item in claimed:
+            lease = leases.get(item.lease)
+            host, pid = (lease.host, lease.pid) if lease else (None, None)
+            # A worker that fails writes the claim again, under the lease of the delay.
+            key = jobs + item.key.removeprefix(taken)
+            claims.append(Claim(key, item.version > 1, item.lease, host, pid))
+        keys = [key for one in given_up for key in (one.key, errors + one.key.removeprefix(dead))]
+        found = await self._ranges(map(ops.get, keys))
+        for job, report in zip(found[::2], found[1::2], strict=True):
+            if job and report:
+                dead_jobs.append(decode_dead_job(job[0].key, job[0].value[:JOB_BYTES], report[0]))
+        waiting_count = max(0, all_jobs.count - claimed.count)
+        return QueueInfo(
+            name, waiting_count, claimed.count, given_up.count, tuple(claims), tuple(dead_jobs)
         )
 
+    async def leases(self) -> list[LeaseInfo]:
+        """Returns all leases. With a prefix, returns those that have such keys, and only these
+        keys."""
+        return list((await self._leases_by_id()).values())
 
-def _read_all(client: Client, operations: Sequence[Operation]) -> list[BatchResult]:
-    """Sends the reads in requests whose results fit into a message."""
-    results: list[BatchResult] = []
-    count = BATCH_OPERATIONS
-    while part := operations[len(results) : len(results) + count]:
-        try:
-            results += client.batch(part, return_refused=True)
-        except AnswerTooLarge:
-            if count == 1:
-                raise AnswerTooLarge("a lease has too many keys to list; give a prefix") from None
-            count = max(1, count // 8)
-    return results
+    async def _leases_by_id(self) -> dict[int, LeaseInfo]:
+        if self._leases is None:
+            keys_of: dict[int, list[bytes]] = defaultdict(list)
+            if self._prefix:
+                for item in await self._search():
+                    keys_of[item.lease].append(item.key)
+                ids = sorted(filter(None, keys_of))
+            else:
+                ids = list(decode_only(await self._read_all([ops.leases()]), LeaseList).leases)
+            reads = [ops.lease_time_to_live(lease, keys=not self._prefix) for lease in ids]
+            results = (decode_only([one], TimeToLive) for one in await self._read_all(reads))
+            self._leases = {
+                lease: _lease_info(lease, found, keys_of.get(lease, found.keys))
+                for lease, found in zip(ids, results, strict=True)
+                if found
+            }
+        return self._leases
+
+    async def _entry_keys(self) -> list[bytes]:
+        if self._prefix:
+            pairs = [(item.key, item.lease) for item in await self._search()]
+        else:
+            pairs = [(key, one.lease) for one in await self.leases() for key in one.keys]
+        return [key for key, lease in pairs if name_or_none(key, lease)]
+
+    async def _search(self) -> list[KeyValue]:
+        """Returns the keys with the prefix that can belong to a lease, a job or a queue."""
+        if self._found is None:
+            self._found, count = [], 0
+            pages = self._pages(self._prefix, keys_only=True)
+            async with aclosing(pages):
+                async for page in pages:
+                    if count >= self._searched_keys_max:
+                        self.is_partial = True
+                        break
+                    count += len(page)
+                    self._found += (
+                        item for item in page if item.lease or JOBS in item.key or b"/#" in item.key
+                    )
+        return self._found
+
+    def _pages(
+        self, prefix: bytes, *, keys_only: bool = False
+    ) -> AsyncGenerator[tuple[KeyValue, ...], None]:
+        keys, read = prefix_range(prefix), self._reader.range
+        return scan_pages(read, *keys, revision=0, keys_only=keys_only, level="linearizable")
+
+    async def _ranges(self, operations: Iterable[Operation]) -> list[RangeResult]:
+        return [decode_only([one], RangeResult) for one in await self._read_all(list(operations))]
+
+    async def _read_all(self, operations: Sequence[Operation]) -> list[BatchResult]:
+        """Sends the reads in requests whose results fit into a message."""
+        results: list[BatchResult] = []
+        count = BATCH_OPERATIONS
+        while part := operations[len(results) : len(results) + count]:
+            try:
+                results += await self._reader.perform(part)
+            except AnswerTooLarge:
+                if count == 1:
+                    text = "a lease has too many keys to list; give a prefix"
+                    raise AnswerTooLarge(text) from None
+                count = max(1, count // 8)
+        return results
+
+
+def _lease_info(lease: int, found: TimeToLive, keys: Sequence[bytes]) -> LeaseInfo:
+    label = next(filter(None, (label_or_none(key) for key in keys)), None)
+    host, pid = (label.host, label.pid) if label else (None, None)
+    return LeaseInfo(lease, found.ttl_s, found.granted_ttl_s, tuple(keys), host, pid)
 
 
 def _role_of(key: bytes) -> str:
@@ -161,16 +341,6 @@ def _lock_info(name: bytes, queue: Sequence[KeyValue]) -> LockInfo:
         name, places = name.removesuffix(b"/parties"), 0
     participants = tuple(map(_participant, queue))
     return LockInfo(name, kind, participants[:places], participants[places:])
-
-
-def _jobs_in(client: Client, namespace: bytes) -> Iterator[JobInfo]:
-    for kind in (EVERY, ONCE):
-        items = list(client.scan(namespace + kind, prefix=True))
-        queues = _queues(items)
-        for item in items:
-            with suppress(RequestRefused):  # not a record
-                record, name = decode_record(item), item.key.removeprefix(namespace + kind)
-                yield _job_info(namespace, name, record, queues.get(item.key, []))
 
 
 def _job_info(namespace: bytes, name: bytes, record: Record, queue: Sequence[KeyValue]) -> JobInfo:

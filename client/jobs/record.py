@@ -59,7 +59,18 @@ def decode_record(item: KeyValue) -> Record:
     try:
         fields = json.loads(item.value)
         runs = {name: fields[name] and Run(**fields[name]) for name in ("current", "last")}
-        return Record(**fields | runs)
-    except (KeyError, TypeError, ValueError):
+        record = Record(**fields | runs)
+        _check_types(record)
+        return record
+    except (KeyError, TypeError, ValueError, RecursionError):
         text = f"the key {item.key!r} does not contain the record of a job; delete it"
         raise RequestRefused(text) from None
+
+
+def _check_types(part: Record | Run) -> None:
+    for name, kind in type(part).__annotations__.items():
+        value = getattr(part, name)
+        if not isinstance(value, str if kind == Outcome else kind):
+            raise TypeError(name)
+        if isinstance(value, Run):
+            _check_types(value)

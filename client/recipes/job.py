@@ -19,11 +19,16 @@ from metastore.client.leases.lease_state import Entry
 from metastore.client.recipes.coroutine_runner import run
 from metastore.client.recipes.holder import Holder, deletion_of, from_reserve
 from metastore.client.recipes.steps import Steps
-from metastore.client.results import ClaimResult, HasValue, decode_only
+from metastore.client.results import ClaimResult, HasValue, KeyValue, decode_only
 from metastore.transport.protocol.schema import Operation
 
 RETRY_DELAY_S_MAX = 3600  # the delay stops growing here
 REASON_CHARACTERS_MAX = 1000
+
+
+def queue_prefix(name: bytes, kind: str) -> bytes:
+    # With the "#", the prefix does not contain the keys of a queue such as `name/jobs`.
+    return b"%s/%s/#" % (name, kind.encode())
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,8 +42,7 @@ class QueueRules:
     retry_delay_s: int
 
     def prefix(self, kind: str) -> bytes:
-        # With the "#", the prefix does not contain the keys of a queue such as `name/jobs`.
-        return b"%s/%s/#" % (self.name, kind.encode())
+        return queue_prefix(self.name, kind)
 
     def delay_s(self, attempts: int) -> int:
         grown_s = self.retry_delay_s << min(attempts - 1, 32)
@@ -53,6 +57,15 @@ class DeadJob(HasValue):
     value: bytes
     attempts: int
     reason: str
+
+
+def decode_dead_job(key: bytes, value: bytes, report: KeyValue) -> DeadJob:
+    """If another program has written the report, its text becomes the reason."""
+    with suppress(ValueError, RecursionError):
+        match report.json():
+            case {"attempts": int(attempts), "reason": str(reason)}:
+                return DeadJob(key, value, attempts, reason)
+    return DeadJob(key, value, 0, report.value[:REASON_CHARACTERS_MAX].decode(errors="replace"))
 
 
 class BaseJob(Holder, HasValue):

@@ -28,7 +28,14 @@ from metastore.client.keys import prefix_range
 from metastore.client.process_bound import ProcessBound
 from metastore.client.recipes.contender import TTL_S
 from metastore.client.recipes.coroutine_runner import run
-from metastore.client.recipes.job import AsyncJob, BaseJob, DeadJob, Job, QueueRules
+from metastore.client.recipes.job import (
+    AsyncJob,
+    BaseJob,
+    DeadJob,
+    Job,
+    QueueRules,
+    decode_dead_job,
+)
 from metastore.client.recipes.steps import LockingClient, WatchSteps
 from metastore.client.results import KeyValue, PutResult, decode_only
 from metastore.transport.protocol.schema import Operation
@@ -134,9 +141,7 @@ class BaseQueue(ProcessBound, Generic[AnyJob]):
     async def _dead_jobs(self) -> list[DeadJob]:
         jobs, reports = await self._read("dead"), await self._read("errors")
         return [
-            DeadJob(
-                self._steps.namespace.short_key(item.key), item.value, **reports[job_id].json(dict)
-            )
+            decode_dead_job(self._steps.namespace.short_key(item.key), item.value, reports[job_id])
             for job_id, item in jobs.items()
             if job_id in reports  # otherwise it was put back in between
         ]

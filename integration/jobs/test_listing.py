@@ -17,6 +17,7 @@ from tenants import add_token, url_of
 from metastore.client import Client, ops
 from metastore.client.command.main import cli
 from metastore.client.jobs.listing import read_locks
+from metastore.client.jobs.record import Record
 from metastore.client.recipes import lock
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
@@ -90,7 +91,7 @@ def test_locks_are_found_without_a_scan_among_many_leases(
     first: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first.batch([ops.put(f"cache/{number}", "", ttl_s=600) for number in range(700)])
-    monkeypatch.setattr(Client, "scan", None)
+    monkeypatch.setattr(Client, "range", None)
     with first.lock("invoice"):
         assert [one.name for one in read_locks(first)] == [b"invoice"]
 
@@ -120,6 +121,12 @@ def test_jobs_shows_what_runs_who_waits_and_the_last_result(
     assert re.match(rf"failed \d+ s ago on {PROCESS}", running[7])
     assert datetime.fromisoformat(fields["current_run"]["tick"]) == runs.ticks[0].time
     assert (fields["leader"]["pid"], fields["last_run"]["outcome"]) == (os.getpid(), "failed")
+
+
+def test_jobs_shows_a_tick_that_has_passed_as_overdue(node: LocalCluster, first: Client) -> None:
+    due_ms = round(1000 * (time.time() - 3 * 3600))
+    first.put("_jobs/every/late", Record(schedule="every 60 s", next_tick_ms=due_ms).encode())
+    assert rows_of(node, "jobs")[0][6] == "3 h overdue"
 
 
 def test_a_token_sees_the_locks_and_the_jobs_below_its_prefix() -> None:

@@ -123,6 +123,10 @@ PROBES = {"/version", "/health", "/livez", "/livez/serializable_read", "/readyz"
 PROBES |= {f"/readyz/{check}" for check in _CHECKS}
 DASHBOARD = {
     "api/overview": Rule({}, USERS),
+    "api/history": Rule({}, USERS),
+    "api/folder": Rule({"prefix": b64("a/")}, READER),
+    "api/key": Rule({"key": KEY}, READER),
+    "api/activity": Rule({"prefix": b64("a/")}, READER),
     "api/session": Rule({}, USERS),
     "api/transfer": Rule({"node_id": "1"}),
 }

@@ -5,6 +5,7 @@ status_details    collects the details of the status
 status_publisher  decides when the status is published
 health            monitors the node and its cluster, and logs each change
 histograms        collects what request_times.py and round_trips.py measure
+recent_past       keeps the last hour, for the dashboard
 metrics_server    serves the metrics and the health over HTTP
 repeats           limits how often a repeated event is logged
 readiness         determines when the node has caught up after its start

@@ -186,6 +186,7 @@ class StatusBoard:
         self._has_new_details = threading.Event()
         self._members: list[dict[str, Any]] = []
         self.histograms: Callable[[], dict[str, Any]] = dict  # see histograms.py
+        self.history: Callable[[], dict[str, Any]] = dict  # see recent_past.py
         self.wake_loop: Callable[[], None] = lambda: None
         # Strangers can read the status, and the ids prove who is a member (access/strangers.py).
         self._hides_directories = settings.serves_only_gateway
@@ -193,6 +194,7 @@ class StatusBoard:
             "version": __version__,
             "cluster_version_max": versions.CLUSTER_VERSION_MAX,
             "cluster_id": settings.cluster_id,
+            "cluster_name": settings.cluster_name,
             "directory_id": 0 if self._hides_directories else identity.directory_id,
             "incarnation": identity.incarnation,
             "engine": settings.engine,
@@ -244,8 +246,10 @@ class StatusBoard:
         if method == "status":
             self.was_read = True
             return self._full_status(published)
+        if method == "history":
+            return self.history()
         method_start = method[:METHOD_SHOWN_MAX]
-        raise UnknownMethod(f"{method_start!r}; there are raft_status and status")
+        raise UnknownMethod(f"{method_start!r}; there are raft_status, status and history")
 
     def status(self) -> RaftStatus:
         return self._published.raft

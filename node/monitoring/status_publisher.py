@@ -9,6 +9,7 @@ from functools import partial
 
 from metastore.engines.contract import RaftStatus
 from metastore.node.monitoring.histograms import histograms_of
+from metastore.node.monitoring.recent_past import RecentPast
 from metastore.node.monitoring.status_details import details_of
 from metastore.node.runtime.node import Node
 
@@ -27,6 +28,8 @@ class StatusPublisher:
         self._node = node
         self._raft = node.core.raft
         node.status_board.histograms = partial(histograms_of, node)
+        self._past = RecentPast(node)
+        node.status_board.history = self._past.as_dict
         node.status_board.wake_loop = lambda: node.inbox.put(DetailsWanted())
         self._unread_ticks_max = max(1, UNREAD_MS // node.settings.tick_ms)
         self._published_tick = 0  # of the details
@@ -53,7 +56,9 @@ class StatusPublisher:
         """Publishes the complete status."""
         self._published_tick = self._node.ticks.count
         self._shown = self._detailed = self._facts()
-        self._node.status_board.publish(self._raft_status(), details_of(self._node))
+        raft, details = self._raft_status(), details_of(self._node)
+        self._node.status_board.publish(raft, details)
+        self._past.add(raft, details)
 
     def on_tick(self) -> None:
         """Publishes the complete status if it may interest somebody."""

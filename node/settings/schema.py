@@ -116,6 +116,13 @@ class Settings(CheckingSettings, MetricsSettings, EtcdSettings):
         " cluster id.",
         parse_cluster_id(DEFAULT_CLUSTER),
     )
+    cluster_name: str = _setting(
+        parse_name,
+        "The name under which the dashboard shows the cluster, such as `production`. If it is "
+        "empty, a name in `cluster_id` is used. You can change it at any time.",
+        "If the nodes have different names, the dashboard shows only one of them.",
+        "",
+    )
     engine: str = _setting(
         Choice("memory", "rocksdb"),
         "The storage engine: `memory` (write-ahead log and snapshots) or `rocksdb`.",

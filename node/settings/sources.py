@@ -16,6 +16,7 @@ from typing import Any, NoReturn, get_args
 from metastore.node.settings.checks import complete
 from metastore.node.settings.schema import Origins, Settings, SettingsInvalid, schema
 from metastore.node.settings.values import DEFAULT_CLUSTER, Choice
+from metastore.transport.protocol.member_ops import TEXT_CHARACTERS_MAX
 
 PREFIX = "METASTORE_"
 CONFIG_VARIABLE = PREFIX + "CONFIG"
@@ -55,6 +56,10 @@ def combine(sources: Sequence[tuple[str, Mapping[str, Any]]]) -> Settings:
     """Returns the checked settings. Each source is a name for error messages, and raw values as in
     a TOML file. Later sources take precedence. Raises SettingsInvalid."""
     values, origins = parse_sources(sources)
+    # The setting cluster_id keeps only the hash of a name.
+    ids = [str(given["cluster_id"]) for _, given in sources if "cluster_id" in given]
+    if ids and not ids[-1].isdecimal() and not values.get("cluster_name"):
+        values["cluster_name"] = ids[-1][:TEXT_CHARACTERS_MAX]
     for entry in schema():
         if entry.default is MISSING and entry.name not in values:
             raise SettingsInvalid("settings", entry.name, None, f"a value ({_help(entry)})")

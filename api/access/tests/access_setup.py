@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 
 from metastore.api.access.authenticator import Authenticator
+from metastore.api.access.identity import Identity
 from metastore.api.access.passwords import Passwords
 from metastore.api.calls import ApiError, Caller, Status
 from metastore.api.failures import TIMED_OUT
-from metastore.api.node_client import Identity
 from metastore.transport.protocol.envelope import ReadLevel
 
 SECRET = b"s" * 32

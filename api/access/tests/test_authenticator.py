@@ -9,9 +9,9 @@ from access_setup import SECRET, Setup, refused, run
 
 from metastore.api.access import authenticator
 from metastore.api.access.authenticator import AUTH_FAILED, INVALID_TOKEN, NO_PASSWORD
+from metastore.api.access.identity import Identity
 from metastore.api.access.tokens import Claims, Grounds, SimpleTokens
 from metastore.api.calls import Caller
-from metastore.api.node_client import Identity
 from metastore.transport.protocol.auth_ops import AUTH_NOT_ENABLED
 
 

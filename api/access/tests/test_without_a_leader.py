@@ -3,9 +3,9 @@
 from access_setup import Setup, refused, run
 
 from metastore.api.access.authenticator import INVALID_TOKEN
+from metastore.api.access.identity import Identity
 from metastore.api.calls import Caller
 from metastore.api.failures import TIMED_OUT
-from metastore.api.node_client import Identity
 from metastore.transport.protocol.envelope import ReadLevel
 
 

@@ -21,13 +21,22 @@ export function size(bytes) {
 }
 
 export function duration(seconds) {
-  if (seconds < 60) return `${Math.round(seconds)} s`;
-  if (seconds < 3600) return `${Math.floor(seconds / 60)} min`;
-  if (seconds < 86400) return `${Math.floor(seconds / 3600)} h`;
-  return `${Math.floor(seconds / 86400)} d`;
+  if (seconds < 120) return `${Math.round(seconds)}\u00a0s`;
+  if (seconds < 7200) return `${Math.floor(seconds / 60)}\u00a0min`;
+  if (seconds < 172_800) return `${Math.floor(seconds / 3600)}\u00a0h`;
+  return `${Math.floor(seconds / 86400)}\u00a0d`;
 }
 
-export const time = (date) => date.toLocaleTimeString("en-GB");
+/** Returns a duration with fractions of a second, if it is short. */
+export function brief(seconds) {
+  if (seconds < 1) return `${Math.round(1000 * seconds)}\u00a0ms`;
+  return seconds < 10 ? `${seconds.toFixed(1)}\u00a0s` : duration(seconds);
+}
+
+export const time = (ms) => new Date(ms).toLocaleTimeString("en-GB");
+
+/** Returns "1 key" or "2 keys". */
+export const counted = (count, noun) => `${number(count)} ${noun}${count === 1 ? "" : "s"}`;
 
 /** Returns "1", "1 and 2" or "1, 2 and 3". */
 export const list = (items) =>
@@ -57,37 +66,66 @@ export function textOrNull(bytes) {
   }
 }
 
-/** Returns a key as text. Other bytes than printable text become escapes such as \xff. */
-export function keyText(bytes) {
+const hex = (byte) => byte.toString(16).padStart(2, "0");
+const escaped = (bytes) => Array.from(bytes, (byte) => `\\x${hex(byte)}`).join("");
+// Invisible characters could make one key look like another. A backslash could begin an escape.
+const UNCLEAR = /[\p{C}\p{Zl}\p{Zp}]|\\(?=x[0-9a-f]{2})/gu;
+
+/** Returns a key as text, given its base64. Other bytes than printable text become escapes such as
+ * \xff. */
+export function keyText(base64) {
+  const bytes = fromBase64(base64);
   const text = textOrNull(bytes);
-  if (text !== null && !/[\n\r\t]/.test(text)) return text;
-  const letter = (byte) =>
-    byte > 31 && byte < 127
-      ? String.fromCharCode(byte)
-      : `\\x${byte.toString(16).padStart(2, "0")}`;
-  return Array.from(bytes, letter).join("");
+  if (text !== null) return text.replace(UNCLEAR, (letter) => escaped(toBytes(letter)));
+  const isPlain = (byte) => byte > 31 && byte < 127 && byte !== 92;
+  return Array.from(bytes, (b) => (isPlain(b) ? String.fromCharCode(b) : escaped([b]))).join("");
 }
 
-/** Returns the lines of a hexadecimal dump. */
-export function hexDump(bytes) {
+/** The inverse of `keyText`. */
+export function keyBase64(text) {
+  const parts = text.split(/\\x([0-9a-f]{2})/);
+  return toBase64(parts.flatMap((part, at) => (at % 2 ? parseInt(part, 16) : [...toBytes(part)])));
+}
+
+export const toHex = (bytes) => Array.from(bytes, hex).join(" ");
+
+/** Returns the bytes of a text like "00 ff", or null if the text is something else. */
+export function fromHexOrNull(text) {
+  const digits = text.replace(/\s/g, "");
+  if (digits.length % 2 || /[^0-9a-f]/i.test(digits)) return null;
+  return Uint8Array.from(digits.match(/../g) ?? [], (pair) => parseInt(pair, 16));
+}
+
+/** Returns a hexadecimal dump with `width` bytes in a line. */
+export function hexDump(bytes, width) {
+  const digits = Math.max(4, bytes.length.toString(16).length);
   const lines = [];
-  for (let at = 0; at < bytes.length; at += 16) {
-    const row = Array.from(bytes.subarray(at, at + 16));
-    const hex = row.map((byte) => byte.toString(16).padStart(2, "0")).join(" ");
+  for (let at = 0; at < bytes.length; at += width) {
+    const row = Array.from(bytes.subarray(at, at + width));
     const text = row.map((b) => (b > 31 && b < 127 ? String.fromCharCode(b) : "·")).join("");
-    lines.push(`${at.toString(16).padStart(6, "0")}  ${hex.padEnd(47)}  ${text}`);
+    const offset = at.toString(16).padStart(digits, "0");
+    lines.push(`${offset}  ${toHex(row).padEnd(3 * width)} ${text}`);
   }
   return lines.join("\n");
 }
 
-/** Returns the first key after all keys with this prefix. "\0" means the end of all keys. */
-export function endOf(prefix) {
-  for (let at = prefix.length - 1; at >= 0; at--) {
-    if (prefix[at] < 255) {
-      const end = prefix.slice(0, at + 1);
-      end[at]++;
-      return end;
-    }
+const JSON_TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[{}[\],:]|[^\s"{}[\],:]+/g;
+const JSON_DEPTH_MAX = 20; // deeper levels get no more indentation
+
+/** Returns an object or an array with indentation, or null if the text is something else. Only
+ * white space changes. JSON.stringify would round large numbers, and reorder or drop members. */
+export function indentedJsonOrNull(text) {
+  try {
+    if (!/^\s*[{[]/.test(text) || !JSON.parse(text)) return null;
+  } catch {
+    return null;
   }
-  return new Uint8Array([0]);
+  let depth = 0;
+  const line = (step) => `\n${"  ".repeat(Math.min((depth += step), JSON_DEPTH_MAX))}`;
+  const placed = (token) => {
+    if (token === "{" || token === "[") return token + line(1);
+    if (token === "}" || token === "]") return line(-1) + token;
+    return token === "," ? token + line(0) : token === ":" ? ": " : token;
+  };
+  return text.match(JSON_TOKEN).map(placed).join("");
 }

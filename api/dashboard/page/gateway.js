@@ -1,7 +1,10 @@
 // Sends the requests of the page to a gateway. If it fails, the page continues with another one.
 
-const ANSWER_MS = 3000;
+import { secret } from "./route.js";
+
+const ANSWER_MS = 20_000; // the activity of a large store needs many reads
 const UNAVAILABLE = 503; // HTTP; the gateway does not reach its node
+const PERMISSION_DENIED = 7;
 const UNAUTHENTICATED = 16;
 const NO_ANSWER = 14; // gRPC's UNAVAILABLE
 const NO_USER = "etcdserver: user name is empty";
@@ -17,10 +20,20 @@ export class Refused extends Error {
     return this.code === NO_ANSWER;
   }
 
+  get isDenied() {
+    return this.code === PERMISSION_DENIED;
+  }
+
   get needsLogin() {
     const isSecret = this.message.includes("`metastore dashboard`"); // the secret in its address
     return (this.code === UNAUTHENTICATED && !isSecret) || this.message === NO_USER;
   }
+}
+
+/** Returns the message of an error as a sentence. */
+export function reasonOf(error) {
+  const text = error.message.replace(/^(metastore|etcdserver): (mvcc: )?/, "");
+  return `${text.charAt(0).toUpperCase()}${text.slice(1)}.`;
 }
 
 /** No gateway answers. */
@@ -28,13 +41,8 @@ export class Unreachable extends Error {}
 
 export class Gateways {
   // The secret of `metastore dashboard` stays in the address, and a session only in this object.
-  #token = decodeURIComponent(location.hash.slice(1));
+  #token = secret;
   #urls = [location.origin];
-
-  constructor() {
-    this.hasSecret = this.#token !== "";
-    this.isSignedIn = false;
-  }
 
   /** The gateway that answers at present. */
   get current() {
@@ -50,18 +58,13 @@ export class Gateways {
   async signIn(name, password) {
     const { token } = await this.ask("/v3/auth/authenticate", { name, password });
     this.#token = token;
-    this.isSignedIn = true;
   }
 
-  signOut() {
-    this.#token = "";
-    this.isSignedIn = false;
-  }
-
-  /** Returns the reply to one request. Throws Refused or Unreachable. */
-  async ask(path, body = {}, limitMs = ANSWER_MS) {
+  /** Returns the reply to one request. Throws Refused or Unreachable. A write is sent only once,
+   * because it may have been applied although its reply was lost. */
+  async ask(path, body = {}, { limitMs = ANSWER_MS, isWrite = false } = {}) {
     let refusal = null;
-    for (let tries = this.#urls.length; tries > 0; tries--) {
+    for (let tries = isWrite ? 1 : this.#urls.length; tries > 0; tries--) {
       const url = this.#urls[0];
       let response, reply;
       try {
@@ -80,23 +83,6 @@ export class Gateways {
       return reply;
     }
     throw refusal ?? new Unreachable("no gateway answers");
-  }
-
-  /** Yields the messages of a stream until it ends. Throws Refused, or an error of `fetch`. */
-  async *stream(path, body, signal) {
-    const response = await this.#post(this.current, path, body, signal);
-    const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
-    for (let rest = ""; ;) {
-      const { done, value = "\n" } = await reader.read();
-      const lines = (rest + value).split("\n");
-      rest = lines.pop();
-      for (const line of lines.filter(Boolean)) {
-        const { result, error, ...refusal } = JSON.parse(line);
-        if (error) throw new Refused(error.grpc_code ?? refusal.code, error.message ?? error);
-        yield result;
-      }
-      if (done) return;
-    }
   }
 
   #post(url, path, body, signal) {

@@ -1,202 +1,156 @@
-// Starts the page, and asks for the state of the cluster while somebody looks at it.
+// Starts the page, shows the view of its address, and follows the state of the cluster.
 //
-// main      this module
-// gateway   requests, and the change to another gateway
-// model     who leads, who follows, who is missing
-// story     the same in sentences
-// picture, plots, nodes   what the view "Cluster" shows
-// keys      the view "Keys"
-// dom, format             elements, numbers and bytes
+// main                      this module
+// route, gateway, poll      the addresses of the views, requests, and their repetition
+// model, story              who leads and who is missing; the verdict and the findings in words
+// picture, nodes, history   the other parts of the view "Cluster"
+// keys, entry, value, editor   the view "Keys"
+// activity                  the view "Activity"
+// dialogs, dom, format      dialogs, elements, numbers and bytes
 
-import { $, el, setText } from "./dom.js";
-import { time } from "./format.js";
-import { Gateways, Refused } from "./gateway.js";
+import { Activity } from "./activity.js";
+import { askUser, confirmed } from "./dialogs.js";
+import { $, setText } from "./dom.js";
+import { keyText } from "./format.js";
+import { Gateways, reasonOf } from "./gateway.js";
+import { History } from "./history.js";
 import { Keys } from "./keys.js";
 import { modelOf } from "./model.js";
-import { Nodes, showFacts, showProblems } from "./nodes.js";
+import { Nodes, showFacts } from "./nodes.js";
 import { Picture } from "./picture.js";
-import { Plots } from "./plots.js";
-import { changes, describe } from "./story.js";
+import { Poll } from "./poll.js";
+import { addressOf, route, secret } from "./route.js";
+import { describe, showFindings, showStory, within } from "./story.js";
 
-const PAUSE_MS = 1000;
-const ELECTION_PAUSE_MS = 150; // an election takes about a second, and the page should show it
-const EVENTS_MAX = 50;
+const OVERVIEW_MS = 1000;
+const HISTORY_MS = 5000;
+const ANSWER_MS = 5000; // then the page continues with another gateway
 const TRANSFER_MS = 20_000;
 
 const gateways = new Gateways();
+const session = { isAdmin: null, prefixes: [], isStranger: false }; // null: not known yet
 const picture = new Picture($("picture"));
-const plots = new Plots($("plots"));
 const nodes = new Nodes(confirmTransfer);
-const keys = new Keys(gateways, onError);
-
-const opened = Date.now();
+const history = new History();
 let model = null;
-let led = null; // the last state with a leader
-let lost = null; // the last leader that failed
-let isAdmin = null; // null: not known yet
-let timer = 0;
-let isAsking = false;
+let clusterName = "";
+
+const overviews = new Poll({
+  element: $("present"),
+  notice: $("cluster-notice"),
+  read: () => gateways.ask("/dashboard/api/overview", {}, { limitMs: ANSWER_MS }),
+  show: showOverview,
+  refused: (error) => showVerdict({ tone: "", verdict: "No access", headline: reasonOf(error) }),
+  pauseMs: () => OVERVIEW_MS,
+  onMark: (isStale) => {
+    $("data").classList.toggle("stale", isStale);
+    if (isStale) showVerdict({ tone: "", verdict: "Not current" });
+  },
+});
+const views = {
+  cluster: new Poll({
+    element: $("past"),
+    read: () => gateways.ask("/dashboard/api/history"),
+    show: (reply) => model && history.show(reply, model),
+    pauseMs: () => HISTORY_MS,
+  }),
+  keys: new Keys(gateways, session),
+  activity: new Activity(gateways, session),
+};
 
 // The state of the cluster
 
-async function look() {
-  clearTimeout(timer);
-  if (document.hidden || isAsking || $("login").open) return;
-  isAsking = true;
-  try {
-    const source = gateways.current;
-    const overview = await gateways.ask("/dashboard/api/overview");
-    if (gateways.current !== source)
-      report([`This page now gets its data from ${new URL(gateways.current).host}.`]);
-    show(overview);
-    if (isAdmin === null && model.leader) await askPermissions();
-  } catch (error) {
-    onError(error);
-  } finally {
-    isAsking = false;
-  }
-  timer = setTimeout(look, model && !model.leader ? ELECTION_PAUSE_MS : PAUSE_MS);
-}
-
-function show(overview) {
+function showOverview(overview) {
   gateways.learn(overview.gateways);
   const before = model;
   model = modelOf(overview, before, Date.now());
-  const failed = led?.nodes.find((node) => node.id === led.leader);
-  const isGone = failed && model.nodes.some((node) => node.id === failed.id && node.isMissing);
-  if (isGone) lost = { id: failed.id, name: failed.name };
-  const isNewLeader = Boolean(led && model.leader && model.leader !== led.leader);
-  const { tone, headline, detail } = describe(model, lost, model.at - (led?.at ?? opened));
-  tell(tone, headline, detail);
-  if (before) report(changes(before, model, led));
-  else report([`You opened this page. ${headline}`]);
-  if (model.leader) led = model;
+  const named = Object.values(overview.nodes).find((node) => node.cluster_name);
+  clusterName =
+    named?.cluster_name ?? (clusterName || `Cluster ${overview.cluster_id.slice(0, 8)}`);
+  const story = describe(overview.health, model, history.formerLeader(model.leader));
+  showStory(story);
+  showVerdict(story);
+  showFindings(overview.findings, model);
   picture.show(model);
-  nodes.show(model, isAdmin);
-  plots.add(model, overview.read_ms, isNewLeader);
-  showFacts(model);
+  nodes.show(model, session.isAdmin);
+  showFacts(model, overview.cluster_id);
   $("cluster").classList.remove("empty");
-  showProblems(overview.findings, model);
-  const source = model.nodes.find((node) => node.id === overview.served_by);
-  setText(
-    $("source"),
-    gateways.hasSecret || !source ? "" : `Seen from ${source.name.replace(/^Node/, "node")}`,
-  );
+  setText($("source"), secret ? "" : `Seen from ${within(model.nameOf(overview.served_by))}`);
+  if (!before && route().view === "cluster") views.cluster.start();
+  if (session.isAdmin === null && model.leader) askPermissions();
 }
 
-function tell(tone, headline, detail) {
-  $("story").className = `story ${tone}`;
-  setText($("headline"), headline);
-  setText($("detail"), detail);
-  document.title = tone === "good" ? "MetaStore" : `${headline} – MetaStore`;
+/** Shows the name and the verdict above all views, and in the tab of the browser. */
+function showVerdict({ tone, verdict, headline }) {
+  $("badge").className = `badge ${tone}`;
+  setText($("badge"), verdict);
+  setText($("name"), clusterName || "MetaStore");
+  if (headline && !tone) showStory({ tone, verdict, headline, detail: "" });
+  const parts = [tone !== "good" && verdict, clusterName, "MetaStore"];
+  document.title = parts.filter(Boolean).join(" – ");
 }
 
-function report(sentences) {
-  const now = new Date();
-  for (const sentence of sentences)
-    $("events").prepend(
-      el("li", {}, el("time", { datetime: now.toISOString() }, time(now)), sentence),
-    );
-  while ($("events").children.length > EVENTS_MAX) $("events").lastChild.remove();
-}
-
-function onError(error) {
-  if (error instanceof Refused && error.needsLogin) {
-    if (!$("login").open) askUser();
-  } else if (error instanceof Refused && !error.isTemporary) {
-    tell(
-      "bad",
-      "This page may not see the cluster.",
-      error.message.replace(/^metastore: (.)/, (_, letter) => letter.toUpperCase()),
-    );
-  } else {
-    const advice = "Check whether the nodes run, and whether this computer reaches them.";
-    tell("bad", "This page gets no answer from the cluster.", `It tries again. ${advice}`);
-  }
+function confirmTransfer(node) {
+  confirmed({
+    title: `Make ${within(node.name)} the leader?`,
+    text: "The present leader hands over its role. Writes wait for a moment, and no data is lost.",
+    action: "Transfer the leadership",
+    perform: () =>
+      gateways.ask("/dashboard/api/transfer", { node_id: node.id }, { limitMs: TRANSFER_MS }),
+  });
 }
 
 // Users
 
 async function askPermissions() {
-  isAdmin = (await gateways.ask("/dashboard/api/session")).is_admin;
-  nodes.show(model, isAdmin);
-}
-
-function askUser() {
-  tell("wait", "Sign in to see the cluster.", "");
-  keys.close();
-  $("login").showModal();
-}
-
-$("login").addEventListener("cancel", (event) => event.preventDefault());
-$("login-form").addEventListener("submit", async (event) => {
-  event.preventDefault();
-  setText($("login-error"), "");
+  session.isAdmin = false;
   try {
-    await gateways.signIn($("user").value, $("password").value);
-  } catch (error) {
-    const text =
-      error instanceof Refused ? error.message.replace(/^etcdserver: /, "") : "No node answers.";
-    setText($("login-error"), text);
-    return;
-  } finally {
-    $("password").value = "";
+    const { is_admin, prefixes } = await gateways.ask("/dashboard/api/session");
+    Object.assign(session, { isAdmin: is_admin, prefixes: prefixes.map(keyText) });
+  } catch {
+    session.isAdmin = null; // the next overview repeats the request
   }
-  $("login").close();
-  $("sign-out").hidden = false;
-  isAdmin = null;
-  resume();
-});
+}
+
+Poll.onStranger = () => {
+  if ($("login").open) return;
+  session.isStranger = true;
+  showView();
+  showVerdict({ tone: "", verdict: "Signed out", headline: "Sign in to see the cluster." });
+  askUser(async (user, password) => {
+    await gateways.signIn(user, password);
+    Object.assign(session, { isAdmin: null, isStranger: false });
+    $("sign-out").hidden = false;
+    resume();
+  });
+};
 $("sign-out").addEventListener("click", () => location.reload());
-
-// The transfer of the leadership
-
-let chosen = null;
-
-function confirmTransfer(node) {
-  chosen = node;
-  setText($("confirm-title"), `Make ${node.name.replace(/^Node/, "node")} the leader?`);
-  const text =
-    "The present leader hands over its role. Writes wait for a moment, and no data is lost.";
-  setText($("confirm-text"), text);
-  setText($("confirm-yes"), "Transfer the leadership");
-  setText($("confirm-error"), "");
-  $("confirm").showModal();
-}
-
-$("confirm-no").addEventListener("click", () => $("confirm").close());
-$("confirm-form").addEventListener("submit", async (event) => {
-  event.preventDefault();
-  $("confirm-yes").disabled = true;
-  try {
-    await gateways.ask("/dashboard/api/transfer", { node_id: chosen.id }, TRANSFER_MS);
-    $("confirm").close();
-    look();
-  } catch (error) {
-    setText($("confirm-error"), error.message);
-  }
-  $("confirm-yes").disabled = false;
-});
 
 // Views
 
-function open(view) {
-  for (const name of ["cluster", "keys"]) {
-    $(name).hidden = name !== view;
-    if (name === view) $(`show-${name}`).setAttribute("aria-current", "page");
-    else $(`show-${name}`).removeAttribute("aria-current");
+/** Nothing is asked while the page is hidden. */
+function showView() {
+  const isActive = !document.hidden && !session.isStranger;
+  document.body.classList.toggle("signed-out", session.isStranger);
+  if (!isActive) overviews.stop();
+  for (const [name, view] of Object.entries(views)) {
+    const isShown = name === route().view;
+    $(name).hidden = !isShown;
+    $(`show-${name}`).href = addressOf({ view: name });
+    $(`show-${name}`).ariaCurrent = isShown ? "page" : null;
+    if (isShown && isActive) view.start();
+    else view.stop();
   }
-  resume();
+  history.draw();
 }
 
-/** Nothing is asked or watched while the page is hidden. */
 function resume() {
-  if (document.hidden || $("keys").hidden) keys.close();
-  else keys.open();
-  look();
+  if (!session.isStranger && !document.hidden) overviews.start();
+  showView();
 }
 
-$("show-cluster").addEventListener("click", () => open("cluster"));
-$("show-keys").addEventListener("click", () => open("keys"));
+$("badge").href = addressOf({ view: "cluster" });
+$("skip").addEventListener("click", () => $("main").focus());
+addEventListener("hashchange", showView);
 document.addEventListener("visibilitychange", resume);
-look();
+resume();

@@ -4,7 +4,6 @@
 const MISSES = 2;
 // A leader that answers its followers, but not this page.
 const SILENT_LEADER_MS = 5000;
-const ALARM = /\b(NOSPACE|CORRUPT)\b/;
 
 /** Returns the state of the cluster. `before` is the previous state, or null. `now` is in ms. */
 export function modelOf(overview, before, now) {
@@ -23,24 +22,19 @@ export function modelOf(overview, before, now) {
   }
   const newest = Math.max(0, ...Object.values(answers).map((answer) => answer.commit ?? 0));
   const nodes = members
-    .map((member) => nodeOf(member, answers[member.node_id], { before, leader, newest }))
+    .map((member) => nodeOf(member, answers[member.node_id], { before, leader, newest, now }))
     .sort((one, other) => one.name.localeCompare(other.name, "en", { numeric: true }));
-  const voters = nodes.filter((node) => node.votes);
   return {
     nodes,
     leader,
     silentSince,
-    term: Math.max(0, ...nodes.map((node) => node.term ?? 0)),
-    voters,
-    needed: Math.floor(voters.length / 2) + 1,
-    running: voters.filter((node) => !node.isMissing),
-    // An alarm, such as a full store. A missing leader has sentences of its own.
-    obstacle: overview.findings?.find((one) => one.severity === "error" && ALARM.test(one.text)),
     at: now,
+    /** Returns the name of a node, which may have been removed since. */
+    nameOf: (id) => nodes.find((node) => node.id === id)?.name ?? `Node ${id}`,
   };
 }
 
-function nodeOf(member, answer = {}, { before, leader, newest }) {
+function nodeOf(member, answer = {}, { before, leader, newest, now }) {
   const id = member.node_id;
   const previous = before?.nodes.find((node) => node.id === id);
   const misses = answer.state === undefined ? (previous?.misses ?? 0) + 1 : 0;
@@ -56,12 +50,12 @@ function nodeOf(member, answer = {}, { before, leader, newest }) {
     isMissing,
     isAwaited,
     answer: shown,
+    last: misses ? previous?.last : { answer, at: now }, // its last answer to this page
     member,
     name: nameOf(member),
     isLeader: id === leader,
     votes: member.state === "member" && member.role !== "learner",
     follows: !isMissing && id !== leader && shown.leader_id === leader ? leader : null,
-    term: shown.term,
     behind: shown.applied === undefined ? null : Math.max(0, newest - shown.applied),
   };
 }

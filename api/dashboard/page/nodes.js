@@ -1,7 +1,7 @@
-// The table of nodes, the facts about the data, and the transfer of the leadership.
+// The table of nodes, and the facts about the data.
 
-import { $, el, setText } from "./dom.js";
-import { duration, number, short, size } from "./format.js";
+import { $, el, facts, setText, update } from "./dom.js";
+import { duration, number, short, size, time } from "./format.js";
 
 const HEADINGS = [
   "Node",
@@ -36,7 +36,8 @@ export class Nodes {
       let row = this.#rows.get(node.id);
       if (!row) this.#rows.set(node.id, (row = new Row(() => this.#transfer(row.node))));
       row.show(node, model, isAdmin);
-      body.append(row.element);
+      const place = body.children[model.nodes.indexOf(node)] ?? null;
+      if (place !== row.element) body.insertBefore(row.element, place); // a move ends the focus
     }
   }
 }
@@ -59,22 +60,23 @@ class Row {
 
   show(node, model, isAdmin) {
     this.node = node;
-    const { answer, member } = node;
-    const isKnown = answer.state !== undefined && !node.isMissing;
+    const { member, last } = node;
+    const isKnown = node.answer.state !== undefined && !node.isMissing;
+    const answer = last?.answer ?? {};
     this.element.className = node.isMissing ? "missing" : node.isLeader ? "leader" : "";
-    const host = member.peer.replace(/^tcp:\/\//, "");
-    const facts = isKnown ? `, version ${answer.version}, up ${duration(answer.uptime_s)}` : "";
+    const about = [member.peer.replace(/^tcp:\/\//, "")];
+    if (isKnown) about.push(`version ${answer.version}`, `up ${duration(answer.uptime_s)}`);
+    else if (last) about.push(`values of ${time(last.at)}`);
     setText(this.title, node.name);
-    setText(this.place, host + facts);
-    const free = answer.disk_free_bytes;
+    setText(this.place, about.join(", "));
     const values = [
       roleOf(node, model),
-      isKnown ? number(answer.term) : "–",
-      isKnown ? number(answer.commit) : "–",
-      isKnown ? number(answer.applied) : "–",
+      number(answer.term),
+      number(answer.commit),
+      number(answer.applied),
       isKnown ? number(node.behind) : "–",
-      isKnown && answer.sync_latency_ms.count ? `${short(answer.sync_latency_ms.p99)} ms` : "–",
-      isKnown ? size(free) : "–",
+      answer.sync_latency_ms?.count ? `${short(answer.sync_latency_ms.p99)} ms` : "–",
+      size(answer.disk_free_bytes),
     ];
     values.forEach((value, index) => setText(this.cells[index + 1], value));
     const isPossible = model.leader && !node.isLeader && isKnown && node.votes;
@@ -89,13 +91,13 @@ function roleOf(node, model) {
   if (node.member.state !== "member")
     return { joining: "Joins", awaited: "Awaited" }[node.member.state] ?? "Leaves";
   if (node.member.role !== "voter") return node.member.role === "witness" ? "Witness" : "Learner";
-  if (!model.leader) return "Electing";
-  return node.follows ? "Follower" : "Without a leader";
+  return node.follows ? "Follower" : "No leader";
 }
 
 /** Shows sizes and counts of the store. */
-export function showFacts(model) {
+export function showFacts(model, clusterId) {
   const running = model.nodes.filter((node) => !node.isMissing && node.answer.store);
+  $("facts").classList.toggle("stale", !running.length);
   if (!running.length) return;
   const newest = running.reduce((one, other) =>
     other.answer.applied > one.answer.applied ? other : one,
@@ -104,7 +106,7 @@ export function showFacts(model) {
   const watches = running.reduce((sum, node) => sum + node.answer.store.watches, 0);
   const isOpen = running.some((node) => node.answer.open_gateway);
   const quota = store.quota_bytes ? ` of ${size(store.quota_bytes)}` : "";
-  const facts = {
+  const values = {
     Keys: number(store.key_count),
     Size: size(store.size_bytes) + quota,
     Revision: number(store.revision),
@@ -114,43 +116,7 @@ export function showFacts(model) {
     Engine: engine,
     "Sync to disk": durability,
     Encryption: encrypted ? (isOpen ? "on, but a gateway is open" : "on") : "off",
+    "Cluster id": clusterId,
   };
-  const list = $("facts");
-  if (!list.children.length)
-    list.append(...Object.keys(facts).map((name) => el("div", {}, el("dt", {}, name), el("dd"))));
-  Object.values(facts).forEach((value, index) => setText(list.children[index].lastChild, value));
+  update($("facts"), facts(values));
 }
-
-const PATIENCE = 3; // overviews; an election is over by then
-let troubled = 0; // overviews in a row with problems
-
-/** Shows the problems that the nodes report, with advice. */
-export function showProblems(found, model) {
-  troubled = found.length ? troubled + 1 : 0;
-  const problems = troubled >= PATIENCE ? found : [];
-  // Nodes of `metastore etcd` have long ids.
-  const names = new Map(model.nodes.map((node) => [node.id, node.name]));
-  const isShort = (id) => (names.get(id) ?? "Node ").startsWith("Node ");
-  const named = (text) =>
-    text.replace(/node (\d+)/gi, (all, id) => (isShort(id) ? all : names.get(id)));
-  const text = JSON.stringify(problems);
-  const list = $("problems");
-  if (list.dataset.shown === text) return;
-  list.dataset.shown = text;
-  list.hidden = !problems.length;
-  list.replaceChildren(
-    ...problems.map(({ text, advice, severity }) =>
-      el(
-        "li",
-        { class: severity === "error" ? "bad" : null },
-        el("strong", {}, withCode(named(capital(text)))),
-        advice && [" ", withCode(`${capital(advice)}.`)],
-      ),
-    ),
-  );
-}
-
-/** Commands are between backticks. */
-const withCode = (text) =>
-  text.split("`").map((part, index) => (index % 2 ? el("code", {}, part) : part));
-const capital = (text) => text.charAt(0).toUpperCase() + text.slice(1);

@@ -120,6 +120,6 @@ function stateOf(node, model) {
   if (node.isLeader) return "leader";
   if (node.isMissing) return "no answer";
   if (node.member.state !== "member") return node.member.state;
-  if (!model.leader) return node.votes ? "elects" : "waits";
+  if (!model.leader) return "waits";
   return node.member.role === "voter" ? "follows" : node.member.role;
 }

@@ -32,7 +32,7 @@ ANSWER_S = 0.5  # as for `metastore status`
 @click.option("--open", "opens", is_flag=True, help="Open the page in the default browser.")
 @click.pass_context
 def dashboard(ctx: click.Context, port: int, opens: bool) -> None:
-    """Show the cluster in a browser: nodes, leader, keys and what happens right now.
+    """Show the cluster in a browser: its health, its last hour, keys, locks and jobs.
 
     \b
     metastore dashboard --open

@@ -6,6 +6,7 @@ import json
 import ssl
 import subprocess
 import sys
+from base64 import b64decode, b64encode
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -15,9 +16,12 @@ from urllib.parse import urlsplit
 import pytest
 from certificates import Authority
 
+from metastore.api.dashboard import contents
 from metastore.api.gateway import Gateway
 from metastore.api.settings import GatewaySettings
+from metastore.client import ops
 from metastore.testing import LocalCluster
+from metastore.testing.waiting import eventually
 
 ANSWER_S = 20
 FAST = {"sync": "never"}
@@ -54,7 +58,7 @@ def test_browsers_are_led_to_the_page_and_etcd_clients_get_404_as_from_etcd(
     assert "default-src 'none'" in policy
     assert "unsafe" not in policy
     assert "Access-Control-Allow-Origin" not in headers
-    assert ask(url, "/dashboard/", If_None_Match="x")[0] == 200
+    assert ask(url, "/dashboard/", **{"If-None-Match": '"other"'})[0] == 200
     assert ask(url, "/dashboard/", **{"If-None-Match": headers["ETag"]})[0] == 304
 
 
@@ -72,6 +76,11 @@ def test_browsers_are_led_to_the_page_and_etcd_clients_get_404_as_from_etcd(
         ("/dashboard/api/transfer", {"node_id": "²"}, 400),
         ("/dashboard/api/transfer", [], 400),
         ("/dashboard/api/transfer", {"node_id": "9" * 20}, 400),
+        ("/dashboard/api/folder", {"prefix": "no base64"}, 400),
+        ("/dashboard/api/activity", {"prefix": 7}, 400),
+        ("/dashboard/api/key", {}, 400),
+        ("/dashboard/api/key", {"key": "YQ==", "revision": "9" * 19}, 400),
+        ("/dashboard/api/key", {"key": "YQ==", "revision": "9" * 12}, 400),
         pytest.param("/dashboard/api/overview", b"[" * 4000, 400, id="nested"),
         pytest.param("/dashboard/api/overview", b"[" * 200_000, 400, id="large"),
     ],
@@ -94,9 +103,58 @@ def test_the_overview_describes_all_nodes(cluster: LocalCluster) -> None:
     assert overview["health"] == "healthy"
 
 
+def read(cluster: LocalCluster, name: str, **keys: bytes) -> Any:
+    body = {field: b64encode(key).decode() for field, key in keys.items()}
+    status, reply = ask(cluster.etcd_endpoints[0], f"/dashboard/api/{name}", body)
+    assert status == 200, reply
+    return reply
+
+
+def test_the_pages_of_a_folder_contain_each_key_and_each_subfolder_once(
+    cluster: LocalCluster,
+) -> None:
+    sizes = {b"f/%03d/" % number: 1 + number % 7 for number in range(120)} | {b"f//": 600}
+    plain = [b"f/", b"f/005", b"f/0050", b"f/\xff", *(b"f/k%03d" % number for number in range(175))]
+    inner = [b"%s%d/x" % (folder, n) for folder, size in sizes.items() for n in range(size)]
+    with cluster.client() as client:
+        client.batch([ops.put(key, "secret") for key in (*plain, *inner, b"f", b"f0")])
+    pages = [
+        eventually(
+            "it is current",
+            lambda: (p := read(cluster, "folder", prefix=b"f/"))["is_current"] and p,
+        )
+    ]
+    while start := pages[-1]["next"]:
+        pages.append(read(cluster, "folder", prefix=b"f/", start=b64decode(start)))
+    assert [len(page["rows"]) for page in pages] == [contents.FOLDER_ROWS] * 3
+    assert pages[0]["count"] == len(plain) + len(inner)
+    rows = [(b64decode(row["key"]), row.get("count")) for page in pages for row in page["rows"]]
+    assert rows == sorted((sizes | dict.fromkeys(plain)).items())
+
+
+def test_records_that_other_programs_have_written_do_not_break_the_activity(
+    cluster: LocalCluster,
+) -> None:
+    run = {"tick_ms": 1, "attempt": 1, "host": "\ud800", "pid": 1, "started_ms": 1}
+    good = {"current": None, "last": run, "schedule": "x"}
+    records = [good, good | {"next_tick_ms": 10**30}, good | {"schedule": ["x"]}]
+    records += [good | {"last": run | {"duration_ms": float("nan")}}, good | {"last": 0}]
+    texts = [*map(json.dumps, records), "[" * 100_000]
+    with cluster.client() as client:
+        for number, text in enumerate(texts):
+            client.put(f"odd/_jobs/every/{number}", text)
+            client.put(f"odd/dead/#{number:020}", b"\xff" * 10_000)
+            client.put(f"odd/errors/#{number:020}", text)
+    found = eventually(
+        "it is current", lambda: (a := read(cluster, "activity"))["is_current"] and a
+    )
+    assert [job["last_run"]["host"] for job in found["jobs"]["rows"]] == ["?"]
+    assert [queue["dead_jobs"]["count"] for queue in found["queues"]["rows"]] == [len(texts)]
+
+
 def test_a_page_of_another_origin_can_neither_read_nor_write(cluster: LocalCluster) -> None:
     url = cluster.etcd_endpoints[0]
-    for path in ("/dashboard/api/overview", "/dashboard/api/transfer", "/v3/kv/put", "/v3/watch"):
+    for path in ("/dashboard/api/overview", "/dashboard/api/transfer", "/v3/kv/txn", "/v3/watch"):
         assert ask(url, path, {}, Origin="http://127.0.0.1:1")[0] == 403
     # A page of the other gateway can continue here.
     other = cluster.etcd_endpoints[1]
@@ -148,15 +206,18 @@ def test_with_users_each_request_needs_a_token_and_only_root_transfers_the_leade
 
         other = str(next(n for n in cluster.node_ids if n != cluster.leader()))
         move = {"node_id": other}
-        for path in ("overview", "session", "transfer"):
+        for path in ("overview", "history", "folder", "activity", "session", "transfer"):
             assert ask(url, f"/dashboard/api/{path}", move)[0] == 400  # the user name is empty
             assert ask(url, f"/dashboard/api/{path}", move, Authorization="forged")[0] == 401
         ann, root = ({"Authorization": token(name)} for name in ("ann", "root"))
         assert ask(url, "/dashboard/api/overview", {}, **ann)[0] == 200
-        assert ask(url, "/dashboard/api/session", {}, **ann)[1] == {"is_admin": False}
+        for path in ("folder", "key", "activity"):
+            assert ask(url, f"/dashboard/api/{path}", {"key": "YQ=="}, **ann)[0] == 403
+            assert ask(url, f"/dashboard/api/{path}", {"key": "YQ=="}, **root)[0] == 200
+        assert ask(url, "/dashboard/api/session", {}, **ann)[1]["is_admin"] is False
         assert ask(url, "/dashboard/api/transfer", move, **ann)[0] == 403
         assert str(cluster.leader()) != other
-        assert ask(url, "/dashboard/api/session", {}, **root)[1] == {"is_admin": True}
+        assert ask(url, "/dashboard/api/session", {}, **root)[1]["is_admin"] is True
         assert ask(url, "/dashboard/api/transfer", move, **root) == (200, {"leader_id": other})
         assert str(cluster.leader()) == other
 
@@ -171,11 +232,11 @@ def test_the_command_serves_the_page_for_nodes_without_gateways_to_holders_of_th
             assert process.stdout is not None
             url, _, secret = process.stdout.readline().strip().partition("#")
             assert ask(url, "/dashboard/")[0] == 200
-            for path in ("/dashboard/api/overview", "/v3/kv/range"):
+            for path in ("/dashboard/api/history", "/dashboard/api/key", "/v3/kv/txn"):
                 assert ask(url, path, {"key": "YQ=="})[0] == 401
                 assert ask(url, path, {"key": "YQ=="}, Authorization=secret)[0] == 200
-            # The page shows keys, and the server has no call that changes them.
-            assert ask(url, "/v3/kv/put", {"key": "YQ=="}, Authorization=secret)[0] == 404
+            foreign = {"Authorization": secret, "Origin": "http://127.0.0.1:1"}
+            assert ask(url, "/v3/kv/txn", {}, **foreign)[0] == 403
         finally:
             process.terminate()
             assert process.wait(ANSWER_S) == 0

@@ -1,7 +1,9 @@
 """The dashboard in a real browser, with real nodes. Skipped if there is no Chromium."""
 
+import os
 import re
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from operator_tools.browser import CHROMIUM, running_browser
@@ -12,7 +14,8 @@ from metastore.testing import LocalCluster
 api = pytest.importorskip("playwright.sync_api")
 pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="there is no Chromium")
 
-WAIT_MS = 30_000
+WAIT_MS = 45_000
+api.expect.set_options(timeout=WAIT_MS)
 SCRIPT = "<img src=x onerror='document.title=\"broken\"'><script>document.title='broken'</script>"
 # The page gets the same event as in a browser whose user selects another tab.
 HIDE = """isHidden => {
@@ -25,7 +28,7 @@ Open = Callable[..., "api.Page"]
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[LocalCluster]:
-    with LocalCluster(3, etcd=True, settings={"sync": "never"}) as three:
+    with LocalCluster(3, etcd=True, settings={"sync": "never", "cluster_name": "shop"}) as three:
         yield three
 
 
@@ -42,13 +45,13 @@ def open_page(browser: "api.Browser") -> Iterator[Open]:
     errors: list[str] = []
     contexts = []
 
-    def open_(url: str, width: int = 1280) -> "api.Page":
+    def open_(url: str, view: str = "", width: int = 1280) -> "api.Page":
         contexts.append(browser.new_context(viewport={"width": width, "height": 800}))
         page = contexts[-1].new_page()
         page.set_default_timeout(WAIT_MS)
         page.on("pageerror", lambda error: errors.append(str(error)))
         page.on("console", lambda message: errors.append(message.text))
-        page.goto(f"{url}/dashboard/")
+        page.goto(f"{url}/dashboard/#/{view}")
         return page
 
     yield open_
@@ -60,7 +63,7 @@ def open_page(browser: "api.Browser") -> Iterator[Open]:
 
 def headline(page: "api.Page", text: str) -> None:
     """Waits until the headline has this text."""
-    api.expect(page.locator("#headline")).to_have_text(re.compile(text), timeout=WAIT_MS)
+    api.expect(page.locator("#headline")).to_have_text(re.compile(text))
 
 
 def test_the_page_names_the_new_leader_although_the_node_that_served_it_was_killed(
@@ -69,77 +72,68 @@ def test_the_page_names_the_new_leader_although_the_node_that_served_it_was_kill
     old = cluster.leader()
     page = open_page(cluster.etcd_endpoints[old - 1])
     headline(page, f"^All 3 nodes run. Node {old} leads.$")
+    api.expect(page.locator("h1")).to_have_text("shop")
     cluster.kill(old)
     headline(page, f"^Node [1-3] has taken over from node {old}. Writes continue.$")
-    new = cluster.leader()
-    assert f"Node {new} has taken over" in page.inner_text("#headline")
-    row = page.get_by_role("row", name=f"Node {new}")
-    api.expect(row.get_by_role("cell", name="Leader", exact=True)).to_be_visible()
-    events = page.inner_text("#events")
-    assert f"Node {old}, the leader, no longer answers." in events
-    assert f"Node {new} has taken over the leadership from node {old}" in events
+    api.expect(page.locator("#findings")).to_contain_text(f"ode {old}")
+    api.expect(page).to_have_title("Needs attention – shop – MetaStore")
+    api.expect(page.locator("#nodes .missing")).to_contain_text("values of")
+    # A page that is opened after the failure shows it, too.
+    later = open_page(cluster.etcd_endpoints[cluster.others(old)[0] - 1], "cluster?minutes=5")
+    api.expect(later.locator("#events")).to_contain_text(f"has taken over from node {old}")
+    api.expect(later.locator("#events")).to_contain_text(f"Node {old} does not answer")
+    api.expect(later.locator("#timeline .silent").first).to_be_visible()
+    api.expect(later.locator("#timeline .axis text").first).to_have_text(re.compile(r"\d\d:\d\d"))
+    api.expect(later.locator("#size_bytes strong")).to_contain_text("B")
+    api.expect(later.locator("#spans [aria-current]")).to_have_text("5 min")
     cluster.start(old)
     headline(page, "^All 3 nodes run.")
 
 
-def test_without_a_majority_the_page_says_that_writes_wait(
+def test_without_a_majority_keys_are_dimmed_and_without_any_node_everything(
     cluster: LocalCluster, open_page: Open
 ) -> None:
+    with cluster.client() as client:
+        client.put("kept", "value")
     last = cluster.leader()
-    page = open_page(cluster.etcd_endpoints[last - 1])
+    page = open_page(cluster.etcd_endpoints[last - 1], "keys?key=kept")
+    api.expect(page.locator("#entry:not(.stale) pre")).to_have_text("value")
+    cluster.kill(*cluster.others(last))
+    api.expect(page.locator("#keys-notice")).to_contain_text("may be outdated")
+    api.expect(page.locator("#entry.stale pre")).to_have_text("value")
+    page.get_by_role("link", name="Unavailable").click()
+    headline(page, "^There is no leader. Writes wait.$")
+    cluster.kill(last)
+    api.expect(page.locator("#cluster-notice")).to_contain_text("no answer")
+    api.expect(page.locator("#present")).to_have_css("filter", "grayscale(1)")
+    api.expect(page.locator("#badge")).to_have_text("Not current")
+    cluster.start(*cluster.node_ids)
     headline(page, "^All 3 nodes run.")
-    others = cluster.others(last)
-    cluster.kill(*others)
-    headline(page, f"^Only node {last} answers. Writes wait until one more node runs.$")
-    cluster.start(*others)
-    headline(page, "^All 3 nodes run.")
+    api.expect(page.locator("#cluster .stale")).to_have_count(0)
 
 
-@pytest.mark.parametrize(
-    ("states", "leaderless_ms", "text"),
-    [
-        ("L", 0, "The only node runs. Node 1 leads."),
-        ("LF-", 0, "Node 3 does not answer. Writes continue."),
-        ("LFF--", 0, "Nodes 4 and 5 do not answer. Writes continue."),
-        ("FF-", 0, "Nodes 1 and 2 elect a leader; writes wait for about a second."),
-        ("FFF", 9000, "There is no leader, although nodes 1, 2 and 3 answer. Writes wait."),
-        ("FF---", 0, "Only nodes 1 and 2 answer. Writes wait until one more node runs."),
-        ("F----", 0, "Only node 1 answers. Writes wait until 2 more nodes run."),
-        ("---", 0, "No node answers. Writes wait until 2 more nodes run."),
-        ("LFFa", 0, "All 3 nodes run. Node 1 leads."),  # node 4 was added, but never started
-    ],
-)
-def test_each_state_has_a_sentence(
-    cluster: LocalCluster, open_page: Open, states: str, leaderless_ms: int, text: str
+def test_the_tone_of_the_headline_is_the_verdict_of_the_cluster(
+    cluster: LocalCluster, open_page: Open
 ) -> None:
-    """`states` has a letter for each node: leader, follower, no answer, awaited."""
-    page = open_page(cluster.etcd_endpoints[0])
-    leader = str(states.find("L") + 1)
-    words = {"L": "leader", "F": "follower"}
-    overview = {
-        "read_ms": 1 if "L" in states else None,
-        "members": [
-            {
-                "node_id": str(node_id),
-                "name": "",
-                "role": "voter",
-                "state": "awaited" if state == "a" else "member",
-            }
-            for node_id, state in enumerate(states, 1)
-        ],
-        "nodes": {
-            str(node_id): {"state": words[state], "leader_id": leader, "term": 1, "commit": 5}
-            if state in words
-            else {"error": "no answer"}
-            for node_id, state in enumerate(states, 1)
-        },
-    }
-    describe = """async ([overview, ms]) => {
-        const { modelOf } = await import("/dashboard/model.js");
+    """The states have a letter for each node: leader, follower, no answer, awaited."""
+    describe = """async ([health, states]) => {
         const { describe } = await import("/dashboard/story.js");
-        return describe(modelOf(overview, null, 0), null, ms).headline;
+        const nodes = [...states].map((state, at) => ({
+            id: `${at + 1}`, name: `Node ${at + 1}`,
+            isLeader: state === "L", isMissing: state === "-", isAwaited: state === "a",
+        }));
+        const { tone, headline } = describe(health, { nodes }, null);
+        return `${tone}: ${headline}`;
     }"""
-    assert page.evaluate(describe, [overview, leaderless_ms]) == text
+    page = open_page(cluster.etcd_endpoints[0])
+    for health, states, text in [
+        ("healthy", "L", "good: The only node runs. Node 1 leads."),
+        ("degraded", "LFFa", "warn: All 3 nodes run. Node 1 leads."),
+        ("degraded", "LFF--", "warn: Nodes 4 and 5 do not answer. Writes continue."),
+        ("unavailable", "LFF", "bad: Node 1 leads, but writes do not succeed."),
+        ("unavailable", "F--", "bad: There is no leader. Writes wait."),
+    ]:
+        assert page.evaluate(describe, [health, states]) == text
 
 
 def test_an_administrator_transfers_the_leadership_after_a_confirmation(
@@ -157,31 +151,118 @@ def test_an_administrator_transfers_the_leadership_after_a_confirmation(
     headline(page, f"^All 3 nodes run. Node {new} leads.$")
 
 
-def test_keys_appear_as_they_change_and_are_never_html(
+def test_keys_are_in_folders_follow_changes_and_are_never_html(
     cluster: LocalCluster, open_page: Open
 ) -> None:
+    key = "page/" + SCRIPT.replace("/", "|") + "#?&%41\\x41\u202e" + "long" * 100
     with cluster.client() as client:
-        client.put("page/" + SCRIPT, "first")
-        client.put("page/" + SCRIPT, SCRIPT)
-        client.put("other", "1")
-        page = open_page(cluster.etcd_endpoints[0], width=360)
-        page.get_by_role("button", name="Keys").click()
-        page.get_by_label("Keys that begin with").fill("page/")
+        client.put(key, "first")
+        client.put(key, SCRIPT)
+        client.put("page/sub/one", "1")
+        page = open_page(cluster.etcd_endpoints[0], "keys", width=360)
+        page.get_by_role("link", name="page/").click()
         rows = page.locator("#rows li")
-        api.expect(rows).to_have_count(1)
-        client.put(b"page/\xff", b"\x00\x01")
-        api.expect(rows).to_have_count(2)
-        assert "page/\\xff" in rows.last.inner_text()
-        rows.first.get_by_role("button").click()
-        api.expect(page.locator("#entry pre")).to_have_text(SCRIPT)
+        api.expect(rows).to_have_text([re.compile("^<img"), re.compile("^sub/1 key$")])
+        assert rows.first.bounding_box()["height"] < 50
+        client.put(b"page/\xff", bytes(range(64)))
+        rows.filter(has_text="\\xff").get_by_role("link").click()
+        dump = page.locator("#entry pre")
+        api.expect(dump).to_contain_text("0038  38 39")
+        assert dump.bounding_box()["height"] < 8 * 20 + 40  # no line wraps
+        page.go_back()
+        rows.first.get_by_role("link").click()
+        page.reload()  # the address alone leads to the key
+        api.expect(page.locator("#entry > .value pre")).to_have_text(SCRIPT)
         page.get_by_role("button", name="Show earlier versions").click()
         api.expect(page.locator("#entry .versions pre")).to_have_text("first")
-        client.delete("page/" + SCRIPT)
-        api.expect(page.locator("#entry")).to_contain_text("This key was deleted")
         assert page.locator("main img, main script").count() == 0
-        assert page.title() == "MetaStore"
-        # Nothing is wider than the screen.
         assert page.evaluate("document.documentElement.scrollWidth") <= 360
+        client.delete(key)
+        api.expect(page.locator("#entry")).to_contain_text("was deleted")
+
+
+def test_an_edit_replaces_only_the_value_that_the_user_has_seen(
+    cluster: LocalCluster, open_page: Open
+) -> None:
+    def press(name: str) -> None:
+        page.get_by_role("button", name=name, exact=True).click()
+
+    with cluster.client() as client:
+        client.put("edit/a", '{"9":[],"1":12345678901234567890,"s":"\\", {"}', ttl_s=600)
+        lease = client.get("edit/a").lease
+        page = open_page(cluster.etcd_endpoints[0], "keys?prefix=edit/&key=edit/a")
+        value, alert = page.locator("#entry > .value pre"), page.locator("#entry [role=alert]")
+        formatted = '{\n  "9": [],\n  "1": 12345678901234567890,\n  "s": "\\", {"\n}'
+        assert value.text_content() == formatted
+        press("Edit")
+        page.get_by_label("Value").fill("mine")
+        client.put("edit/a", "theirs", lease=lease)
+        press("Save")
+        api.expect(alert).to_contain_text("no longer valid JSON")
+        press("Save")
+        api.expect(alert).to_contain_text("changed in the meantime")
+        api.expect(page.locator("#entry pre")).to_have_text("theirs")
+        assert client.get("edit/a").text == "theirs"
+        press("Replace this value")
+        api.expect(value).to_have_text("mine")
+        assert (client.get("edit/a").text, client.get("edit/a").lease) == ("mine", lease)
+
+        press("Delete")
+        client.put("edit/a", b"a\r\n")
+        press("Delete the key")
+        api.expect(page.locator("#confirm-error")).to_contain_text("was not deleted")
+        press("Cancel")
+        api.expect(value).to_have_text("a")
+        press("Edit")  # a textarea would drop the \r
+        page.get_by_label("hexadecimal").fill("62 0d0a")
+        press("Save")
+        api.expect(value).to_have_text("b")
+        assert client.get("edit/a").value == b"b\r\n"
+
+        page.get_by_role("link", name="New key").click()
+        page.get_by_label("Key", exact=True).fill("edit/a")
+        page.get_by_label("Value").fill("new")
+        press("Save")
+        api.expect(alert).to_contain_text("the key exists")
+        page.get_by_label("Key", exact=True).fill("edit/\\xff")
+        press("Save")
+        api.expect(value).to_have_text("new")
+        assert client.get(b"edit/\xff").text == "new"
+        press("Delete")
+        press("Delete the key")
+        api.expect(page.locator("#entry")).to_contain_text("was deleted")
+        assert [item.key for item in client.range("edit/", prefix=True)] == [b"edit/a"]
+
+
+def test_the_activity_shows_holders_waiters_and_dead_jobs(
+    cluster: LocalCluster, open_page: Open
+) -> None:
+    def shows(section: str, *cells: str) -> None:
+        row = page.locator(f"#{section} tbody tr").first.locator("th, td")
+        api.expect(row).to_have_text([re.compile(cell) for cell in cells])
+
+    process = rf":{os.getpid()}"
+    with cluster.client() as client, ThreadPoolExecutor(1) as pool:
+        shop = client.namespace("shop/")
+        shop.once("migration", lambda: None)
+        mails = shop.queue("mails", max_attempts=1, ttl_s=600)
+        for text in (SCRIPT, "taken", "waits"):
+            mails.put(text)
+        mails.take().fail(SCRIPT)
+        page = open_page(cluster.etcd_endpoints[0], "activity")
+        with shop.lock("<b>", ttl_s=600), shop.election("chief", ttl_s=600), mails.take():
+            waiter = shop.lock("<b>", ttl_s=600)
+            pool.submit(waiter.acquire)
+            for prefix in ("", "shop/"):  # from the leases, and from a search of the keys
+                page.goto(
+                    f"{cluster.etcd_endpoints[0]}/dashboard/?{prefix}#/activity?prefix={prefix}"
+                )
+                shows("locks", "^shop/<b>$", process, process)
+                shows("leaders", "^shop/chief$", process, "–")
+                shows("jobs", "^shop/migrationonce$", "done", "–", "^ok")
+                shows("queues", "^shop/mails1 job waiting$", process, "1 dead job.*1 attempt: <img")
+                shows("leases", "of 10.min left", process, "shop/")
+            assert page.locator("main img, main script, main b").count() == 0
 
 
 def test_a_hidden_page_sends_no_requests(cluster: LocalCluster, open_page: Open) -> None:
@@ -193,9 +274,8 @@ def test_a_hidden_page_sends_no_requests(cluster: LocalCluster, open_page: Open)
     page.on("request", lambda request: requests.append(request.url))
     page.wait_for_timeout(2500)
     assert requests == []
-    page.evaluate(HIDE, False)
-    page.wait_for_timeout(500)
-    assert requests != []
+    with page.expect_request("**/api/overview"):
+        page.evaluate(HIDE, False)
 
 
 def test_with_users_the_page_shows_nothing_before_the_login(open_page: Open) -> None:
@@ -222,16 +302,25 @@ def test_with_users_the_page_shows_nothing_before_the_login(open_page: Open) -> 
         assert page.evaluate(stored) == [0, 0, ""]
 
 
-def test_with_a_secret_the_page_asks_for_a_token(open_page: Open) -> None:
+def test_with_a_secret_the_page_has_the_permissions_of_a_token(open_page: Open) -> None:
     with LocalCluster(1, etcd=True, secret=True, settings={"sync": "never"}) as cluster:
         token = url_of(cluster, add_token(cluster.client(), "ann", read="a/"))
+        cluster.client().put("a/key", "value")
+        cluster.client().put("b/key", "hidden")
         page = open_page(cluster.etcd_endpoints[0])
         headline(page, "^Sign in to see the cluster.$")
         page.get_by_label("Password or token").fill(token)
         page.get_by_role("button", name="Sign in").click()
         headline(page, "^The only node runs. Node 1 leads.$")
+        page.get_by_role("link", name="Keys").click()
+        api.expect(page.locator("#list")).to_contain_text("You may not read these keys")
+        page.get_by_role("link", name="a/").click()
+        page.locator("#rows a").click()
+        api.expect(page.locator("#entry pre")).to_have_text("value")
+        assert page.get_by_role("button", name="Edit").count() == 0
         cluster.client().admin.token_revoke("ann")
         headline(page, "^Sign in to see the cluster.$")
+        api.expect(page.locator("#entry pre")).to_be_hidden()
 
 
 def test_the_headline_reports_a_full_store(open_page: Open) -> None:
@@ -239,4 +328,5 @@ def test_the_headline_reports_a_full_store(open_page: Open) -> None:
         page = open_page(full.etcd_endpoints[0])
         with full.client() as client:
             client.put("large", bytes(200_000))
-        headline(page, "^Node 1 leads, but the cluster refuses writes.$")
+        headline(page, "^Node 1 leads, but writes do not succeed.$")
+        api.expect(page.locator("#events")).to_contain_text("The alarm NOSPACE was raised")

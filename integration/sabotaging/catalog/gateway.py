@@ -349,6 +349,28 @@ GATEWAY: tuple[Fault, ...] = (
         ),
     ),
     Fault(
+        name="the dashboard shows the history without a login",
+        file="api/dashboard/page_server.py",
+        before="await self._check_user(caller)",
+        inside="PageServer._read_history",
+        breaks="With users, everybody can see the load and the failures of the cluster.",
+        caught_by=(
+            "integration/etcd/dashboard/test_dashboard.py::"
+            "test_with_users_each_request_needs_a_token_and_only_root_transfers_the_leadership"
+        ),
+    ),
+    Fault(
+        name="the dashboard reads keys with the permissions of the gateway",
+        file="api/dashboard/user_reads.py",
+        before="results = await self._link.ask_all(self._caller, operations, level=self._level)",
+        after="results = await self._link._perform(operations, self._level, None)",
+        breaks="Every user of the dashboard can read all keys.",
+        caught_by=(
+            "integration/etcd/dashboard/test_dashboard.py::"
+            "test_with_users_each_request_needs_a_token_and_only_root_transfers_the_leadership"
+        ),
+    ),
+    Fault(
         name="every user can transfer the leadership in the dashboard",
         file="api/dashboard/page_server.py",
         before="await self._check_admin(caller)",

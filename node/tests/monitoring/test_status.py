@@ -181,7 +181,7 @@ def test_the_details_are_kept_when_only_the_raft_status_is_published(settings: S
 
 
 def test_an_unknown_method_gets_an_error_that_repeats_little_of_it(settings: Settings) -> None:
-    with pytest.raises(UnknownMethod, match="raft_status and status") as caught:
+    with pytest.raises(UnknownMethod, match="raft_status, status and history") as caught:
         StatusBoard(settings, started(1)).answer("x" * 10_000)
     assert len(str(caught.value)) < 200
 

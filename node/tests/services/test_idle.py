@@ -2,6 +2,7 @@
 
 import select
 from collections.abc import Iterator
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
@@ -9,6 +10,7 @@ from sole_node import Bench
 
 from metastore.client import ops
 from metastore.node.monitoring import status_board
+from metastore.transport.metrics.history import SPAN_S, STEP_S
 from metastore.transport.protocol.member_ops import ChangeKind, member_change
 from metastore.transport.protocol.watch_frames import Canceled, Watch
 
@@ -33,6 +35,21 @@ def idle(bench: Bench, seconds: float) -> int:
         turns += 1
     bench.environment.now_s = max(end_s, bench.environment.now_s)
     return turns
+
+
+def test_a_node_keeps_its_last_hour_and_no_more(bench: Bench) -> None:
+    idle(bench, SPAN_S + 100)
+    revision = bench.node.store.revision
+    bench.do(*(ops.put(f"key{number}", "value") for number in range(50)))
+    idle(bench, 20)
+    history = bench.node.status_board.answer("history")
+    samples = history["samples"]
+    assert len(samples) == SPAN_S // STEP_S
+    assert samples[0].uptime_s == pytest.approx(history["uptime_s"] - SPAN_S, abs=2 * STEP_S)
+    changes = sum(b.changes_per_s * (b.uptime_s - a.uptime_s) for a, b in pairwise(samples))
+    assert round(changes) == bench.node.store.revision - revision == 50
+    assert history["situations"][-1].leader_id == 1
+    assert len(history["situations"]) < 5
 
 
 def test_an_idle_sole_node_has_few_turns_and_loses_no_tick(bench: Bench) -> None:

@@ -231,6 +231,15 @@ def test_a_required_setting_that_is_missing_is_named() -> None:
     assert caught.value.key == "data_dir"
 
 
+def test_the_name_of_the_cluster_is_its_id_unless_it_is_given() -> None:
+    def name_of(*flags: str) -> str:
+        return load(["--node-id", "1", "--data-dir", "data", *flags], {}).cluster_name
+
+    assert name_of("--cluster-id", "blue") == "blue"
+    assert name_of("--cluster-name", "shop", "--cluster-id", "blue") == "shop"
+    assert name_of("--cluster-id", "17") == ""
+
+
 def test_a_cluster_id_can_be_a_number_or_a_text() -> None:
     assert parse_cluster_id("17") == parse_cluster_id(17) == 17
     assert parse_cluster_id("blue") == parse_cluster_id("blue") != parse_cluster_id("green")

@@ -1,0 +1,126 @@
+"""The contents of the store for the page: a folder, one key, and what programs hold and run.
+
+Keys and values are in base64. Ids and revisions are strings, because JavaScript rounds integers
+above 2^53.
+"""
+
+from base64 import b64encode
+from collections.abc import Sequence
+from dataclasses import fields, is_dataclass
+from datetime import UTC, datetime
+from typing import Any
+
+from metastore.api.dashboard.user_reads import UserReads
+from metastore.client import ops
+from metastore.client.jobs.listing import Listing
+from metastore.client.results import KeyValue, RangeResult, decode_only
+from metastore.transport.protocol.schema import prefix_end
+
+FOLDER_ROWS = 100
+FOLDER_BYTES_MAX = 1 << 20  # of the keys in one reply
+FIRST_READ_KEYS = 4  # after a subfolder, because the next key often begins another one
+ROWS_MAX = 50  # of each list of the activity
+INNER_ROWS_MAX = 10  # of a list in one row, such as the waiters of a lock
+SEARCHED_KEYS_MAX = 50_000  # for queues, which have no other trace while nobody works on them
+SHOWN_BYTES_MAX = 2000  # of a name or a value in the activity
+_NO_END = b"\0"
+
+
+async def read_folder(reads: UserReads, prefix: bytes, start: bytes) -> dict[str, Any]:
+    """Returns the keys and the subfolders with a prefix, from the key `start` on. A subfolder ends
+    with the first slash after the prefix. Its keys are counted, but not read. `next` is the start
+    of the next page, or None."""
+    first, end = prefix or b"\0", prefix_end(prefix) if prefix else _NO_END
+    count = (await reads.range(first, end, count_only=True)).count
+    rows: list[KeyValue | bytes] = []
+    position: bytes | None = max(first, start)
+    limit, size_bytes = FIRST_READ_KEYS, 0
+    while position is not None and len(rows) < FOLDER_ROWS and size_bytes < FOLDER_BYTES_MAX:
+        limit = min(limit, FOLDER_ROWS - len(rows))
+        page = await reads.range(position, end, limit=limit, keys_only=True, no_count=True)
+        for item in page:
+            if item.key >= position:
+                slash = item.key.find(b"/", len(prefix))
+                rows.append(item if slash < 0 else item.key[: slash + 1])
+                position = item.key + b"\0" if slash < 0 else prefix_end(item.key[: slash + 1])
+                size_bytes += len(position)
+        limit = FIRST_READ_KEYS if rows and isinstance(rows[-1], bytes) else limit * 8
+        position = position if page.more else None
+    if position is not None and not await reads.range(position, end, limit=1, keys_only=True):
+        position = None
+    return {
+        "count": count,
+        "rows": await _rows(reads, rows),
+        "next": position and text_of(position),
+    }
+
+
+async def _rows(reads: UserReads, rows: Sequence[KeyValue | bytes]) -> list[dict[str, Any]]:
+    folders = [row for row in rows if isinstance(row, bytes)]
+    counting = [ops.range(folder, prefix=True, count_only=True) for folder in folders]
+    results = await reads.perform(counting) if folders else []
+    counts = (decode_only([result], RangeResult).count for result in results)
+    return [
+        {"key": text_of(row), "count": next(counts)} if isinstance(row, bytes) else _item(row)
+        for row in rows
+    ]
+
+
+async def read_key(reads: UserReads, key: bytes, revision: int) -> dict[str, Any]:
+    """Returns a key as it was at a revision, of which 0 is the newest. `item` is None if the key
+    did not exist."""
+    found = await reads.range(key, b"", revision=revision)
+    return {"item": _item(found[0]) if found else None, "may_write": await reads.may_write(key)}
+
+
+def _item(item: KeyValue) -> dict[str, Any]:
+    return {
+        "key": text_of(item.key),
+        "value": text_of(item.value),
+        "create_revision": str(item.create_revision),
+        "mod_revision": str(item.mod_revision),
+        "version": item.version,
+        "lease": _plain(item.lease, "lease") if item.lease else None,
+    }
+
+
+async def read_activity(reads: UserReads, prefix: bytes) -> dict[str, Any]:
+    """Returns the records of client/jobs/listing.py with a prefix. Each list becomes its `count`
+    and its first `rows`, so those that need attention come first. Times become ages in seconds."""
+    listing = Listing(reads, prefix, searched_keys_max=SEARCHED_KEYS_MAX)
+    locks = sorted(await listing.locks(), key=lambda lock: -len(lock.waiters))
+    jobs = await listing.jobs(await listing.job_namespaces())
+    jobs.sort(key=lambda job: job.last_run is None or job.last_run.outcome == "ok")
+    names = await listing.queue_names()
+    queues = [await listing.queue(name, INNER_ROWS_MAX) for name in names[:ROWS_MAX]]
+    leases = sorted(
+        await listing.leases(), key=lambda lease: (lease.host is None, -len(lease.keys))
+    )
+    return {
+        "locks": _plain([lock for lock in locks if lock.kind != "election"]),
+        "leaders": _plain([lock for lock in locks if lock.kind == "election"]),
+        "jobs": _plain(jobs),
+        "queues": _plain(queues) | {"count": len(names)},
+        "leases": _plain(leases),
+        "searched_keys": SEARCHED_KEYS_MAX if listing.is_partial else None,
+    }
+
+
+def _plain(value: Any, name: str = "") -> Any:
+    """Returns a record, or its field with this name, in a form that JSON can encode."""
+    if is_dataclass(value):
+        return {one.name: _plain(getattr(value, one.name), one.name) for one in fields(value)}
+    if isinstance(value, list | tuple):
+        rows = value[: INNER_ROWS_MAX if name else ROWS_MAX]
+        return {"count": len(value), "rows": list(map(_plain, rows))}
+    if isinstance(value, bytes):
+        return text_of(value[:SHOWN_BYTES_MAX])
+    if isinstance(value, str):  # JSON in the store can contain halves of surrogate pairs
+        return value[:SHOWN_BYTES_MAX].encode(errors="replace").decode()
+    if isinstance(value, datetime):
+        return (datetime.now(UTC) - value).total_seconds()
+    return f"{value:x}" if name == "lease" else value
+
+
+def text_of(data: bytes) -> str:
+    return b64encode(data).decode()

@@ -1,0 +1,118 @@
+"""Joins the records that the nodes keep about the last hour (transport/metrics/history.py).
+
+The result contains ages in seconds instead of times, so the clock of the browser can differ. A node
+that restarts loses its records. Those of the other nodes still show what happened to it.
+"""
+
+from bisect import bisect_right
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from metastore.transport.metrics.history import SPAN_S, STEP_S, Sample, Situation
+from metastore.transport.protocol.schema import Alarm
+
+# A new leader needs a moment to notice that a node is still silent.
+SILENCE_GAP_S = 3.0
+# The values of the cluster, given those of its nodes.
+_JOINS: dict[str, Callable[[list[float]], float]] = {
+    "changes_per_s": max,
+    "requests_per_s": sum,
+    "request_ms": max,
+    "sync_ms": max,
+    "lag_entries": max,
+    "size_bytes": max,
+}
+
+Reply = Mapping[str, Any]
+Condition = tuple[str, str, int]  # kind, node id or alarm, term
+
+
+@dataclass(slots=True)
+class _Period:
+    condition: Condition
+    begin_age_s: float
+    end_age_s: float | None = None
+
+
+def join(replies: Mapping[int, Reply], now_s: float) -> dict[str, Any]:
+    """Returns the last hour of the cluster, given the replies of its nodes by node id.
+
+    `series` has one value per step, and the last one is `age_s` old. The steps are at multiples of
+    STEP_S on the clock of `now_s`, so a plot keeps its shape between two calls. `periods` contains
+    the times with a leader, without one, with a silent node, and with an alarm."""
+    known_s = min(SPAN_S, max((reply["uptime_s"] for reply in replies.values()), default=0))
+    age_s = now_s % STEP_S
+    ages = [age_s + STEP_S * step for step in reversed(range(int(known_s // STEP_S)))]
+    by_node = [list(_samples_at(ages, reply)) for reply in replies.values()]
+    steps = [list(filter(None, samples)) for samples in zip(*by_node, strict=True)]
+    return {
+        "known_s": known_s,
+        "step_s": STEP_S,
+        "age_s": age_s,
+        "series": {name: [_joined(name, samples) for samples in steps] for name in _JOINS},
+        "uptimes_s": {str(node_id): reply["uptime_s"] for node_id, reply in replies.items()},
+        "periods": [
+            dict(zip(("kind", "subject", "term"), period.condition, strict=True))
+            | {"begin_age_s": period.begin_age_s, "end_age_s": period.end_age_s}
+            for period in _periods(replies)
+            if (period.end_age_s or 0) < SPAN_S
+        ],
+    }
+
+
+def _samples_at(ages: Sequence[float], reply: Reply) -> Iterator[Sample | None]:
+    """Yields the newest sample at each age, or None if the node did not run then."""
+    samples = [Sample(*fields) for fields in reply["samples"]]
+    times = [sample.uptime_s for sample in samples]
+    for age_s in ages:
+        uptime_s = reply["uptime_s"] - age_s
+        count = bisect_right(times, uptime_s)
+        yield samples[count - 1] if count and uptime_s - times[count - 1] < 2 * STEP_S else None
+
+
+def _joined(name: str, samples: Sequence[Sample]) -> float | None:
+    if name == "changes_per_s":  # a follower that catches up applies old changes
+        samples = [sample for sample in samples if sample.lag_entries is not None] or samples
+    values = [value for sample in samples if (value := getattr(sample, name)) is not None]
+    return round(_JOINS[name](values), 2) if values else None
+
+
+def _periods(replies: Mapping[int, Reply]) -> list[_Period]:
+    changes = [
+        (reply["uptime_s"] - fields[0], node_id, Situation(*fields))
+        for node_id, reply in replies.items()
+        for fields in reply["situations"]
+    ]
+    situations: dict[int, Situation] = {}
+    periods: list[_Period] = []
+    latest: dict[Condition, _Period] = {}
+    holding: set[Condition] = set()
+    for age_s, node_id, situation in sorted(changes, key=lambda change: -change[0]):
+        situations[node_id] = situation
+        before, holding = holding, set(_conditions(situations))
+        for condition in before - holding:
+            latest[condition].end_age_s = age_s
+        for condition in sorted(holding - before):
+            period = latest.get(condition)
+            if (
+                period
+                and condition[0] == "silent"
+                and (period.end_age_s or 0) - age_s < SILENCE_GAP_S
+            ):
+                period.end_age_s = None
+            else:
+                latest[condition] = _Period(condition, age_s)
+                periods.append(latest[condition])
+    return periods
+
+
+def _conditions(situations: Mapping[int, Situation]) -> Iterator[Condition]:
+    """Yields the state of the cluster. If the leader has a record, its view counts, because all
+    other nodes are silent to a node that is cut off."""
+    term, leader_id = max((one.term, one.leader_id) for one in situations.values())
+    yield ("leader", str(leader_id), term) if leader_id else ("leaderless", "", 0)
+    witnesses = [one for one in situations.values() if one.leader_id == leader_id]
+    for witness in [situations[leader_id]] if leader_id in situations else witnesses:
+        yield from (("silent", str(node_id), 0) for node_id in witness.silent)
+        yield from (("alarm", Alarm(alarm).name, 0) for alarm in witness.alarms)

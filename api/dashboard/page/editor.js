@@ -1,0 +1,139 @@
+// Changes a key, but only if it still has the revision that the user has seen.
+
+import { el, setText } from "./dom.js";
+import {
+  fromBase64,
+  fromHexOrNull,
+  indentedJsonOrNull,
+  keyBase64,
+  number,
+  textOrNull,
+  toBase64,
+  toBytes,
+  toHex,
+} from "./format.js";
+import { Refused, reasonOf } from "./gateway.js";
+import { valueOf } from "./value.js";
+
+const WRITE_MS = 15_000;
+const UNKNOWN = "the cluster did not answer, so the key may or may not have been changed";
+
+/** Writes `bytes`, or deletes the key if they are null. `seen` is the item that the user has seen,
+ * or undefined if the key must not exist. Returns {isDone, present}: if the key has changed, nothing
+ * is written, and `present` is its item or undefined. */
+export async function change(gateways, text, seen, bytes) {
+  const key = keyBase64(text);
+  // Without its lease, the key of a lock or a worker would stay after its process has ended.
+  const put = bytes && { key, value: toBase64(bytes), ignore_lease: Boolean(seen?.lease) };
+  const request = {
+    compare: [{ key, target: "MOD", result: "EQUAL", mod_revision: seen?.mod_revision ?? "0" }],
+    success: [put ? { request_put: put } : { request_delete_range: { key } }],
+    failure: [{ request_range: { key } }],
+  };
+  try {
+    const reply = await gateways.ask("/v3/kv/txn", request, { limitMs: WRITE_MS, isWrite: true });
+    const present = reply.responses[0].response_range?.kvs?.[0];
+    return { isDone: reply.succeeded === true, present };
+  } catch (error) {
+    throw error instanceof Refused && !error.isTemporary ? error : new Error(UNKNOWN);
+  }
+}
+
+export class Editor {
+  #gateways;
+  #seen; // the item that the next attempt replaces
+  #warned = null; // a text that is not JSON, and that the user can save anyway
+  #end;
+  #isHex;
+  #wasJson;
+  #key;
+  #value = el("textarea", { rows: 9, spellcheck: "false", autocapitalize: "off" });
+  #error = el("p", { class: "error", role: "alert" });
+  #present = el("div");
+  #save = el("button", { class: "main" }, "Save");
+
+  /** Without `item`, the editor creates a key, whose name begins with `key`. `end` gets the key
+   * that was saved, or nothing. */
+  constructor(gateways, { key, item }, end) {
+    [this.#gateways, this.#seen, this.#end] = [gateways, item, end];
+    const bytes = fromBase64(item?.value);
+    const text = textOrNull(bytes);
+    this.#isHex = text === null || text.includes("\r"); // a textarea changes the ends of lines
+    this.#wasJson = !this.#isHex && indentedJsonOrNull(text) !== null;
+    this.#value.value = this.#isHex ? toHex(bytes) : text;
+    this.#key = el("input", { required: true, spellcheck: "false", autocapitalize: "off" });
+    this.#key.value = key;
+    this.#key.addEventListener("input", () => this.#forgetConflict());
+    const plain = (text, onclick) =>
+      el("button", { type: "button", class: "plain", onclick }, text);
+    this.element = el(
+      "form",
+      { class: "editor", onsubmit: (event) => this.#submit(event) },
+      !item && el("label", {}, "Key", this.#key),
+      el("label", {}, this.#isHex ? "Value, as hexadecimal bytes" : "Value", this.#value),
+      this.#error,
+      this.#present,
+      el(
+        "div",
+        { class: "buttons" },
+        this.#save,
+        plain("Cancel", () => end()),
+        this.#wasJson && plain("Format JSON", () => this.#format()),
+      ),
+    );
+  }
+
+  focus() {
+    (this.#seen ? this.#value : this.#key).focus();
+  }
+
+  #format() {
+    const json = indentedJsonOrNull(this.#value.value);
+    setText(this.#error, json === null ? "The value is not valid JSON." : "");
+    this.#value.value = json ?? this.#value.value;
+  }
+
+  async #submit(event) {
+    event.preventDefault();
+    const text = this.#value.value;
+    const bytes = this.#isHex ? fromHexOrNull(text) : toBytes(text);
+    if (bytes === null)
+      return setText(this.#error, "Write two digits for each byte, such as 0a ff.");
+    if (this.#wasJson && indentedJsonOrNull(text) === null && this.#warned !== text) {
+      this.#warned = text;
+      return setText(
+        this.#error,
+        "The value is no longer valid JSON. Save again to store it anyway.",
+      );
+    }
+    this.#save.disabled = this.#key.disabled = true;
+    try {
+      const key = this.#key.value;
+      const { isDone, present } = await change(this.#gateways, key, this.#seen, bytes);
+      if (isDone) this.#end(key);
+      else this.#showConflict(present);
+    } catch (error) {
+      setText(this.#error, reasonOf(error));
+    }
+    this.#save.disabled = this.#key.disabled = false;
+  }
+
+  /** A new key with another name must not exist either. */
+  #forgetConflict() {
+    this.#seen = undefined;
+    setText(this.#error, "");
+    setText(this.#save, "Save");
+    this.#present.replaceChildren();
+  }
+
+  /** Shows the present value. The user has then seen it, and the next attempt replaces it. */
+  #showConflict(present) {
+    const fate = this.#seen ? `was ${present ? "changed" : "deleted"} in the meantime` : "exists";
+    this.#seen = present;
+    setText(this.#error, `Nothing was saved, because the key ${fate}.`);
+    setText(this.#save, present ? "Replace this value" : "Create the key again");
+    const title = present && `The value now, at revision ${number(present.mod_revision)}`;
+    const shown = present ? [el("h3", {}, title), valueOf(fromBase64(present.value))] : [];
+    this.#present.replaceChildren(...shown);
+  }
+}

@@ -1,0 +1,167 @@
+// One key: its value, its earlier versions, and the buttons that change it.
+
+import { confirmed } from "./dialogs.js";
+import { $, el, facts, setText } from "./dom.js";
+import { Editor, change } from "./editor.js";
+import { fromBase64, keyBase64, number, size } from "./format.js";
+import { reasonOf } from "./gateway.js";
+import { Poll } from "./poll.js";
+import { addressOf, addressOfKey, folderOf, route } from "./route.js";
+import { valueOf } from "./value.js";
+
+const VERSIONS = 10; // read at once
+const TITLE_LETTERS_MAX = 80;
+
+const quiet = (text) => el("p", { class: "quiet" }, text);
+const button = (text, onclick) => el("button", { class: "plain", onclick }, text);
+
+export class Entry {
+  #gateways;
+  #refresh;
+  #poll;
+  #key = null;
+  #shown = null; // the revision and the permission that are shown
+  #editors = new Map(); // by key; a draft survives a visit to another view
+
+  /** `refresh()` is called after a change. */
+  constructor(gateways, refresh) {
+    this.#gateways = gateways;
+    this.#refresh = refresh;
+    this.#poll = new Poll({
+      element: $("entry"),
+      read: () => this.#read(this.#key, "0"),
+      show: (reply) => this.#show(reply),
+      refused: (error) => {
+        this.#shown = null;
+        this.#replace(titleOf(this.#key), quiet(reasonOf(error)));
+      },
+    });
+  }
+
+  start() {
+    const { key, create, prefix } = route();
+    if (key !== this.#key) [this.#key, this.#shown] = [key, null];
+    if (key) {
+      if (this.#shown === null) this.#replace(titleOf(key));
+      return this.#poll.start();
+    }
+    this.stop();
+    $("entry").classList.remove("stale");
+    if (create) this.#create(prefix);
+    else this.#replace(quiet("Select a key to see its value and its earlier versions."));
+  }
+
+  stop() {
+    this.#poll.stop();
+  }
+
+  #read(key, revision) {
+    return this.#gateways.ask("/dashboard/api/key", { key: keyBase64(key), revision });
+  }
+
+  #replace(...children) {
+    $("entry").replaceChildren(...children.filter(Boolean));
+  }
+
+  #create(prefix) {
+    const name = `\n${prefix}`; // no key has this text
+    const editor =
+      this.#editors.get(name) ??
+      new Editor(this.#gateways, { key: prefix }, (key) => {
+        this.#editors.delete(name);
+        location.hash = key ? addressOfKey(key) : addressOf({ view: "keys", prefix });
+      });
+    this.#editors.set(name, editor);
+    this.#replace(el("h2", {}, "New key"), editor.element);
+    editor.focus();
+  }
+
+  #edit(item) {
+    const key = this.#key;
+    const editor = new Editor(this.#gateways, { key, item }, () => {
+      this.#editors.delete(key);
+      this.#shown = null;
+      this.#refresh();
+    });
+    this.#editors.set(key, editor);
+    this.#show({ item });
+    editor.focus();
+  }
+
+  #show({ item, may_write }) {
+    const key = this.#key;
+    const editor = this.#editors.get(key);
+    const shown = editor ?? `${item?.mod_revision} ${may_write}`;
+    if (shown === this.#shown) return;
+    this.#shown = shown;
+    if (editor) return this.#replace(titleOf(key), editor.element);
+    if (!item)
+      return this.#replace(titleOf(key), quiet("This key does not exist, or was deleted."));
+    const bytes = fromBase64(item.value);
+    const activity = addressOf({ view: "activity", prefix: folderOf(key) || key });
+    const values = {
+      Revision: number(item.mod_revision),
+      Created: `revision ${number(item.create_revision)}`,
+      Version: number(item.version),
+      Size: size(bytes.length),
+      ...(item.lease && { Lease: el("a", { href: activity }, item.lease) }),
+    };
+    const edit = button("Edit", () => this.#edit(item));
+    const remove = button("Delete", () => this.#delete(key, item));
+    this.#replace(
+      el("header", {}, titleOf(key), may_write && el("div", { class: "buttons" }, edit, remove)),
+      valueOf(bytes),
+      el("dl", { class: "facts" }, facts(values)),
+      item.version > 1 && this.#versionsBefore(key, item),
+    );
+  }
+
+  #delete(key, item) {
+    confirmed({
+      title: "Delete this key?",
+      text: shortened(key),
+      action: "Delete the key",
+      perform: async () => {
+        const { isDone } = await change(this.#gateways, key, item, null);
+        this.#refresh();
+        if (!isDone) throw new Error("the key was changed in the meantime, and was not deleted");
+      },
+    });
+  }
+
+  /** Returns a button that shows the earlier versions, the newest first. */
+  #versionsBefore(key, newest) {
+    const list = el("ol", { class: "versions" });
+    const end = el("p", { class: "quiet", role: "status" });
+    let item = newest;
+    const more = button("Show earlier versions", async () => {
+      more.disabled = true;
+      try {
+        for (let left = VERSIONS; left > 0 && item.version > 1; left--) {
+          ({ item } = await this.#read(key, String(BigInt(item.mod_revision) - 1n)));
+          const title = `Version ${number(item.version)}, revision ${number(item.mod_revision)}`;
+          list.append(el("li", {}, el("h3", {}, title), valueOf(fromBase64(item.value))));
+        }
+        more.hidden = item.version === 1;
+      } catch (error) {
+        more.hidden = /compacted/.test(error.message);
+        setText(end, more.hidden ? "Older versions are no longer stored." : reasonOf(error));
+      }
+      more.disabled = false;
+    });
+    return el("section", { class: "history", "aria-label": "Earlier versions" }, list, end, more);
+  }
+}
+
+function shortened(key) {
+  const letters = Array.from(key);
+  if (letters.length <= TITLE_LETTERS_MAX) return key;
+  return `${letters.slice(0, TITLE_LETTERS_MAX - 25).join("")}…${letters.slice(-24).join("")}`;
+}
+
+function titleOf(key) {
+  const title = el("h2", { class: "name" }, shortened(key));
+  if (title.textContent === key) return title;
+  const whole = el("details", {}, el("summary", {}, "The whole key"), el("pre", {}, key));
+  return el("div", {}, title, whole);
+}

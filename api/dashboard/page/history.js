@@ -1,0 +1,223 @@
+// The last hour, from the records of the nodes: who led, plots of the load, and what happened.
+
+import { $, el, setText, svg, update } from "./dom.js";
+import { brief, list, short, size, time } from "./format.js";
+import { addressOf, route } from "./route.js";
+import { within } from "./story.js";
+
+const SPANS = { 5: "5 min", 15: "15 min", 60: "1 hour" }; // by minutes
+const SPAN_S_MIN = 60; // just after the start of the cluster
+const TICKS_S = [15, 30, 60, 120, 300, 600, 900, 1200, 1800];
+const TICK_PIXELS = 80;
+const START_S = 30; // the nodes of a new cluster do not start at the same moment
+const EVENTS_MAX = 200;
+const BRIEF_S = 0.5; // a transfer of the leadership has no leader for a moment
+
+const withUnit = (unit) => (value) => `${short(value)}${unit}`;
+const PLOTS = [
+  { name: "changes_per_s", title: "Changes of keys", text: withUnit(" per s"), least: 10 },
+  { name: "requests_per_s", title: "Requests", text: withUnit(" per s"), least: 10 },
+  { name: "size_bytes", title: "Size of the store", text: size, least: 1024, base: 1024 },
+  { name: "request_ms", title: "Time for a request", text: withUnit(" ms"), least: 5 },
+  { name: "sync_ms", title: "Time for a disk sync", text: withUnit(" ms"), least: 5 },
+  {
+    name: "lag_entries",
+    title: "Largest lag of a follower",
+    text: withUnit(" entries"),
+    least: 10,
+  },
+];
+
+export class History {
+  #reply = null;
+  #at = 0; // when the reply arrived
+  #model = null;
+  #pointed = null; // the place of the pointer in a plot, from 0 to 1
+
+  constructor() {
+    const point = (event) => {
+      const box = event.target.closest(".plot")?.getBoundingClientRect();
+      this.#pointed = box ? (event.clientX - box.left) / box.width : null;
+      this.draw();
+    };
+    $("plots").addEventListener("pointermove", point);
+    $("plots").addEventListener("pointerleave", point);
+    addEventListener("resize", () => this.draw());
+  }
+
+  /** The node that led before the present leader, or null. */
+  formerLeader(leader) {
+    const leaders = this.#reply?.periods.filter(({ kind }) => kind === "leader") ?? [];
+    return leaders.findLast(({ subject }) => subject !== leader)?.subject ?? null;
+  }
+
+  show(reply, model) {
+    [this.#reply, this.#model, this.#at] = [reply, model, Date.now()];
+    const items = eventsOf(reply, model).map(([ageS, text, tone]) =>
+      el("li", { class: tone }, el("time", {}, time(this.#at - 1000 * ageS)), el("span", {}, text)),
+    );
+    update($("events"), items.length ? items : el("li", {}, "Nothing during the last hour."));
+    this.draw();
+  }
+
+  draw() {
+    const minutes = Object.hasOwn(SPANS, route().minutes) ? route().minutes : "60";
+    const link = ([value, text]) => {
+      const href = addressOf({ view: "cluster", minutes: value });
+      return el("a", { href, "aria-current": value === minutes && "true" }, text);
+    };
+    update($("spans"), Object.entries(SPANS).map(link));
+    if (!this.#reply) return;
+    const spanS = Math.max(SPAN_S_MIN, Math.min(60 * minutes, this.#reply.known_s));
+    const scale = new Scale(this.#at, spanS);
+    const { uptimes_s: uptimes, known_s: knownS } = this.#reply;
+    const shownS = Math.min(spanS, knownS);
+    setText($("since"), `since ${time(this.#at - 1000 * shownS)}`);
+    const lost = this.#model.nodes.filter(
+      ({ id, isAwaited }) => !isAwaited && !(uptimes[id] > shownS - START_S),
+    );
+    const names = list(lost.map(({ name }) => within(name)));
+    setText($("gaps"), names && `Requests and disk syncs of ${names} are missing or incomplete.`);
+    update($("timeline"), this.#bands(scale));
+    update(
+      $("plots"),
+      PLOTS.map((plot) => this.#plot(plot, scale)),
+    );
+  }
+
+  /** Returns a row for each node, which shows when it led and when it was silent. */
+  #bands(scale) {
+    const { periods, known_s } = this.#reply;
+    const known = { kind: "known", begin_age_s: known_s, end_age_s: null };
+    const band = ({ id, name }) => {
+      const own = periods.filter((one) => one.subject === id || one.kind === "leaderless");
+      const order = (one) => (one.kind === "silent" ? 1 : 0); // drawn last
+      const shown = [known, ...own.sort((one, other) => order(one) - order(other))];
+      const picture = svg("svg", { class: "band" }, scale.boxes(shown));
+      return [el("span", {}, name), picture];
+    };
+    const axis = scale.axis($("timeline").clientWidth - TICK_PIXELS);
+    return [this.#model.nodes.map(band), el("span"), axis];
+  }
+
+  #plot({ name, title, text, least, base }, scale) {
+    const { series, age_s, step_s, periods } = this.#reply;
+    const points = series[name]
+      .map((value, at, all) => ({ value, ageS: age_s + step_s * (all.length - 1 - at) }))
+      .filter(({ ageS }) => ageS <= scale.spanS);
+    const top = niceTop(Math.max(least, ...points.map(({ value }) => value ?? 0)), base);
+    const pointedS = this.#pointed === null ? null : (1 - this.#pointed) * scale.spanS;
+    const chosen = points.find(({ ageS }) => pointedS !== null && ageS < pointedS + step_s / 2);
+    const value = (chosen ?? points.at(-1))?.value;
+    const { line, area } = paths(points, scale, top);
+    const x = chosen && `${scale.x(chosen.ageS)}%`;
+    const view = { viewBox: "0 0 100 100", preserveAspectRatio: "none" };
+    return el(
+      "figure",
+      { id: name },
+      el("figcaption", {}, title, chosen && ` at ${time(this.#at - 1000 * chosen.ageS)}`),
+      el(
+        "p",
+        { class: "values" },
+        el("strong", {}, value == null ? "–" : text(value)),
+        el("small", { title: "The upper end of the plot" }, text(top)),
+      ),
+      svg(
+        "svg",
+        { class: "plot", "aria-hidden": "true" },
+        svg("g", {}, scale.boxes(periods.filter(({ kind }) => kind === "leaderless"))),
+        svg("svg", view, svg("path", { class: "area", d: area }), svg("path", { d: line })),
+        chosen && svg("line", { x1: x, x2: x, y1: 0, y2: "100%" }),
+      ),
+      scale.axis($("plots").firstChild?.clientWidth ?? 240),
+    );
+  }
+}
+
+/** Converts ages to places on the time axis, in percent. */
+class Scale {
+  constructor(nowMs, spanS) {
+    this.nowMs = nowMs;
+    this.spanS = spanS;
+  }
+
+  x(ageS) {
+    return Math.max(0, 100 - (100 * ageS) / this.spanS).toFixed(2);
+  }
+
+  /** Returns a rectangle for each period. A short one stays visible. */
+  boxes(periods) {
+    return periods
+      .filter(({ end_age_s }) => end_age_s < this.spanS)
+      .map(({ kind, begin_age_s, end_age_s }) => {
+        const [from, to] = [this.x(begin_age_s), this.x(end_age_s ?? 0)];
+        const width = `${Math.max(0.3, to - from)}%`;
+        return svg("rect", { class: kind, x: `${from}%`, width, height: "100%" });
+      });
+  }
+
+  /** Returns the marks for round times of the day. */
+  axis(pixels) {
+    const fits = (stepS) => (stepS / this.spanS) * pixels >= TICK_PIXELS;
+    const stepS = TICKS_S.find(fits) ?? TICKS_S.at(-1);
+    const localS = this.nowMs / 1000 - 60 * new Date(this.nowMs).getTimezoneOffset();
+    const marks = [];
+    for (let ageS = localS % stepS; ageS <= this.spanS; ageS += stepS) {
+      const percent = this.x(ageS);
+      const x = `${percent}%`;
+      const label = time(Math.round(this.nowMs - 1000 * ageS)).slice(0, stepS < 60 ? 8 : 5);
+      const hasRoom = (Math.min(percent, 100 - percent) * pixels) / 100 > 3.5 * label.length;
+      marks.push(svg("line", { x1: x, x2: x, y1: 0, y2: 4 }));
+      if (hasRoom) marks.push(svg("text", { x, y: 16 }, label));
+    }
+    return svg("svg", { class: "axis", "aria-hidden": "true" }, marks);
+  }
+}
+
+/** Returns the line and the area of a plot. Both have gaps where nothing was measured. */
+function paths(points, scale, top) {
+  let [line, area] = ["", ""];
+  points.forEach(({ value, ageS }, at) => {
+    if (value === null) return;
+    const x = scale.x(ageS);
+    const place = `${x} ${(99 - (98 * value) / top).toFixed(1)}`;
+    const [isFirst, isLast] = [-1, 1].map((step) => points[at + step]?.value == null);
+    line += `${isFirst ? `M${place}` : ""}L${place}`;
+    area += `${isFirst ? `M${x} 100` : ""}L${place}${isLast ? `L${x} 100Z` : ""}`;
+  });
+  return { line, area };
+}
+
+/** Returns the next value of 1, 2, 5, 10, 20 and so on, times a power of `base`. */
+function niceTop(value, base = 1000) {
+  const unit = base ** Math.floor(Math.log2(value) / Math.log2(base));
+  return unit * [1, 2, 5, 10, 20, 50, 100, 200, 500, base].find((step) => step * unit >= value);
+}
+
+/** Returns [age in seconds, sentence, tone] for each change, the newest first. */
+function eventsOf({ periods, uptimes_s, known_s }, { nameOf }) {
+  const events = Object.entries(uptimes_s).map(([id, s]) => [s, `${nameOf(id)} has started.`]);
+  let leader = null;
+  for (const { kind, subject, term, begin_age_s: begin, end_age_s: end } of periods) {
+    const [name, lastedS] = [nameOf(subject), begin - end];
+    const lasted = brief(lastedS);
+    if (kind === "leader") {
+      const from = leader && leader !== subject ? within(nameOf(leader)) : null;
+      const text = from ? `has taken over from ${from}` : "leads";
+      events.push([begin, `${name} ${text}, in term ${term}.`]);
+      leader = subject;
+    } else if (kind === "leaderless") {
+      if (end === null) events.push([begin, "The cluster has no leader.", "bad"]);
+      else if (leader && lastedS >= BRIEF_S)
+        events.push([begin, `The cluster had no leader for ${lasted}.`, "warn"]);
+    } else if (kind === "silent") {
+      events.push([begin, `${name} does not answer the other nodes.`, "warn"]);
+      if (end !== null) events.push([end, `${name} answers again, after ${lasted}.`]);
+    } else {
+      events.push([begin, `The alarm ${subject} was raised. Writes are refused.`, "bad"]);
+      if (end !== null) events.push([end, `The alarm ${subject} has ended, after ${lasted}.`]);
+    }
+  }
+  const recent = events.filter(([ageS]) => ageS <= known_s).reverse();
+  return recent.sort(([one], [other]) => one - other).slice(0, EVENTS_MAX);
+}

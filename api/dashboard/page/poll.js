@@ -1,0 +1,85 @@
+// Repeats a request while its view is visible, and dims the view when its data are not current.
+
+import { setText } from "./dom.js";
+import { time } from "./format.js";
+import { Refused, reasonOf } from "./gateway.js";
+
+const LATE_MS = 4000; // after the time at which the next reply was due
+const PAUSE_MS_MAX = 30_000;
+// The pause is this many times as long as the request, so that a page cannot overload a large store.
+const PAUSE_FACTOR = 10;
+
+export class Poll {
+  /** Is called if the user must sign in. */
+  static onStranger = () => {};
+
+  #options;
+  #run = 0; // replies to the requests of an earlier run are dropped
+  #timers = [];
+  #shownAt = 0;
+
+  /** `read()` returns a reply, and `show(reply)` shows it in `element`. `refused(error)` removes the
+   * data after a lasting refusal. `notice` is the element that explains why data are dimmed.
+   * `pauseMs()` replaces the pause that depends on the duration of the request. */
+  constructor(options) {
+    this.#options = options;
+  }
+
+  /** Asks at once, and then regularly. */
+  start() {
+    this.stop();
+    if (this.#shownAt && Date.now() - this.#shownAt > LATE_MS) this.#mark(true, "");
+    this.#ask(this.#run);
+  }
+
+  stop() {
+    this.#run++;
+    this.#timers.splice(0).forEach(clearTimeout);
+  }
+
+  async #ask(run) {
+    const { read, show, pauseMs } = this.#options;
+    const began = Date.now();
+    const late = setTimeout(() => this.#dim("The cluster is slow to answer."), LATE_MS);
+    this.#timers = [late];
+    const { reply, error } = await read().then(
+      (reply) => ({ reply }),
+      (error) => ({ error }),
+    );
+    clearTimeout(late);
+    if (run !== this.#run) return;
+    if (error?.needsLogin) return Poll.onStranger();
+    const tookMs = reply && reply.is_current !== false ? Date.now() - began : 0;
+    const restMs = Math.min(PAUSE_MS_MAX, Math.max(2000, PAUSE_FACTOR * tookMs));
+    this.#timers = [setTimeout(() => this.#ask(run), pauseMs?.(reply) ?? restMs)];
+    if (error) return this.#fail(error);
+    this.#shownAt = Date.now();
+    const isOld = reply.is_current === false;
+    this.#mark(isOld, isOld ? "No leader confirms these data. They may be outdated." : "");
+    show(reply);
+  }
+
+  #fail(error) {
+    if (error instanceof Refused && !error.isTemporary) {
+      this.#shownAt = 0;
+      this.#mark(false, error.isDenied ? "" : reasonOf(error));
+      this.#options.refused?.(error);
+    } else {
+      this.#dim("This page gets no answer from the cluster, and tries again.");
+    }
+  }
+
+  #dim(reason) {
+    this.#mark(
+      true,
+      this.#shownAt ? `${reason} The data are from ${time(this.#shownAt)}.` : reason,
+    );
+  }
+
+  #mark(isStale, text) {
+    const { element, notice, onMark } = this.#options;
+    element.classList.toggle("stale", isStale);
+    if (notice) setText(notice, text);
+    onMark?.(isStale);
+  }
+}

@@ -1,0 +1,40 @@
+// The address of each view, such as #/keys?prefix=config/&key=config/port. The browser does not send
+// this part of an address, so keys never appear in the log of a proxy.
+
+/** The secret of `metastore dashboard`, which comes before the view, or "". */
+export const secret = /^#?([\w-]*)/.exec(location.hash)[1];
+
+const VIEWS = ["cluster", "keys", "activity"];
+
+/** Returns the present view and its parameters. */
+export function route() {
+  const [, view, query] = /^[^/]*\/?([^?]*)\??(.*)/.exec(location.hash);
+  const parameters = Object.fromEntries(new URLSearchParams(query));
+  return { prefix: "", ...parameters, view: VIEWS.includes(view) ? view : VIEWS[0] };
+}
+
+/** Returns the address of a view. Empty parameters are left out. */
+export function addressOf({ view, ...parameters }) {
+  const given = Object.entries(parameters).filter(([, value]) => value);
+  const query = String(new URLSearchParams(given)).replaceAll("%2F", "/");
+  return `#${secret}/${view}${query && "?"}${query}`;
+}
+
+/** Returns the address that shows a key in its folder. */
+export const addressOfKey = (key) => addressOf({ view: "keys", prefix: folderOf(key), key });
+
+export const folderOf = (key) => key.slice(0, key.lastIndexOf("/") + 1);
+
+const TYPING_MS = 250;
+
+/** Makes the text of an input the prefix of a view, without an entry in the browser's history for
+ * each letter. */
+export function followInput(input, view) {
+  let timer = 0;
+  const go = () =>
+    route().view === view && location.replace(addressOf({ view, prefix: input.value }));
+  input.addEventListener("input", () => {
+    clearTimeout(timer);
+    timer = setTimeout(go, TYPING_MS);
+  });
+}

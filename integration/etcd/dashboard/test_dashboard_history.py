@@ -1,0 +1,51 @@
+"""The records of several nodes become one history of the cluster."""
+
+from typing import Any
+
+from metastore.api.dashboard.history import join
+from metastore.transport.metrics.history import Sample
+
+
+def node(uptime_s: float, *situations: tuple[float, int, int, list[int]]) -> dict[str, Any]:
+    """A situation is its age, the term, the leader, and the silent nodes."""
+    records = [(uptime_s - age_s, *facts, []) for age_s, *facts in situations]
+    return {"uptime_s": uptime_s, "samples": [], "situations": records}
+
+
+def periods(*nodes: dict[str, Any]) -> list[tuple[Any, ...]]:
+    found = join(dict(enumerate(nodes, 1)), 0)["periods"]
+    return [(one["kind"], one["subject"], one["begin_age_s"], one["end_age_s"]) for one in found]
+
+
+def test_the_other_nodes_show_the_failure_of_a_leader_that_has_restarted() -> None:
+    restarted = node(20, (20, 0, 0, []), (19, 2, 2, []))
+    winner = node(
+        100, (100, 1, 1, []), (60, 1, 0, [1]), (59, 2, 2, []), (58, 2, 2, [1]), (19, 2, 2, [])
+    )
+    follower = node(90, (90, 1, 1, []), (59.5, 1, 0, [1]), (58.5, 2, 2, []))
+    assert periods(restarted, winner, follower) == [
+        ("leader", "1", 100, 59.5),
+        ("leaderless", "", 59.5, 59),
+        ("silent", "1", 59.5, 19),
+        ("leader", "2", 59, None),
+    ]
+
+
+def test_a_node_that_is_cut_off_does_not_make_the_others_look_silent() -> None:
+    leader = node(100, (100, 1, 1, []), (50, 1, 1, [2]))
+    cut_off = node(100, (100, 1, 1, []), (50, 1, 0, [1, 3]))
+    assert periods(leader, cut_off) == [("leader", "1", 100, None), ("silent", "2", 50, None)]
+
+
+def test_only_the_last_hour_is_returned() -> None:
+    old = node(9000, (9000, 1, 1, []), (5000, 2, 2, []))
+    assert periods(old) == [("leader", "2", 5000, None)]
+    assert len(join({1: old}, 0)["series"]["sync_ms"]) == 720
+
+
+def test_samples_are_joined_by_their_age_and_a_pause_is_a_gap() -> None:
+    leader = node(30) | {"samples": [Sample(at, 7, 10, None, 1, 0, 0) for at in (5, 10, 30)]}
+    catching_up = node(7) | {"samples": [Sample(6, 900, 5, None, 3, None, 0)]}
+    series = join({1: leader, 2: catching_up}, 0)["series"]
+    assert series["requests_per_s"] == [10, 10, 10, None, None, 15]
+    assert (series["changes_per_s"][-1], series["sync_ms"][-1]) == (7, 3)

@@ -1,0 +1,36 @@
+"""The records that a node keeps about its last hour, and that the dashboard shows.
+
+The method `history` of the status socket returns {"uptime_s", "samples", "situations"}, with each
+record as an array, the oldest first. All times are seconds since the start of the node, so the
+clocks of the machines can differ.
+"""
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+SPAN_S = 3600
+STEP_S = 5  # between two samples
+
+
+class Sample(NamedTuple):
+    """The load of one node since its previous sample. Durations are means, or None if nothing was
+    measured. Only a leader has `lag_entries`, which is the lag of its slowest follower that answers."""
+
+    uptime_s: float
+    changes_per_s: float
+    requests_per_s: float
+    request_ms: float | None
+    sync_ms: float | None
+    lag_entries: int | None
+    size_bytes: int
+
+
+class Situation(NamedTuple):
+    """The cluster as one node saw it, from `uptime_s` until the next record. `silent` contains the
+    members from which the node expected messages but received none."""
+
+    uptime_s: float
+    term: int
+    leader_id: int
+    silent: Sequence[int]
+    alarms: Sequence[int]
