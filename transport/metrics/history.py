@@ -14,7 +14,7 @@ STEP_S = 5  # between two samples
 
 class Sample(NamedTuple):
     """The load of one node since its previous sample. Durations are means, or None if nothing was
-    measured. Only a leader has `lag_entries`, which is the lag of its slowest follower that answers."""
+    measured. Only a leader has `lag_entries`: the lag of its slowest follower that answers."""
 
     uptime_s: float
     changes_per_s: float
