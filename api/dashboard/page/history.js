@@ -45,10 +45,11 @@ export class History {
     addEventListener("resize", () => this.draw());
   }
 
-  /** The node that led before the present leader, or null. */
-  formerLeader(leader) {
-    const leaders = this.#reply?.periods.filter(({ kind }) => kind === "leader") ?? [];
-    return leaders.findLast(({ subject }) => subject !== leader)?.subject ?? null;
+  /** The id of the missing node that has led most recently, or null. */
+  lostLeader({ nodes }) {
+    const isLost = ({ kind, subject }) =>
+      kind === "leader" && nodes.some((node) => node.id === subject && node.isMissing);
+    return this.#reply?.periods.findLast(isLost)?.subject ?? null;
   }
 
   show(reply, model) {

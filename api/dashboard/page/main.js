@@ -67,7 +67,7 @@ function showOverview(overview) {
   const named = Object.values(overview.nodes).find((node) => node.cluster_name);
   clusterName =
     named?.cluster_name ?? (clusterName || `Cluster ${overview.cluster_id.slice(0, 8)}`);
-  const story = describe(overview.health, model, history.formerLeader(model.leader));
+  const story = describe(overview.health, model, history.lostLeader(model));
   showStory(story);
   showVerdict(story);
   showFindings(overview.findings, model);

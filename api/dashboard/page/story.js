@@ -17,7 +17,7 @@ export const within = (name) => name.replace(/^Node/, "node");
 const capital = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 
 /** Returns {tone, verdict, headline, detail}. `health` is the verdict of the overview, and
- * `formerId` is the node that led before the present leader, or null. */
+ * `formerId` is a missing node that has led, or null. */
 export function describe(health, model, formerId) {
   const tone = TONES[health];
   const nodes = model.nodes.filter((node) => !node.isAwaited);

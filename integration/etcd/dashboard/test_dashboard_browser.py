@@ -28,7 +28,9 @@ Open = Callable[..., "api.Page"]
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[LocalCluster]:
-    with LocalCluster(3, etcd=True, settings={"sync": "never", "cluster_name": "shop"}) as three:
+    # With a short timeout, a busy browser would cause elections.
+    settings = {"sync": "never", "cluster_name": "shop", "election_timeout_ms": 1500}
+    with LocalCluster(3, etcd=True, settings=settings) as three:
         yield three
 
 
@@ -77,7 +79,7 @@ def test_the_page_names_the_new_leader_although_the_node_that_served_it_was_kill
     headline(page, f"^Node [1-3] has taken over from node {old}. Writes continue.$")
     api.expect(page.locator("#findings")).to_contain_text(f"ode {old}")
     api.expect(page).to_have_title("Needs attention – shop – MetaStore")
-    api.expect(page.locator("#nodes .missing")).to_contain_text("values of")
+    api.expect(page.get_by_role("row", name=f"Node {old}")).to_contain_text("values of")
     # A page that is opened after the failure shows it, too.
     later = open_page(cluster.etcd_endpoints[cluster.others(old)[0] - 1], "cluster?minutes=5")
     api.expect(later.locator("#events")).to_contain_text(f"has taken over from node {old}")

@@ -9,8 +9,8 @@ import pytest
 from sole_node import Bench
 
 from metastore.client import ops
-from metastore.node.monitoring import status_board
-from metastore.transport.metrics.history import SPAN_S, STEP_S
+from metastore.node.monitoring import recent_past, status_board
+from metastore.transport.metrics.history import STEP_S
 from metastore.transport.protocol.member_ops import ChangeKind, member_change
 from metastore.transport.protocol.watch_frames import Canceled, Watch
 
@@ -37,15 +37,19 @@ def idle(bench: Bench, seconds: float) -> int:
     return turns
 
 
-def test_a_node_keeps_its_last_hour_and_no_more(bench: Bench) -> None:
-    idle(bench, SPAN_S + 100)
+def test_a_node_keeps_its_recent_past_and_no_more(
+    request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(recent_past, "SPAN_S", 60)
+    bench = request.getfixturevalue("bench")
+    idle(bench, 100)
     revision = bench.node.store.revision
     bench.do(*(ops.put(f"key{number}", "value") for number in range(50)))
     idle(bench, 20)
     history = bench.node.status_board.answer("history")
     samples = history["samples"]
-    assert len(samples) == SPAN_S // STEP_S
-    assert samples[0].uptime_s == pytest.approx(history["uptime_s"] - SPAN_S, abs=2 * STEP_S)
+    assert len(samples) == 60 // STEP_S
+    assert samples[0].uptime_s == pytest.approx(history["uptime_s"] - 60, abs=2 * STEP_S)
     changes = sum(b.changes_per_s * (b.uptime_s - a.uptime_s) for a, b in pairwise(samples))
     assert round(changes) == bench.node.store.revision - revision == 50
     assert history["situations"][-1].leader_id == 1
