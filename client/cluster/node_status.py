@@ -40,6 +40,7 @@ class StatusReply(TypedDict):
     cluster_version: int
     cluster_version_max: int
     cluster_id: int
+    cluster_name: str
     directory_id: int
     incarnation: int
     engine: str
