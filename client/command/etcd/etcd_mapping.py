@@ -179,7 +179,7 @@ def node_arguments(
     """Returns the arguments for `metastore serve`. Raises click.UsageError for an invalid
     number."""
     arguments = ["--node-id", str(node_id), "--name", plan.name, "--data-dir", data_dir(flags)]
-    arguments += ["--cluster-id", str(cluster_id), f"--cluster-name={plan.token}"]
+    arguments += ["--cluster-id", str(cluster_id), "--cluster-name", plan.token]
     arguments += ["--listen", str(Place(_bindable(plan.listen.host), plan.listen.port).addresses)]
     if plan.own.port:  # otherwise the node advertises the ports that the system assigns
         arguments += ["--address", str(plan.own.addresses), "--etcd-peer-urls", plan.peer_urls]

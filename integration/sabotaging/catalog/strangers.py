@@ -64,7 +64,7 @@ OPEN_PORTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="strangers: a token is sent as the name of its user",
-        file="api/node_client.py",
+        file="api/access/identity.py",
         before="if self.token_key:",
         after="if False:",
         breaks="Every token has all rights while auth is off.",
