@@ -12,7 +12,11 @@ from metastore.transport.protocol.schema import COMPACTED, CORRUPT_CLUSTER
 TIMED_OUT = "etcdserver: request timed out"
 STOPPED = "etcdserver: server stopped"
 TOO_LARGE = "etcdserver: request is too large"
+OTHER_CLUSTER = (
+    "metastore: the node of this gateway belongs to another cluster; restart the gateway"
+)
 TOO_MANY_WATCHES = "metastore: too many watches"  # as the nodes write it
+_SOURCES = ("etcdserver", "metastore")  # the first words of error texts
 
 
 class WatchCompacted(ApiError):
@@ -33,7 +37,7 @@ class AnswerTooLarge(ApiError):
 
 def translated(error: errors.MetastoreError) -> ApiError:
     """Returns the error of etcd for an error of the client library."""
-    text = str(error)
+    text = _without_address(str(error))
     if isinstance(error, errors.Compacted):
         return WatchCompacted(error.revision)
     if isinstance(error, errors.AnswerTooLarge):
@@ -42,9 +46,20 @@ def translated(error: errors.MetastoreError) -> ApiError:
         return ApiError(Status.DATA_LOSS, CORRUPT_CLUSTER)
     if isinstance(error, errors.PermissionDenied):
         return ApiError(Status.PERMISSION_DENIED, auth_ops.PERMISSION_DENIED)
+    if isinstance(error, errors.WrongCluster):
+        return ApiError(Status(error.code), OTHER_CLUSTER)
     if isinstance(error, errors.InvalidRequest | errors.RequestRefused):
         return ApiError(Status(error.code), text)
     if isinstance(error, errors.ClientMisused):
         return ApiError(Status.UNAVAILABLE, STOPPED)
     # Also used if the request may have been applied, as in etcd.
     return ApiError(Status.UNAVAILABLE, TIMED_OUT)
+
+
+def _without_address(text: str) -> str:
+    """Replaces the address of the node at the start of a text. A client of etcd knows other
+    addresses, and cannot use this one."""
+    source, colon, rest = text.partition(": ")
+    if not colon or " " in source or source in _SOURCES:
+        return text
+    return rest if rest.startswith(_SOURCES) else f"metastore: {rest}"

@@ -329,13 +329,15 @@ class NodeClient:
             raise ApiError(Status.UNAVAILABLE, TIMED_OUT)
         return answer
 
-    async def current_status(self) -> dict[str, Any]:
+    async def current_status(self, timeout_s: float | None = None) -> dict[str, Any]:
         """Returns the status of the own node when it has applied all that the gateway has replied.
         Returns earlier if the node has no leader, or after CATCH_UP_S. Raises ApiError."""
-        needed, give_up_at = self._local_reads.index, clock.now() + CATCH_UP_S
+        index, revision = self._local_reads.index, self.revision
+        give_up_at = clock.now() + CATCH_UP_S
         while True:
-            status = await self.status()
-            if status["applied"] >= needed or not status["leader_id"] or clock.now() > give_up_at:
+            status = await self.status(timeout_s)
+            is_current = status["applied"] >= index and status["store"]["revision"] >= revision
+            if is_current or not status["leader_id"] or clock.now() > give_up_at:
                 return status
             await asyncio.sleep(CATCH_UP_PAUSE_S)
 

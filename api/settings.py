@@ -12,10 +12,11 @@ from urllib.parse import urlsplit
 
 import click
 
-from metastore.transport.addresses import Address, parse_node_address
+from metastore.transport.addresses import Address, parse_node_address, socket_path_or_none
 from metastore.transport.errors import BadAddress
 from metastore.transport.process import log_lines
 from metastore.transport.protocol import etcd_options
+from metastore.transport.urls import TLS_SCHEMES
 
 DEFAULT_LISTEN = "http://127.0.0.1:2379"
 SIMPLE_TOKENS = "simple"
@@ -76,7 +77,7 @@ def check(settings: GatewaySettings) -> GatewaySettings:
     for option in ("listen", "listen_metrics"):
         for url in getattr(settings, option):
             scheme, host = _parse(option, url)
-            uses_tls |= scheme == "https"
+            uses_tls |= scheme in TLS_SCHEMES
             is_exposed = scheme == "http" and not Address(host, 0).is_loopback
             if option == "listen" and is_exposed and not settings.insecure:
                 raise GatewaySettingsInvalid(
@@ -98,7 +99,9 @@ def check(settings: GatewaySettings) -> GatewaySettings:
 
 def _parse(option: str, url: str) -> tuple[str, str]:
     flag = f"--{option.replace('_', '-')}"
-    expected = f"{flag} {url!r}: expected http://HOST:PORT or https://HOST:PORT"
+    expected = f"{flag} {url!r}: expected http://HOST:PORT, https://HOST:PORT or unix://PATH"
+    if socket_path_or_none(url):
+        return url.partition(":")[0], "localhost"
     try:
         parts = urlsplit(url)
         port = parts.port

@@ -199,6 +199,11 @@ class Store(Protocol):
         ...
 
     @property
+    def write_counts(self) -> tuple[int, int]:
+        """The puts and the deletes since this store was opened or has installed a snapshot."""
+        ...
+
+    @property
     def alarms(self) -> Sequence[int]:
         """The active alarms of the whole cluster."""
         ...

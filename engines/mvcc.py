@@ -85,8 +85,10 @@ class KeySpace:
         "compacted_revision",
         "compaction_pauses",
         "cursors",
+        "delete_count",
         "events",
         "live_bytes",
+        "put_count",
         "records",
         "revision",
         "room",
@@ -109,6 +111,7 @@ class KeySpace:
         self.compacted_revision = compacted_revision
         self.size_bytes = size_bytes
         self.live_bytes = live_bytes
+        self.put_count = self.delete_count = 0  # operations of this process, for metrics
         self.events: list[Event] | None = None
         self.unreported: KeySpan | None = None
         self.compaction_pauses = 0  # the number of readers that still need the old versions
@@ -153,6 +156,7 @@ class KeySpace:
             record = (key, value, previous[2], revision, previous[4] + 1, lease)
             self.live_bytes += len(value) - len(previous[1])
         self._put(record, previous)
+        self.put_count += 1
         self.revision = revision
         self.size_bytes += len(key) + len(value) + RECORD_OVERHEAD_BYTES
         if self.events is not None:
@@ -192,6 +196,7 @@ class KeySpace:
 
         If the range contains no key, the revision of the store does not change."""
         _, key, range_end, flags = operation
+        self.delete_count += 1
         limit = min(SLICE_KEYS, self._slice_keys)
         count = 0
         previous: list[KeyValue] = []
@@ -212,6 +217,7 @@ class KeySpace:
             deleted = [record for record in map(self._get, keys) if record is not None]
             if len(deleted) < len(keys) or any(record[LEASE] != lease for record in deleted):
                 raise StorageDamaged(f"the lease {lease} lists a key that is not attached to it")
+            self.delete_count += len(deleted)  # etcd deletes them one by one
             yield from self._delete(deleted, revision)
 
     def _delete(self, deleted: list[KeyValue], revision: int) -> Sliced[None]:
@@ -279,7 +285,8 @@ class KeySpace:
         `compact_step` deletes the old versions later. If the operation requests a physical
         compaction, `compact_if_urgent` deletes the first ones."""
         _, revision, is_physical = operation
-        if revision <= self.compacted_revision:
+        # As in etcd, a store that was never compacted accepts the revision 0.
+        if revision <= self.compacted_revision and (revision or self.compacted_revision):
             return COMPACTED_AWAY
         if revision > self.revision:
             return IN_THE_FUTURE

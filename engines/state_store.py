@@ -85,6 +85,10 @@ class StateStore(ABC):
         return self._before[3] if self.is_busy else self._state.keys.live_bytes
 
     @property
+    def write_counts(self) -> tuple[int, int]:
+        return self._state.keys.put_count, self._state.keys.delete_count
+
+    @property
     def alarms(self) -> Sequence[int]:
         return self._state.alarms.as_tuple()
 

@@ -7,9 +7,11 @@ To connect, dialing.py resolves a host name at every attempt. To listen, this mo
 host name once: libzmq refuses to listen on a name, and the reason that it gives is unhelpful.
 """
 
+import errno
 import ipaddress
 import os
 import socket
+import stat
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import NamedTuple
@@ -250,9 +252,37 @@ def resolve_bind_address(text: str) -> Address:
 
 
 def check_listening(text: str) -> None:
-    """Raises BindFailed if a socket cannot listen at the address now. Port 0 always succeeds."""
-    if resolve_bind_address(text).port:
+    """Raises BindFailed if a socket cannot listen at the address now. Port 0 always succeeds.
+    The address can also be the URL of a Unix socket."""
+    if (path := socket_path_or_none(text)) is not None:
+        try:
+            check_socket_path(path)
+        except OSError as error:
+            raise BindFailed(text, error.strerror or str(error)) from None
+    elif resolve_bind_address(text).port:
         listen(text).close()
+
+
+def socket_path_or_none(url: str) -> str | None:
+    """Returns the file of unix://PATH, or of unixs://PATH, which has TLS. As in etcd,
+    unix://localhost:2379 is a file in the current directory. Returns None for other texts."""
+    scheme, _, path = url.partition("://")
+    return path if scheme in ("unix", "unixs") and path and "\0" not in path else None
+
+
+def check_socket_path(path: str) -> None:
+    """Raises OSError unless the path is free, or is a Unix socket whose process has ended."""
+    os.stat(os.path.dirname(path) or ".")
+    with socket.socket(socket.AF_UNIX) as probe:
+        probe.setblocking(False)
+        try:
+            probe.connect(path)
+        except FileNotFoundError:
+            return
+        except ConnectionRefusedError:
+            if stat.S_ISSOCK(os.stat(path).st_mode):
+                return
+    raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
 
 
 def listen(text: str) -> socket.socket:

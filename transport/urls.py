@@ -8,10 +8,16 @@ from collections.abc import Sequence
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
-from metastore.transport.addresses import Address, parse_bind_address, parse_connect_address
+from metastore.transport.addresses import (
+    Address,
+    parse_bind_address,
+    parse_connect_address,
+    socket_path_or_none,
+)
 from metastore.transport.errors import BadAddress
 
 SCHEMES = ("http", "https")
+TLS_SCHEMES = ("https", "unixs")
 _EXPECTED = "must look like http://HOST:PORT or https://HOST:PORT"
 
 
@@ -55,7 +61,8 @@ def split_urls(text: str) -> Sequence[str]:
     Raises BadAddress if one of them is not a valid URL to connect to."""
     found = tuple(dict.fromkeys(part.strip() for part in text.split(",") if part.strip()))
     for url in found:
-        parse_url(url)
+        if socket_path_or_none(url) is None:
+            parse_url(url)
     return found
 
 

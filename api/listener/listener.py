@@ -7,8 +7,10 @@ protocol of a connection.
 import asyncio
 import errno
 import logging
+import os
 import socket
 from collections.abc import Callable, Coroutine, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any
 from urllib.parse import urlsplit
@@ -16,7 +18,9 @@ from urllib.parse import urlsplit
 from metastore.api.listener import limits
 from metastore.api.listener.peers import Peer
 from metastore.api.listener.protocol_detection import Connection
+from metastore.transport.addresses import check_socket_path, socket_path_or_none
 from metastore.transport.encryption.tls import Tls, TlsFiles
+from metastore.transport.urls import TLS_SCHEMES
 
 _log = logging.getLogger("metastore.api.listener")
 
@@ -24,7 +28,7 @@ _log = logging.getLogger("metastore.api.listener")
 class Listener:
     """Accepts the connections of the gateway, for one event loop.
 
-    `listen` contains URLs: http://HOST:PORT, or https://HOST:PORT, which needs the files of `tls`.
+    `listen` contains URLs: http://HOST:PORT, unix://PATH, or https and unixs, which need `tls`.
     `make_http_protocol` returns a new protocol for one HTTP/1.1 connection (aiohttp's Server).
     `make_grpc_protocol` does the same for HTTP/2 (GrpcServer.make_protocol)."""
 
@@ -47,22 +51,25 @@ class Listener:
         self._listen = listen
         self._tls = None if tls is None else Tls(tls)
         self._servers: list[asyncio.Server] = []
+        self._socket_paths: list[str] = []  # removed when the listener stops
         self._connections: set[Connection] = set()
         self._by_host: dict[str, dict[Connection, None]] = {}  # the oldest connection first
         self._tasks: set[asyncio.Task[None]] = set()
 
     @property
     def addresses(self) -> Sequence[tuple[str, int]]:
-        """(host, port) of each listening socket, in the order of `listen`."""
+        """(host, port) of each listening TCP socket, in the order of `listen`."""
         sockets = [sock for server in self._servers for sock in server.sockets]
-        return tuple(sock.getsockname()[:2] for sock in sockets)
+        return tuple(sock.getsockname()[:2] for sock in sockets if sock.family != socket.AF_UNIX)
 
     @property
     def urls(self) -> Sequence[str]:
         """The URLs of `listen`. A port of 0 is replaced by the port that the system chose."""
-        ports = [server.sockets[0].getsockname()[1] for server in self._servers]
-        pairs = zip(self._listen, ports, strict=True)
-        return [f"{url.rstrip('/').rpartition(':')[0]}:{port}" for url, port in pairs]
+        names = [server.sockets[0].getsockname() for server in self._servers]
+        return [
+            url if socket_path_or_none(url) else f"{url.rstrip('/').rpartition(':')[0]}:{name[1]}"
+            for url, name in zip(self._listen, names, strict=True)
+        ]
 
     @property
     def connection_count(self) -> int:
@@ -89,6 +96,9 @@ class Listener:
         """Accepts no new connections. Existing ones continue until their server ends them."""
         for server in self._servers:
             server.close()
+        while self._socket_paths:
+            with suppress(OSError):
+                os.unlink(self._socket_paths.pop())
 
     async def close(self) -> None:
         """Ends all remaining connections."""
@@ -147,12 +157,19 @@ class Listener:
                     connection.abort()
 
     async def _server_of(self, url: str) -> asyncio.Server:
-        parts = urlsplit(url)
         tls = None
-        if parts.scheme == "https":
+        if url.partition(":")[0].lower() in TLS_SCHEMES:
             if self._tls is None:
                 raise ValueError(f"{url}: https needs the files of TLS")
             tls = self._tls
+        if (path := socket_path_or_none(url)) is not None:
+            check_socket_path(path)  # asyncio would replace the socket of a running program
+            server = await asyncio.get_running_loop().create_unix_server(
+                partial(Connection, self, tls), path, backlog=limits.BACKLOG
+            )
+            self._socket_paths.append(path)
+            return server
+        parts = urlsplit(url)
         host = None if parts.hostname == "*" else parts.hostname
         return await _listen(partial(Connection, self, tls), host, parts.port or 0)
 

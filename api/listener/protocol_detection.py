@@ -54,11 +54,13 @@ class Connection(asyncio.Protocol):
         self._deadline: asyncio.TimerHandle | None = None
         self._transport: Any = None
         self._is_secured = tls is None
-        self.host = ""  # the IP address of the client
+        self.host = ""  # the IP address of the client; "" with a Unix socket
+        self._port = 0
 
     def connection_made(self, transport: Any) -> None:
         self._transport = transport
-        self.host = (transport.get_extra_info("peername") or ("",))[0]
+        name = transport.get_extra_info("peername")
+        self.host, self._port = name[:2] if isinstance(name, tuple) else ("", 0)
         if not self._owner.admit(self):
             transport.abort()
             return
@@ -86,7 +88,7 @@ class Connection(asyncio.Protocol):
     def has_vanished(self) -> bool:
         """Returns whether the client has acknowledged no data for too long. TCP keepalive does not
         detect this, because the kernel sends no probes while data are unacknowledged."""
-        if self._transport is None or self._transport.is_closing():
+        if not self.host or self._transport.is_closing():
             return False
         connection = self._transport.get_extra_info("socket")
         return system.unacknowledged_s(connection) >= limits.UNACKNOWLEDGED_S
@@ -144,7 +146,7 @@ class Connection(asyncio.Protocol):
         protocol.data_received(data)
 
     def _peer(self) -> Peer:
-        host, port = (self._transport.get_extra_info("peername") or ("", 0))[:2]
+        host, port = self.host, self._port
         connection = self._transport.get_extra_info("ssl_object")
         name = "" if self._tls is None else self._tls.name_of(connection)
         address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

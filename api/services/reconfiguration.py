@@ -122,7 +122,7 @@ def in_etcds_words(error: ApiError, *, is_promotion: bool = False, peer: str = "
         return ApiError(Status.FAILED_PRECONDITION, PEER_URLS_EXIST)
     if is_promotion and error.code == Status.FAILED_PRECONDITION:
         return ApiError(Status.FAILED_PRECONDITION, LEARNER_NOT_READY)
-    return error
+    return ApiError(error.code, text.replace("tcp://", "")) if "tcp://" in text else error
 
 
 def _voters(members: Sequence[MemberInfo]) -> Sequence[MemberInfo]:

@@ -15,6 +15,28 @@ from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import Op
 
+
+@pytest.mark.parametrize(
+    ("code", "text"),
+    [
+        ("invalid", "metastore: so it says"),
+        ("too_large", "metastore: so it says"),
+        ("wrong_cluster", failures.OTHER_CLUSTER),
+    ],
+)
+def test_an_error_shows_neither_the_address_of_a_node_nor_a_cluster_id(
+    code: str, text: str
+) -> None:
+    async def body(link: NodeClient) -> None:
+        cluster.leader.script.append(code)
+        with pytest.raises(ApiError) as caught:
+            await link.ask(CALLER, READ)
+        assert caught.value.message == text
+
+    with cluster_of(1) as cluster:
+        play(cluster, body)
+
+
 # Identity of the own node
 
 

@@ -102,8 +102,8 @@ def test_a_status_waits_for_the_own_node_if_there_is_a_leader(
     monkeypatch.setattr(node_client, "CATCH_UP_S", 60.0)
     indexes = iter(range(8, 12))
 
-    async def status() -> dict[str, Any]:
-        return {"applied": next(indexes), "leader_id": leader_id}
+    async def status(timeout_s: float | None) -> dict[str, Any]:
+        return {"applied": next(indexes), "leader_id": leader_id, "store": {"revision": 2}}
 
     async def body(link: NodeClient) -> None:
         await link.ask(CALLER, PUT)

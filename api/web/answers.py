@@ -61,8 +61,14 @@ def plain(text: str, status: int = 200, allow: str = "") -> web.Response:
 
 def refusal(error: ApiError) -> web.Response:
     """Returns the error of a call with a single response, or of an invalid request."""
-    body = {"error": error.message, "code": int(error.code), "message": error.message}
-    return answer(body, HTTP_STATUS[error.code])
+    body = refusal_line(error)
+    return web.Response(
+        body=body, status=HTTP_STATUS[error.code], headers=HEADERS, content_type=JSON
+    )
+
+
+def refusal_line(error: ApiError) -> bytes:
+    return json_bytes({"error": error.message, "code": int(error.code), "message": error.message})
 
 
 def refusal_of_stream(error: ApiError) -> web.Response:

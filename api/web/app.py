@@ -6,6 +6,7 @@ returns 404 with plain text, as in etcd.
 
 import asyncio
 import logging
+import posixpath
 from collections.abc import Awaitable, Callable, Iterable, MutableMapping
 from typing import Any
 
@@ -117,11 +118,11 @@ class WebApp:
             return web.Response(headers=HEADERS)
         call = self._calls.get(path)
         if call is not None:
-            if verb != "POST":
-                return plain(WRONG_METHOD + "\n", 405)
-            if request.headers.get("Expect", "").lower() == "100-continue":
+            if verb == "POST" and request.headers.get("Expect", "").lower() == "100-continue":
                 await request.writer.write(CONTINUE)
             return await call(request)
+        if (location := _clean_url_or_none(request)) is not None:
+            return web.Response(status=301, headers={**HEADERS, "Location": location})
         if path == "/metrics":  # with any HTTP method, as in Prometheus' own handler
             return await self._metrics_page(request)
         page = self._pages.get(path)
@@ -133,6 +134,18 @@ class WebApp:
             return await self._dashboard[1](request)
         is_of_calls = path.startswith(tuple(f"{prefix}/" for prefix in PREFIXES))
         return plain((NOT_FOUND_OF_CALLS if is_of_calls else NOT_FOUND) + "\n", 404)
+
+
+def _clean_url_or_none(request: web.BaseRequest) -> str | None:
+    """Returns the URL without `//` and `..` if its path has them. etcd redirects to it, so an
+    endpoint with a slash at its end works."""
+    path, mark, query = request.raw_path.partition("?")
+    if not path.startswith("/") or "\\" in path:  # browsers take "/\host" for another server
+        return None
+    clean = "/" + posixpath.normpath(path).lstrip("/")
+    if path.endswith("/") and clean != "/":
+        clean += "/"
+    return None if clean == path else clean + mark + query
 
 
 def _is_for(dashboard: str, request: web.BaseRequest) -> bool:

@@ -17,9 +17,11 @@ from metastore.api.calls import ApiError, Caller, Method, Status
 from metastore.api.grpc.call import FAILED, TOO_LATE
 from metastore.api.grpc.running import Running
 from metastore.api.metrics import Metrics
+from metastore.api.web.answers import WRONG_METHOD, plain
 from metastore.api.web.call_headers import caller_of, timeout_s_of
 from metastore.api.web.incoming import Incoming, RequestRefused
 from metastore.api.web.outgoing import Outgoing
+from metastore.api.web.web_socket import WebSocket
 
 _log = logging.getLogger("metastore.api.web")
 
@@ -35,7 +37,12 @@ def handler_of(method: Method, metrics: Metrics, running: Running) -> Handler:
     counts = metrics.of(method)
 
     async def handle(request: web.BaseRequest) -> web.StreamResponse:
-        outgoing = Outgoing(request, metrics, is_stream=method.sends_stream)
+        socket = None if request.method == "POST" else WebSocket(request, metrics)
+        if socket is not None and not (method.takes_stream and socket.is_valid):
+            return plain(WRONG_METHOD + "\n", 405)
+        outgoing = (
+            Outgoing(request, metrics, is_stream=method.sends_stream) if socket is None else socket
+        )
         call = None
         counts.begin()
         try:
@@ -43,7 +50,8 @@ def handler_of(method: Method, metrics: Metrics, running: Running) -> Handler:
             timeout_s = timeout_s_of(request.headers)
             call = _WebCall(is_stream, caller.requires_leader)
             with _registered(running, call):
-                incoming = Incoming(method, request, metrics, partial(running.hold, call))
+                read = None if socket is None else socket.read
+                incoming = Incoming(method, request, metrics, partial(running.hold, call), read)
                 response = await _in_time(timeout_s, serve(method, incoming, outgoing, caller))
             counts.end(Status.OK)
             return response

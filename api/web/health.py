@@ -64,7 +64,7 @@ class Health:
 
     async def metrics(self, request: web.BaseRequest) -> web.StreamResponse:
         try:
-            status = await self._link.status(CHECK_S)
+            status = await self._link.current_status(CHECK_S)
         except ApiError:
             status = None
         headers = {**HEADERS, "Content-Type": CONTENT_TYPE}

@@ -6,7 +6,7 @@ Used by calls.py.
 import asyncio
 import codecs
 import logging
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
 
 from aiohttp import web
@@ -39,9 +39,11 @@ class Incoming:
         request: web.BaseRequest,
         metrics: Metrics,
         hold: Callable[[int], None],
+        read: Callable[[], Awaitable[bytes]] | None = None,
     ) -> None:
         """`hold` is called with the size of the body that is in memory. `hold` raises ApiError if
-        this is too much."""
+        this is too much. With `read`, a stream of messages comes from there, not from the body."""
+        self._read = read
         self._method = method
         self._hold = hold
         self._request = request
@@ -80,7 +82,7 @@ class Incoming:
         stream = JsonStream()
         decoder = codecs.getincrementaldecoder("utf-8")("replace")
         deadline = None  # only while a message is unfinished
-        while piece := await _next_piece(self._request, deadline):
+        while piece := await _next_piece(self._request, deadline, self._read):
             for value in stream.add(decoder.decode(piece)):
                 deadline = None
                 yield value
@@ -122,13 +124,17 @@ def _deadline() -> float:
     return asyncio.get_running_loop().time() + limits.MESSAGE_S
 
 
-async def _next_piece(request: web.BaseRequest, deadline: float | None) -> bytes:
+async def _next_piece(
+    request: web.BaseRequest,
+    deadline: float | None,
+    read: Callable[[], Awaitable[bytes]] | None = None,
+) -> bytes:
     """Returns more of the body, or b"" at its end. Raises RequestRefused at `deadline`."""
-    if request.content.is_eof():  # nothing to wait for, so the cost of a timer is avoided
+    if read is None and request.content.is_eof():  # avoids the cost of a timer
         return await request.content.readany()
     try:
         async with asyncio.timeout_at(deadline):
-            return await request.content.readany()
+            return await (read or request.content.readany)()
     except TimeoutError:
         raise RequestRefused(Status.DEADLINE_EXCEEDED, UNFINISHED) from None
 

@@ -135,7 +135,10 @@ def test_three_nodes_start_with_etcd_flags_and_accept_a_fourth_member(etcds: Etc
         assert get_json(etcds.clients["a"], "/version")["etcdcluster"].startswith("3.")
     etcds.wait_healthy(*"abc")
     assert all(READY in etcds.log(name) for name in "abc")
-    post(etcds.clients["a"], "/v3/kv/put", {"key": "YQ==", "value": "MQ=="})
+    for url in etcds.clients.values():  # two of them belong to followers, which apply later
+        written = post(url, "/v3/kv/put", {"key": "YQ==", "value": "MQ=="})["header"]["revision"]
+        (found,) = post(url, "/v3/kv/range", {"key": "YQ==", "serializable": True})["kvs"]
+        assert found["mod_revision"] == written
     eventually(
         "all have told their URLs",
         lambda: all("clientURLs" in one for one in members(etcds.clients["b"]).values()),
@@ -167,6 +170,28 @@ def test_three_nodes_start_with_etcd_flags_and_accept_a_fourth_member(etcds: Etc
     got = post(etcds.clients["d"], "/v3/kv/range", {"key": "YQ==", "serializable": True})
     assert got["kvs"][0]["value"] == "MQ=="
     assert got["header"]["member_id"] == member["ID"]
+
+
+def test_etcdctl_writes_through_a_unix_socket_and_the_metrics_count_it(
+    etcds: EtcdLike,
+) -> None:
+    etcds.place("a")
+    url, local = etcds.clients["a"], f"unix://{etcds.folder}/socket"
+    urls = f"{url},{local}"
+    etcds.start("a", environment=[(f"ETCD_{k}_CLIENT_URLS", urls) for k in ("LISTEN", "ADVERTISE")])
+    etcds.wait_healthy("a")
+    for command in (("put", "a", "1"), ("put", "b", "2"), ("del", "a")):
+        done("etcdctl", "--endpoints", local, *command)
+
+    def has_counts() -> bool:
+        with urlopen(f"{url}/metrics", timeout=30) as page:
+            lines = page.read().decode().splitlines()
+        return {"etcd_mvcc_put_total 2.0", "etcd_mvcc_delete_total 1.0"} <= set(lines)
+
+    eventually("the writes are counted", has_counts)
+    eventually("both URLs are listed", lambda: members(url)["a"].get("clientURLs") == [url, local])
+    assert etcds.stop("a") == 0
+    assert not (etcds.folder / "socket").exists()
 
 
 def test_a_gateway_starts_although_the_path_for_temporary_files_is_very_long(

@@ -167,6 +167,8 @@ def _counters(node: Node) -> dict[str, int]:
     counters: dict[str, int] = {
         "loop.lag_ms_max": round(node.health.lag_s_max * 1000),
         "elections.seen": node.health.election_count,
+        "store.puts": node.store.write_counts[0],
+        "store.deletes": node.store.write_counts[1],
         "proposals.pending": len(node.writes.pending),
         "proposals.failed": node.writes.failed_count,
         "reads.pending": len(node.reads.pending),

@@ -15,10 +15,10 @@ from metastore.node.settings.schema import (
     Settings,
     invalid,
 )
-from metastore.transport.addresses import Address, parse_bind_address
+from metastore.transport.addresses import Address, parse_bind_address, socket_path_or_none
 from metastore.transport.errors import BadAddress
 from metastore.transport.protocol.member_ops import TEXT_CHARACTERS_MAX, Role
-from metastore.transport.urls import parse_listen_url, split_urls
+from metastore.transport.urls import TLS_SCHEMES, parse_listen_url, split_urls
 
 TICK_MS = 100  # unless `tick_ms` or a shorter heartbeat is set
 
@@ -51,7 +51,9 @@ def _check_urls(settings: Settings, origins: Origins, key: str, prefix: str) -> 
     the certificate."""
     files = [f"{prefix}_cert_file", f"{prefix}_key_file"]
     for url in getattr(settings, key):
-        if urlsplit(url).scheme == "https" and not all(getattr(settings, name) for name in files):
+        if url.partition(":")[0].lower() in TLS_SCHEMES and not all(
+            getattr(settings, name) for name in files
+        ):
             raise invalid(origins, key, url, f"{' and '.join(files)} with https")
 
 
@@ -59,7 +61,7 @@ def _check_gateway(settings: Settings, origins: Origins) -> None:
     """Rejects settings that the gateway would reject. The start then fails with a clear error.
     Otherwise the gateway would exit again and again, and the reason would only be in the log."""
     for url in () if settings.insecure or settings.insecure_plaintext else settings.etcd:
-        if urlsplit(url).scheme == "http" and not is_loopback(f"tcp://{urlsplit(url).netloc}"):
+        if url.lower().startswith("http:") and not is_loopback(f"tcp://{urlsplit(url).netloc}"):
             expected = "https, or an address of this machine alone, or insecure_plaintext = true"
             raise invalid(origins, "etcd", url, expected)
     if len(",".join(settings.etcd_peer_urls)) > TEXT_CHARACTERS_MAX:
@@ -117,8 +119,10 @@ def _with_client_urls(settings: Settings, origins: Origins) -> Settings:
         if "etcd_advertise" not in origins:
             host = parse_bind_address(settings.own_member.client).host
             # If the system chooses the port, it is not known yet.
-            fixed = [url for url in settings.etcd if parse_listen_url(url).port]
-            urls = tuple(_with_host(url, host) for url in fixed)
+            local = tuple(filter(socket_path_or_none, settings.etcd))
+            fixed = [u for u in settings.etcd if u not in local and parse_listen_url(u).port]
+            # A Unix socket is of no use to clients on other machines.
+            urls = tuple(_with_host(url, host) for url in fixed) or local
         urls = tuple(split_urls(",".join(urls)))
     except BadAddress as error:
         key = "etcd_advertise" if "etcd_advertise" in origins else "etcd"

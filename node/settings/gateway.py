@@ -18,19 +18,30 @@ from metastore.node.settings.values import (
     parse_path,
     parse_path_or_nothing,
 )
+from metastore.transport.addresses import socket_path_or_none
 from metastore.transport.errors import BadAddress, TlsFilesInvalid
 from metastore.transport.protocol import etcd_options
-from metastore.transport.urls import Url, parse_listen_url, parse_url
+from metastore.transport.urls import parse_listen_url, parse_url, split_urls
 
 URLS_MAX = 16
 
 
 def parse_listen_urls(value: object) -> tuple[str, ...]:
-    """Like parse_urls, for URLs at which the gateway listens."""
+    """Like parse_urls, for URLs at which a server listens."""
     return parse_urls(value, parse_listen_url)
 
 
-def parse_urls(value: object, parse: Callable[[str], Url] = parse_url) -> tuple[str, ...]:
+def parse_gateway_urls(value: object) -> tuple[str, ...]:
+    """Like parse_listen_urls, and also accepts Unix sockets."""
+    return parse_urls(value, lambda url: socket_path_or_none(url) or parse_listen_url(url))
+
+
+def parse_advertised_urls(value: object) -> tuple[str, ...]:
+    """Like parse_urls, and also accepts Unix sockets."""
+    return parse_urls(value, split_urls)
+
+
+def parse_urls(value: object, parse: Callable[[str], object] = parse_url) -> tuple[str, ...]:
     """Parses a text with commas, or a list of such texts. HOST:PORT means http://HOST:PORT. Raises
     ValueError."""
     texts = [value] if isinstance(value, str) else value
@@ -43,7 +54,7 @@ def parse_urls(value: object, parse: Callable[[str], Url] = parse_url) -> tuple[
     return found
 
 
-def _parse_one(text: str, parse: Callable[[str], Url]) -> str:
+def _parse_one(text: str, parse: Callable[[str], object]) -> str:
     url = (text if "://" in text else f"http://{text}").rstrip("/")
     try:
         parse(url)
@@ -83,16 +94,16 @@ class EtcdSettings:
     """The gateway runs only if `etcd` is not empty."""
 
     etcd: tuple[str, ...] = setting(
-        parse_listen_urls,
-        "The URLs at which this node serves etcd clients, each as http://HOST:PORT or "
-        "https://HOST:PORT. The node starts a gateway process for them and keeps it running. This "
-        "needs the extra `[etcd]`.",
+        parse_gateway_urls,
+        "The URLs at which this node serves etcd clients, each as http://HOST:PORT, "
+        "https://HOST:PORT, unix://PATH or unixs://PATH (with TLS). The node starts a gateway "
+        "process for them and keeps it running. This needs the extra `[etcd]`.",
         "If a port is in use, the node does not start (exit code 5), and names the address.",
         (),
         item="URL",
     )
     etcd_advertise: tuple[str, ...] = setting(
-        parse_urls,
+        parse_advertised_urls,
         "The URLs that etcd clients receive in the member list. Default: `etcd`, with the host of "
         "the node's address if `etcd` listens on all interfaces.",
         "With wrong URLs, clients that use the member list cannot connect.",
@@ -109,7 +120,7 @@ class EtcdSettings:
         item="URL",
     )
     etcd_metrics: tuple[str, ...] = setting(
-        parse_listen_urls,
+        parse_gateway_urls,
         "Additional URLs at which the gateway serves /metrics and /health.",
         "See `etcd`.",
         (),

@@ -29,7 +29,12 @@ from metastore.node.settings.values import (
 )
 from metastore.node.settings.values import Member as Member
 from metastore.node.settings.values import parse_cluster_id as parse_cluster_id
-from metastore.transport.addresses import DEFAULT_ADDRESS, NodeAddress, parse_listen_address
+from metastore.transport.addresses import (
+    DEFAULT_ADDRESS,
+    NodeAddress,
+    parse_listen_address,
+    socket_path_or_none,
+)
 from metastore.transport.encryption.tokens import without_tokens
 from metastore.transport.limits import CONNECTIONS_MAX
 from metastore.transport.protocol.member_ops import Role
@@ -358,8 +363,8 @@ class Settings(CheckingSettings, MetricsSettings, EtcdSettings):
         """Returns the addresses at which the node and its gateway listen. Valid only after
         checks.complete."""
         urls = (*self.metrics, *self.etcd, *self.etcd_metrics)
-        addresses = [*self.binds, *(str(parse_listen_url(url).address) for url in urls)]
-        return tuple(dict.fromkeys(addresses))
+        of_urls = (u if socket_path_or_none(u) else str(parse_listen_url(u).address) for u in urls)
+        return tuple(dict.fromkeys((*self.binds, *of_urls)))
 
     @property
     def own_member(self) -> Member:

@@ -66,6 +66,10 @@ OF_NODES = (
         "gauge",
         "Bytes that count against the quota. The history counts only without automatic compaction.",
     ),
+    Description("etcd_mvcc_put_total", "counter", "Number of puts that this node has applied."),
+    Description(
+        "etcd_mvcc_delete_total", "counter", "Number of deletes that this node has applied."
+    ),
     Description("etcd_debugging_mvcc_keys_total", "gauge", "Number of keys."),
     Description("etcd_debugging_mvcc_current_revision", "gauge", "Newest revision of the store."),
     Description("etcd_debugging_mvcc_compact_revision", "gauge", "Last compacted revision."),

@@ -115,6 +115,8 @@ def _of_counters(counters: Mapping[str, int]) -> Iterator[Metric]:
         ("etcd_server_leader_changes_seen_total", "elections.seen", 1),
         ("etcd_server_proposals_pending", "proposals.pending", 1),
         ("etcd_server_proposals_failed_total", "proposals.failed", 1),
+        ("etcd_mvcc_put_total", "store.puts", 1),
+        ("etcd_mvcc_delete_total", "store.deletes", 1),
         ("metastore_loop_lag_seconds_max", "loop.lag_ms_max", 0.001),
         ("metastore_disk_free_bytes", "disk.free_bytes", 1),
         ("metastore_clients", "access.connections", 1),

@@ -77,7 +77,7 @@ async def ask_put(channel: grpc.aio.Channel, value: bytes = b"") -> int:
 
 
 def secure_channel(
-    target: str, authority: Path, client: tuple[Path, Path] | None = None
+    target: str, authority: Path, client: tuple[Path, Path] | None = None, name: str = ""
 ) -> grpc.aio.Channel:
     chain, key = client if client is not None else (None, None)
     credentials = grpc.ssl_channel_credentials(
@@ -85,7 +85,9 @@ def secure_channel(
         None if key is None else key.read_bytes(),
         None if chain is None else chain.read_bytes(),
     )
-    return grpc.aio.secure_channel(target, credentials, [("grpc.use_local_subchannel_pool", 1)])
+    named = [("grpc.ssl_target_name_override", name)] if name else []
+    options = [("grpc.use_local_subchannel_pool", 1), *named]
+    return grpc.aio.secure_channel(target, credentials, options)
 
 
 def client_context(authority: Path, client: tuple[Path, Path] | None = None) -> ssl.SSLContext:

@@ -203,7 +203,11 @@ def test_the_peer_url_of_a_member_can_be_changed() -> None:
         (5, "metastore: there is no such member: 3; see `member list`", NOT_FOUND),
         (9, f"{WOULD_LOSE_QUORUM}: of the voters 1, 2 only 1 answers", UNHEALTHY),
         (9, "metastore: tcp://h9:2380 is an address of node 5; give", EXISTS),
-        (9, "metastore: tcp://h9:5380 is an address of node 5; give", None),
+        (
+            9,
+            "metastore: tcp://h9:5380 is an address of",
+            (9, "metastore: h9:5380 is an address of"),
+        ),
         (8, "metastore: a cluster has at most 64 members; remove one first", None),
         (14, "etcdserver: request timed out", None),
     ],

@@ -23,6 +23,7 @@ from metastore.client.watches.watch_state import Batch
 from metastore.transport.protocol.etcd_options import PROGRESS_MS
 from metastore.transport.protocol.watch_frames import WatchEvent, WatchFlag
 
+NEVER_COMPACTED = -1  # the compacted revision of a new etcd
 OPENING_S_MAX = 7.0  # for a node to accept a watch
 ENCODED_AT_ONCE = 5_000  # events; the gateway serves no other call while it encodes them
 SLICE_BYTES = 64 << 10  # of a response with more events
@@ -67,22 +68,22 @@ class Wanted:
     flags: int
     in_fragments: bool
     wants_notices: bool
+    asked_revision: int  # the start revision as the client gave it; can be negative
 
     @classmethod
     def from_request(cls, request: Any) -> "Wanted":
-        """Converts a WatchCreateRequest. As in etcd, an empty key means the smallest key. A
-        negative revision means the first revision."""
+        """Converts a WatchCreateRequest. As in etcd, an empty key means the smallest key."""
         flags = int(WatchFlag.PREV_KV) if request.prev_kv else 0
         for kind in request.filters:
             flags |= FILTERS.get(kind, 0)
-        start = request.start_revision if request.start_revision >= 0 else 1
         return cls(
             request.key or b"\0",
             request.range_end,
-            start,
+            max(request.start_revision, 0),
             flags,
             request.fragment,
             request.progress_notify,
+            request.start_revision,
         )
 
     @property
@@ -108,6 +109,7 @@ class Subscription:
         self.wanted = wanted
         self.next_revision = wanted.start_revision  # 0: not known yet
         self.created_revision = 0  # 0: no node has accepted the watch yet
+        self.sent_revision = 0  # up to which the client has got events
         self.is_announced = False  # the client got the `created` response
         self.has_ended = False
         self.refusal = ""  # the reason if the watch was never created
@@ -124,8 +126,9 @@ class Subscription:
         self.node_watch: FollowedWatch | None = None
         self._compacted: WatchCompacted | None = None
         # The own node may not have applied a compaction that this gateway has already confirmed.
-        if 0 < wanted.start_revision < link.compact_revision:
-            self._compacted = WatchCompacted(link.compact_revision)
+        compacted = link.compact_revision or NEVER_COMPACTED
+        if wanted.asked_revision and wanted.asked_revision < compacted:
+            self._compacted = WatchCompacted(compacted)
             self.created_revision = link.revision
         else:
             self.open()
@@ -194,7 +197,7 @@ class Subscription:
         self.next_revision = max(self.next_revision, batch.revision + 1)
         events = self._news_of(batch.events)
         if events:
-            self.is_quiet = False
+            self.is_quiet, self.sent_revision = False, batch.revision
             if len(events) > ENCODED_AT_ONCE:
                 return [self._in_slices(revision, events, fragment_bytes_max)]
             pieces = self._pieces(events, encoder, fragment_bytes_max)

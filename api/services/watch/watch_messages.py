@@ -14,7 +14,7 @@ from metastore.transport.protocol.watch_frames import WatchEvent
 
 # For responses that belong to no watch: refusals, and progress of the whole stream.
 INVALID_WATCH_ID = -1
-FRAGMENT_BYTES_MAX = 1536 * 1024  # of a response, if the watch requested fragments
+FRAGMENT_BYTES_MAX = 2 << 20  # of a response, if the watch requested fragments; as in etcd
 _EVENT_HEAD_BYTES = 6  # tag and length of one event, at most
 _RESPONSE_HEAD_BYTES = 128  # everything except the events, at most
 

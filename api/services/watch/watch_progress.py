@@ -5,7 +5,7 @@ stream. So every watcher must first reach this revision, either by its events or
 report. The node sends a progress report after all earlier events.
 
 Go's client resumes every watch of the stream behind the revision of the response. So this revision
-must not lie below the start of any watch.
+must not lie below the start of any watch, or below an event that was sent.
 """
 
 import asyncio
@@ -119,11 +119,12 @@ class Progress:
         if self._behind or not self._round_count:
             return
         watchers = list(self._announced())
-        before_start = max((w.first_revision - 1 for w in watchers), default=0)
-        if before_start <= self._revision:
+        lowest = max((max(w.first_revision - 1, w.sent_revision) for w in watchers), default=0)
+        existing = (max(w.created_revision, w.sent_revision) for w in watchers)
+        if lowest <= self._revision:
             self._answer(self._revision, self._round_count)
-        elif before_start <= max(self._link.revision, *(w.created_revision for w in watchers)):
-            self._wait_for(before_start)  # a watch was created during the round
+        elif lowest <= max(self._link.revision, *existing):
+            self._wait_for(lowest)  # a watch was created, or has sent events, during the round
             return
         # As in etcd, there is no response while a watch starts in the future.
         self._round_count = 0

@@ -46,6 +46,23 @@ def test_the_token_is_the_unchanged_value_of_its_header(
     run(body)
 
 
+@pytest.mark.parametrize(
+    ("path", "location"),
+    [
+        ("//v3/kv/range?a=b", "/v3/kv/range?a=b"),
+        ("/v3//kv/./x/../range", "/v3/kv/range"),
+        ("//health//", "/health/"),
+        ("///other.example", "/other.example"),
+    ],
+)
+def test_a_path_with_repeated_slashes_is_redirected(path: str, location: str) -> None:
+    async def body(one: Served) -> None:
+        answer = await one.ask(path, KEY)
+        assert (answer.status, answer.headers["Location"]) == (301, location)
+
+    run(body)
+
+
 @pytest.mark.parametrize("verb", ["GET", "PUT", "DELETE", "HEAD"])
 def test_a_call_with_another_http_method_than_post_is_refused(verb: str) -> None:
     async def body(one: Served) -> None:

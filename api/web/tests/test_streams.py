@@ -3,6 +3,7 @@
 import asyncio
 from typing import Any
 
+import aiohttp
 import pytest
 from web_serving import Served, served
 
@@ -42,6 +43,28 @@ def test_each_response_is_sent_immediately_while_the_request_body_stays_open() -
             assert await client.chunk() == {"result": {"watch_id": number, **CREATED}}
         create = rpc.WatchCreateRequest(key=b"a")
         assert one.fakes.seen == [rpc.WatchRequest(create_request=create)] * 3
+
+    run(body)
+
+
+def test_streams_of_requests_are_served_over_a_web_socket_until_it_is_closed() -> None:
+    async def body(one: Served) -> None:
+        async with aiohttp.ClientSession(f"http://127.0.0.1:{one.port}") as session:
+            async with session.ws_connect(WATCH, headers={"Authorization": "t"}) as socket:
+                for number in ("1", "2"):
+                    await socket.send_str(CREATE)
+                    assert await socket.receive_json() == {
+                        "result": {"watch_id": number, **CREATED}
+                    }
+            while one.app.running_count:
+                await asyncio.sleep(0.005)
+            assert [caller.token for caller in one.fakes.callers] == ["t"]
+            async with session.ws_connect(KEEP_ALIVE) as socket:
+                await socket.send_str("nonsense")
+                assert (await socket.receive_json())["code"] == 2
+                assert (await socket.receive()).type is aiohttp.WSMsgType.CLOSE
+            with pytest.raises(aiohttp.WSServerHandshakeError, match="403"):
+                await session.ws_connect(WATCH, origin="http://other.example")
 
     run(body)
 

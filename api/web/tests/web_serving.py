@@ -185,6 +185,9 @@ class ScriptedNode:
             raise ApiError(Status.UNAVAILABLE, "etcdserver: request timed out")
         return self.scripted_status
 
+    async def current_status(self, timeout_s: float) -> Any:
+        return await self.status(timeout_s)
+
     async def ask_own_node(self, operation: Any, *, timeout_s: float) -> Any:
         return self._read(ReadLevel.LOCAL)
 

@@ -35,6 +35,12 @@ def test_compaction_sets_the_compacted_revision_and_keeps_the_current_revision()
     assert (keys.revision, keys.compacted_revision) == (6, 4)
 
 
+def test_the_revision_0_can_be_compacted_until_the_first_real_compaction() -> None:
+    keys = written()
+    assert keys.compact(compact(0)) == (Code.OK, 6)
+    assert keys.compact(compact(-1)) == out_of_range(COMPACTED)
+
+
 def test_compacted_and_future_revisions_cannot_be_compacted() -> None:
     keys = written()
     keys.compact(compact(4))

@@ -45,9 +45,17 @@ def test_gateway_urls_can_be_separated_by_commas_repeated_or_without_http(
     assert flags(*given).etcd == urls
 
 
+def test_a_unix_socket_is_advertised_by_default_only_if_there_is_no_other_url() -> None:
+    alone = flags("--etcd", "unix://localhost:2379")
+    assert alone.etcd == alone.etcd_advertise == ("unix://localhost:2379",)
+    assert flags("--etcd", f"unix:///run/e.sock,{LOCAL}").etcd_advertise == (LOCAL,)
+
+
 @pytest.mark.parametrize(
     ("given", "message"),
     [
+        (["--etcd", "unixs:///run/e.sock"], "etcd_cert_file and etcd_key_file"),
+        (["--metrics", "unix:///run/e.sock"], "http://HOST:PORT"),
         (["--etcd", "2379"], "URLs like http://HOST:PORT"),
         (["--etcd", "ftp://127.0.0.1:1"], "URLs like http://HOST:PORT"),
         (["--etcd", "http://127.0.0.1"], "URLs like http://HOST:PORT"),

@@ -35,6 +35,16 @@ def test_a_new_watch_sees_a_compaction_that_the_own_node_has_not_applied() -> No
     play(body)
 
 
+def test_the_start_revision_minus_one_means_now_and_a_lower_one_is_compacted() -> None:
+    async def body(reader: Reader) -> None:
+        assert (await reader.created(start_revision=-1)).start == 0
+        reader.create(start_revision=-5)
+        assert (await reader.next()).created
+        assert (await reader.next()).compact_revision == -1
+
+    play(body)
+
+
 def test_creations_are_answered_in_the_order_of_the_requests() -> None:
     async def body(reader: Reader) -> None:
         reader.create(b"a")

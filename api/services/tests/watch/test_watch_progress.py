@@ -101,6 +101,20 @@ def test_no_progress_is_reported_below_a_watch_that_was_created_after_the_reques
     play(body)
 
 
+def test_no_progress_is_reported_below_an_event_that_was_sent() -> None:
+    async def body(reader: Reader) -> None:
+        watch = await reader.created()
+        reader.link.newest = 12
+        reader.ask_progress()
+        await reader.quiet()
+        watch.put(12, 13, 14)
+        assert (await reader.next()).events
+        response = await reader.next()
+        assert (response.watch_id, response.header.revision) == (-1, 14)
+
+    play(body)
+
+
 def test_a_watch_gets_no_periodic_notification_before_the_store_reaches_its_start() -> None:
     async def body(reader: Reader) -> None:
         watch = await reader.created(start_revision=99, progress_notify=True)
