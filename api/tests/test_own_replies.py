@@ -18,8 +18,9 @@ LEADER, OWN = 1, 2
 
 
 @pytest.fixture
-def cluster() -> Iterator[FakeCluster]:
+def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeCluster]:
     """A cluster whose follower has not applied the last entry."""
+    monkeypatch.setattr(own_node, "LEADER_WAIT_S", 60.0)
     with cluster_of(2) as made:
         made[LEADER].index, made[OWN].index = 10, 9
         yield made
@@ -35,10 +36,8 @@ async def readers(link: NodeClient, cluster: FakeCluster) -> list[int]:
 
 @pytest.mark.parametrize("earlier", [PUT, READ], ids=["write", "read"])
 def test_the_leader_repeats_a_serializable_read_until_the_own_node_has_caught_up(
-    cluster: FakeCluster, earlier: Any, monkeypatch: pytest.MonkeyPatch
+    cluster: FakeCluster, earlier: Any
 ) -> None:
-    monkeypatch.setattr(own_node, "LEADER_WAIT_S", 60.0)
-
     async def body(link: NodeClient) -> None:
         assert await readers(link, cluster) == [OWN]
         await link.ask(CALLER, earlier)
