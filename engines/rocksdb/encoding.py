@@ -5,15 +5,15 @@ the order that the engine needs:
 
     current   key                                     -> record
     past      escaped key | 0x00 | revision 8         -> record
-    changes   revision 8 | place in the revision 4 | details 13, see ChangeDetails  -> key
+    changes   revision 8 | place in the revision 4    -> changes, the last one at this place
 
 The numbers are field sizes in bytes. All integers in keys are big-endian. A record is the msgpack
 encoding of the whole tuple, including the key, so the value alone is enough to decode a record.
 """
 
 import struct
-from collections.abc import Callable
-from typing import Any, NamedTuple
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple, TypeAlias
 
 import msgpack
 
@@ -21,21 +21,19 @@ from metastore.engines.contract import SnapshotMeta, StorageDamaged
 from metastore.engines.records import KeyValue
 
 _REVISION = struct.Struct(">Q")
+_PAST_END = struct.Struct(">xQ")
 _CHANGE = struct.Struct(">QI")
-_DETAILED_CHANGE = struct.Struct(">QIQI?")
 # All callers share one packer, as in schema.py. No other thread can run during a call.
 _pack: Callable[[object], bytes] = msgpack.Packer().pack
 
 
-class ChangeDetails(NamedTuple):
-    """The details that are stored with a change, so that compaction does not have to read versions.
+Change: TypeAlias = tuple[int, int, bytes, int, int, bool]
+"""(revision, place in the revision, key, older_revision, older_bytes, is_tombstone).
 
-    `older_revision` is the revision of the version before the change, or 0 if there is none.
-    `older_bytes` is the size of that version in bytes, as record_bytes counts it."""
-
-    older_revision: int
-    older_bytes: int
-    is_tombstone: bool
+With the last three fields, compaction does not have to read versions. `older_revision` is the
+revision of the version before the change, 0 if there is none, or UNKNOWN. `older_bytes` is the size
+of that version, as record_bytes counts it."""
+UNKNOWN = -1  # the change came with a snapshot, so its last three fields have no meaning
 
 
 class StoreMeta(NamedTuple):
@@ -51,7 +49,7 @@ def past_key(key: bytes, revision: int) -> bytes:
     Without the escape, a key that continues `key` with a zero byte could sort between the versions
     of `key`. With the escape, the longer key sorts after all these versions, because a revision
     never starts with 0xff."""
-    return key.replace(b"\x00", b"\x00\xff") + b"\x00" + _REVISION.pack(revision)
+    return key.replace(b"\x00", b"\x00\xff") + _PAST_END.pack(revision)
 
 
 def past_start(key: bytes) -> bytes:
@@ -70,33 +68,19 @@ def change_key(revision: int, place: int = 0) -> bytes:
     return _CHANGE.pack(revision, place)
 
 
-def detailed_change_key(
-    revision: int, place: int, older_revision: int, older_bytes: int, is_tombstone: bool
-) -> bytes:
-    """Returns the key of a change with details. The last three arguments are the fields of
-    ChangeDetails."""
-    return _DETAILED_CHANGE.pack(revision, place, older_revision, older_bytes, is_tombstone)
+def encode_changes(changes: Sequence[Change]) -> bytes:
+    return _pack(changes)
 
 
-def change_place(stored: bytes) -> int:
-    place: int = _CHANGE.unpack_from(stored)[1]
-    return place
+def decode_changes(data: bytes) -> Sequence[Change]:
+    """Raises StorageDamaged if `data` is not an encoded list of changes."""
+    changes: Sequence[Change] = _unpack(data)
+    if type(changes) is not tuple or any(type(c) is not tuple or len(c) != 6 for c in changes):
+        raise StorageDamaged(f"the database holds no changes where they belong: {data[:64]!r}")
+    return changes
 
 
-def change_details_or_none(stored: bytes) -> ChangeDetails | None:
-    """Returns None if the change came with a snapshot or was written by an earlier release."""
-    if len(stored) == _CHANGE.size:
-        return None
-    return ChangeDetails(*_DETAILED_CHANGE.unpack(stored)[2:])
-
-
-def change_revision(stored: bytes) -> int:
-    (revision,) = _REVISION.unpack_from(stored)
-    return int(revision)
-
-
-def encode_record(record: KeyValue) -> bytes:
-    return _pack(record)
+encode_record: Callable[[KeyValue], bytes] = _pack
 
 
 def decode_record(data: bytes) -> KeyValue:

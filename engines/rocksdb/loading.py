@@ -15,7 +15,13 @@ from metastore.engines.files import Files
 from metastore.engines.leases import leased_fact
 from metastore.engines.records import KEY, LEASE, MOD, KeyValue, is_tombstone, mark_newest
 from metastore.engines.rocksdb.binding import Binding, Write
-from metastore.engines.rocksdb.encoding import change_key, encode_record, past_key
+from metastore.engines.rocksdb.encoding import (
+    UNKNOWN,
+    change_key,
+    encode_changes,
+    encode_record,
+    past_key,
+)
 from metastore.engines.rocksdb.overlay import OverlaidFamily
 from metastore.engines.rocksdb.records import FamilyNames, RocksRecords, family_names
 from metastore.engines.snapshots.snapshot_format import SnapshotReader, WritingStopped
@@ -91,7 +97,7 @@ def load_snapshot(
             loader.add_version(record, is_newest)
         for revision, changed in reader.order():
             for place, key in enumerate(changed):
-                loader.write(names.changes, change_key(revision, place), key)
+                loader.add_change(revision, place, key)
         for fact, value in reader.facts():
             loader.write(names.facts, fact, value)
         loader.finish()
@@ -129,7 +135,11 @@ class _Loader:
             # This row is correct if the revision has only one change. Several changes of one
             # revision overwrite each other here. The ORDER blocks later in the file then provide
             # the correct place of each change.
-            self.write(self._names.changes, change_key(record[MOD]), record[KEY])
+            self.add_change(record[MOD], 0, record[KEY])
+
+    def add_change(self, revision: int, place: int, key: bytes) -> None:
+        row = encode_changes([(revision, place, key, UNKNOWN, 0, False)])
+        self.write(self._names.changes, change_key(revision, place), row)
 
     def write(self, family: str, key: bytes, value: bytes) -> None:
         self._writes.append((family, key, value))

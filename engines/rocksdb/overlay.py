@@ -5,17 +5,21 @@ see its writes, and no other reader may see them. This module handles only bytes
 on the format of records.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from heapq import merge
 from itertools import chain, islice, repeat
 from operator import itemgetter
+from typing import TypeAlias
 
-from sortedcontainers import SortedList
+from sortedcontainers import SortedDict, SortedList
 
 from metastore.engines.rocksdb.binding import Binding, Row, Write, count_rows
-from metastore.engines.rocksdb.gaps import Gaps
 
 MANY = 100  # number of rows from which `set_all` discards the key order instead of updating it
+GAPS_MAX = 64  # per family; a scan needs one iterator for each piece between two gaps
+
+Piece: TypeAlias = tuple[bytes, bytes | None]
+"""[start, end). If the end is None, the piece has no upper limit."""
 
 
 class OverlaidFamily:
@@ -43,7 +47,7 @@ class OverlaidFamily:
         if self._order is not None and key not in self._written:
             self._order.add(key)
         self._written[key] = value
-        if self._gaps:
+        if self._gaps.ends:
             if value is None:
                 self._gaps.on_delete(key)
             else:
@@ -57,7 +61,7 @@ class OverlaidFamily:
             return
         self._written.update(rows)
         self._order = None
-        if self._gaps:
+        if self._gaps.ends:
             for key, value in rows.items():
                 if value is not None:
                     self._gaps.on_put(key)
@@ -160,3 +164,71 @@ def _laid_over(stored: Iterator[Row], written: list[tuple[bytes, bytes | None]])
         if key != last and value is not None:
             yield key, value
         last = key
+
+
+class Gaps:
+    """Key ranges [start, end) that contain no rows, but in which many rows were deleted.
+
+    RocksDB visits every deleted row again in each scan until RocksDB has merged its files. After
+    one scan has crossed such a range, or gap, all later scans can skip the gap. If a gap is
+    forgotten, the only cost is one slow scan. The gaps neither overlap nor touch."""
+
+    __slots__ = ("ends",)
+
+    def __init__(self) -> None:
+        self.ends = SortedDict()  # maps each gap's start to its end
+
+    def add(self, start: bytes, end: bytes) -> None:
+        """Adds the gap [start, end), which must not contain any row."""
+        ends = self.ends
+        place = max(0, ends.bisect_right(start) - 1)
+        while place < len(ends):
+            other_start, other_end = ends.peekitem(place)
+            if other_start > end:
+                break
+            if other_end < start:
+                place += 1
+                continue
+            start, end = min(start, other_start), max(end, other_end)
+            del ends[other_start]
+        if len(ends) >= GAPS_MAX:
+            ends.popitem(0)
+        ends[start] = end
+
+    def on_put(self, key: bytes) -> None:
+        """Updates the gaps after a row was written at `key`."""
+        ends = self.ends
+        place = ends.bisect_right(key) - 1
+        if place < 0:
+            return
+        start, end = ends.peekitem(place)
+        if key >= end:
+            return
+        del ends[start]
+        behind = key + b"\0"  # the smallest key after `key`
+        if behind < end:
+            ends[behind] = end
+        if start < key and len(ends) < GAPS_MAX:
+            ends[start] = key
+
+    def on_delete(self, key: bytes) -> None:
+        """Updates the gaps after the row at `key` was deleted. Gaps that touch `key` are joined."""
+        ends, behind = self.ends, key + b"\0"
+        place = ends.bisect_right(key) - 1
+        if behind in ends or (place >= 0 and ends.peekitem(place)[1] == key):
+            self.add(key, behind)
+
+    def pieces(self, start: bytes, end: bytes | None) -> Sequence[Piece]:
+        """Returns the parts of [start, end) that are outside the gaps, in key order."""
+        ends = self.ends
+        pieces: list[Piece] = []
+        for place in range(max(0, ends.bisect_right(start) - 1), len(ends)):
+            gap_start, gap_end = ends.peekitem(place)
+            if end is not None and gap_start >= end:
+                break
+            if start < gap_start:
+                pieces.append((start, gap_start))
+            start = max(start, gap_end)
+        if end is None or start < end:
+            pieces.append((start, end))
+        return pieces

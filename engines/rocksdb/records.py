@@ -1,9 +1,9 @@
-"""Stores the versions and changes of all keys as four kinds of rows in three column families.
+"""Stores the versions and changes of all keys in three column families.
 
 This module does not write to the database. The changes of a batch are kept in overlays over the
 families. The store collects these changes with `take_writes` and writes them together with all its
-other changes. No records are kept in memory. An iterator exists only as long as its caller uses the
-iterator.
+other changes. Only the records of the last puts are kept in memory. An iterator exists only as long
+as its caller uses the iterator.
 """
 
 from collections.abc import Iterator, Sequence
@@ -27,14 +27,11 @@ from metastore.engines.records import (
     tombstone,
 )
 from metastore.engines.rocksdb.binding import Binding, Row, Write
+from metastore.engines.rocksdb.changes import ChangeList
 from metastore.engines.rocksdb.encoding import (
-    ChangeDetails,
-    change_details_or_none,
-    change_key,
-    change_place,
-    change_revision,
+    UNKNOWN,
+    Change,
     decode_record,
-    detailed_change_key,
     encode_record,
     past_key,
     past_start,
@@ -47,6 +44,10 @@ _Version: TypeAlias = tuple[bytes, int, bytes]
 known only after the record is decoded."""
 _NEWEST = 1 << 64
 _LAST_REVISION = (0xFF << 56) - 1  # the largest that past_key allows; never reached
+# A put needs the previous record of its key. Keys that are written once are often written again
+# soon, so their records stay in memory. The limits allow about 15 MB.
+RECENT_KEYS_MAX = 16_384
+RECENT_BYTES_MAX = 256  # of one encoded record
 
 
 class FamilyNames(NamedTuple):
@@ -72,7 +73,8 @@ class RocksRecords:
     def __init__(self, driver: Binding, names: FamilyNames, live_keys: int = 0) -> None:
         self._current = OverlaidFamily(driver, names.current)
         self._past = OverlaidFamily(driver, names.past)
-        self._changes = OverlaidFamily(driver, names.changes)
+        self._changes = ChangeList(driver, names.changes)
+        self._recent: dict[bytes, tuple[KeyValue, bytes]] = {}  # live records and their encodings
         self._live_keys = live_keys
         self._counts = RangeCounts()
         self._revision = 0  # revision of the last change
@@ -81,7 +83,7 @@ class RocksRecords:
         # values are lost at a restart. The first slice then checks changes again that have nothing
         # left to remove.
         self._compacting = 0
-        self._compact_from = b""
+        self._compact_from: Place = (0, 0)
 
     def take_writes(self) -> list[Write]:
         """Returns the writes of the batch, which the caller must write to the database before the
@@ -89,6 +91,8 @@ class RocksRecords:
         return [*self._current.take(), *self._past.take(), *self._changes.take()]
 
     def get(self, key: bytes, /) -> KeyValue | None:
+        if (known := self._recent.get(key)) is not None:
+            return known[0]
         data = self._current.get(key)
         return None if data is None else decode_record(data)
 
@@ -96,16 +100,24 @@ class RocksRecords:
         return self._live_keys
 
     def put(self, record: KeyValue, previous: KeyValue | None) -> None:
-        self._current.set(record[KEY], encode_record(record))
-        older = (0, 0)
+        key, revision, data = record[KEY], record[MOD], encode_record(record)
+        self._current.set(key, data)
+        recent = self._recent
+        known = recent.pop(key, None)
+        if len(data) <= RECENT_BYTES_MAX:
+            if len(recent) >= RECENT_KEYS_MAX:
+                recent.clear()
+            recent[key] = (record, data)
+        place = self._next_place if revision == self._revision else 0
+        self._revision, self._next_place = revision, place + 1
         if previous is None:
             self._live_keys += 1
             self._counts.on_put(record[KEY])
+            self._changes.added.append((revision, place, key, 0, 0, False))
         else:
-            self._past.set(past_key(record[KEY], previous[MOD]), encode_record(previous))
-            older = (previous[MOD], record_bytes(previous))
-        (place,) = self._take_places(record[MOD], 1)
-        self._changes.set(detailed_change_key(record[MOD], place, *older, False), record[KEY])
+            older = previous[MOD]
+            self._past.set(past_key(key, older), known[1] if known else encode_record(previous))
+            self._changes.added.append((revision, place, key, older, record_bytes(previous), False))
 
     def delete(self, deleted: Sequence[KeyValue], revision: int) -> Sequence[KeyValue]:
         keys = [record[KEY] for record in deleted]
@@ -116,15 +128,15 @@ class RocksRecords:
         for key, record, newest in zip(keys, deleted, tombstones, strict=True):
             past[past_key(key, record[MOD])] = encode_record(record)
             past[past_key(key, revision)] = encode_record(newest)
+            self._recent.pop(key, None)  # the key is no longer live
         self._current.set_all(dict.fromkeys(keys))
         self._past.set_all(past)
-        places = self._take_places(revision, len(keys))
-        self._changes.set_all(
-            {
-                detailed_change_key(revision, place, record[MOD], record_bytes(record), True): key
-                for place, key, record in zip(places, keys, deleted, strict=True)
-            }
-        )
+        first = self._next_place if revision == self._revision else 0
+        self._revision, self._next_place = revision, first + len(keys)
+        self._changes.added += [
+            (revision, place, record[KEY], record[MOD], record_bytes(record), True)
+            for place, record in enumerate(deleted, first)
+        ]
         self._live_keys -= len(keys)
         self._counts.on_delete(keys)
         return tombstones
@@ -148,15 +160,14 @@ class RocksRecords:
         self, start: bytes, end: bytes | None, first: Place, changes_max: int
     ) -> tuple[int, Place | None]:
         added = 0
-        for number, (stored, key) in enumerate(self._changes.rows_now(change_key(*first), None)):
-            revision = change_revision(stored)
+        for number, change in enumerate(self._changes.between(first, _LAST_REVISION)):
             if 0 < changes_max == number:
-                return added, (revision, change_place(stored))
-            if start <= key and (end is None or key < end):
-                details = change_details_or_none(stored) or self._find_details(key, revision)
-                if details.is_tombstone:
+                return added, change[:2]
+            if start <= change[2] and (end is None or change[2] < end):
+                *_, older_revision, _, is_deletion = self._detailed(change)
+                if is_deletion:
                     added -= 1
-                elif not details.older_revision:
+                elif not older_revision:
                     added += 1
         return added, None
 
@@ -184,15 +195,14 @@ class RocksRecords:
     def changes(self, first: int, last: int, skipped: int = 0) -> Iterator[KeyValue]:
         """Raises StorageDamaged if a version is missing. The exception is raised during the
         iteration."""
-        rows = self._changes.rows(change_key(first, skipped), change_key(last + 1))
-        return (self._version(key, change_revision(stored)) for stored, key in rows)
+        changes = self._changes.between((first, skipped), last)
+        return (self._version(change[2], change[0]) for change in changes)
 
     def shared_revisions(self, first: int, last: int) -> Iterator[tuple[int, Sequence[bytes]]]:
         """Yields each revision from `first` to `last` that has several changes, with the changed
         keys in order. snapshot_format.py needs this order. No records are read."""
-        rows = self._changes.rows(change_key(first), change_key(last + 1))
-        for revision, changes in groupby(rows, lambda row: change_revision(row[0])):
-            keys = [key for _, key in changes]
+        for revision, changes in groupby(self._changes.between((first, 0), last), itemgetter(0)):
+            keys = [change[2] for change in changes]
             if len(keys) > 1:
                 yield revision, keys
 
@@ -212,15 +222,15 @@ class RocksRecords:
         """Processes the oldest changes first. When a change is processed, its key has at most one
         older version left, because earlier changes have already removed all others."""
         self._aim_compaction(revision)
-        rows = self._changes.rows(self._compact_from, change_key(revision + 1))
-        oldest = list(islice(rows, changes_max + 1))
-        if len(oldest) > MANY and change_revision(oldest[0][0]) == change_revision(oldest[-1][0]):
-            self._past.look_for_gap(past_start(oldest[0][1]))  # the changes of a large delete
+        oldest = list(islice(self._changes.between(self._compact_from, revision), changes_max + 1))
+        if len(oldest) > MANY and oldest[0][0] == oldest[-1][0]:
+            self._past.look_for_gap(past_start(oldest[0][2]))  # the changes of a large delete
         freed = 0
-        for stored, key in oldest[:changes_max]:
-            freed += self._compact_change(stored, key, revision)
+        if processed := list(map(self._detailed, oldest[:changes_max])):
+            freed = sum(self._compact_change(change, revision) for change in processed)
+            self._changes.compact(processed, revision)
         is_done = len(oldest) <= changes_max
-        self._compact_from = change_key(revision + 1) if is_done else oldest[-1][0]
+        self._compact_from = (revision + 1, 0) if is_done else oldest[-1][:2]
         return is_done, freed
 
     def undo_after(self, revision: int) -> Iterator[tuple[KeyValue | None, KeyValue | None]]:
@@ -229,9 +239,9 @@ class RocksRecords:
 
         The first change of a key restores the key completely. So after a crash between two steps,
         another call continues correctly."""
-        for stored, key in self._changes.rows(change_key(revision + 1), None):
-            self._changes.set(stored, None)
-            self._past.set(past_key(key, change_revision(stored)), None)
+        self._recent.clear()
+        for changed, _, key, *_ in self._changes.remove_after(revision):
+            self._past.set(past_key(key, changed), None)
             removed = self.get(key)
             if removed is not None and removed[MOD] <= revision:
                 yield None, None
@@ -244,12 +254,6 @@ class RocksRecords:
                 self._past.set(past_key(key, restored[MOD]), None)
                 self._current.set(key, encode_record(restored))
                 yield removed, restored
-
-    def _take_places(self, revision: int, count: int) -> range:
-        """Reserves and returns the places of the next `count` changes in `revision`."""
-        first = self._next_place if revision == self._revision else 0
-        self._revision, self._next_place = revision, first + count
-        return range(first, self._next_place)
 
     def _past_at(self, start: bytes, end: bytes | None, revision: int) -> Iterator[Row]:
         """Yields past versions of the keys in the range, in order. For each key, these include the
@@ -284,37 +288,32 @@ class RocksRecords:
         if revision != self._compacting:
             # The previous compaction kept the changes of its own revision. Those changes must be
             # removed now.
-            self._compact_from = min(self._compact_from, change_key(self._compacting))
+            self._compact_from = min(self._compact_from, (self._compacting, 0))
             self._compacting = revision
 
-    def _compact_change(self, stored: bytes, key: bytes, revision: int) -> int:
-        """Returns the number of bytes freed."""
-        changed = change_revision(stored)
-        details = change_details_or_none(stored) or self._find_details(key, changed)
-        self._changes.set(stored, None)
-        freed = 0
-        if details.older_revision:
-            self._past.set(past_key(key, details.older_revision), None)
-            freed = details.older_bytes
-        if changed == revision:
-            # The change is kept for watches that start at this revision. Its key has no older
-            # version any more.
-            place = change_place(stored)
-            self._changes.set(detailed_change_key(changed, place, 0, 0, details.is_tombstone), key)
-        elif details.is_tombstone:
+    def _compact_change(self, change: Change, revision: int) -> int:
+        """Deletes the versions that the change has made unreadable. Returns the freed bytes."""
+        changed, _, key, older_revision, freed, is_deletion = change
+        if older_revision:
+            self._past.set(past_key(key, older_revision), None)
+        if is_deletion and changed != revision:
             self._past.set(past_key(key, changed), None)
             freed += record_bytes(tombstone(key, changed))
         return freed
 
-    def _find_details(self, key: bytes, changed: int) -> ChangeDetails:
+    def _detailed(self, change: Change) -> Change:
+        """Returns the change with all its fields, even if it came with a snapshot."""
+        if change[3] != UNKNOWN:
+            return change
+        changed, place, key = change[:3]
         own = self._version(key, changed)
         # A search without a result can visit many deleted rows. The first version of a key needs no
         # search, because this version has no older one. Any earlier tombstone was removed together
         # with its own change.
         older = None if own[CREATE] == changed else self._newest_past(key, changed)
         if older is None:
-            return ChangeDetails(0, 0, is_tombstone(own))
-        return ChangeDetails(older[MOD], record_bytes(older), is_tombstone(own))
+            return (changed, place, key, 0, 0, is_tombstone(own))
+        return (changed, place, key, older[MOD], record_bytes(older), is_tombstone(own))
 
 
 def _merged(current: Iterator[Row], past: Iterator[Row]) -> Iterator[_Version]:

@@ -4,7 +4,7 @@ The changes of applied entries and the new applied index go to the database in o
 After a crash, the database contains either the whole write or nothing of it. No entry is therefore
 applied twice or left out. The store does not sync this write. The Raft log syncs the same
 write-ahead log before any other part depends on the write. Only the facts, such as leases and
-sessions, are kept in memory.
+sessions, and the records of the last puts are kept in memory.
 
 A large delete does not fit one write. Its slices are written without the applied index, and the
 next start undoes them if the last write is missing.

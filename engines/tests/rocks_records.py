@@ -6,8 +6,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from metastore.engines.records import KeyValue
-from metastore.engines.rocksdb.binding import Binding, Write
-from metastore.engines.rocksdb.encoding import change_key
+from metastore.engines.rocksdb.binding import Binding
+from metastore.engines.rocksdb.encoding import UNKNOWN
 from metastore.engines.rocksdb.opening import open_database
 from metastore.engines.rocksdb.records import RocksRecords, family_names
 
@@ -49,23 +49,11 @@ class SearchingRecords(WrittenRecords):
 
 
 class PlainRecords(WrittenRecords):
-    """Its changes have no details, as if they came with a snapshot or from an earlier release."""
+    """Its changes have no details, as if they came with a snapshot."""
 
-    is_compacting = False
-
-    def compact(self, revision: int, changes_max: int) -> tuple[bool, int]:
-        self.is_compacting = True
-        try:
-            return super().compact(revision, changes_max)
-        finally:
-            self.is_compacting = False
-
-    def take_writes(self) -> list[Write]:
-        writes = super().take_writes()
-        if self.is_compacting:
-            return writes
-        family, size = family_names(1).changes, len(change_key(0))
-        return [(name, key[:size] if name == family else key, new) for name, key, new in writes]
+    def end_batch(self) -> None:
+        self._changes.added[:] = [(*c[:3], UNKNOWN, 0, False) for c in self._changes.added]
+        super().end_batch()
 
 
 @contextmanager

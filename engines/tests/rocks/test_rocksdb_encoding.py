@@ -8,7 +8,6 @@ from metastore.engines.contract import SnapshotMeta, StorageDamaged
 from metastore.engines.rocksdb.encoding import (
     StoreMeta,
     change_key,
-    change_revision,
     decode_record,
     decode_store_meta,
     encode_record,
@@ -48,7 +47,6 @@ def test_the_key_and_revision_of_a_stored_version_can_be_decoded(
 def test_changes_are_ordered_by_revision_and_then_by_place() -> None:
     places = [(2, 0), (2, 1), (2, 256), (3, 0), (256, 0)]
     assert sorted(change_key(*place) for place in places) == [change_key(*p) for p in places]
-    assert change_revision(change_key(256, 7)) == 256
 
 
 def test_decoding_an_encoded_record_or_applied_index_returns_the_original() -> None:

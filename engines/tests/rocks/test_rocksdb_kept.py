@@ -43,8 +43,7 @@ def test_an_installed_snapshot_contains_no_compacted_versions(tmp_path: Path) ->
     store = RocksStore(tmp_path / "data", node_id=7)
     install(source, store, tmp_path / "received")
     assert store.size_bytes == versions_bytes(store) < source.size_bytes
-    changed = store._driver.iterate(store._generations.names.changes, b"", None)
-    assert [key for _, key in changed] == [b"l"]
+    assert [change[2] for change in store._records._changes.between((0, 0), 99)] == [b"l"]
     again = RocksStore(tmp_path / "again", node_id=7)
     install(store, again, tmp_path / "received")
     assert again.size_bytes == store.size_bytes

@@ -19,8 +19,9 @@ from metastore.engines.records import KeyValue
 from metastore.engines.rocksdb import records as records_module
 from metastore.engines.rocksdb import rocksdict_binding
 from metastore.engines.rocksdb.binding import Row
+from metastore.engines.rocksdb.changes import CHANGES_PER_ROW
 from metastore.engines.rocksdb.encoding import decode_record
-from metastore.engines.rocksdb.gaps import GAPS_MAX, Gaps
+from metastore.engines.rocksdb.overlay import GAPS_MAX, Gaps
 from metastore.engines.rocksdb.store import RocksStore
 from metastore.transport.protocol import schema
 
@@ -282,3 +283,47 @@ def test_no_scan_visits_all_rows_of_a_large_delete_or_of_its_compaction(
         skipped()
         assert len(read(store, schema.range_(*ALL, revision=store.revision - 1))[2]) == 1
         assert skipped() < DELETED
+
+
+def test_a_put_of_a_recent_key_writes_two_rows_and_reads_none(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    keys = [b"%03d" % number for number in range(CHANGES_PER_ROW)]
+    with rocks_records(each=0) as records:
+        for revision, key in enumerate(keys, 2):
+            put(records, key, revision)
+        records.driver.write(records.take_writes())
+        monkeypatch.setattr(records.driver, "get", None)
+        for revision, key in enumerate(keys, 2 + len(keys)):
+            put(records, key, revision)
+        assert len(records.take_writes()) == 2 * len(keys) + 1  # one row for all changes
+
+
+def test_the_records_in_memory_are_limited_and_never_outdated(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(records_module, "RECENT_KEYS_MAX", 3)
+    with rocks_records(each=1) as records:
+        for revision in range(2, 12):
+            put(records, b"%d" % revision, revision)
+            assert len(records._recent) <= 3
+        large = (b"11", bytes(records_module.RECENT_BYTES_MAX), 11, 12, 2, 0)
+        records.put(large, records.get(b"11"))
+        assert records.get(b"11") == large
+        assert b"11" not in records._recent
+        put(records, b"a", 13)
+        delete(records, b"a", 14)
+        assert records.get(b"a") is None
+
+
+@pytest.mark.parametrize("changes_max", [1, 50, CHANGES_PER_ROW, 1_000])
+def test_changes_that_share_rows_are_read_and_compacted_from_any_place(changes_max: int) -> None:
+    places = [(revision, b"%03d" % number) for revision in (2, 3, 4) for number in range(100)]
+    with rocks_records(each=len(places)) as records:
+        for revision, key in places:
+            put(records, key, revision)
+        assert [(r[3], r[0]) for r in records.changes(3, 4, skipped=40)] == places[140:]
+        while not records.compact(3, changes_max)[0]:
+            pass
+        assert [(r[3], r[0]) for r in records.changes(0, 9)] == places[100:]
+        assert sorted((r[3], r[0]) for r in records.versions()) == places[100:]

@@ -103,6 +103,17 @@ ENGINES_STATE: tuple[Fault, ...] = (
         ),
     ),
     Fault(
+        name="RocksDB: the record of a deleted key stays in memory",
+        file="engines/rocksdb/records.py",
+        before="self._recent.pop(key, None)  # the key is no longer live",
+        after="pass",
+        breaks="A deleted key can still be read, and the next put continues its versions.",
+        caught_by=(
+            "engines/tests/rocks/test_rocksdb_steps.py::"
+            "test_the_records_in_memory_are_limited_and_never_outdated"
+        ),
+    ),
+    Fault(
         name="RocksDB: a start undoes a delete that was complete",
         file="engines/rocksdb/store.py",
         before="facts[UNFINISHED_FACT], self._has_slices = None, False",
