@@ -121,8 +121,6 @@ class WebApp:
             if verb == "POST" and request.headers.get("Expect", "").lower() == "100-continue":
                 await request.writer.write(CONTINUE)
             return await call(request)
-        if (location := _clean_url_or_none(request)) is not None:
-            return web.Response(status=301, headers={**HEADERS, "Location": location})
         if path == "/metrics":  # with any HTTP method, as in Prometheus' own handler
             return await self._metrics_page(request)
         page = self._pages.get(path)
@@ -132,6 +130,8 @@ class WebApp:
             return await page(request)
         if self._dashboard is not None and _is_for(self._dashboard[0], request):
             return await self._dashboard[1](request)
+        if (location := _clean_url_or_none(request)) is not None:
+            return web.Response(status=301, headers={**HEADERS, "Location": location})
         is_of_calls = path.startswith(tuple(f"{prefix}/" for prefix in PREFIXES))
         return plain((NOT_FOUND_OF_CALLS if is_of_calls else NOT_FOUND) + "\n", 404)
 
