@@ -456,6 +456,10 @@ class NodeLoop:
         if closed:
             node.failover.on_closed(closed)
             closed.clear()
+        if node.sockets.peers.opened:
+            node.sockets.peers.opened.clear()
+            if raft.role is Role.LEADER:
+                node.core.beat()  # a follower that has started gets entries only after a heartbeat
         if self._known_leader == (raft.leader_id, raft.term):
             return
         self._known_leader = (raft.leader_id, raft.term)

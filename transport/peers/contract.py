@@ -13,12 +13,14 @@ from metastore.transport.peers.peer_handshake import Founding
 class PeerCarrier(Protocol):
     # The peers whose open connection was ended by the other side. The owner removes them.
     closed: set[int]
+    # The peers to which a connection has been opened. The owner removes them.
+    opened: set[int]
     # Descriptors for a Poller. If it returns one, check_connections() must be called. After a
     # change, this is another object.
     monitors: frozenset[int]
 
     def check_connections(self) -> None:
-        """Updates the state of all connections, and `closed`."""
+        """Updates the state of all connections, `closed` and `opened`."""
         ...
 
     @property

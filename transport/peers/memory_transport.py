@@ -116,6 +116,7 @@ class MemoryPeerTransport:
         self._received: dict[int, int] = {}
         self._refusals: dict[str, Refusal] = {}
         self.closed: set[int] = set()
+        self.opened: set[int] = set()
         self.monitors: frozenset[int] = frozenset()
         network.listen(address, self)
 

@@ -86,6 +86,7 @@ class PeerConnection:
         "_is_reached",
         "_monitor",
         "_on_closed",
+        "_on_opened",
         "_question_sent_at",
         "_sends_until_check",
         "_socket",
@@ -101,14 +102,17 @@ class PeerConnection:
         endpoints: Sequence[PeerEndpoint],
         now: float,
         on_closed: Callable[[], None] = lambda: None,
+        on_opened: Callable[[], None] = lambda: None,
     ) -> None:
         """Connects to the first endpoint in the background.
 
         `endpoints` contains at least one endpoint with a valid address, the most likely one first.
         `header` begins every message and names the sender and the receiver. `now` is in seconds of
-        a monotonic clock. `on_closed` is called when the other side has ended an open connection.
-        Raises zmq.ZMQError if the process has no free descriptors."""
+        a monotonic clock. `on_closed` is called when the other side has ended an open connection,
+        and `on_opened` after each handshake. Raises zmq.ZMQError if the process has no free
+        descriptors."""
         self._on_closed = on_closed
+        self._on_opened = on_opened
         self._context = context
         self._header = header
         self._endpoints = tuple(endpoints)
@@ -254,6 +258,8 @@ class PeerConnection:
             if self.is_connected and number == zmq.EVENT_DISCONNECTED:
                 self._on_closed()
             self.is_connected = number == zmq.EVENT_HANDSHAKE_SUCCEEDED
+            if self.is_connected:
+                self._on_opened()
             if number == zmq.EVENT_CONNECTED:
                 self._is_reached = True
                 self._is_in_handshake = not self._has_failed

@@ -99,6 +99,7 @@ class PeerTransport:
         self._addresses: dict[int, tuple[str, ...]] = {}
         self._links: dict[int, PeerConnection] = {}
         self.closed: set[int] = set()
+        self.opened: set[int] = set()
         self.monitors: frozenset[int] = frozenset()
         self._dropped = Counters()
         self._refused = Counters()
@@ -344,8 +345,8 @@ class PeerTransport:
             self._links[peer].follow(endpoints, now)
             return
         header = encode_header(self._header._replace(to=peer))
-        on_closed = partial(self.closed.add, peer)
-        self._links[peer] = PeerConnection(self._context, header, endpoints, now, on_closed)
+        reports = partial(self.closed.add, peer), partial(self.opened.add, peer)
+        self._links[peer] = PeerConnection(self._context, header, endpoints, now, *reports)
         self._sent.setdefault(peer, 0)
 
     def _log_lack_of_sockets(self, error: zmq.ZMQError) -> None:

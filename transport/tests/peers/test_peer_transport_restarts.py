@@ -203,6 +203,7 @@ def test_the_end_of_a_peer_wakes_a_poller_and_is_reported(
     two = node(2, {1: NOWHERE})
     one = node(1, {2: two.address, 3: NOWHERE})
     eventually(lambda: one.counters()["connected"] == [2])
+    assert one.opened == {2}
     two.close()
     while not one.closed:
         assert Poller(one.monitors).wait(30.0)

@@ -6,6 +6,20 @@ from metastore.testing import SimulatedCluster
 MIB = 1 << 20
 
 
+def test_a_follower_gets_its_entries_as_soon_as_the_leader_is_connected_to_it() -> None:
+    settings = {"heartbeat_ms": 10_000, "election_timeout_ms": 60_000, "tick_ms": 100}
+    with SimulatedCluster(3, settings=settings) as cluster:
+        leader, behind = cluster.leader(), 3
+        cluster.kill(behind)
+        cluster.client().put("key", "value")
+        cluster.start(behind)
+        cluster.run_for(0.5)
+        assert cluster._node(behind).real.store.key_count == 0
+        cluster._node(leader).real.sockets.peers.opened.add(behind)
+        cluster.run_for(0.5)
+        assert cluster._node(behind).real.store.key_count == 1
+
+
 def test_a_leader_sends_a_large_backlog_in_small_portions() -> None:
     """With 64 MiB at once, one turn of the leader took 0.7 s, and all clients waited."""
     with SimulatedCluster(3) as cluster:
