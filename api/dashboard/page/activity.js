@@ -69,7 +69,6 @@ function section(title, { count, rows }, headings, cellsOf) {
 const line = (...content) => el("div", { class: "line" }, content);
 const note = (text, tone) => el("small", { class: tone }, text);
 const linkTo = (href, text) => el("a", { href, class: "name" }, oneLine(text));
-const keyLink = (key) => linkTo(addressOfKey(key), key);
 const folderLink = (prefix, text) => linkTo(addressOf({ view: "keys", prefix }), text);
 const who = ({ host, pid, lease }) => oneLine(host === null ? `lease ${lease}` : `${host}:${pid}`);
 // The clock of another machine can be ahead.
@@ -140,6 +139,9 @@ function queueRow({ name, waiting_count, claim_count, dead_count, claims, dead_j
 }
 
 function leaseRow(lease) {
+  // The entry of a lock ends with the id of its lease, and with a label that is shown above.
+  const keyLink = (key) =>
+    linkTo(addressOfKey(key), key.replace(new RegExp(`/${lease.lease}(-[^/]*)?$`), "/…"));
   const left = `${duration(lease.ttl_s)} of ${duration(lease.granted_ttl_s)} left`;
   return [
     [el("span", { class: "name" }, oneLine(lease.lease)), note(left)],

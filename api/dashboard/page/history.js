@@ -78,7 +78,7 @@ export class History {
       ({ id, isAwaited }) => !isAwaited && !(uptimes[id] > shownS - START_S),
     );
     const names = list(lost.map(({ name }) => within(name)));
-    setText($("gaps"), names && `Requests and disk syncs of ${names} are missing or incomplete.`);
+    setText($("gaps"), names && `The plots lack measurements of ${names}.`);
     update($("timeline"), this.#bands(scale));
     update(
       $("plots"),
