@@ -105,7 +105,7 @@ ENGINES_STATE: tuple[Fault, ...] = (
     Fault(
         name="RocksDB: the record of a deleted key stays in memory",
         file="engines/rocksdb/records.py",
-        before="self._recent.pop(key, None)  # the key is no longer live",
+        before="self._recent.pop(key, None)",
         after="pass",
         breaks="A deleted key can still be read, and the next put continues its versions.",
         caught_by=(
