@@ -26,7 +26,7 @@ from metastore.api.protocol.messages import rpc
 from metastore.api.shared_requests import Outcome, SharedRequests
 from metastore.client import errors
 from metastore.client.aio.bridge import Bridge
-from metastore.client.cluster.status_client import ask_statuses
+from metastore.client.cluster.status_client import REFUSED_S, ask_statuses
 from metastore.client.connections.client_keys import ClientSecurity
 from metastore.client.connections.driver import Driver
 from metastore.client.connections.pending_request import PendingRequest
@@ -348,7 +348,13 @@ class NodeClient:
         time, its value is {"error": …}."""
         request = asyncio.ensure_future(
             asyncio.to_thread(
-                ask_statuses, self._context, tuple(addresses), timeout_s, self.security, method
+                ask_statuses,
+                self._context,
+                tuple(addresses),
+                timeout_s,
+                self.security,
+                method,
+                refused_s=REFUSED_S,
             )
         )
         # A thread that waits for a status cannot be cancelled. `close` waits for the thread,

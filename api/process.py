@@ -83,6 +83,9 @@ async def _serve(settings: GatewaySettings, manager: ServiceManager) -> None:
         loop.add_signal_handler(number, stop.set)
     if settings.until_stdin_ends:
         await _watch_stdin(stop)
+    if settings.ready_fd >= 0:
+        os.set_blocking(settings.ready_fd, False)
+        _beat(settings.ready_fd)
     start = asyncio.ensure_future(Gateway(settings).__aenter__())
     stop_wait = asyncio.ensure_future(stop.wait())
     # The gateway can also be stopped while it waits for its node.
@@ -98,14 +101,21 @@ async def _serve(settings: GatewaySettings, manager: ServiceManager) -> None:
         gc.freeze()
         _log.info("ready to serve client requests", extra={"listen": ", ".join(gateway.urls)})
         if settings.ready_fd >= 0:
-            os.write(settings.ready_fd, b"1")
-            os.close(settings.ready_fd)
+            with suppress(OSError):  # the node has exited
+                os.write(settings.ready_fd, b"1")
         manager.notify(READY="1")
         pause_s = manager.watchdog_s / WATCHDOG_SHARE or None
         while not (await asyncio.wait((stop_wait,), timeout=pause_s))[0]:
             manager.notify(WATCHDOG="1")
         manager.notify(STOPPING="1")
         _log.info("the gateway stops")
+
+
+def _beat(descriptor: int) -> None:
+    """Shows the node once per second that the event loop runs (node/etcd_gateway.py)."""
+    with suppress(OSError):  # the node is paused, or has exited
+        os.write(descriptor, b".")
+    asyncio.get_running_loop().call_later(1.0, _beat, descriptor)
 
 
 @asynccontextmanager

@@ -57,7 +57,7 @@ class GatewaySettings:
     log_format: str = "console"
     advertised: str = ""  # URLs of this gateway; it waits until the member list has them
     until_stdin_ends: bool = False  # set by the node that started the gateway
-    ready_fd: int = -1  # set by the same node; gets one byte when the gateway serves
+    ready_fd: int = -1  # set by the same node; a pipe that shows it that the gateway runs
     # Set by the same node, in the environment, if it serves no other client.
     private_id: str = field(default="", repr=False)
 

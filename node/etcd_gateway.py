@@ -4,11 +4,13 @@ The gateway gets its configuration as arguments, which contain file names but no
 gateway exits when its standard input is closed. So no gateway outlives its node, even if the node
 was killed.
 
-If a gateway exits, the node starts it again after a pause, which doubles each time. The node itself
-is not affected.
+If a gateway exits, the node starts it again after a pause, which doubles each time. The event loop
+of the gateway writes to a pipe every second. The node kills a gateway that has stopped doing so.
+The node itself is not affected.
 """
 
 import os
+import selectors
 import shutil
 import subprocess
 import sys
@@ -17,7 +19,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from importlib.util import find_spec
-from typing import Any
+from typing import Any, BinaryIO
 
 from metastore.node.settings.schema import PackageMissing, Settings
 from metastore.transport.addresses import NodeAddress, parse_bind_address
@@ -27,6 +29,9 @@ NEEDED_PACKAGES = ("google.protobuf", "aiohttp")
 TEMPORARY_FOLDER = "temporary"  # below the data directory
 PAUSE_S_MIN, PAUSE_S_MAX = 0.5, 10.0
 HEALTHY_S = 30.0  # a gateway that ran this long is restarted with the shortest pause
+SILENT_STEP_S = 1.0
+SILENT_STEPS_REPORTED, SILENT_STEPS_MAX = 10, 30  # counted, so that a pause of the node is left out
+READY = b"1"  # all other bytes on the pipe only show that the gateway runs
 STOP_S = 3.0  # for pending requests; then the gateway is killed, because the node must stop soon
 
 
@@ -122,7 +127,7 @@ class Gateway:
         on_ready: Callable[[], None] = lambda: None,
     ) -> None:
         """The thread calls `on_ready` each time the gateway has become ready."""
-        self.problem = ""  # why the gateway does not run now; read by other threads
+        self.problem = ""  # why the gateway does not serve now; read by other threads
         self._on_ready = on_ready
         self._command = command
         self._environment = environment
@@ -170,9 +175,7 @@ class Gateway:
                 return
             if self._clock() - started >= HEALTHY_S:
                 pause_s = PAUSE_S_MIN
-            self.problem = (
-                f"the etcd gateway of this node ended ({outcome}); its log names the reason"
-            )
+            self.problem = f"has ended ({outcome})"
             self._logger.error("the etcd gateway ended", how=outcome, started_again_in_s=pause_s)
             self._stopping.wait(pause_s)
             pause_s = min(pause_s * 2, PAUSE_S_MAX)
@@ -191,15 +194,35 @@ class Gateway:
                 return f"it could not be started: {error}"
             if process is None:
                 return ""
-            if ready.read(1):  # empty if the gateway exited before it was ready
-                self.problem = ""
-                self._on_ready()
+            if self._is_silent(ready):
+                self._logger.error("the etcd gateway hangs and is killed")
+                process.kill()
         code = process.wait()
         return f"signal {-code}" if code < 0 else f"exit code {code}"
 
+    def _is_silent(self, pipe: BinaryIO) -> bool:
+        """Reads the pipe. Returns False when the gateway has closed it, and True if it hangs."""
+        silent_steps, is_ready = 0, False
+        with selectors.PollSelector() as selector:
+            selector.register(pipe, selectors.EVENT_READ)
+            while silent_steps < SILENT_STEPS_MAX:
+                if not selector.select(SILENT_STEP_S):
+                    silent_steps += 1
+                    if silent_steps >= SILENT_STEPS_REPORTED and is_ready:
+                        self.problem = "hangs, and is restarted unless it continues"
+                    continue
+                silent_steps, data = 0, pipe.read(1024)
+                if not data:
+                    return False
+                if is_ready := is_ready or READY in data:
+                    self.problem = ""
+                if READY in data:
+                    self._on_ready()
+        return True
+
     def _start(self, writer: int) -> "subprocess.Popen[bytes] | None":
-        """Starts the process. Returns None if the node is stopping. The gateway writes one byte to
-        `writer` when it is ready."""
+        """Starts the process. Returns None if the node is stopping. The gateway writes READY to
+        `writer` when it serves."""
         with self._lock:
             if self._stopping.is_set():
                 return None

@@ -183,11 +183,10 @@ def _metrics_tls_or_none(settings: Settings) -> "Tls | None":
 def make_metrics_server(settings: Settings, loop: "NodeLoop", logger: Any) -> "MetricsServer":
     """Returns the server for the metrics of the node, a context manager. Raises BindFailed."""
     # Most nodes serve no metrics, and asyncio takes some megabytes.
-    from metastore.node.monitoring.metrics_server import STALE_S, MetricsServer
+    from metastore.node.monitoring.metrics_server import MetricsServer
 
     tls, board = _metrics_tls_or_none(settings), loop.node.status_board
-    stale_s = max(STALE_S, settings.election_timeout_ms / 1000)
-    return MetricsServer(settings.metrics, tls, board, logger, stale_s=stale_s)
+    return MetricsServer(settings.metrics, tls, board, logger)
 
 
 def make_gateway(

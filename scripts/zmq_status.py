@@ -8,7 +8,7 @@ An address names a node, as in `--members`. Its status socket is at PORT + 2.
 
 A cluster with a secret needs the secret file, or a token in METASTORE_URL.
 The verdict is that of `metastore status` for these nodes. Exit code 1: an operator must act, for
-example because a node did not reply within a second; 2: wrong arguments.
+example because a node did not reply within two seconds; 2: wrong arguments.
 """
 
 import argparse
@@ -61,7 +61,7 @@ def show(options: argparse.Namespace, security: "ClientSecurity | None") -> bool
         print(
             status.status_table(answers, options.addresses), *verdict.lines(), sep="\n", flush=True
         )
-    return not verdict.problems
+    return verdict.health.name == "HEALTHY"
 
 
 def main() -> int:

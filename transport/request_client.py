@@ -24,7 +24,14 @@ from metastore.transport.protocol import envelope
 from metastore.transport.protocol.backup_frames import NodeBackupFrame, decode_node_backup_frame
 from metastore.transport.protocol.envelope import Error, ReadLevel, Results, Welcome
 from metastore.transport.protocol.framing import decode_array
-from metastore.transport.sockets import Context, Socket, close_monitor, make_dealer, open_monitor
+from metastore.transport.sockets import (
+    HANDSHAKE_FAILURES,
+    Context,
+    Socket,
+    close_monitor,
+    make_dealer,
+    open_monitor,
+)
 
 FRAME_BYTES_MAX = 1 << 20  # between nodes; the complete member list is much smaller
 QUEUE_MAX = 16
@@ -151,7 +158,7 @@ def connect_to_node(
     context: Context, address: str, curve: CurveClient | None, wait: Wait = _poll
 ) -> RequestClient:
     """Returns a client with which one node talks to another. Its handshake events are the
-    refusal of its key and the end of the connection, after which no reply can arrive.
+    failures and the end of the connection, after which no reply can arrive.
 
     Raises BadAddress, or zmq.ZMQError if the process has no free descriptors."""
     endpoint = str(parse_connect_address(address))
@@ -163,7 +170,7 @@ def connect_to_node(
         receive_max=QUEUE_MAX,
         is_encrypted=curve is not None,
     )
-    client = RequestClient(socket, zmq.EVENT_HANDSHAKE_FAILED_AUTH | zmq.EVENT_DISCONNECTED, wait)
+    client = RequestClient(socket, HANDSHAKE_FAILURES | zmq.EVENT_DISCONNECTED, wait)
     try:
         connect_socket(socket, endpoint, curve)
     except BaseException:

@@ -33,6 +33,11 @@ _inproc_numbers = itertools.count()
 # The monitored socket of each open monitor. These references keep the garbage collector away from
 # both sockets, because it would close them without disabling the events (see close_monitor).
 _monitored: dict[Socket, Socket] = {}
+HANDSHAKE_FAILURES = (
+    zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL
+    | zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL
+    | zmq.EVENT_HANDSHAKE_FAILED_AUTH
+)
 
 
 def inproc_address(name: str) -> str:

@@ -5,18 +5,16 @@ The status sockets of the nodes reply even without a leader. Nothing is read unl
 
 import asyncio
 from collections.abc import Iterable, Mapping
-from datetime import UTC, datetime
 from typing import Any
 
 from metastore.api.calls import ApiError
 from metastore.api.node_client import NodeClient
-from metastore.client.cluster.cluster_health import Verdict, judge, open_gateways
+from metastore.client.cluster.status_client import ANSWER_S
 from metastore.transport import clock
-from metastore.transport.health.findings import ERROR, WARNING, Finding
+from metastore.transport.health.verdict import Verdict, judge
 from metastore.transport.protocol.schema import Op
 
-# Seconds. A running node replies within milliseconds.
-ANSWER_S = 0.5
+READ_S = 0.5  # the limit for the measured read
 FRESH_S = 0.2  # pages that ask within this time get the same overview
 # Fields of a status that the page shows. The rest can be large.
 _SHOWN = (
@@ -82,7 +80,7 @@ class Overview:
             answers[self._link.node_id]["open_gateway"] = True
         members = _newest(answers.values()).get("members", ())
         self._places = _places_of(answers.values()) or self._places
-        verdict = judge(answers, datetime.now(UTC))
+        verdict = judge(answers)
         return _as_json(verdict, answers, members) | {
             "served_by": str(self._link.node_id),
             "read_ms": read_ms,
@@ -102,7 +100,7 @@ class Overview:
         if the cluster does not reply in time, for example because it has no leader."""
         started = clock.now()
         try:
-            await self._link.ask_as_gateway((int(Op.ALARMS),), timeout_s=ANSWER_S)
+            await self._link.ask_as_gateway((int(Op.ALARMS),), timeout_s=READ_S)
         except ApiError:
             return None
         return round((clock.now() - started) * 1000, 2)
@@ -134,10 +132,7 @@ def _as_json(
         "summary": verdict.summary,
         "findings": [
             finding.as_dict() | {"nodes": list(map(str, finding.nodes))}
-            for finding in (
-                Finding(ERROR if one.stops_writes else WARNING, one.text, one.advice)
-                for one in (*verdict.problems, *open_gateways(answers))
-            )
+            for finding in verdict.findings
         ],
         "members": [
             {name: member.get(name, "") for name in _SHOWN_OF_MEMBERS}

@@ -193,7 +193,7 @@ def _errors(status: dict[str, Any]) -> list[str]:
     end."""
     errors = [] if status["leader_id"] else [NO_LEADER]
     member = status["leader_id"] or status["node_id"]
-    active = [a for a in Alarm if any(text.startswith(a.name) for text in status["alarms"])]
+    active = [alarm for alarm in Alarm if alarm.name in status["alarms"]]
     alarms = [(member, alarm) for alarm in active]
     alarms += [(node_id, Alarm.CORRUPT) for node_id in status.get("fenced", ())]
     return errors + [f"memberID:{node_id} alarm:{alarm.name} " for node_id, alarm in alarms]

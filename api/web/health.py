@@ -13,7 +13,8 @@ from metastore.api.metrics import Metrics
 from metastore.api.node_client import NodeClient
 from metastore.api.web.answers import HEADERS, answer, json_bytes, plain
 from metastore.api.web.limits import CHECK_S
-from metastore.transport.metrics.health import is_on, why_unhealthy
+from metastore.transport.health.statuses import is_on
+from metastore.transport.health.verdict import ALL_ALARMS, why_not_alive, why_unhealthy
 from metastore.transport.metrics.node_metrics import CONTENT_TYPE
 from metastore.transport.protocol.etcd_options import cluster_version_of
 from metastore.transport.protocol.schema import Alarm, range_
@@ -30,11 +31,14 @@ class Health:
     def __init__(self, link: NodeClient, metrics: Metrics) -> None:
         self._link = link
         self._metrics = metrics
-        self._livez: dict[str, Check] = {"serializable_read": self._local_read}
+        # The name is that of etcd. A real read can fail for reasons that no restart ends.
+        self._livez: dict[str, Check] = {
+            "serializable_read": lambda: self._by_status(why_not_alive)
+        }
         self._readyz: dict[str, Check] = {
             "data_corruption": self._no_corruption,
             "serializable_read": self._local_read,
-            "linearizable_read": self._linearizable_read,
+            "linearizable_read": self._serves_clients,
             "non_learner": self._non_learner,
         }
 
@@ -77,7 +81,7 @@ class Health:
             status = await self._link.status(CHECK_S)
         except ApiError as error:
             return f"RANGE ERROR:{error.message}"
-        if reason := why_unhealthy(status, excluded, needs_leader=not is_local):
+        if reason := why_unhealthy(status, excluded, is_local=is_local):
             return reason
         reason = await (self._local_read() if is_local else self._linearizable_read())
         return f"RANGE ERROR:{reason}" if reason else ""
@@ -89,6 +93,11 @@ class Health:
 
     async def _linearizable_read(self) -> str:
         return await self._read(self._link.ask_as_gateway)
+
+    async def _serves_clients(self) -> str:
+        """A read also succeeds while no write commits, so the rules must agree."""
+        reason = await self._by_status(lambda status: why_unhealthy(status, ALL_ALARMS))
+        return reason or await self._linearizable_read()
 
     async def _read(self, ask: Callable[..., Awaitable[object]]) -> str:
         try:

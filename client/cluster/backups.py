@@ -16,7 +16,6 @@ import zmq
 
 from metastore.client.connections import error_mapping
 from metastore.client.connections.client_keys import (
-    HANDSHAKE_FAILURES,
     ClientSecurity,
     why_failed,
 )
@@ -37,7 +36,7 @@ from metastore.transport.protocol.backup_frames import (
 )
 from metastore.transport.protocol.framing import ErrorCode
 from metastore.transport.request_client import Reply, RequestClient
-from metastore.transport.sockets import use_private_id
+from metastore.transport.sockets import HANDSHAKE_FAILURES, use_private_id
 
 WINDOW_PIECES = 4  # pieces that were requested and have not arrived yet
 GREETING_S = 1.0  # between two HELLO frames, which check that a busy node still runs
@@ -166,6 +165,7 @@ def _connect(
         return _open(context, endpoint, None, timeout_s, private_id)
     reason = "it does not answer; is the port of the node right?"
     for curve in security.curves():
+        started_s = time.monotonic()
         with ExitStack() as unless_accepted:
             client = unless_accepted.enter_context(_open(context, endpoint, curve, timeout_s))
             found = client.handshake_event(timeout_s)
@@ -174,7 +174,7 @@ def _connect(
             if found.event == zmq.EVENT_HANDSHAKE_SUCCEEDED:
                 unless_accepted.pop_all()
                 return client
-        reason = why_failed(found.event, curve)
+        reason = why_failed(found.event, curve, time.monotonic() - started_s)
     raise Unavailable(f"{address_for_client(endpoint)}: {reason}")
 
 

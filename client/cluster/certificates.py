@@ -14,8 +14,7 @@ THREADS_MAX = 16
 
 def served_ends(urls: Iterable[str], timeout_s: float) -> dict[str, datetime]:
     """Returns when the certificate of each URL ends. URLs without https are left out, and also URLs
-    at which no certificate was received within `timeout_s` seconds. Needs the package
-    cryptography."""
+    at which no certificate was received within `timeout_s` seconds."""
     secure = [url for url in dict.fromkeys(urls) if url.startswith("https://")]
     with ThreadPoolExecutor(THREADS_MAX) as threads:
         ends = threads.map(lambda url: _end_or_none(url, timeout_s), secure)

@@ -7,6 +7,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, NotRequired, TypedDict, cast
 
+from metastore.transport.health.findings import Finding
+from metastore.transport.health.verdict import judge_node
 from metastore.transport.protocol.raft_status import RaftStatus as RaftStatus
 
 UNREACHABLE = "unreachable"
@@ -45,6 +47,7 @@ class StatusReply(TypedDict):
     incarnation: int
     engine: str
     durability: str
+    election_timeout_ms: int
     encrypted: bool
     open_gateway: bool
     founding: list[int]
@@ -64,9 +67,10 @@ class StatusReply(TypedDict):
     secrets: list[str]
     fenced: list[int]
     alarms: list[str]
+    symptoms: dict[str, Any]
     counters: dict[str, int]
     histograms: dict[str, object]
-    process: NotRequired[dict[str, float]]  # a simulated node has no process
+    process: NotRequired[dict[str, Any]]  # a simulated node has no process
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +82,8 @@ class NodeStatus(RaftStatus):
     version: the release of MetaStore that the node runs.
     revision, key_count: of the data of this node.
     used_bytes, quota_bytes: the store refuses new data when it has used its quota.
-    alarms: sentences about the problems of the node, the most urgent one first.
+    alarms: the names of the active alarms: "NOSPACE" or "CORRUPT".
+    findings: the problems that this node can see, the worst one first.
     details: the whole reply of the node, or None if there is an error.
     """
 
@@ -91,6 +96,7 @@ class NodeStatus(RaftStatus):
     used_bytes: int = 0
     quota_bytes: int = 0
     alarms: tuple[str, ...] = ()
+    findings: tuple[Finding, ...] = ()
     details: StatusReply | None = field(default=None, repr=False, compare=False)
 
 
@@ -110,6 +116,7 @@ def decode_status(node_id: int, reply: Mapping[str, Any]) -> NodeStatus:
             used_bytes=store.get("used_bytes", 0),
             quota_bytes=store.get("quota_bytes", 0),
             alarms=tuple(reply.get("alarms", ())),
+            findings=judge_node(reply).findings,
             details=cast(StatusReply, reply),
         )
     except (AttributeError, KeyError, TypeError):

@@ -6,9 +6,10 @@ Any REQ socket can request a status. The sockets of this module also have a time
 why a node refused the connection.
 """
 
+import math
 import time
 from collections.abc import Iterable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from typing import Any
 
 import msgpack
@@ -16,20 +17,25 @@ import zmq
 from zmq.utils.monitor import recv_monitor_message
 
 from metastore.client.connections.client_keys import (
-    HANDSHAKE_FAILURES,
+    TOO_SLOW,
     ClientSecurity,
     why_failed,
 )
 from metastore.client.connections.descriptors import NO_ROOM, has_room
 from metastore.client.connections.greenlets import CooperativePoller
+from metastore.client.connections.sockets import NO_SOCKET
 from metastore.transport.dialing import Dialing
+from metastore.transport.health.rules import ADD_ADDRESS
 from metastore.transport.poller import PolledSocket
-from metastore.transport.sockets import close_monitor, open_monitor
+from metastore.transport.sockets import HANDSHAKE_FAILURES, close_monitor, open_monitor
 
-ADD_ADDRESS = "add it to the setting `members` of every node"
+# Seconds for a reply. With the handshake, a request takes six round trips, so this is enough for
+# nodes on other continents.
+ANSWER_S = 2.0
+REFUSED_S = 0.5  # for a node whose port is closed; a stopped node must not delay the others
 NO_ADDRESS = f"its address is not known; {ADD_ADDRESS}"
 NOT_LET_IN = "not_let_in"  # error code: the node is reachable, but refuses this client
-_TROUBLES = HANDSHAKE_FAILURES | zmq.EVENT_CLOSED
+_TROUBLES = HANDSHAKE_FAILURES | zmq.EVENT_CLOSED | zmq.EVENT_CONNECTED
 LOOKUP_POLL_S = 0.005  # seconds between two checks of a host name that is being resolved
 
 
@@ -39,10 +45,13 @@ def ask_statuses(
     timeout_s: float,
     security: ClientSecurity | None = None,
     method: str = "status",
+    *,
+    refused_s: float = math.inf,
 ) -> dict[str, dict[str, Any]]:
     """Returns the replies by address. If a node does not reply within `timeout_s` seconds in total,
-    its value is {"error": …}."""
-    deadline = time.monotonic() + timeout_s
+    its value is {"error": …}. The wait ends after `refused_s` seconds if all remaining nodes refuse
+    connections."""
+    started_s, limit_s = time.monotonic(), timeout_s
     questions = [
         _Question(context, address, security, method) for address in dict.fromkeys(addresses)
     ]
@@ -50,7 +59,9 @@ def ask_statuses(
         for question in questions:
             question.ask()
         while unanswered := [question for question in questions if question.answer is None]:
-            remaining_s = deadline - time.monotonic()
+            are_closed = all(question.is_closed for question in unanswered)
+            limit_s = min(timeout_s, refused_s) if are_closed else timeout_s
+            remaining_s = started_s + limit_s - time.monotonic()
             if remaining_s <= 0:
                 break
             sockets = [socket for question in unanswered for socket in question.sockets]
@@ -65,7 +76,7 @@ def ask_statuses(
             question.close()
     return {
         question.address: question.answer
-        or _error("no_answer", f"no answer within {timeout_s:g} s{question.trouble}")
+        or _error("no_answer", f"no answer within {limit_s:g} s{question.trouble}")
         for question in questions
     }
 
@@ -85,6 +96,8 @@ class _Question:
         self.address = address
         self.answer: dict[str, Any] | None = None
         self.trouble = ""  # why there may be no reply
+        self.is_closed = False  # whether the last attempt to connect has failed
+        self._connected_s = 0.0
         # The sockets to wait for: the REQ socket and its monitor.
         self.sockets: tuple[Any, ...] = ()
         self._context = context
@@ -120,8 +133,11 @@ class _Question:
             failure = recv_monitor_message(monitor, zmq.NOBLOCK)
         except zmq.Again:
             return
-        if failure["event"] == zmq.EVENT_CLOSED:
+        self.is_closed = failure["event"] == zmq.EVENT_CLOSED
+        if self.is_closed:
             self._on_not_connected()
+        elif failure["event"] == zmq.EVENT_CONNECTED:
+            self._connected_s = time.monotonic()
         else:
             self._on_failed(failure["event"])
 
@@ -140,9 +156,16 @@ class _Question:
         if not has_room():
             self.answer = _error("no_descriptors", NO_ROOM)
             return
-        request = self._context.socket(zmq.REQ)
-        request.linger = 0
-        self.sockets = (request, open_monitor(self._context, request, _TROUBLES))
+        self.is_closed, self._connected_s = False, time.monotonic()
+        try:
+            with ExitStack() as undo:
+                request = undo.enter_context(self._context.socket(zmq.REQ))
+                request.linger = 0
+                self.sockets = (request, open_monitor(self._context, request, _TROUBLES))
+                undo.pop_all()
+        except zmq.ZMQError as error:
+            self.answer = _error("no_sockets", NO_SOCKET.format(error))
+            return
         try:
             self._dialing = Dialing(request, self.address, self._curve)
         except zmq.ZMQError as error:
@@ -164,8 +187,12 @@ class _Question:
             self.ask()
 
     def _on_failed(self, event: int) -> None:
-        reason = why_failed(event, self._curve)
-        if self._curve is None:
+        reason = why_failed(event, self._curve, time.monotonic() - self._connected_s)
+        if reason == TOO_SLOW:
+            self.trouble = f"; {reason}"
+            self.close()
+            self.ask()
+        elif self._curve is None:
             self.trouble = f"; {reason}"  # the node may only be stopping, and libzmq reconnects
         elif self._other_curves:
             self._curve = self._other_curves.pop()

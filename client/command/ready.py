@@ -15,8 +15,7 @@ from metastore.client.command.folder import reach_folder
 from metastore.client.connections.client_keys import ClientSecurity, read_security
 from metastore.client.errors import InvalidRequest
 from metastore.transport.addresses import parse_bind_address, parse_node_address
-
-HANGS_S = 10.0  # an idle node publishes its status every two seconds
+from metastore.transport.health.verdict import ALL_ALARMS, judge_node, why_unhealthy
 
 
 @click.command(
@@ -28,7 +27,7 @@ HANGS_S = 10.0  # an idle node publishes its status every two seconds
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED, metavar="[OPTIONS OF SERVE]")
 @click.pass_context
 def ready(ctx: click.Context, arguments: tuple[str, ...]) -> None:
-    """Check whether the node on this machine has caught up with its cluster.
+    """Check whether the node on this machine has caught up and can serve writes.
 
     \b
     metastore ready --config /etc/metastore/metastore.toml
@@ -48,13 +47,13 @@ def ready(ctx: click.Context, arguments: tuple[str, ...]) -> None:
     if "error" in answer:
         click.echo(f"metastore: {name} at {address}: {answer['error']['message']}", err=True)
         ctx.exit(ExitCode.UNAVAILABLE)
-    if answer.get("age_s", 0) > HANGS_S:
-        click.echo(f"metastore: {name} has done nothing for {answer['age_s']} s", err=True)
+    if answer["waits_for"]:
+        click.echo(f"metastore: {name} waits for {answer['waits_for']}", err=True)
         ctx.exit(ExitCode.FAILED)
-    # A node of an earlier release does not report this.
-    waits_for = answer.get("waits_for", "its restart with this release")
-    if waits_for:
-        click.echo(f"metastore: {name} waits for {waits_for}", err=True)
+    # An alarm must not stop a rolling restart, which may be the repair: it raises the quota.
+    if why_unhealthy(answer, ALL_ALARMS):
+        for finding in judge_node(answer).findings:
+            click.echo(f"metastore: {finding}", err=True)
         ctx.exit(ExitCode.FAILED)
     click.echo(f"{name} is ready; node {answer['leader_id']} leads")
 

@@ -10,20 +10,18 @@ from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.encryption.secret import FilePath, SecretFile, curves_of
 from metastore.transport.encryption.tokens import Token
 from metastore.transport.errors import SecretFileInvalid
+from metastore.transport.limits import HANDSHAKE_TIMEOUT_MS
 
 CANNOT_CHECK = "it could not check our key; is it just starting or ending?"
 OTHER_KEY = "it has another secret or none, or it disconnected; was the secret rotated?"
+TOO_SLOW = "the handshake took too long; is the node paused, or the network very slow?"
 # libzmq does not always report whether the node uses keys or the port belongs to another program.
 NO_HANDSHAKE = (
     "the handshake failed; is this the right port? A cluster with a secret needs a URL with a "
     "token, or the secret file"
 )
 
-HANDSHAKE_FAILURES = (
-    zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL
-    | zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL
-    | zmq.EVENT_HANDSHAKE_FAILED_AUTH
-)
+_SLOW_S = 0.9 * HANDSHAKE_TIMEOUT_MS / 1000  # the two sides do not start their timers together
 
 
 class ClientSecurity:
@@ -52,8 +50,12 @@ def read_security(secret_file: FilePath | None) -> ClientSecurity | None:
         raise InvalidRequest(str(error)) from None
 
 
-def why_failed(event: int, curve: CurveClient | None) -> str:
-    """Returns the reason of a failed handshake, for an event of the connecting socket."""
+def why_failed(event: int, curve: CurveClient | None, took_s: float) -> str:
+    """Returns the reason of a failed handshake, for an event of the connecting socket. `took_s` is
+    the duration of the handshake. A node ends a slow handshake in the same way as one with a wrong
+    key."""
+    if event == zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL and took_s >= _SLOW_S:
+        return TOO_SLOW
     if curve is None:
         return NO_HANDSHAKE
     return CANNOT_CHECK if event == zmq.EVENT_HANDSHAKE_FAILED_AUTH else OTHER_KEY

@@ -8,7 +8,7 @@ import itertools
 from collections.abc import Callable, Sequence
 
 from metastore.client.connections import error_mapping
-from metastore.client.connections.client_keys import OTHER_KEY, ClientSecurity
+from metastore.client.connections.client_keys import OTHER_KEY, TOO_SLOW, ClientSecurity
 from metastore.client.connections.connection import Connection
 from metastore.client.connections.discovery import ELECTION_S, Discovery
 from metastore.client.connections.environment import CannotConnect, Environment
@@ -208,7 +208,7 @@ class ConnectionPool:
 
     def _has_another_key(self, connection: Connection) -> bool:
         """Returns whether the node has refused the handshake, and an older key is left to try."""
-        if self._security is None or connection.refusal != OTHER_KEY:
+        if self._security is None or connection.refusal not in (OTHER_KEY, TOO_SLOW):
             return False
         return connection.curve in self._security.curves()[:-1]
 

@@ -14,7 +14,6 @@ import zmq
 from zmq.utils.monitor import recv_monitor_message
 
 from metastore.client.connections.client_keys import (
-    HANDSHAKE_FAILURES,
     why_failed,
 )
 from metastore.client.connections.environment import CannotConnect, Channel
@@ -25,6 +24,7 @@ from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.poller import PolledSocket, Source
 from metastore.transport.process.system import WAKE_UP, open_wake_channel
 from metastore.transport.sockets import (
+    HANDSHAKE_FAILURES,
     close_monitor,
     open_monitor,
     receive,
@@ -104,7 +104,8 @@ class SocketChannel:
             # Only the first of these events contains the reason. A disconnect always follows it.
             self._is_broken = bool(event["event"] & ENDINGS)
             if event["event"] & HANDSHAKE_FAILURES:
-                self.refusal = why_failed(event["event"], self._curve)
+                took_s = clock.now() - self._created_at
+                self.refusal = why_failed(event["event"], self._curve, took_s)
         return self._is_broken
 
     def close(self, linger_ms: int) -> None:

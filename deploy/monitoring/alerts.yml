@@ -3,33 +3,72 @@
 groups:
   - name: metastore
     rules:
+      # The nodes judge their health with the rules of `metastore status`. The first two alerts
+      # pass on their findings.
+      - alert: MetaStoreUnavailable
+        expr: >
+          max by (job, rule, nodes) (metastore_finding{job=~"metastore.*", severity="error"})
+          unless on (job) metastore_available == 1
+        for: 10s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: no client can write: {{ $labels.rule }}, nodes {{ $labels.nodes }}"
+          description: "Every node that answers reports that writes fail."
+          action: "Run `metastore status`. It shows each finding and what to do."
+
+      - alert: MetaStoreNeedsAttention
+        expr: >
+          max by (job, rule, nodes) (
+            metastore_finding{job=~"metastore.*", severity!="note"}
+            or metastore_finding{job=~"metastore.*", rule="disk_space"}
+          ) unless on (job) max by (job) (metastore_available) == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} needs attention: {{ $labels.rule }}, nodes {{ $labels.nodes }}"
+          description: "Clients are served, but the next failure can end that. docs/guide/monitoring.md describes the rules."
+          action: "Run `metastore status`. It shows each finding and what to do."
+
+      # The remaining alerts need what a node cannot know: that it is gone, or its history.
       - alert: MetaStoreMajorityDown
         expr: >
           sum by (job) (up{job=~"metastore.*"})
           < (count by (job) (up{job=~"metastore.*"}) + 1) / 2
-        for: 1m
+        for: 30s
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }}: no majority of the nodes runs"
           description: "Only {{ $value }} nodes answer. Without a majority, no client can write."
           action: "Start the missing nodes. Only if their disks are lost for good, see docs/guide/recover.md."
 
-      - alert: MetaStoreNoLeader
-        expr: etcd_server_has_leader{job=~"metastore.*"} == 0
-        for: 1m
+      - alert: MetaStoreJobVanished
+        expr: >
+          (max by (job) (max_over_time(up{job=~"metastore.*"}[1d])) unless on (job) up)
+          or absent(max_over_time(up{job=~"metastore.*"}[1d]))
+        for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} knows no leader"
-          description: "The node has known no leader for a minute, and refuses writes and linearizable reads."
-          action: "Run `metastore status`. It names the members that are missing or cannot be reached."
+          summary: "Prometheus has no targets for MetaStore {{ $labels.job }}"
+          description: "Without targets, no other alert can fire. This also happens when all pods are gone."
+          action: "Check the nodes, and the service discovery of Prometheus. If the cluster was deleted, silence this alert for a day."
 
-      - alert: MetaStoreStoreRefusesRequests
-        expr: metastore_alarm{job=~"metastore.*"} == 1
+      - alert: MetaStoreNoBackup
+        expr: >
+          sum by (job) (increase(metastore_backups_total{job=~"metastore.*"}[25h])) == 0
+          and on (job) up offset 25h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: the last backup is older than 25 hours"
+          description: "No node has sent a backup or an etcd snapshot in this time."
+          action: "Run `metastore backup FILE`, and check the job that makes the backups."
+
+      - alert: MetaStoreCertificateEnds
+        expr: metastore_certificate_end_timestamp_seconds{job=~"metastore.*"} - time() < 3 * 86400
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} has the alarm {{ $labels.alarm }}"
-          description: "NOSPACE: the store is larger than quota_bytes, and writes are refused. CORRUPT: the data of this node or of several nodes differ."
-          action: "Run `metastore status`. It names the command that solves the problem."
+          summary: "{{ $labels.instance }}: the certificate of {{ $labels.setting }} ends in {{ $value | humanizeDuration }}"
+          description: "Clients refuse a certificate that has ended. MetaStoreNeedsAttention reports it 30 days before."
+          action: "Replace the file. A running node reads it again."
 
       - alert: MetaStoreNodeDown
         expr: up{job=~"metastore.*"} == 0
@@ -77,41 +116,3 @@ groups:
           summary: "{{ $labels.instance }}: {{ $value | humanize }} writes failed in 15 minutes"
           description: "The leader has proposed these writes, but their clients did not get a result."
           action: "This happens when a leader fails. If it continues, see MetaStoreManyElections."
-
-      - alert: MetaStoreStoreNearlyFull
-        expr: >
-          metastore_quota_used_bytes{job=~"metastore.*"}
-          / (etcd_server_quota_backend_bytes{job=~"metastore.*"} > 0) > 0.8
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.instance }}: the store uses {{ $value | humanizePercentage }} of its quota"
-          description: "Above quota_bytes, writes that add data are refused."
-          action: "Delete keys, or increase quota_bytes on all nodes. If auto_compact_revisions is 0, also run `metastore compact`."
-
-      - alert: MetaStoreDiskNearlyFull
-        expr: metastore_disk_free_bytes{job=~"metastore.*"} < 1e9
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.instance }}: only {{ $value | humanize1024 }}B are free on the disk"
-          description: "A full disk stops the node. Its data remain intact."
-          action: "Free space on the disk of data_dir, or make it larger."
-
-      - alert: MetaStoreMemberBehind
-        expr: metastore_peer_lag_entries{job=~"metastore.*"} > 10000
-        for: 10m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.job }}: member {{ $labels.peer }} lacks {{ $value | humanize }} log entries"
-          description: "A member that is far behind does not help to protect new writes."
-          action: "Check whether the member runs, its disk, and its network. `metastore status` shows why it gets no snapshot."
-
-      - alert: MetaStoreProblems
-        expr: metastore_problems{job=~"metastore.*"} > 0
-        for: 10m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.instance }} reports {{ $value }} problems"
-          description: "The problems have lasted for ten minutes."
-          action: "Run `metastore status`. It shows each problem and what to do."

@@ -2,14 +2,13 @@
 
 import shutil
 from collections.abc import Callable
-from datetime import UTC, datetime
 
 import pytest
 from node_processes import SOCKETS, NodeProcesses, ask_status, eventually
 
-from metastore.client.cluster.cluster_health import judge
 from metastore.testing.node_process import NodeProcess
 from metastore.testing.ports import free_ports
+from metastore.transport.health.verdict import judge
 
 
 @pytest.mark.long
@@ -27,7 +26,7 @@ def test_the_status_reports_a_copied_node_until_the_copy_stops(
 
     def problems() -> list[str]:
         answers = {n: ask_status(cluster.address(n, "status"), "status") for n in (1, 2, 3)}
-        return [problem.text for problem in judge(answers, datetime.now(UTC)).problems]
+        return [found.text for found in judge(answers).findings if found.severity != "note"]
 
     eventually("the cluster is healthy", lambda: not problems())
     command = cluster.command(3)

@@ -9,7 +9,7 @@ import pytest
 from click.testing import CliRunner
 from node_processes import NodeProcesses, eventually
 from operator_tools.opened_folders import Programs
-from replicas import details
+from replicas import details, findings_of
 
 from metastore import Client
 from metastore.client.command.folder import stop_node
@@ -107,7 +107,8 @@ def test_a_node_that_began_alone_reports_its_list_until_it_names_the_others(
     cluster.start()
     cluster.join(2)
     alarm = "the setting `members` of node 1 names 1 of the 2 voters"
-    eventually("it is reported", lambda: alarm in str(details(cluster, 1).get("alarms")))
+    eventually("it is reported", lambda: alarm in findings_of(cluster, 1))
     cluster.founders = [1, 2]
     cluster.start(1)
-    eventually("it has ended", lambda: details(cluster, 1).get("alarms") == [])
+    cluster.leader()
+    assert "the setting `members`" not in findings_of(cluster, 1)

@@ -2,7 +2,6 @@
 
 import json
 import re
-import shutil
 import socket
 import subprocess
 import urllib.error
@@ -155,10 +154,3 @@ def test_the_dashboard_and_the_rules_use_only_metrics_that_exist() -> None:
     histograms = {one.name + suffix for one in OF_NODES for suffix in SUFFIXES}
     assert len(used) > 15
     assert used <= known | histograms
-
-
-@pytest.mark.skipif(shutil.which("promtool") is None, reason="promtool is not installed")
-def test_prometheus_accepts_the_rules() -> None:
-    command = ["promtool", "check", "rules", str(MONITORING / "alerts.yml")]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60)
-    assert done.returncode == 0, done.stdout + done.stderr

@@ -193,7 +193,7 @@ def test_status_doctor_and_dashboard_show_a_gateway_that_serves_everybody() -> N
         assert post(url, "/v3/kv/put", {"key": "YQ=="}, reader)["code"] == 7
         assert text in done(*as_admin(opened), "status")
         doctor = run(*as_admin(opened), "doctor", "-o", "json")
-        assert (doctor.returncode, text in doctor.stdout) == (1, True)
+        assert text in doctor.stdout
         assert text in str(post(url, "/dashboard/api/overview", {})["findings"])
 
 

@@ -14,7 +14,7 @@ from gateways import GatewayCluster, is_healthy
 from hardware.altered_replicas import alter
 from member_states import wait_registered
 from node_processes import BOTH_ENGINES, NodeProcesses, eventually
-from replicas import at_node, details, wait_applied
+from replicas import at_node, details, findings_of, wait_applied
 
 from metastore.client import Client, ClusterCorrupt, ReplicaCorrupt
 from metastore.client.member_results import ReplicaCheck
@@ -123,8 +123,7 @@ def check_the_fence(cluster: NodeProcesses, victim: int) -> None:
         with roaming.watch("fence") as watch:
             roaming.put("fence", "seen")
             assert next(iter(watch)).item.value == b"seen"
-    reported = details(cluster, victim)["alarms"]
-    assert any(text.startswith("FENCED: ") for text in reported), reported
+    assert f"node {victim} is fenced" in findings_of(cluster, victim)
     assert "this replica is fenced" in cluster.log(victim)
 
 

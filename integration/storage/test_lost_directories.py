@@ -11,7 +11,7 @@ import pytest
 from failed_starts import last_line
 from lagging_followers import a_follower, log_of, write
 from node_processes import BOTH_ENGINES, NodeProcesses, eventually
-from replicas import details
+from replicas import details, findings_of
 
 from metastore.node.exit_codes import ExitCode
 
@@ -96,8 +96,8 @@ def test_a_node_that_lost_acknowledged_entries_stops_when_the_leader_relies_on_t
         cluster.launch(follower)
 
         def is_reported() -> bool:
-            alarms = details(cluster, cluster.leader(cluster.others(follower))).get("alarms", ())
-            return any(f"node {follower} has restarted without" in alarm for alarm in alarms)
+            leader = cluster.leader(cluster.others(follower))
+            return f"node {follower} has restarted without" in findings_of(cluster, leader)
 
         eventually(
             "the loss is detected",
@@ -133,5 +133,5 @@ def test_two_nodes_with_empty_directories_do_not_replace_the_last_node_with_data
             "it says why it waits", lambda n=node_id: "waiting to register" in cluster.log(n)
         )
         assert not details(cluster, node_id)["founding"]
-        assert "this node has no data" in details(cluster, node_id)["alarms"][0]
+        assert "it has no data" in findings_of(cluster, node_id)
     assert not cluster.has_ended(holder)

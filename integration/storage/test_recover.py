@@ -3,10 +3,12 @@ gets new members. The lost nodes cannot return.
 """
 
 import shutil
+import signal
 import subprocess
 import sys
 from functools import partial
 
+from member_states import wait_registered
 from node_processes import NodeProcesses, eventually
 from replicas import details, wait_applied
 
@@ -28,6 +30,10 @@ def contents(client: Client) -> dict[bytes, bytes]:
 
 def votes(cluster: NodeProcesses, node_id: int) -> bool:
     return node_id in details(cluster, 1).get("configuration", {}).get("voters", ())
+
+
+def is_ready(cluster: NodeProcesses, node_id: int) -> bool:
+    return details(cluster, node_id).get("waits_for") == ""
 
 
 def test_a_cluster_can_be_recovered_from_one_of_three_nodes_with_all_acknowledged_writes(
@@ -56,6 +62,7 @@ def test_a_cluster_can_be_recovered_from_one_of_three_nodes_with_all_acknowledge
         client.put("after", b"yes")
     cluster.start(3)  # its disk still exists, but the node was removed
     assert cluster.wait_gone(3) == ExitCode.REMOVED
+    assert "Keep it" in cluster.log(3)
 
     for node_id in (4, 5):
         cluster.join(node_id)
@@ -64,3 +71,27 @@ def test_a_cluster_can_be_recovered_from_one_of_three_nodes_with_all_acknowledge
     with Client([cluster.endpoint(node_id) for node_id in (4, 5)]) as client:
         assert contents(client) == wanted
         assert client.get("after").value == b"yes"
+
+
+def test_a_node_that_has_the_only_copy_of_a_write_says_so_when_it_is_refused(
+    cluster: NodeProcesses,
+) -> None:
+    """Nodes 2 and 3 have only lacked power, and return before the link to node 1 does."""
+    with cluster.client(timeout_s=30) as client:
+        wait_registered(client, 1, 2, 3)
+    cluster.kill(1, 2, 3)
+    assert recover(cluster, 1).returncode == 0
+    cluster.start(1)
+    cluster.leader([1])
+    cluster.signal(1, signal.SIGSTOP)
+    cluster.start(2, 3)
+    with Client([cluster.endpoint(2), cluster.endpoint(3)], timeout_s=30) as client:
+        client.put("order", "paid")
+    wait_applied(cluster, cluster.status(cluster.leader([2, 3]))["commit"], [2, 3])
+    eventually("both have registered", lambda: all(is_ready(cluster, n) for n in (2, 3)))
+    cluster.signal(1, signal.SIGCONT)
+    for node_id in (2, 3):
+        assert cluster.wait_gone(node_id) == ExitCode.REMOVED
+        last = cluster.log(node_id).splitlines()[-1]
+        assert "holds committed entries that the cluster lacks" in last
+        assert "empty" not in last

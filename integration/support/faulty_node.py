@@ -5,13 +5,15 @@
 A fault is ACTION@STEP:NUMBER, e.g. `kill-before@sync:3`, which acts at the third sync. The step
 `any` counts all steps. Counting starts when the node runs, or with `--from-install` at the first
 received snapshot. The node's code is unchanged and only uses other Files and another Driver. The
-exception is `--change`, which applies a change of node_changes.py.
+exception is `--change`, which applies a change of node_changes.py. With `--switch FILE`, a test can
+start a fault at any time: it writes the action, such as `hang`, into this file.
 """
 
 import errno
 import os
 import signal
 import sys
+import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
@@ -50,6 +52,7 @@ class Faults:
     def __init__(self, arguments: Sequence[str]) -> None:
         self.synced: Path | None = None
         self.steps: Path | None = None
+        self.switch: Path | None = None
         self.changes: list[str] = []
         self.starts_at_install = False
         self.is_armed = False
@@ -62,6 +65,8 @@ class Faults:
                 self.synced = Path(next(rest))
             elif argument == "--steps":
                 self.steps = Path(next(rest))
+            elif argument == "--switch":
+                self.switch = Path(next(rest))
             elif argument == "--change":
                 self.changes.append(next(rest))
             elif argument == "--from-install":
@@ -81,6 +86,8 @@ class Faults:
             for action, where, number in self._planned
             if where in (name, "any") and number in (0, self._counts[where])
         ]
+        if self.switch is not None and self.switch.exists():
+            due.append(self.switch.read_text())
         if self.steps is not None:
             _add_line(self.steps, name)
         self._before(due, name)
@@ -99,6 +106,8 @@ class Faults:
                 time.sleep(SLOW_S)  # a slow disk only needs more time
             elif action == "stall":
                 time.sleep(STALL_S)
+            elif action == "hang":
+                threading.Event().wait()
             elif action == "lie":
                 self.lies = True
             elif action in ("eio", "enospc"):

@@ -13,6 +13,7 @@ from node_processes import NodeProcesses, ask_status, eventually
 
 from metastore.client import Client, MetastoreError
 from metastore.client.results import HashResult
+from metastore.transport.health.verdict import judge_node
 from metastore.transport.peers.peer_handshake import Founding
 
 Hash = tuple[int, int, int]  # revision, checksum, compacted revision
@@ -22,6 +23,12 @@ def details(cluster: NodeProcesses, node_id: int) -> dict[str, Any]:
     """Returns the full status of a node, or {} if it does not answer."""
     address = cluster.address(node_id, "status")
     return ask_status(address, "status", context=cluster.context, keys=cluster.status_keys)
+
+
+def findings_of(cluster: NodeProcesses, node_id: int) -> str:
+    """Returns the findings of a node as one text, or "" if it does not answer."""
+    status = details(cluster, node_id)
+    return "\n".join(map(str, judge_node(status).findings)) if status else ""
 
 
 def founding_of(cluster: NodeProcesses, node_id: int) -> Founding:

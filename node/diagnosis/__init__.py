@@ -1,6 +1,5 @@
 """The checks of `metastore doctor` on this machine: before the start of a node, and for a backup.
 
-concern         the result of a check: what is wrong, and what to do
 before_start    checks the settings, the keys, the ports and the machine
 addresses       checks whether other machines can reach the addresses
 disk            checks the disk of the data directory

@@ -12,7 +12,6 @@ from pathlib import Path
 
 from metastore.node.access.node_keys import read_security
 from metastore.node.diagnosis.addresses import check_ports, check_reachable
-from metastore.node.diagnosis.concern import ERROR, NOTE, WARNING, Concern
 from metastore.node.diagnosis.data_directory import check_directory, is_used
 from metastore.node.diagnosis.disk import check_disk
 from metastore.node.etcd_gateway import check_installed
@@ -21,30 +20,30 @@ from metastore.node.opening import check_engine
 from metastore.node.settings.schema import PackageMissing, Settings, SettingsInvalid
 from metastore.node.settings.sources import load, unknown_variables
 from metastore.node.storage.identity import DataDirectoryLocked, DataDirectoryUnusable
-from metastore.transport.encryption.certificates import can_read_certificates, end_of_certificate
+from metastore.transport.encryption.certificates import end_of_certificate
 from metastore.transport.errors import SecretFileInvalid
+from metastore.transport.health.findings import CERTIFICATE_DAYS_MIN, ERROR, NOTE, WARNING, Finding
 from metastore.transport.process import system
-from metastore.transport.process.warning_levels import CERTIFICATE_DAYS_MIN
 
 # Descriptors for other nodes, files, and the threads of the node; RocksDB needs most of them.
 DESCRIPTORS_BESIDE_CLIENTS = 512
 
 
-def check_start(arguments: Sequence[str], environment: Mapping[str, str]) -> Iterator[Concern]:
+def check_start(arguments: Sequence[str], environment: Mapping[str, str]) -> Iterator[Finding]:
     """Yields what is wrong with the settings, which are given as for `metastore serve`."""
     try:
         settings = load(arguments, environment)
         check_engine(settings)
         check_installed(settings)
     except PackageMissing as error:
-        yield Concern(ERROR, "a package is not installed", str(error))
+        yield Finding(ERROR, "a package is not installed", str(error))
         return
     except SettingsInvalid as error:
-        yield Concern(ERROR, str(error), "correct the setting; see docs/guide/settings.md")
+        yield Finding(ERROR, str(error), "correct the setting; see docs/guide/settings.md")
         return
     if ignored := unknown_variables(environment):
         text = f"no setting has the name of these variables: {', '.join(ignored)}"
-        yield Concern(WARNING, text, "correct or remove them, because the node ignores them")
+        yield Finding(WARNING, text, "correct or remove them, because the node ignores them")
     yield from _check_keys(settings)
     yield from _check_certificate(settings.etcd_cert_file, settings.etcd_key_file)
     yield from _check_certificate(settings.metrics_cert_file, settings.metrics_key_file)
@@ -67,46 +66,46 @@ def _is_running(data_dir: Path) -> bool:
         return False
 
 
-def _check_keys(settings: Settings) -> Iterator[Concern]:
+def _check_keys(settings: Settings) -> Iterator[Finding]:
     try:
         read_security(settings)
     except SecretFileInvalid as error:
-        yield Concern(ERROR, str(error), "correct the file; see docs/guide/keys.md")
+        yield Finding(ERROR, str(error), "correct the file; see docs/guide/keys.md")
     if settings.insecure and settings.secret_file is None:
         text = "insecure is true, so everybody who reaches this node can read, write and vote"
-        yield Concern(NOTE, text, "set secret_file, unless the network is closed")
+        yield Finding(NOTE, text, "set secret_file, unless the network is closed")
     if settings.has_open_gateway:
         text = "the gateway serves callers without a credential, although the nodes use a secret"
         advice = "give the clients tokens or certificates, and remove etcd_insecure_anonymous"
-        yield Concern(WARNING, text, advice)
+        yield Finding(WARNING, text, advice)
 
 
-def _check_certificate(file: Path | None, key_file: Path | None) -> Iterator[Concern]:
+def _check_certificate(file: Path | None, key_file: Path | None) -> Iterator[Finding]:
     if file is None or key_file is None:
         return
     try:
         ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(file, key_file)
         mode = stat.S_IMODE(key_file.stat().st_mode)
-        end = end_of_certificate(file.read_bytes()) if can_read_certificates() else None
+        end = end_of_certificate(file.read_bytes())
     except (OSError, ValueError) as error:  # ssl.SSLError is an OSError
         text = f"the certificate {file} cannot be used with the key {key_file}: {error}"
-        yield Concern(ERROR, text, "give both files of one pair, in the format PEM")
+        yield Finding(ERROR, text, "give both files of one pair, in the format PEM")
         return
     if mode & (stat.S_IROTH | stat.S_IWOTH):
         text = f"every user of this machine can read or change {key_file}"
-        yield Concern(WARNING, text, f"run `chmod 600 {key_file}`")
-    days = CERTIFICATE_DAYS_MIN + 1 if end is None else (end - datetime.now(UTC)).days
+        yield Finding(WARNING, text, f"run `chmod 600 {key_file}`")
+    days = (end - datetime.now(UTC)).days
     if days < CERTIFICATE_DAYS_MIN:
         text = f"the certificate {file} ends on {end:%Y-%m-%d}"
         severity = ERROR if days < 0 else WARNING
-        yield Concern(severity, text, "replace the file; a running node reads it again")
+        yield Finding(severity, text, "replace the file; a running node reads it again")
 
 
-def _check_descriptors(settings: Settings) -> Iterator[Concern]:
+def _check_descriptors(settings: Settings) -> Iterator[Finding]:
     limit = system.descriptors_max()  # the node raises its limit to this one
     wanted = settings.connections_max + DESCRIPTORS_BESIDE_CLIENTS
     if limit < wanted:
-        yield Concern(
+        yield Finding(
             WARNING,
             f"a process may open {limit} files here, but connections_max = "
             f"{settings.connections_max} needs about {wanted}",

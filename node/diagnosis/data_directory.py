@@ -3,12 +3,12 @@
 from collections.abc import Iterator
 from pathlib import Path
 
-from metastore.node.diagnosis.concern import ERROR, NOTE, Concern
 from metastore.node.offline.directory import identity_of
 from metastore.node.offline.failures import NOT_READ, text_of
 from metastore.node.offline.verify import Verdict, verify_directory
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.identity import IDENTITY_FILE, DataDirectoryForeign, DataDirectoryLocked
+from metastore.transport.health.findings import ERROR, NOTE, Finding
 
 _SEVERITIES = {Verdict.WARNING: NOTE, Verdict.UNREAD: ERROR, Verdict.DAMAGED: ERROR}
 _ADVICE = {
@@ -27,7 +27,7 @@ def is_used(path: Path) -> bool:
     return (path / IDENTITY_FILE).is_file()
 
 
-def check_directory(path: Path, settings: Settings | None = None) -> Iterator[Concern]:
+def check_directory(path: Path, settings: Settings | None = None) -> Iterator[Finding]:
     """Yields the problems of the directory. With `settings`, also checks that the directory belongs
     to this node."""
     if settings is not None:
@@ -36,16 +36,16 @@ def check_directory(path: Path, settings: Settings | None = None) -> Iterator[Co
         for verdict, part, sentence in verify_directory(path, _no_progress, is_quick=True):
             if verdict is not Verdict.SOUND:
                 advice = _ADVICE[verdict].format(path=path) if is_used(path) else _NO_NODE
-                yield Concern(_SEVERITIES[verdict], f"{part} in {path}: {sentence}", advice)
+                yield Finding(_SEVERITIES[verdict], f"{part} in {path}: {sentence}", advice)
     except DataDirectoryLocked:
         advice = "check the running node with `metastore doctor`, without arguments"
-        yield Concern(NOTE, f"a node runs in {path}, so its files were not checked", advice)
+        yield Finding(NOTE, f"a node runs in {path}, so its files were not checked", advice)
     except (*NOT_READ, OSError) as error:
         text = f"{path} could not be checked: {text_of(error)}"
-        yield Concern(ERROR, text, "name the data_dir of a node, and run the command as its user")
+        yield Finding(ERROR, text, "name the data_dir of a node, and run the command as its user")
 
 
-def _check_owner(path: Path, settings: Settings) -> Iterator[Concern]:
+def _check_owner(path: Path, settings: Settings) -> Iterator[Finding]:
     try:
         identity = identity_of(path)
     except (DataDirectoryForeign, OSError):
@@ -53,7 +53,7 @@ def _check_owner(path: Path, settings: Settings) -> Iterator[Concern]:
     for name in ("cluster_id", "node_id", "engine"):
         stored, expected = getattr(identity, name), getattr(settings, name)
         if stored != expected:
-            yield Concern(
+            yield Finding(
                 ERROR,
                 f"{path} belongs to {name} {stored}, but the settings have {expected}",
                 f"correct {name}, or choose another data_dir",

@@ -9,9 +9,8 @@ from pathlib import Path
 
 import psutil
 
-from metastore.node.diagnosis.concern import ERROR, WARNING, Concern
+from metastore.transport.health.findings import ERROR, FREE_BYTES_MIN, SYNC_MS_MAX, WARNING, Finding
 from metastore.transport.process import system
-from metastore.transport.process.warning_levels import FREE_BYTES_MIN, SYNC_MS_MAX
 
 SYNCS_COUNT = 5
 _BLOCK = bytes(4096)
@@ -31,13 +30,13 @@ _ON_NETWORK = (
 )
 
 
-def check_disk(data_dir: Path) -> Iterator[Concern]:
+def check_disk(data_dir: Path) -> Iterator[Finding]:
     """Yields the problems of the disk. Writes only to a temporary file without a name."""
     folder = data_dir.absolute()
     while not folder.exists():
         folder = folder.parent
     if not folder.is_dir():
-        yield Concern(ERROR, f"{folder} is not a directory", "choose another data_dir")
+        yield Finding(ERROR, f"{folder} is not a directory", "choose another data_dir")
         return
     yield from _check_kind(data_dir, filesystem_of(folder))
     try:
@@ -47,14 +46,14 @@ def check_disk(data_dir: Path) -> Iterator[Concern]:
     except OSError as error:
         reason = error.strerror or str(error)
         advice = "give the directory to the user that runs the node (chown), or check the disk"
-        yield Concern(ERROR, f"this user cannot write and sync files in {folder}: {reason}", advice)
+        yield Finding(ERROR, f"this user cannot write and sync files in {folder}: {reason}", advice)
         return
     if free_bytes < FREE_BYTES_MIN:
         text = f"the disk of data_dir has only {free_bytes >> 20} MiB left"
-        yield Concern(WARNING, text, "free space on this disk, because a full disk stops the node")
+        yield Finding(WARNING, text, "free space on this disk, because a full disk stops the node")
     if sync_ms > SYNC_MS_MAX:
         text = f"the disk of data_dir needs {sync_ms:.0f} ms for a sync"
-        yield Concern(WARNING, text, "use a faster disk, because every write waits for syncs")
+        yield Finding(WARNING, text, "use a faster disk, because every write waits for syncs")
 
 
 def filesystem_of(folder: Path) -> str:
@@ -72,17 +71,17 @@ def filesystem_of(folder: Path) -> str:
     return kind
 
 
-def _check_kind(data_dir: Path, kind: str) -> Iterator[Concern]:
+def _check_kind(data_dir: Path, kind: str) -> Iterator[Finding]:
     if kind in _IN_MEMORY:
         text = f"{data_dir} is in memory ({kind}), so a restart of the machine deletes it"
-        yield Concern(WARNING, text, "choose a data_dir on a disk")
+        yield Finding(WARNING, text, "choose a data_dir on a disk")
     elif kind in _IN_CONTAINER:
         text = f"{data_dir} is in the file system of a container, and is deleted with it"
-        yield Concern(WARNING, text, "mount a volume for data_dir")
+        yield Finding(WARNING, text, "mount a volume for data_dir")
     elif kind in _ON_NETWORK:
         text = f"{data_dir} is on a network file system ({kind})"
         advice = "choose a local disk, because locks and syncs may not work there"
-        yield Concern(WARNING, text, advice)
+        yield Finding(WARNING, text, advice)
 
 
 def _sync_ms(folder: Path) -> float:

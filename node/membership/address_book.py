@@ -73,6 +73,7 @@ class AddressBook:
         # Sent by the leader when this node registered.
         self.leader_members: Sequence[MemberInfo] = ()
         self.leader_members_index = 0
+        self.asked_first: Sequence[str] = ()  # client addresses for the next registration
 
     @property
     def membership(self) -> Membership:
@@ -167,6 +168,11 @@ class AddressBook:
     def snapshot_address_or_none(self, node_id: int) -> str | None:
         member = self.membership.get(node_id)
         return member.snapshot if member is not None else None
+
+    def snapshot_addresses(self) -> dict[int, str]:
+        """Returns the known snapshot addresses of the other members."""
+        others = (member for member in self._members if member.node_id != self._own_id)
+        return {member.node_id: member.snapshot for member in others if member.snapshot}
 
     def client_addresses(self) -> list[str]:
         """Returns the client addresses of the other members. The node asks there when it

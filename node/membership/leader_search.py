@@ -27,6 +27,7 @@ from metastore.node.storage.identity_errors import OtherFounding
 from metastore.node.storage.recovery import BOOTSTRAP_TERM
 from metastore.transport.addresses import parse_bind_address
 from metastore.transport.peers.contract import PeerCarrier
+from metastore.transport.peers.peer_handshake import Refusal
 from metastore.transport.protocol.member_ops import Role
 
 FIRST_REVISION = 1  # of a store without any writes
@@ -56,7 +57,7 @@ def make_registrar(
         members.on_applicant = founders.on_applicant
 
     def addresses() -> Sequence[str]:
-        return [*settings.join, *book.client_addresses(), *last]
+        return [*book.asked_first, *settings.join, *book.client_addresses(), *last]
 
     return environment.make_registrar(settings.cluster_id, application, addresses, inbox, security)
 
@@ -81,7 +82,7 @@ class LeaderSearch:
         self._peers = peers
         self._store = store
         self._timeout_ticks = election_timeout_ticks
-        self._leaderless_ticks = 0
+        self._ticks = self._leaderless_ticks = 0
         self._first_election_ticks = 0  # left for the first election of a new cluster
 
     def on_bootstrapped(self, founders: Sequence[MemberRecord]) -> None:
@@ -105,6 +106,21 @@ class LeaderSearch:
         if self._leaderless_ticks >= LEADERLESS_TIMEOUTS * self._timeout_ticks:
             self._leaderless_ticks = 0
             self._registrar.ask(self._address_book.founding)
+        self._ticks += 1
+        if self._ticks % (LEADERLESS_TIMEOUTS * self._timeout_ticks) == 0:
+            self._ask_refusing_members()
+
+    def _ask_refusing_members(self) -> None:
+        """Registers with the members that treat this node as removed, even if it has a leader.
+
+        After `metastore recover` on one node, the other nodes can return and form a second cluster.
+        They must stop, because the operator has chosen the first one."""
+        book = self._address_book
+        refusing = [n for n, reason in self._peers.refusals.items() if reason == Refusal.REMOVED]
+        members = map(book.membership.get, refusing)
+        book.asked_first = [member.client for member in members if member is not None]
+        if book.asked_first:
+            self._registrar.ask(book.founding)
 
     def _check_foreign_leader(self, sender: int, payload: bytes) -> None:
         """Raises OtherFounding if this node has bootstrapped a cluster of its own by mistake, and

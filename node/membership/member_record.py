@@ -72,7 +72,8 @@ class Membership:
 
     `leaving` contains the members that will be removed when the joint configuration ends. Until
     then, their votes are needed. `founding` gets its seal with the first data directory in the
-    list, and never changes afterwards."""
+    list, and never changes afterwards. After `metastore recover`, `recovered_from` describes the
+    log with which the cluster has continued: its origin, its last index and its last term."""
 
     configuration: ConfigurationState = field(default_factory=ConfigurationState)
     members: tuple[MemberRecord, ...] = ()
@@ -80,6 +81,7 @@ class Membership:
     index: int = 0
     leaving: tuple[int, ...] = ()
     founding: Founding = UNNAMED
+    recovered_from: tuple[int, ...] = ()
 
     def get(self, node_id: int) -> MemberRecord | None:
         return next((member for member in self.members if member.node_id == node_id), None)
@@ -178,7 +180,9 @@ class Membership:
         members = [astuple(member) for member in self.members]
         fields = (parts, members, self.removed, self.index, self.leaving)
         if self.founding.origin:
-            packed: bytes = msgpack.packb((_FORMAT_WITH_FOUNDING, *fields, self.founding))
+            packed: bytes = msgpack.packb(
+                (_FORMAT_WITH_FOUNDING, *fields, (*self.founding, *self.recovered_from))
+            )
         else:  # readable for the earlier release that founded the cluster
             packed = msgpack.packb((_FORMAT, *fields))
         return packed
@@ -191,16 +195,25 @@ class Membership:
             return cls()
         try:
             version, *fields = msgpack.unpackb(data, use_list=False)
-            founding = UNNAMED
+            founding, recovered_from = UNNAMED, ()
             if version == _FORMAT_WITH_FOUNDING:
-                version, founding = _FORMAT, _founding(fields.pop())
+                history = fields.pop()
+                version, founding, recovered_from = _FORMAT, _founding(history[:2]), history[2:]
             _check_format(version)
             parts, members, removed, index, leaving = fields
             if type(index) is not int:
                 raise RecordDamaged("the index of an entry is a number")
             records = _records(members)
             configuration = _configuration(parts)
-            return cls(configuration, records, _ids(removed), index, _ids(leaving), founding)
+            return cls(
+                configuration,
+                records,
+                _ids(removed),
+                index,
+                _ids(leaving),
+                founding,
+                _ids(recovered_from),
+            )
         except RecordDamaged:
             raise
         except Exception as error:  # the decoder's own errors have no common base

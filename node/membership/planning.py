@@ -25,6 +25,7 @@ from metastore.transport.peers.peer_handshake import Founding
 from metastore.transport.protocol.member_ops import (
     LOST_DATA,
     OTHER_FOUNDING,
+    RECOVERED_AT,
     REMOVED,
     Change,
     ChangeKind,
@@ -209,8 +210,18 @@ def _join_with_log(draft: Draft, node_id: int, role: str, *values: Any) -> None:
     same name, the member list of this cluster says nothing about the node's data. But `recover`
     gives the cluster a new founding, too. The members that it removes must stop."""
     origin, seal, *version_max = values[_JOIN_VALUES:]
-    is_removed = node_id in draft.membership.removed
-    if not is_removed and not draft.membership.founding.fits(Founding(origin, seal)):
+    membership = draft.membership
+    is_removed, fits = (
+        node_id in membership.removed,
+        membership.founding.fits(Founding(origin, seal)),
+    )
+    if not fits and membership.recovered_from:
+        old_origin, *last_entry = membership.recovered_from
+        if origin == old_origin:
+            raise Refusal(RECOVERED_AT.format(*last_entry))
+        if is_removed:  # before an earlier recovery, so the logs cannot be compared
+            raise Refusal(RECOVERED_AT.format(0, 0))
+    if not is_removed and not fits:
         raise Refusal(
             f"{OTHER_FOUNDING}: its first start was without the other members, or its settings "
             "listed other ones. The two logs cannot be joined. To keep the data of the cluster "

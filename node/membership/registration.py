@@ -9,6 +9,7 @@ The thread sends requests like a client and follows redirects, until the leader 
 node or refused it permanently. This module makes no decisions about the members.
 """
 
+import errno
 import threading
 import time
 from collections import deque
@@ -31,7 +32,7 @@ from metastore.transport.errors import BadAddress
 from metastore.transport.peers.peer_handshake import Founding
 from metastore.transport.process.quick_dataclass import dataclass
 from metastore.transport.protocol.envelope import Error, ErrorCode, Results, Welcome
-from metastore.transport.request_client import RequestClient, connect_to_node
+from metastore.transport.request_client import HandshakeEvent, RequestClient, connect_to_node
 from metastore.transport.sockets import Context
 
 PAUSE_S = 0.025  # after the first round; doubled after each further round
@@ -47,10 +48,10 @@ CLOSE_S = 2.0
 
 NOBODY_ANSWERS = "nobody answers"
 KEY_REFUSED = "the key of this node is refused"
+HANDSHAKE_FAILS = "the handshake fails"
 _ADVICE = {
-    # The most common causes. This node cannot distinguish them.
-    NOBODY_ANSWERS: "check that the nodes run, that these are their addresses, and that "
-    "all have the same secret_file",
+    NOBODY_ANSWERS: "check that the nodes run, and that these are their addresses",
+    HANDSHAKE_FAILS: "check that all nodes have the same secret_file",
     KEY_REFUSED: "copy the secret file of a running node to this one",
 }
 NEW_DIRECTORY = (
@@ -169,6 +170,7 @@ class Registrar:
         self._request = self._application.encode(founding)
         # The seal comes with the first registration. Logs of earlier releases have neither.
         self._was_member = founding is not None and bool(founding.seal or not founding.origin)
+        self._leader_id = 0  # the leader of the last registration is not asked first
         self._inbox.put(_Task.REGISTER)
         if self._thread.ident is None:
             self._thread.start()
@@ -253,9 +255,7 @@ class Registrar:
                 with connect_to_node(self._context, address, curve, self._poll) as client:
                     greeting = client.greet(self._cluster_id, patience_s)
                     if greeting is None:
-                        found = client.handshake_event()
-                        if found is not None and found.event == zmq.EVENT_HANDSHAKE_FAILED_AUTH:
-                            reason = KEY_REFUSED
+                        reason = _failure_or_none(client.handshake_event()) or reason
                         continue  # try the next key that the node may have
                     self._accepted_curve = curve
                     if isinstance(greeting, Error):
@@ -344,6 +344,14 @@ class Registrar:
                 return True
             if left_s is not None and left_s <= 0:
                 return False
+
+
+def _failure_or_none(found: HandshakeEvent | None) -> str | None:
+    """Returns why a handshake has failed, or None if it has only taken too long."""
+    is_late = found == (zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL, errno.EAGAIN)
+    if found is None or found.event == zmq.EVENT_DISCONNECTED or is_late:
+        return None
+    return KEY_REFUSED if found.event == zmq.EVENT_HANDSHAKE_FAILED_AUTH else HANDSHAKE_FAILS
 
 
 def _is_foreign(outcome: Passed, outcomes: Mapping[str, Passed]) -> bool:

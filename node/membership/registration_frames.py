@@ -4,6 +4,7 @@ registration.py sends and receives these messages. This module has no side effec
 listen at a former address of the cluster, so the answers are not trusted.
 """
 
+import re
 from collections.abc import Sequence
 
 from metastore.node.membership.enrollment import Applicant, Enrolled, list_digest, place_or_none
@@ -13,6 +14,7 @@ from metastore.node.storage.identity_errors import (
     JoinRefused,
     LostData,
     OtherFounding,
+    RemovedByRecovery,
     RemovedFromCluster,
 )
 from metastore.transport.peers.peer_handshake import Founding
@@ -21,6 +23,7 @@ from metastore.transport.protocol import schema
 from metastore.transport.protocol.member_ops import (
     LOST_DATA,
     OTHER_FOUNDING,
+    RECOVERED_AT,
     REMOVED,
     Change,
     ChangeKind,
@@ -143,6 +146,8 @@ def final_error_or_none(code: int, message: str, node_id: int) -> Exception | No
     OtherFounding is valid only for the node that answered. A single such answer must not stop this
     node, because either of the two foundings may be the mistake."""
     text = shortened(message.removeprefix(_PREFIX))
+    if found := re.fullmatch(RECOVERED_AT.format(*[r"(\d{1,20})"] * 2), message):
+        return RemovedByRecovery(node_id, *map(int, found.groups()))
     if message.startswith(REMOVED):
         return RemovedFromCluster(node_id)
     if message.startswith(LOST_DATA):

@@ -1,7 +1,7 @@
-"""Monitors the health of a node and its cluster, and logs each change in one line.
+"""Monitors a node and its cluster, and logs each change in one line.
 
-The node calls this module twice per second. status_details.py shows the same facts, so the log and
-the status agree. This module makes no decisions. Elections do not depend on this module.
+The node calls this module twice per second. status_details.py publishes the observations, and
+transport/health/ judges them. Elections do not depend on this module.
 """
 
 import math
@@ -15,6 +15,7 @@ from metastore.node.monitoring.status_board import SyncLatencies
 from metastore.node.raft.model import NO_NODE, Role
 from metastore.node.raft.node import RaftCore
 from metastore.node.settings.schema import Settings
+from metastore.transport.health.findings import FREE_BYTES_URGENT
 from metastore.transport.protocol.schema import Alarm
 
 # Without a leader, each voter starts an election at least once in two election timeouts, and then
@@ -24,10 +25,8 @@ LEADERLESS_TIMEOUTS = 5  # enough for an election if a majority of the voters ru
 SLOW_SYNC = "slow sync"
 STALLED_SYNC_S = 5.0
 STALLED = "node stalled"
-FREE_BYTES_MIN = 64 << 20  # on the disk of data_dir; with less, the status warns
 UNSENT_MIN = 2  # failed transfers in a row; a single one is repeated at once, often with success
 UNSENT_S_MIN = 5.0  # seconds since the first of them; a new member may still be starting
-LOST_S_MAX = 5.0  # seconds per minute; shorter pauses do not need an operator
 
 
 class Health:
@@ -67,14 +66,14 @@ class Health:
         self._alarms: frozenset[int] = frozenset()
         self._compacted_revision = store.compacted_revision
         self._is_sync_stalled = False
-        self._snapshot_error = ""
+        self.snapshot_error = ""
         self.free_bytes: int | None = None  # on the disk of the data directory, if known
         self._is_disk_full_soon = False
-        # Returns why the etcd gateway of this node does not run, or "".
+        # Returns why the etcd gateway of this node does not serve, or "".
         self.gateway_problem: Callable[[], str] = str
         # Returns the members whose address this node does not know.
         self.without_address: Callable[[], Sequence[int]] = tuple
-        self._lossy: set[int] = set()  # peers that have lost acknowledged entries
+        self.lossy: set[int] = set()  # peers that have lost acknowledged entries
         # The longest turn of the loop, or the longest delay of a turn, since the start.
         self.lag_s_max = 0.0
         self._pause = (0.0, 0.0)  # end and duration in seconds of the last pause of this process
@@ -109,48 +108,6 @@ class Health:
             if is_lasting and node_id not in self._silent_since:
                 yield node_id, reason
 
-    def problems(self) -> Iterator[str]:
-        """Returns the current and recent problems of this node itself, as sentences for the
-        operator."""
-        if gateway_problem := self.gateway_problem():
-            yield gateway_problem
-        if self._is_sync_stalled:
-            yield (
-                f"the disk has not finished a sync for {self._latencies.running_s():.0f} s; "
-                "check the disk of this node"
-            )
-        lost_s = self.repeats.lost_s(SLOW_SYNC)
-        if lost_s >= LOST_S_MAX:
-            yield (
-                f"slow syncs of the log took {lost_s:.1f} s within a minute; check the disk of "
-                "this node"
-            )
-        if self._snapshot_error:
-            yield (
-                f"the last snapshot could not be saved: {self._snapshot_error}; the log of this "
-                "node grows until one is saved"
-            )
-        if self._is_disk_full_soon:
-            yield (
-                f"the disk of data_dir has only {(self.free_bytes or 0) >> 20} MiB left, and a "
-                "full disk stops this node; free space on this disk"
-            )
-        lost_s = self.repeats.lost_s(STALLED)
-        if lost_s >= LOST_S_MAX:
-            yield (
-                f"this node stood still for {lost_s:.1f} s within a minute; check the load of its "
-                "machine, and whether the machine was suspended"
-            )
-
-    def lossy(self) -> Iterator[str]:
-        """Returns one sentence for each node that has lost acknowledged entries."""
-        for node_id in sorted(self._lossy):
-            yield (
-                f"node {node_id} has restarted without entries that it had acknowledged, and may "
-                "have forgotten votes; if its data_dir was put back from an older copy, start it "
-                "with an empty data_dir"
-            )
-
     # Events
 
     def on_tick(self) -> None:
@@ -175,7 +132,7 @@ class Health:
 
     def on_snapshot(self, error: Exception | None) -> None:
         """Records whether a snapshot was saved. `error` is None if the snapshot was saved."""
-        self._snapshot_error = "" if error is None else str(error)
+        self.snapshot_error = "" if error is None else str(error)
         if error is not None:
             self.repeats.note("snapshot failed", level="error", error=str(error))
 
@@ -244,10 +201,10 @@ class Health:
         if self._settings.sync != "always":  # then a power loss may remove acknowledged entries
             return
         lossy = set(self._core.lossy_peers())
-        if lossy != self._lossy:
-            for node_id in sorted(lossy - self._lossy):
+        if lossy != self.lossy:
+            for node_id in sorted(lossy - self.lossy):
                 self._log.error("acknowledged entries lost", node=node_id)
-            self._lossy = lossy
+            self.lossy = lossy
 
     def _look_at_quorum(self, leaderless_s: float) -> None:
         """Logs which voters are missing if there is no quorum. Otherwise logs an election that
@@ -292,9 +249,9 @@ class Health:
         if alarms != self._alarms:
             numbers = {"size_bytes": store.size_bytes, "quota_bytes": self._settings.quota_bytes}
             for alarm in sorted(alarms - self._alarms):
-                self._log.error("alarm raised", alarm=_name_of(alarm), **numbers)
+                self._log.error("alarm raised", alarm=alarm_name(alarm), **numbers)
             for alarm in sorted(self._alarms - alarms):
-                self._log.info("alarm cleared", alarm=_name_of(alarm), **numbers)
+                self._log.info("alarm cleared", alarm=alarm_name(alarm), **numbers)
             self._alarms = alarms
         if store.compacted_revision != self._compacted_revision:
             self._compacted_revision = store.compacted_revision
@@ -302,10 +259,10 @@ class Health:
             self.repeats.note("history compacted", level="info", **revisions)
 
     def _look_at_space(self) -> None:
-        is_full_soon = self.free_bytes is not None and self.free_bytes < FREE_BYTES_MIN
+        is_full_soon = self.free_bytes is not None and self.free_bytes < FREE_BYTES_URGENT
         if is_full_soon and not self._is_disk_full_soon:
             self._log.warning(
-                "disk nearly full", free_bytes=self.free_bytes, threshold_bytes=FREE_BYTES_MIN
+                "disk nearly full", free_bytes=self.free_bytes, threshold_bytes=FREE_BYTES_URGENT
             )
         self._is_disk_full_soon = is_full_soon
 
@@ -326,7 +283,7 @@ class Health:
         self._is_sync_stalled = is_stalled
 
 
-def _name_of(alarm: int) -> str:
+def alarm_name(alarm: int) -> str:
     """Returns the name of the alarm, or its number if a later release raised an alarm that this
     release does not define."""
     return Alarm(alarm).name if alarm in tuple(Alarm) else str(alarm)

@@ -20,15 +20,13 @@ from urllib.parse import parse_qs, urlsplit
 from metastore.node.monitoring.status_board import StatusBoard
 from metastore.transport.addresses import Address, listen
 from metastore.transport.encryption.tls import Tls
-from metastore.transport.metrics.health import why_unhealthy
+from metastore.transport.health.verdict import why_not_alive, why_unhealthy
 from metastore.transport.metrics.node_metrics import CONTENT_TYPE, of_status, to_text
 from metastore.transport.urls import parse_listen_url
 
 CONNECTIONS_MAX = 16  # Prometheus and a probe need one each; a further one closes the oldest
 CONNECTION_S = 10.0  # the default timeout of Prometheus
 HEAD_BYTES_MAX = 16 << 10  # of a request
-# The status of a running loop is at most about a second old. An election timeout can be longer.
-STALE_S = 5.0
 _PLAIN = "text/plain; charset=utf-8"
 _END = b"\r\n\r\n"
 
@@ -43,19 +41,11 @@ class MetricsServer:
     """A context manager that serves the URLs. The constructor listens on them."""
 
     def __init__(
-        self,
-        urls: Sequence[str],
-        tls: Tls | None,
-        board: StatusBoard,
-        logger: Any,
-        *,
-        stale_s: float = STALE_S,
+        self, urls: Sequence[str], tls: Tls | None, board: StatusBoard, logger: Any
     ) -> None:
-        """`tls` is needed for https. A node whose status is older than `stale_s` seconds is not
-        healthy. Raises BindFailed."""
+        """`tls` is needed for https. Raises BindFailed."""
         self._board = board
         self._logger = logger
-        self._stale_s = stale_s
         self._limits: list[asyncio.Timeout] = []  # one for each connection, the oldest first
         self._loop = asyncio.new_event_loop()
         self._stopping = asyncio.Event()
@@ -143,21 +133,20 @@ class MetricsServer:
             parts = urlsplit(target)
         except ValueError:
             return _Page(HTTPStatus.BAD_REQUEST, b"invalid path\n")
-        if parts.path not in ("/metrics", "/health"):
-            return _Page(HTTPStatus.NOT_FOUND, b"there are /metrics and /health\n")
+        if parts.path not in ("/metrics", "/health", "/livez"):
+            return _Page(HTTPStatus.NOT_FOUND, b"there are /metrics, /health and /livez\n")
         if method not in ("GET", "HEAD"):
             return _Page(HTTPStatus.METHOD_NOT_ALLOWED, b"use GET\n")
         status = self._board.fresh_answer("status")
         if parts.path == "/metrics":
             return _Page(HTTPStatus.OK, to_text(of_status(status)), CONTENT_TYPE)
-        return self._health(status, parse_qs(parts.query))
-
-    def _health(self, status: dict[str, Any], query: dict[str, list[str]]) -> _Page:
-        """Returns the page in the format of etcd, and with its parameters."""
-        is_local = query.get("serializable") == ["true"]
-        reason = why_unhealthy(status, query.get("exclude", ()), needs_leader=not is_local)
-        if self._board.age_s() > self._stale_s:
-            reason = "the node does not respond"
+        # The format and the parameters are those of etcd's /health.
+        query = parse_qs(parts.query)
+        if parts.path == "/livez":
+            reason = why_not_alive(status)
+        else:
+            is_local = query.get("serializable") == ["true"]
+            reason = why_unhealthy(status, query.get("exclude", ()), is_local=is_local)
         body = {"health": "false" if reason else "true", "reason": reason}
         code = HTTPStatus.SERVICE_UNAVAILABLE if reason else HTTPStatus.OK
         return _Page(code, json.dumps(body, separators=(",", ":")).encode())

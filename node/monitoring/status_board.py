@@ -12,6 +12,7 @@ import time
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import asdict, field
 from typing import Any
 
@@ -19,6 +20,8 @@ from metastore import __version__
 from metastore.engines.contract import RaftStatus
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.identity import Identity
+from metastore.transport.encryption.certificates import end_of_certificate
+from metastore.transport.health.statuses import Symptoms
 from metastore.transport.metrics.histogram import DURATION_BOUNDS_S, Histogram
 from metastore.transport.process.quick_dataclass import dataclass
 from metastore.transport.protocol import versions
@@ -41,6 +44,7 @@ class PeerStatus:
     state: str  # "StateProbe" | "StateReplicate" | "StateSnapshot"
     recently_active: bool
     is_learner: bool = False
+    lag_entries: int = 0  # of the leader's log, which the peer does not have yet
 
     def as_dict(self) -> dict[str, Any]:
         return asdict(self)
@@ -141,7 +145,8 @@ class Details:
     sync_latency: SyncLatency = SyncLatency()
     secrets: Sequence[str] = ()  # the fingerprints of those in the secret file
     fenced: Sequence[int] = ()  # nodes whose replicas differ from the majority
-    alarms: Sequence[str] = ()  # sentences, the most urgent one first
+    alarms: Sequence[str] = ()  # the names of the active alarms of the store
+    symptoms: Symptoms = field(default_factory=Symptoms)
     # Empty if this node has caught up (readiness.py). The default is shown until the loop runs.
     waits_for: str = "the end of its start"
     counters: Mapping[str, int] = field(default_factory=dict)  # must not change after publication
@@ -153,9 +158,15 @@ class _Published:
     details: Details
 
 
-def process_facts() -> dict[str, Any]:
-    """Returns the time of this machine in seconds since 1970, and the open file descriptors of this
-    process with their limit. The number is -1 if the system does not report it."""
+def process_facts(settings: Settings) -> dict[str, Any]:
+    """Returns the time of this machine, the ends of the certificates by setting, and the open file
+    descriptors of this process with their limit. Times are in seconds since 1970. The number of
+    descriptors is -1 if the system does not report it."""
+    certificates = {}
+    for name in ("etcd_cert_file", "metrics_cert_file"):
+        if (file := getattr(settings, name)) is not None:
+            with suppress(OSError, ValueError):  # the file is just being replaced
+                certificates[name] = end_of_certificate(file.read_bytes()).timestamp()
     try:
         open_count = len(os.listdir("/dev/fd")) - 1  # without the one that reads the folder
     except OSError:
@@ -163,6 +174,7 @@ def process_facts() -> dict[str, Any]:
     limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return {
         "time_s": round(time.time(), 3),
+        "certificates": certificates,
         "descriptors": open_count,
         "descriptors_max": limit,
     }
@@ -178,10 +190,11 @@ class StatusBoard:
     ) -> None:
         self._clock = clock
         self._started_s = clock()
-        self._quota_bytes = settings.quota_bytes
+        self._settings = settings
         first = RaftStatus(settings.node_id, 0, 0, "follower", 0, 0)
         self._published = _Published(first, Details())
         self.was_read = False
+        self.read_count = 0
         self._detailed_s = self._started_s  # when the details were published
         self._has_new_details = threading.Event()
         self._members: list[dict[str, Any]] = []
@@ -199,6 +212,7 @@ class StatusBoard:
             "incarnation": identity.incarnation,
             "engine": settings.engine,
             "durability": settings.sync,
+            "election_timeout_ms": settings.election_timeout_ms,
             "encrypted": settings.secret_file is not None,
             "open_gateway": settings.has_open_gateway,
         }
@@ -231,11 +245,7 @@ class StatusBoard:
             self.wake_loop()
             self._has_new_details.wait(FRESH_WAIT_S)
         answer = self.answer(method)
-        return answer | {"process": process_facts()} if method == "status" else answer
-
-    def age_s(self) -> float:
-        """Returns how old the published details are. A large value means that the loop hangs."""
-        return self._clock() - self._detailed_s
+        return answer | {"process": process_facts(self._settings)} if method == "status" else answer
 
     def answer(self, method: str) -> dict[str, Any]:
         """Returns the answer to a status request. Raises UnknownMethod if there is no such method.
@@ -245,6 +255,7 @@ class StatusBoard:
             return published.raft.as_dict()
         if method == "status":
             self.was_read = True
+            self.read_count += 1
             return self._full_status(published)
         if method == "history":
             return self.history()
@@ -299,7 +310,7 @@ class StatusBoard:
                 "compacted_revision": details.compacted_revision,
                 "size_bytes": details.size_bytes,
                 "used_bytes": details.used_bytes,
-                "quota_bytes": self._quota_bytes,
+                "quota_bytes": self._settings.quota_bytes,
                 "leases": details.lease_count,
                 "watches": details.watch_count,
             },
@@ -308,6 +319,7 @@ class StatusBoard:
             "secrets": list(details.secrets),
             "fenced": list(details.fenced),
             "alarms": list(details.alarms),
+            "symptoms": details.symptoms.as_dict(),
             "counters": dict(details.counters),
             "histograms": self.histograms(),
         }

@@ -1,47 +1,12 @@
 """Collects the details of a node's status once per tick, on the loop."""
 
-from collections.abc import Container, Iterator
+from collections.abc import Container
 
+from metastore.node.monitoring.health import SLOW_SYNC, STALLED, alarm_name
 from metastore.node.monitoring.status_board import Details, PeerStatus
 from metastore.node.raft.model import Role
 from metastore.node.runtime.node import Node
-from metastore.node.services.space import Space
-from metastore.transport.protocol.schema import Alarm
-
-NEARLY_FULL = 0.9  # the share of the quota from which the status warns
-_CORRUPT = (
-    "CORRUPT: the replicas differ, and no majority says which are right; "
-    "writes are refused: see `metastore check`"
-)
-
-
-def store_alarm(alarm: int, space: Space) -> str:
-    """Returns what the alarm means, and after a semicolon what the operator must do."""
-    if alarm == Alarm.NOSPACE:
-        return (
-            f"NOSPACE: the store has {space.used_bytes} bytes, quota_bytes is {space.quota_bytes}, "
-            f"and writes are refused; {_how_to_get_space(space)}"
-        )
-    return _CORRUPT if alarm == Alarm.CORRUPT else f"alarm {alarm}"
-
-
-def full_soon_or_none(space: Space) -> str | None:
-    """Returns a warning if the store will soon refuse writes."""
-    if not space.quota_bytes or space.used_bytes <= NEARLY_FULL * space.quota_bytes:
-        return None
-    return (
-        f"the store has {space.used_bytes} bytes, and writes will be refused above quota_bytes = "
-        f"{space.quota_bytes}; {_how_to_get_space(space)}"
-    )
-
-
-def _how_to_get_space(space: Space) -> str:
-    if space.is_compacted_automatically:
-        return "delete keys, or raise quota_bytes on all nodes"
-    return (
-        "delete keys and run `metastore compact REVISION` with the revision of the last deletion, "
-        "or raise quota_bytes on all nodes"
-    )
+from metastore.transport.health.statuses import Symptoms
 
 
 def details_of(node: Node) -> Details:
@@ -72,6 +37,8 @@ def details_of(node: Node) -> Details:
                 progress.state.value,
                 progress.recently_active,
                 progress.is_learner,
+                # The match index is 0 until a peer replies, but a restored log begins much later.
+                node.core.last_index - (progress.match_index or first_index - 1),
             )
             for node_id, progress in progress_by_id.items()
             if node_id != own_id
@@ -91,74 +58,37 @@ def details_of(node: Node) -> Details:
         sync_latency=node.disk.latencies.summary(),
         secrets=() if security is None else [s.fingerprint for s in security.file.secrets],
         fenced=sorted({node_id for node_id, _ in node.store.fenced}),
-        alarms=[*_alarms(node), *_unsent_snapshots(node, need_snapshot)],
+        alarms=list(map(alarm_name, node.store.alarms)),
+        symptoms=_symptoms(node, need_snapshot),
         waits_for=node.readiness.waits_for(),
         counters=_counters(node),
     )
 
 
-def _alarms(node: Node) -> list[str]:
-    alarms = [
-        f"node {node_id} refuses this node: {reason}; see the log of this node"
-        for node_id, reason in sorted(node.sockets.peers.refusals.items())
-    ]
-    alarms += (
-        f"two processes use the id of node {node_id}, and the other nodes refuse one of "
-        "them; stop the copy, then restart the node. To use the copied machine as well, "
-        "start it with an empty data_dir and --join"
-        for node_id in node.sockets.peers.duplicates
+def _symptoms(node: Node, need_snapshot: Container[int]) -> Symptoms:
+    health, peers, membership = node.health, node.sockets.peers, node.members.membership
+    listed_count = len(node.settings.founders)
+    return Symptoms(
+        stalled_s=node.probe.stalled_s,
+        sync_running_s=round(node.disk.latencies.running_s(), 1),
+        slow_syncs_s=health.repeats.lost_s(SLOW_SYNC),
+        paused_s=health.repeats.lost_s(STALLED),
+        unreached_peers=sorted(node.links.unreached_peers.items()),
+        unreached_snapshots=sorted(node.links.unreached_snapshots.items()),
+        refused_by=sorted(peers.refusals.items()),
+        unsent_snapshots=[one for one in health.unsent() if one[0] in need_snapshot],
+        duplicates=peers.duplicates,
+        lossy=sorted(health.lossy),
+        lost_index=node.lost_tail.committed_once if node.lost_tail.is_missing else 0,
+        without_address=node.address_book.without_address(),
+        listed_count=listed_count if listed_count < len(membership.configuration.voters) else 0,
+        has_unknown_members=node.address_book.has_unknown_hints,
+        has_no_data=not membership.index,
+        keeps_history=not node.space.is_compacted_automatically,
+        snapshot_error=health.snapshot_error,
+        gateway_error=health.gateway_problem(),
+        secret_error="" if node.security is None else node.security.problem,
     )
-    for node_id, _ in node.store.fenced:
-        if node_id != node.settings.node_id:
-            cause = "its data differ from those of the other replicas"
-            alarms.insert(0, f"node {node_id} is fenced: {cause}; start it with an empty data_dir")
-    alarms[:0] = node.health.problems()
-    if not node.store.alarms and (warning := full_soon_or_none(node.space)) is not None:
-        alarms.insert(0, warning)
-    for alarm in node.store.alarms:
-        alarms.insert(0, store_alarm(alarm, node.space))
-    if node.fence.is_fenced:
-        alarms.insert(0, f"FENCED: {node.fence.reason}")
-    if node.security is not None and node.security.problem:
-        alarms.insert(0, node.security.problem)
-    if node.lost_tail.is_missing:
-        alarms.insert(
-            0,
-            f"index {node.lost_tail.committed_once} was committed once, but the log ends "
-            "before it: this node neither votes nor leads until it has it again",
-        )
-    alarms += node.health.lossy()
-    alarms += _short_list(node)
-    if not node.members.membership.index:
-        alarms.insert(0, f"this node has no data, and waits for {node.readiness.waits_for()}")
-    elif not node.core.leader_id:
-        if unknown := node.address_book.without_address():
-            ids = ", ".join(map(str, unknown))
-            text = f"the addresses of these members are not known: {ids}"
-            alarms.insert(0, f"{text}; add them to the setting `members` of this node")
-        alarms.insert(0, "no leader is known: is a majority of the voters running and reachable?")
-    return alarms
-
-
-def _short_list(node: Node) -> Iterator[str]:
-    """Yields an alarm if the members in the settings could lose their disks while the cluster goes
-    on. They would then bootstrap a second cluster."""
-    listed, voters = len(node.settings.founders), len(node.members.membership.voter_ids)
-    if 0 < listed < voters and (listed < 3 or 2 * listed <= voters):
-        yield (
-            f"the setting `members` of node {node.settings.node_id} names {listed} of the {voters} "
-            "voters, so it could begin a second cluster after the loss of its disk; list all "
-            "members there, and restart the node"
-        )
-
-
-def _unsent_snapshots(node: Node, need_snapshot: Container[int]) -> Iterator[str]:
-    for node_id, reason in node.health.unsent():
-        if node_id in need_snapshot:
-            yield (
-                f"node {node_id} needs a snapshot, but none reaches it: {reason}; check the "
-                "snapshot address, the free disk space and the log of that node"
-            )
 
 
 def _counters(node: Node) -> dict[str, int]:
@@ -173,6 +103,7 @@ def _counters(node: Node) -> dict[str, int]:
         "proposals.failed": node.writes.failed_count,
         "reads.pending": len(node.reads.pending),
         "appends.outstanding": node.disk.outstanding,
+        "backups.sent": node.backups.sent_count,
         "checks.clients_refused": node.fence.refused_count,
     }
     if node.health.free_bytes is not None:

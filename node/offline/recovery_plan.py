@@ -117,7 +117,7 @@ def make_plan(path: Path, identity: Identity, progress: Progress, *, is_forced: 
         last.term,
         commit,
         log.committed_once if log.committed_once > last.index else 0,
-        _new_start(identity, log, last.index, max(last.term, log.hard_state[0]), (before, latest)),
+        _new_start(identity, log, (last.index, last.term), (before, latest)),
         is_fenced,
     )
 
@@ -164,13 +164,13 @@ def _record(before: Membership, latest: Membership, node_id: int) -> MemberRecor
 def _new_start(
     identity: Identity,
     log: RecoveredLog,
-    last_index: int,
-    term: int,
+    last_entry: tuple[int, int],
     records: tuple[Membership, Membership],
 ) -> SnapshotMeta:
     """Returns the start of the new log. The term is higher than in the old log, and no node has
     voted in it."""
-    node_id = identity.node_id
+    node_id, (last_index, last_term) = identity.node_id, last_entry
+    term = max(last_term, log.hard_state[0])
     index = max(last_index, log.committed_once) + INDEX_MARGIN
     removed_ids = {member.node_id for record in records for member in record.members}
     for record in records:
@@ -184,5 +184,12 @@ def _new_start(
     # distinguishes these clusters.
     founding = Founding(1 + secrets.randbelow((1 << 64) - 1), identity.directory_id)
     removed = tuple(sorted(removed_ids))
-    membership = Membership(configuration, (own_member,), removed, index, founding=founding)
+    membership = Membership(
+        configuration,
+        (own_member,),
+        removed,
+        index,
+        founding=founding,
+        recovered_from=(records[1].founding.origin, *last_entry),
+    )
     return SnapshotMeta(index, term + 1, membership.encode())

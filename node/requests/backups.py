@@ -98,6 +98,7 @@ class Backups:
         self._idle_ticks_max = max(1, IDLE_MS_MAX // tick_ms)
         self._work = BackgroundWork()
         self._backups: dict[Name, _Backup] = {}
+        self.sent_count = 0  # backups that a client has fetched to their end
 
     @property
     def count(self) -> int:
@@ -216,6 +217,8 @@ class Backups:
             self._answer(identity, encode_fetched(fetch.request_id, b""))
             self._drop(name, backup)
             return
+        if fetch.at + fetch.length >= backup.exported.size_bytes:
+            self.sent_count += 1
         backup.reading.add(fetch.request_id)
         work = partial(os.pread, backup.exported.descriptor, fetch.length, fetch.at)
         self._start(name, fetch.request_id, work)

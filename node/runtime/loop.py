@@ -32,7 +32,7 @@ from metastore.node.runtime.node import Node
 from metastore.node.runtime.shutdown import Shutdown
 from metastore.node.runtime.sockets import ThreadDied
 from metastore.node.runtime.ticks import AT_ONCE_MAX
-from metastore.node.storage.identity_errors import RemovedFromCluster
+from metastore.node.storage.identity_errors import RemovedByRecovery, RemovedFromCluster
 from metastore.node.storage.snapshots import Received, Saved, Sent, Unusable
 from metastore.transport.client_socket import ClientMessage
 from metastore.transport.poller import Poller
@@ -299,6 +299,9 @@ class NodeLoop:
                 node.readiness.refused_for = reasons
                 node.lone_voter.on_asked(refusal)
             case RefusedForGood(error):
+                if isinstance(error, RemovedByRecovery):
+                    log = node.core.raft.log
+                    error.compare(log.last_index, log.last_term, log.commit_index)
                 raise error
             case Digest():
                 node.checker.on_digest(item)

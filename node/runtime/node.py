@@ -25,9 +25,11 @@ from metastore.node.membership.manager import MembershipManager
 from metastore.node.membership.member_connections import MemberConnections
 from metastore.node.membership.member_record import MemberRecord
 from metastore.node.monitoring.health import STALLED_SYNC_S, Health
+from metastore.node.monitoring.links import Links
 from metastore.node.monitoring.readiness import Readiness
 from metastore.node.monitoring.round_trips import RoundTrips
 from metastore.node.monitoring.status_board import StatusBoard
+from metastore.node.monitoring.write_probe import WriteProbe
 from metastore.node.raft.config import RaftConfig
 from metastore.node.raft.messages import InstallSnapshot
 from metastore.node.raft.model import Entry
@@ -220,7 +222,10 @@ class Node:
         and this one if its disk hangs."""
         unfit = [node_id for node_id, _ in self.store.fenced]
         unfit += self.follower_reports.nodes_with_backlog()
-        if self.disk.latencies.running_s() >= STALLED_SYNC_S:
+        # A disk can also hang in a write. Committed entries then wait for it.
+        is_behind = self.core.commit_index > self.store.last_applied and not self.store.is_busy
+        stalled_s = self.probe.stalled_s if is_behind and self.disk.outstanding else 0.0
+        if max(stalled_s, self.disk.latencies.running_s()) >= STALLED_SYNC_S:
             unfit.append(self.settings.node_id)
         return unfit
 
@@ -352,6 +357,8 @@ class Node:
             self.log,
         )
         self.health.without_address = self.address_book.without_address
+        self.probe = WriteProbe(self.core, self.store, lambda: self.status_board.read_count)
+        self.links = Links(self.address_book, self.sockets)
         parts = (self.members, self.address_book, self.sockets, self.environment)
         self.registrar = make_registrar(settings, identity, *parts, self.inbox, self.security)
         self.leader_search = LeaderSearch(
@@ -459,6 +466,9 @@ class Node:
         self._ticks_since_check += 1
         if self._ticks_since_check >= self._ticks_per_check:
             self._ticks_since_check = 0
+            passed_s = self._ticks_per_check * self.ticks.tick_s
+            self.probe.on_check(passed_s, is_stopping=is_stopping)
+            self.links.on_check(passed_s)
             self.health.on_tick()
             self.backups.tick()
             self.admission.tick()

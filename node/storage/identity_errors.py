@@ -48,6 +48,37 @@ class RemovedFromCluster(Exception):
         self.node_id = node_id
 
 
+class RemovedByRecovery(RemovedFromCluster):
+    """Raised if the cluster was recovered from the log of another node, which ended at `index` and
+    `term`. Both are 0 if they are not known. This node can have the only copy of later writes."""
+
+    def __init__(self, node_id: int, index: int, term: int) -> None:
+        super().__init__(node_id)
+        self._kept = (term, index)
+        self._comparison = "can hold writes that the cluster lacks"
+
+    def compare(self, last_index: int, last_term: int, commit_index: int) -> None:
+        """Adds to the text how the log of this node differs from the one that was kept."""
+        term, index = self._kept
+        if not index:
+            return
+        # As in an election, the log with the later last entry has all committed entries (§5.4.1).
+        if (last_term, last_index) <= (term, index):
+            self._comparison = "holds no committed entries that the cluster lacks"
+        elif commit_index > index:
+            self._comparison = (
+                f"holds committed entries that the cluster lacks ({index + 1} to {commit_index}), "
+                "which can be acknowledged writes"
+            )
+
+    def __str__(self) -> str:
+        return (
+            f"`metastore recover` on another node has removed node {self.node_id} from the "
+            f"cluster. This data_dir {self._comparison}. Keep it: `metastore inspect` shows its "
+            "entries. To use this machine again, start it with a new data_dir and without node_id"
+        )
+
+
 class LostData(Exception):
     """Raised if the cluster has registered another data directory for this node.
 

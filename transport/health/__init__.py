@@ -1,4 +1,7 @@
 """Judges the health of a cluster. Every command, page and metric shows the same findings.
 
-findings  one finding, and the verdict that follows from all findings
+findings  one finding, and the thresholds that `metastore doctor` shares with the rules
+statuses  the statuses of the nodes, in the form that the rules need
+rules     the list of all rules
+verdict   applies the rules to a cluster, or to one node for its probes
 """

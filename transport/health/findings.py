@@ -3,6 +3,12 @@
 from enum import StrEnum
 from typing import Any, NamedTuple
 
+# `metastore doctor` uses the same thresholds before the start of a node.
+SYNC_MS_MAX = 100  # a sync of the log; every write waits for one on a majority of the nodes
+FREE_BYTES_MIN = 1 << 30  # on the disk of data_dir; a full disk stops the node
+FREE_BYTES_URGENT = 64 << 20
+CERTIFICATE_DAYS_MIN = 30  # until a certificate ends
+
 
 class Severity(StrEnum):
     """From worst to best."""
@@ -37,3 +43,16 @@ class Finding(NamedTuple):
     def as_dict(self) -> dict[str, Any]:
         """Returns the finding with only the types of JSON."""
         return self._asdict() | {"severity": self.severity.value, "nodes": list(self.nodes)}
+
+
+def duration(seconds: float) -> str:
+    """Returns the duration in its two largest units, for example "2 min 5 s"."""
+    total_s = round(seconds)
+    for unit_s, unit, rest_s, rest in (
+        (86_400, "d", 3_600, "h"),
+        (3_600, "h", 60, "min"),
+        (60, "min", 1, "s"),
+    ):
+        if total_s >= unit_s:
+            return f"{total_s // unit_s} {unit} {total_s % unit_s // rest_s} {rest}"
+    return f"{total_s} s"

@@ -4,5 +4,4 @@ descriptions  all metrics: names, types, labels and help texts
 histogram     counts durations and sizes in buckets
 history       the records that a node keeps about its last hour
 node_metrics  converts the status of a node to metrics
-health        decides by the status whether a node is healthy
 """

@@ -109,10 +109,21 @@ OF_NODES = (
         ["alarm"],
     ),
     Description(
-        "metastore_problems",
-        "gauge",
-        "Number of problems that the node reports. `metastore status` shows them.",
+        "metastore_available", "gauge", "1 if a write through this node can succeed, else 0."
     ),
+    Description(
+        "metastore_finding",
+        "gauge",
+        "Always 1. One series for each finding of this node, with the ids of the nodes to look at.",
+        ["rule", "severity", "nodes"],
+    ),
+    Description(
+        "metastore_certificate_end_timestamp_seconds",
+        "gauge",
+        "End of the certificate in the file of this setting, in Unix seconds.",
+        ["setting"],
+    ),
+    Description("metastore_backups_total", "counter", "Number of backups that this node has sent."),
     Description(
         "metastore_missing_members",
         "gauge",

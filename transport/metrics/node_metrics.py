@@ -12,8 +12,9 @@ from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.metrics_core import Metric
 from prometheus_client.process_collector import ProcessCollector
 
+from metastore.transport.health.statuses import has_leader, is_on
+from metastore.transport.health.verdict import Health, judge_node
 from metastore.transport.metrics.descriptions import BY_NAME
-from metastore.transport.metrics.health import has_leader, is_on
 from metastore.transport.protocol.schema import Alarm
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
@@ -56,6 +57,8 @@ def of_status(status: Mapping[str, Any] | None) -> Iterator[Metric]:
     did not reply."""
     if status is None:
         yield metric("etcd_server_has_leader", ((), 0))
+        yield metric("metastore_available", ((), 0))
+        yield metric("metastore_finding", (("no_answer", "error", ""), 1))
         return
     yield from _of_raft(status)
     yield from _of_store(status["store"])
@@ -76,14 +79,8 @@ def _of_raft(status: Mapping[str, Any]) -> Iterator[Metric]:
     yield metric("etcd_server_proposals_committed_total", ((), status["commit"]))
     yield metric("etcd_server_proposals_applied_total", ((), status["applied"]))
     yield metric("metastore_log_bytes", ((), status["log"]["bytes"]))
-    last_index = status["log"].get("last_index", 0)
-    yield metric(
-        "metastore_peer_lag_entries",
-        *(
-            ((str(peer["node_id"]),), max(0, last_index - peer["match_index"]))
-            for peer in status.get("progress", ())
-        ),
-    )
+    lags = (((str(peer["node_id"]),), peer["lag_entries"]) for peer in status.get("progress", ()))
+    yield metric("metastore_peer_lag_entries", *lags)
     if "version" in status:
         yield metric("metastore_info", ((status["version"], status["engine"]), 1))
 
@@ -105,7 +102,12 @@ def _of_store(store: Mapping[str, Any]) -> Iterator[Metric]:
 
 def _of_problems(status: Mapping[str, Any]) -> Iterator[Metric]:
     yield metric("metastore_alarm", *(((one.name,), is_on(one, status)) for one in Alarm))
-    yield metric("metastore_problems", ((), len(status["alarms"])))
+    verdict = judge_node(status)
+    yield metric("metastore_available", ((), verdict.health is not Health.UNAVAILABLE))
+    labels = {(f.rule, f.severity.value, ",".join(map(str, f.nodes))) for f in verdict.findings}
+    yield metric("metastore_finding", *((one, 1) for one in sorted(labels)))
+    ends = status.get("process", {}).get("certificates", {}).items()
+    yield metric("metastore_certificate_end_timestamp_seconds", *(((n,), s) for n, s in ends))
     if "silent" in status:
         yield metric("metastore_missing_members", ((), len(status["silent"])))
 
@@ -119,6 +121,7 @@ def _of_counters(counters: Mapping[str, int]) -> Iterator[Metric]:
         ("etcd_mvcc_delete_total", "store.deletes", 1),
         ("metastore_loop_lag_seconds_max", "loop.lag_ms_max", 0.001),
         ("metastore_disk_free_bytes", "disk.free_bytes", 1),
+        ("metastore_backups_total", "backups.sent", 1),
         ("metastore_clients", "access.connections", 1),
     ):
         if counter in counters:

@@ -60,6 +60,9 @@ class MemoryNetwork:
             for second in others:
                 self._cut |= {(first, second), (second, first)}
 
+    def is_cut(self, source: str, target: str) -> bool:
+        return (source, target) in self._cut
+
     def heal(self) -> None:
         self._cut.clear()
 
@@ -83,7 +86,7 @@ class MemoryNetwork:
         messages."""
         is_dropped = self._random.random() < self.drop_probability
         is_doubled = self._random.random() < self.duplicate_probability
-        if is_dropped or (source, target) in self._cut:
+        if is_dropped or self.is_cut(source, target):
             self.lost_count += 1
             return 0
         return 2 if is_doubled else 1
@@ -242,6 +245,7 @@ class MemoryPeerTransport:
                 peer
                 for peer, candidates in self._addresses.items()
                 if self._network.receiver_or_none(candidates[0]) is not None
+                and not self._network.is_cut(self.address, candidates[0])
             ],
         }
 

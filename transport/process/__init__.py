@@ -5,5 +5,4 @@ quick_dataclass   a `dataclass` decorator that keeps the start of a process shor
 service_manager   reports the state of the process to its service manager, usually systemd
 standard_streams  replaces standard streams that the caller has closed
 system            the calls that differ between Linux and macOS
-warning_levels    the thresholds for the warnings of `metastore doctor`
 """

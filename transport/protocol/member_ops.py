@@ -61,6 +61,7 @@ PRIORITY_MAX = 1000
 # Error texts that programs compare.
 NO_SUCH_MEMBER = "metastore: there is no such member"
 REMOVED = "metastore: this node was removed from the cluster"
+RECOVERED_AT = REMOVED + " by a recovery, which has kept the log up to index {} of term {}"
 LOST_DATA = "metastore: this node has lost its data"
 OTHER_FOUNDING = "metastore: this node's log comes from another founding of the cluster"
 WOULD_LOSE_QUORUM = "metastore: the change would lose the quorum"

@@ -10,7 +10,8 @@ import secrets
 import threading
 import time
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, BinaryIO
 
@@ -19,6 +20,7 @@ import zmq
 from metastore.transport import limits
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.errors import BadAddress, Malformed
+from metastore.transport.peers.peer_connection import PeerConnection, PeerEndpoint
 from metastore.transport.peers.peer_handshake import Founding, Header, encode_header
 from metastore.transport.snapshots.partial_file import digest_of
 from metastore.transport.snapshots.snapshot_frames import (
@@ -56,6 +58,7 @@ class SnapshotSender:
         self._curve = curve
         self._stopping = threading.Event()
         self._active: dict[int, threading.Thread] = {}
+        self._idle: dict[int, PeerConnection] = {}
 
     def set_founding(self, founding: Founding) -> None:
         """Sets the founding of the cluster that later transfers name in their headers."""
@@ -64,6 +67,22 @@ class SnapshotSender:
     def change_key(self, curve: CurveClient) -> None:
         """Uses other keys from now on. Running transfers end with the reason STOPPED."""
         self._curve = curve
+
+    def keep_connected(self, addresses: Mapping[int, str]) -> Collection[int]:
+        """Keeps an idle connection to the snapshot socket of each peer, and returns the peers whose
+        connection is open. A transfer to the other peers would fail. Must be called regularly."""
+        now = time.monotonic()
+        for peer in self._idle.keys() - addresses.keys():
+            self._idle.pop(peer).close()
+        for peer, address in addresses.items():
+            endpoints = [PeerEndpoint(address, self._curve)]
+            with suppress(zmq.ZMQError):  # no descriptors are free; the next call tries again
+                if peer not in self._idle:
+                    header = encode_header(self._header._replace(to=peer))
+                    self._idle[peer] = PeerConnection(self._context, header, endpoints, now)
+                self._idle[peer].follow(endpoints, now)
+                self._idle[peer].tick(now, may_ask=False)
+        return [peer for peer, connection in self._idle.items() if connection.is_connected]
 
     def start(
         self,
@@ -151,6 +170,7 @@ class SnapshotSender:
         """Stops all transfers; their `on_done` receives the reason STOPPED. Waits for each thread,
         but at most SNAPSHOT_CLOSE_MS, because its file may still be being written."""
         self._stopping.set()
+        self.keep_connected({})
         for thread in self._active.values():
             thread.join(limits.SNAPSHOT_CLOSE_MS / 1000)
 

@@ -109,7 +109,7 @@ def test_the_status_is_that_of_the_node_not_of_the_gateway() -> None:
 
 
 def test_the_status_reports_a_learner_a_missing_leader_and_alarms() -> None:
-    alarms = ["NOSPACE: 5001 bytes", "a peer is slow"]
+    alarms = ["NOSPACE", "99"]
     link = Link(node_id=4, leader_id=0, alarms=alarms)
     reply = ask(link, "status", rpc.StatusRequest())
     assert reply.isLearner

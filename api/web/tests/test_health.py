@@ -12,8 +12,7 @@ from metastore.transport.protocol.etcd_options import ETCD_VERSION
 
 TIMED_OUT = "etcdserver: request timed out"
 LATE = ApiError(Status.UNAVAILABLE, TIMED_OUT)
-NOSPACE = "NOSPACE: the store is larger than quota_bytes"
-CORRUPT = "CORRUPT: the replicas do not hold the same"
+NOSPACE, CORRUPT = "NOSPACE", "CORRUPT"
 
 
 def run(body: Any) -> None:
@@ -101,7 +100,7 @@ def test_a_node_that_does_not_answer_is_unhealthy() -> None:
         ([NOSPACE, CORRUPT], "?exclude=NOSPACE", "ALARM CORRUPT"),
         ([NOSPACE, CORRUPT], "?exclude=NOSPACE&exclude=CORRUPT", ""),
         ([NOSPACE], "?exclude=nospace&exclude=", "ALARM NOSPACE"),
-        (["node 2 refuses this node: because"], "", ""),
+        (["99"], "", ""),
     ],
 )
 def test_an_alarm_makes_the_node_unhealthy_unless_it_is_excluded(
@@ -154,6 +153,19 @@ def test_a_node_without_a_quorum_is_live_but_not_ready() -> None:
         assert (await one.get("/readyz/linearizable_read")).status == 503
         assert (await one.get("/readyz/serializable_read")).status == 200
         assert (await one.get("/livez/linearizable_read")).status == 404
+
+    run(body)
+
+
+def test_a_node_whose_entries_wait_is_live_but_neither_ready_nor_healthy() -> None:
+    async def body(one: Served) -> None:
+        reported(one)["symptoms"] = {"stalled_s": 9.0}
+        assert await health_of(one) == (503, "false", "no entry was applied on node 255 for 9 s")
+        assert (await one.get("/readyz")).status == 503
+        for path in ("/livez", "/health?serializable=true"):
+            assert (await one.get(path)).status == 200
+        reported(one)["age_s"] = 60.0
+        assert b"its main loop has not run" in (await one.get("/livez")).body
 
     run(body)
 

@@ -11,8 +11,7 @@ from typing import Any
 import click
 import zmq
 
-from metastore.client.cluster.cluster_health import Health, Problem, Verdict, judge
-from metastore.client.cluster.status_client import ask_statuses
+from metastore.client.cluster.status_client import ANSWER_S, REFUSED_S, ask_statuses
 from metastore.client.command.addresses import (
     find_endpoints,
     find_security,
@@ -20,10 +19,16 @@ from metastore.client.command.addresses import (
     open_client,
     read_cluster_or_none,
 )
+from metastore.client.command.exit_codes import ExitCode
 from metastore.client.errors import Unavailable
+from metastore.transport.health.findings import ERROR, Finding
+from metastore.transport.health.verdict import Health, Verdict, judge
 
-# Seconds. A running node replies within milliseconds, and a stopped one must not delay the others.
-ANSWER_S = 0.5
+EXIT_CODES = {
+    Health.HEALTHY: ExitCode.OK,
+    Health.DEGRADED: ExitCode.FAILED,
+    Health.UNAVAILABLE: ExitCode.UNAVAILABLE,
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,11 +52,8 @@ def view_cluster(ctx: click.Context, previous: ClusterView | None = None) -> Clu
             addresses, answers = _ask(ctx, previous.addresses)
     except Unavailable as error:
         advice = f"asked at {', '.join(find_endpoints(ctx))}"
-        problem = Problem(str(error), advice, stops_writes=True)
-        summary = f"{Health.UNAVAILABLE.value}: {error}"
-        return ClusterView(
-            datetime.now(UTC), {}, {}, Verdict(Health.UNAVAILABLE, (problem,), summary)
-        )
+        finding = Finding(ERROR, str(error), advice, rule="no_answer")
+        return ClusterView(datetime.now(UTC), {}, {}, Verdict.of([finding]))
     now = datetime.now(UTC)
     return ClusterView(now, addresses, answers, judge(answers, now))
 
@@ -78,8 +80,10 @@ def _ask(
     missing in `addresses`."""
 
     def ask(places: Mapping[int, str]) -> dict[int, dict[str, Any]]:
+        context: zmq.Context[Any] = zmq.Context.instance()
         security = find_security(ctx)
-        found = ask_statuses(zmq.Context.instance(), places.values(), limit_s(ctx), security)
+        refused_s = given_timeout(ctx) or REFUSED_S
+        found = ask_statuses(context, places.values(), limit_s(ctx), security, refused_s=refused_s)
         return {node_id: found[address] for node_id, address in places.items()}
 
     answers = ask(addresses)

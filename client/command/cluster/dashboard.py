@@ -13,12 +13,10 @@ from pathlib import Path
 import click
 import zmq
 
-from metastore.client.cluster.status_client import ask_statuses
+from metastore.client.cluster.status_client import ANSWER_S, ask_statuses
 from metastore.client.command.addresses import find_security, given_timeout, open_client
 from metastore.client.command.etcd.gateway import check_installed
 from metastore.client.errors import Unavailable
-
-ANSWER_S = 0.5  # as for `metastore status`
 
 
 @click.command()

@@ -11,9 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from metastore.client.cluster.cluster_health import Health
-from metastore.client.command.cluster.cluster_view import ClusterView, view_cluster
-from metastore.client.command.exit_codes import ExitCode
+from metastore.client.command.cluster.cluster_view import EXIT_CODES, ClusterView, view_cluster
 from metastore.client.command.terminal.formats import (
     TABLE,
     YAML,
@@ -37,11 +35,6 @@ COLUMNS = (
     ("applied", "applied"),
     ("commit", "commit"),
 )
-EXIT_CODES = {
-    Health.HEALTHY: ExitCode.OK,
-    Health.DEGRADED: ExitCode.FAILED,
-    Health.UNAVAILABLE: ExitCode.UNAVAILABLE,
-}
 
 
 @click.command()
@@ -64,11 +57,10 @@ def status(ctx: click.Context, output: str, is_live: bool, interval_s: float) ->
     metastore status
     metastore status --watch --interval 5
 
-    The last line is the verdict. Exit codes: 0 healthy; 1 clients are served, but something needs
-    attention; 3 no client can write: there is no leader, no node answers, or the store is full or
-    damaged.
+    The last line is the verdict. Exit codes: 0 healthy: a write commits now, and still does after
+    one failure; 1 clients are served, but something needs attention; 3 no client can write.
 
-    A node that does not answer within half a second counts as missing; --timeout changes that.
+    A node that does not answer within two seconds counts as missing; --timeout changes that.
 
     With --watch, the command runs until Ctrl-C. If the output is not a terminal, it prints one
     block for each update, or one line with -o json.
@@ -125,7 +117,7 @@ def _document(view: ClusterView) -> dict[str, Any]:
     return {
         "health": view.verdict.health.name.lower(),
         "verdict": view.verdict.summary,
-        "problems": [str(problem) for problem in view.verdict.problems],
+        "findings": [finding.as_dict() for finding in view.verdict.findings],
         "nodes": dict(sorted(view.answers.items())),
     }
 

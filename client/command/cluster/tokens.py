@@ -11,9 +11,8 @@ import click
 import zmq
 
 from metastore.client.client import Client
-from metastore.client.cluster.status_client import ask_statuses
+from metastore.client.cluster.status_client import ANSWER_S, ask_statuses
 from metastore.client.command.addresses import find_endpoints, find_security, open_client
-from metastore.client.command.cluster.cluster_view import ANSWER_S
 from metastore.client.command.terminal.formats import TABLE, output_option, write_document
 from metastore.client.command.terminal.printing import write_table
 from metastore.client.errors import MetastoreError

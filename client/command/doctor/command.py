@@ -1,11 +1,13 @@
-"""The command `metastore doctor`. findings.py prints the results."""
+"""The command `metastore doctor`."""
 
+from collections import Counter
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import click
 
-from metastore.client.command.doctor.cluster import check_cluster
-from metastore.client.command.doctor.findings import exit_code, in_order, lines
+from metastore.client.cluster.certificates import served_ends
+from metastore.client.command.cluster.cluster_view import EXIT_CODES, limit_s, view_cluster
 from metastore.client.command.doctor.machine import (
     check_backups,
     check_data_directory,
@@ -14,6 +16,8 @@ from metastore.client.command.doctor.machine import (
 from metastore.client.command.serve import settings
 from metastore.client.command.terminal.formats import TABLE, output_option, write_document
 from metastore.client.command.terminal.forwarding import ForwardingCommand, forwarded_argument
+from metastore.transport.health.findings import Finding
+from metastore.transport.health.verdict import Verdict, judge
 
 HOUR_S = 3600
 
@@ -63,7 +67,7 @@ def doctor(
     node cannot start, or the data are damaged.
     """
     if not arguments:
-        subject, found = check_cluster(ctx)
+        subject, found = _check_cluster(ctx)
     elif len(arguments) == 1 and not arguments[0].startswith("-"):
         subject = arguments[0]
         found = [*check_data_directory(Path(subject))]
@@ -71,10 +75,36 @@ def doctor(
         subject, found = "the settings of the node", [*check_settings(arguments)]
     if backups is not None:
         found += check_backups(backups, backup_hours * HOUR_S)
-    found = in_order(found)
+    verdict = Verdict.of(found)
     if output == TABLE:
-        click.echo("\n".join(lines(found, subject)))
+        click.echo("\n".join(_lines(verdict.findings, subject)))
     else:
-        rows = [finding._asdict() for finding in found]
+        rows = [finding.as_dict() for finding in verdict.findings]
         write_document({"checked": subject, "findings": rows}, output)
-    ctx.exit(exit_code(found))
+    ctx.exit(EXIT_CODES[verdict.health])
+
+
+def _check_cluster(ctx: click.Context) -> tuple[str, list[Finding]]:
+    """Returns what was checked, and the findings of `metastore status`. Also reads the certificates
+    of gateways that run without a node, because no status contains them."""
+    view = view_cluster(ctx)
+    for node_id, status in view.answers.items():
+        ends = status.setdefault("process", {}).setdefault("certificates", {})
+        for member in status.get("members", ()):
+            if member["node_id"] == node_id and "etcd_cert_file" not in ends:
+                served = served_ends(member["client_urls"].split(","), limit_s(ctx))
+                ends |= {url: end.timestamp() for url, end in served.items()}
+    verdict = judge(view.answers, view.time) if view.answers else view.verdict
+    count = len(view.addresses)
+    return f"the cluster with {count} member{'s' if count != 1 else ''}", list(verdict.findings)
+
+
+def _lines(findings: Sequence[Finding], subject: str) -> Iterator[str]:
+    """Yields two lines for each finding, and a last line with their number."""
+    for finding in findings:
+        yield f"{finding.severity.value:<8} {finding.text}"
+        if finding.advice:
+            yield f"{'':8} {finding.advice}"
+    counts = Counter(finding.severity.value for finding in findings)
+    parts = [f"{count} {name}{'s' if count > 1 else ''}" for name, count in counts.items()]
+    yield f"{subject}: {', '.join(parts) or 'no problems found'}"

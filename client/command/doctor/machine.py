@@ -4,26 +4,24 @@ The checks are in node/diagnosis. They are imported only when the command runs.
 """
 
 import os
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
 
-from metastore.client.cluster.outlook import backup_risk_or_none
-from metastore.client.command.doctor.findings import Finding, Severity
+from metastore.transport.health.findings import WARNING, Finding, duration
 
 
 def check_settings(arguments: Sequence[str]) -> Iterator[Finding]:
     """Checks the settings of a node, which are given as for `metastore serve`."""
     from metastore.node.diagnosis.before_start import check_start
 
-    return _findings(check_start(arguments, os.environ))
+    return check_start(arguments, os.environ)
 
 
 def check_data_directory(path: Path) -> Iterator[Finding]:
     from metastore.node.diagnosis.data_directory import check_directory
 
-    return _findings(check_directory(path))
+    return check_directory(path)
 
 
 def check_backups(folder: Path, age_s_max: float) -> Iterator[Finding]:
@@ -34,17 +32,14 @@ def check_backups(folder: Path, age_s_max: float) -> Iterator[Finding]:
         newest = newest_backup_or_none(folder)
     except OSError as error:
         text = f"the folder {folder} cannot be read: {error.strerror}"
-        yield Finding(Severity.WARNING, text, "run the command as a user who may read it")
+        yield Finding(WARNING, text, "run the command as a user who may read it")
         return
     if newest is None:
         text, advice = f"there is no backup in {folder}", "make one with `metastore backup FILE`"
-        yield Finding(Severity.WARNING, text, advice)
+        yield Finding(WARNING, text, advice)
         return
     age_s = (datetime.now(UTC) - newest.time).total_seconds()
-    if (risk := backup_risk_or_none(newest.path, age_s, age_s_max)) is not None:
-        yield Finding(Severity.WARNING, risk.text, risk.advice)
-
-
-def _findings(concerns: Iterable[Any]) -> Iterator[Finding]:
-    for severity, text, advice in concerns:
-        yield Finding(Severity(severity), text, advice)
+    if age_s > age_s_max:
+        text = f"the newest backup, {newest.path}, is {duration(age_s)} old"
+        advice = "run `metastore backup FILE`, and check the job that makes the backups"
+        yield Finding(WARNING, text, advice)

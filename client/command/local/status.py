@@ -8,18 +8,17 @@ import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
 import msgpack
 import zmq
 
 if TYPE_CHECKING:
-    from metastore.client.cluster.cluster_health import Verdict
     from metastore.client.connections.client_keys import ClientSecurity
     from metastore.transport.encryption.curve_keys import CurveClient
+    from metastore.transport.health.verdict import Verdict
 
-TIMEOUT_SECONDS = 1.0
+TIMEOUT_SECONDS = 2.0
 COLUMNS = ("node_id", "state", "term", "leader_id", "commit", "applied")
 
 
@@ -48,11 +47,7 @@ def ask_all(
     try:
         polls = [_send_request(context, endpoint, method, curves) for endpoint in endpoints]
         deadline = time.monotonic() + timeout
-        problem = "no answer" if security is None else "no answer (does it have this secret?)"
-        return [
-            _answer(endpoint, poller, deadline, problem)
-            for endpoint, poller in zip(endpoints, polls, strict=True)
-        ]
+        return [_answer(*pair, deadline) for pair in zip(endpoints, polls, strict=True)]
     finally:
         context.destroy(linger=0)
 
@@ -90,13 +85,13 @@ def _send_request(
     return poller
 
 
-def _answer(endpoint: str, poller: zmq.Poller | None, deadline: float, no_answer: str) -> Answer:
+def _answer(endpoint: str, poller: zmq.Poller | None, deadline: float) -> Answer:
     if poller is None:
         return Answer(endpoint, problem="not an address like tcp://127.0.0.1:7003")
     left_ms = max(0, int((deadline - time.monotonic()) * 1000))
     ready = poller.poll(left_ms)
     if not ready:
-        return Answer(endpoint, problem=no_answer)
+        return Answer(endpoint, problem="no answer")
     try:
         reply = msgpack.unpackb(ready[0][0].recv())
     except Exception as error:  # the program at that address is not a node
@@ -115,7 +110,7 @@ def raft_status(answer: Answer) -> dict[str, Any]:
 
 def verdict(answers: Sequence[Answer]) -> "Verdict":
     """Returns the same verdict as `metastore status` for these nodes."""
-    from metastore.client.cluster.cluster_health import judge
+    from metastore.transport.health.verdict import judge
 
     ids = {
         str(member["status"]): int(member["node_id"])
@@ -129,7 +124,7 @@ def verdict(answers: Sequence[Answer]) -> "Verdict":
         node_id = answer.status.get("node_id") or ids.get(answer.endpoint, number)
         error = {"code": "no_answer", "message": f"{answer.endpoint}: {answer.problem}"}
         statuses[node_id] = {"error": error} if answer.problem else answer.status
-    return judge(statuses, datetime.now(UTC))
+    return judge(statuses)
 
 
 def agreed_leader(answers: Sequence[Answer]) -> int:

@@ -86,5 +86,9 @@ def test_the_status_record_has_the_fields_that_a_node_sends(simulated: Simulated
     status = decode_status(1, reply)
     assert isinstance(status, RaftStatus)
     assert (status.state, status.key_count, status.revision) == ("leader", 1, 2)
-    assert {name for name, value in asdict(status).items() if not value} == {"error", "alarms"}
+    assert {name for name, value in asdict(status).items() if not value} == {
+        "error",
+        "alarms",
+        "findings",
+    }
     assert "no status" in decode_status(1, {"error": "of another program"}).error

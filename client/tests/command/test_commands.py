@@ -12,8 +12,8 @@ import pytest
 from click.testing import Result
 
 from metastore import __version__
+from metastore.client.cluster.status_client import ANSWER_S
 from metastore.client.command.bulk import loader as loader_module
-from metastore.client.command.cluster.cluster_view import ANSWER_S
 from metastore.client.command.terminal.json_lines import encode_line
 from metastore.transport.addresses import NodeAddress
 
@@ -170,7 +170,7 @@ def test_status_lists_every_node_and_reports_nodes_that_do_not_answer(
     assert shown.stdout.splitlines()[-1] == verdict
     reported = json.loads(run(*endpoints, "status", "-o", "json").stdout)
     assert reported["nodes"]["2"]["state"] == "leader"
-    assert (reported["health"], reported["verdict"], len(reported["problems"])) == (
+    assert (reported["health"], reported["verdict"], len(reported["findings"])) == (
         "degraded",
         verdict,
         1,

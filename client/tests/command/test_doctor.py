@@ -1,5 +1,5 @@
-"""`metastore doctor`: the risks of a cluster that works, the order of the findings, and the exit
-codes. node/diagnosis/tests contains the tests of the checks on this machine."""
+"""`metastore doctor`: its output and its exit codes. node/diagnosis/tests contains the tests of
+the checks on this machine."""
 
 import json
 import os
@@ -18,100 +18,7 @@ from certificates import Authority
 from click.testing import Result
 from stored_backups import write_backup
 
-from metastore.client.cluster.outlook import certificate_risk_or_none, risks
-
 Run = Callable[..., Result]
-LIMIT_S = 0.5
-MIB = 1 << 20
-
-
-def cluster_of(voters: int, alive: int, **changes: Any) -> dict[int, dict[str, Any]]:
-    """Returns the answers of a cluster. Node 1 leads, and `alive` of the voters answer. `n2={...}`
-    changes the answer of node 2."""
-    ids = list(range(1, voters + 1))
-    answers: dict[int, dict[str, Any]] = {
-        node_id: {"node_id": node_id, "state": "follower", "term": 1} for node_id in ids[:alive]
-    }
-    answers |= {node_id: {"error": {"code": "no_answer"}} for node_id in ids[alive:]}
-    answers[1] |= {"state": "leader", "alive": ids[:alive], "configuration": {"voters": ids}}
-    for name, change in changes.items():
-        answers[int(name.removeprefix("n"))] |= change
-    return answers
-
-
-def texts(answers: dict[int, dict[str, Any]]) -> list[str]:
-    return [risk.text for risk in risks(answers, LIMIT_S)]
-
-
-@pytest.mark.parametrize(
-    ("voters", "alive", "expected"),
-    [
-        (1, 1, []),
-        (2, 2, ["if node 1 or 2 fails, nothing can be written"]),
-        (3, 3, []),
-        (3, 2, ["if node 1 or 2 fails as well, nothing can be written"]),
-        (5, 4, []),
-        (5, 3, ["if node 1, 2 or 3 fails as well, nothing can be written"]),
-    ],
-)
-def test_the_last_spare_voter_is_reported(voters: int, alive: int, expected: list[str]) -> None:
-    assert texts(cluster_of(voters, alive)) == expected
-
-
-@pytest.mark.parametrize(
-    ("change", "expected"),
-    [
-        (
-            {"counters": {"disk.free_bytes": 900 * MIB}},
-            ["the disk of node 2 has only 900 MiB left"],
-        ),
-        ({"counters": {"disk.free_bytes": 2000 * MIB}}, []),
-        # The node itself reports this, and `judge` repeats it.
-        ({"counters": {"disk.free_bytes": 10 * MIB}}, []),
-        (
-            {"sync_latency_ms": {"p99": 250.0}},
-            ["the disk of node 2 is slow: one sync in a hundred takes 250 ms"],
-        ),
-        (
-            {
-                "sync_latency_ms": {"p99": 250.0},
-                "alarms": ["slow syncs of the log took 9 s; check the disk of this node"],
-            },
-            [],
-        ),
-        (
-            {"process": {"time_s": 0.0, "descriptors": 900, "descriptors_max": 1024}},
-            ["node 2 has 900 open file descriptors of at most 1024"],
-        ),
-        ({"process": {"time_s": 0.0, "descriptors": 100, "descriptors_max": 1024}}, []),
-        ({"process": {"time_s": 0.0, "descriptors": 100, "descriptors_max": -1}}, []),
-    ],
-)
-def test_disks_and_descriptors_near_their_limits_are_reported(
-    change: dict[str, Any], expected: list[str]
-) -> None:
-    assert texts(cluster_of(3, 3, n2=change)) == expected
-
-
-def test_clocks_that_differ_more_than_the_answers_can_are_reported() -> None:
-    def clocks(*times: float) -> dict[int, dict[str, Any]]:
-        changes = {f"n{n}": {"process": {"time_s": time_s}} for n, time_s in enumerate(times, 1)}
-        return cluster_of(3, 3, **changes)
-
-    assert texts(clocks(100.0, 100.4, 101.4)) == []
-    (text,) = texts(clocks(100.0, 100.1, 40.0))
-    assert text.endswith("differ by 1 min 0 s, most of all that of node 3")
-
-
-def test_a_certificate_is_reported_a_month_before_its_end() -> None:
-    now = datetime(2026, 1, 1, tzinfo=UTC)
-    assert certificate_risk_or_none("https://a:1", now + timedelta(days=31), now) is None
-    soon = certificate_risk_or_none("https://a:1", now + timedelta(days=9), now)
-    assert soon is not None
-    assert soon.text == "the certificate of https://a:1 ends on 2026-01-10"
-    past = certificate_risk_or_none("https://a:1", now - timedelta(days=1), now)
-    assert past is not None
-    assert "ended on 2025-12-31" in past.text
 
 
 @pytest.fixture
@@ -142,7 +49,7 @@ def test_the_certificates_of_running_gateways_are_checked(
     cluster.infos = [member._replace(client_urls=urls)]
     done = run("doctor")
     assert done.exit_code == 1
-    assert done.stdout.startswith(f"warning  the certificate of {gateway_url} ends on ")
+    assert done.stdout.startswith(f"warning  node 1: the certificate of {gateway_url} ends on ")
     assert done.stdout.endswith("1 warning\n")
 
 
@@ -161,7 +68,7 @@ def test_the_doctor_repeats_the_problems_of_status_and_exits_with_the_same_code(
     done = run(*endpoints, "doctor", "-o", "json")
     (finding,) = json.loads(done.stdout)["findings"]
     assert finding["severity"] == "warning"
-    assert [f"{finding['text']}; {finding['advice']}"] == status["problems"]
+    assert [finding] == status["findings"]
     assert done.exit_code == 1
     nowhere = run("--endpoints", unused_address, "--timeout", "0.2", "doctor")
     assert nowhere.exit_code == 3

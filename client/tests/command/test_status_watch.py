@@ -9,7 +9,7 @@ import sys
 import time
 from typing import Any
 
-from metastore.client.command.cluster.cluster_view import ANSWER_S
+from metastore.client.cluster.status_client import ANSWER_S
 
 WAIT_S = 20.0
 

@@ -2,6 +2,8 @@
 messages."""
 
 import asyncio
+import socket
+import threading
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -14,6 +16,7 @@ from fake_node import ARRIVES_S
 
 from metastore.client import Client, InvalidRequest, PermissionDenied, Unavailable, aio
 from metastore.client.cluster.status_client import NOT_LET_IN, ask_statuses
+from metastore.client.connections import client_keys
 from metastore.client.connections.client_keys import (
     CANNOT_CHECK,
     NO_HANDSHAKE,
@@ -195,3 +198,26 @@ def test_an_unencrypted_status_request_suggests_that_the_node_may_use_keys(
     for answer in ask(context, keyed, None):
         assert answer["error"]["code"] == "no_answer"
         assert NO_HANDSHAKE in answer["error"]["message"]
+
+
+def test_a_handshake_that_takes_too_long_is_not_blamed_on_the_secret(
+    context: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The server ends the connection during the handshake, as a node does after its time limit."""
+    monkeypatch.setattr(client_keys, "_SLOW_S", 0.0)
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        address = f"tcp://127.0.0.1:{server.getsockname()[1]}"
+        thread = threading.Thread(target=lambda: server.accept()[0].close())
+        thread.start()
+        (answer,) = ask_statuses(context, [address], 0.5, ClientSecurity(token(OLD))).values()
+        thread.join()
+    assert answer["error"]["code"] == "no_answer"
+    assert "secret" not in answer["error"]["message"]
+
+
+@pytest.mark.parametrize("sockets_max", [1, 2])
+def test_a_status_request_without_free_sockets_reports_that(sockets_max: int) -> None:
+    with zmq.Context() as context:
+        context.max_sockets = sockets_max
+        answers = ask_statuses(context, ["tcp://127.0.0.1:1", "tcp://127.0.0.1:2"], 0.1)
+    assert [answer["error"]["code"] for answer in answers.values()] == ["no_sockets"] * 2

@@ -129,7 +129,7 @@ def answer_one(socket: "zmq.Socket[bytes]") -> None:
 def test_a_status_request_tries_both_keys_of_a_rotation(keyed: str) -> None:
     wrong = ClientSecurity(Token(OURS, (new_keys().public,)))
     (unheard,) = status.ask_all([keyed], timeout=0.3, security=wrong)
-    assert "does it have this secret?" in unheard.problem
+    assert unheard.problem == "no answer"
     both = ClientSecurity(Token(OURS, (NODE.public, new_keys().public)))
     (answer,) = status.ask_all([keyed], security=both)
     assert answer.status == {"node_id": 4}

@@ -76,6 +76,9 @@ class PeerNetwork(MemoryNetwork):
         self._arrivals: dict[tuple[str, str], float] = {}
         self.carried_count = 0
 
+    def is_cut(self, source: str, target: str) -> bool:
+        return self._links.is_cut(machine_of(source), machine_of(target))
+
     def copies(self, source: str, target: str) -> int:
         """Returns how often the message arrives: 0, 1 or 2 times. Always draws two random numbers,
         so that a cut does not change the draws of later messages."""

@@ -164,6 +164,15 @@ class SimulatedSender:
     def set_founding(self, founding: Founding) -> None:
         self._header = self._header._replace(founding=founding)
 
+    def keep_connected(self, addresses: Mapping[int, str]) -> Collection[int]:
+        network = self._network
+        return [
+            peer
+            for peer, address in addresses.items()
+            if address in network.receivers
+            and not network.is_cut(self._machine, machine_of(address))
+        ]
+
     def close(self) -> None:
         self._is_open = False
 

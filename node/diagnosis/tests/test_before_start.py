@@ -15,11 +15,11 @@ from certificates import Authority
 from metastore.node.diagnosis import disk
 from metastore.node.diagnosis.addresses import check_reachable
 from metastore.node.diagnosis.before_start import check_start
-from metastore.node.diagnosis.concern import ERROR, NOTE, WARNING, Concern
 from metastore.node.diagnosis.disk import check_disk, filesystem_of
 from metastore.node.settings.sources import load
 from metastore.node.storage.identity import open_data_directory
 from metastore.transport.encryption.secret import create_secret_file
+from metastore.transport.health.findings import ERROR, NOTE, WARNING, Finding
 
 NOTHING: Mapping[str, str] = {}
 
@@ -65,7 +65,7 @@ def test_a_variable_without_a_setting_is_a_warning(arguments: list[str]) -> None
 def test_every_port_in_use_is_an_error(arguments: list[str], used_address: str) -> None:
     used = [f"--listen={used_address}+0+0+0", f"--etcd=http://{used_address[6:]}"]
     found = [*check_start([*arguments, *used], NOTHING)]
-    assert [concern.severity for concern in found] == [ERROR]
+    assert [finding.severity for finding in found] == [ERROR]
     assert used_address in found[0].text
     assert found[0].advice == "stop the program that uses the port, or choose another port"
 
@@ -86,7 +86,7 @@ def test_a_directory_of_another_node_is_an_error(arguments: list[str]) -> None:
     settings = load(arguments, NOTHING)
     open_data_directory(settings.data_dir, settings.cluster_id, 1, "memory").close()
     (found,) = check_start([*arguments, "--node-id=2"], NOTHING)
-    assert found == Concern(
+    assert found == Finding(
         ERROR,
         f"{settings.data_dir} belongs to node_id 1, but the settings have 2",
         "correct node_id, or choose another data_dir",
@@ -116,7 +116,7 @@ def test_the_end_of_a_certificate_is_reported_a_month_before(
     key.chmod(0o600)
     files = [f"--{socket_name}-cert-file={certificate}", f"--{socket_name}-key-file={key}"]
     found = [*check_start([*arguments, *files], NOTHING)]
-    assert [concern.severity for concern in found] == severities
+    assert [finding.severity for finding in found] == severities
     key.chmod(0o644)
     found = [*check_start([*arguments, *files], NOTHING)]
     assert found[0].advice == f"run `chmod 600 {key}`"
@@ -225,4 +225,4 @@ def test_file_systems_that_lose_data_are_reported(
     assert filesystem_of(tmp_path) == "xfs"
     found = [*check_disk(folder / "data")]
     assert len(found) == bool(words)
-    assert all(words in concern.text for concern in found)
+    assert all(words in finding.text for finding in found)

@@ -6,9 +6,9 @@ import pytest
 
 from metastore.engines.contract import LogRecord
 from metastore.engines.memory.wal import WriteAheadLog
-from metastore.node.diagnosis.concern import ERROR, NOTE
 from metastore.node.diagnosis.data_directory import check_directory
 from metastore.node.storage.identity import open_data_directory
+from metastore.transport.health.findings import ERROR, NOTE
 
 
 @pytest.fixture
@@ -37,7 +37,7 @@ def test_an_intact_log_gives_no_finding_even_beside_a_damaged_snapshot(
 def test_an_incomplete_last_record_is_a_note(segment: Path, tmp_path: Path) -> None:
     segment.write_bytes(segment.read_bytes()[:-5])
     found = [*check_directory(tmp_path)]
-    assert {concern.severity for concern in found} == {NOTE}
+    assert {finding.severity for finding in found} == {NOTE}
     assert "a start will cut a torn record" in found[0].text
 
 

@@ -240,7 +240,22 @@ def test_the_status_shows_an_empty_log_as_soon_as_a_snapshot_replaces_the_log(
     loop.end()
 
 
-def test_an_alarm_names_a_node_that_needs_a_snapshot_but_receives_none(
+def test_a_peer_that_has_not_replied_yet_lacks_only_the_entries_of_the_log(
+    loop: NodeLoop, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The log of a restored node begins at an index above a million."""
+    node = loop.node
+    snapshot = Snapshot(1_000_000, 1, ConfigurationState(voters=(1, 2)))
+    node.core.step(InstallSnapshot(sender=2, to=1, term=9, snapshot=snapshot))
+    monkeypatch.setattr(node.core.raft, "role", Role.LEADER)
+    monkeypatch.setattr(node.core.raft.tracker, "progress", {2: Progress(Inflights(1), 0, 1)})
+    (peer,) = details_of(node).progress
+    monkeypatch.undo()
+    loop.end()
+    assert peer.lag_entries == 0
+
+
+def test_the_status_names_a_node_that_needs_a_snapshot_but_receives_none(
     loop: NodeLoop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = loop.node
@@ -252,12 +267,10 @@ def test_an_alarm_names_a_node_that_needs_a_snapshot_but_receives_none(
     for node_id in (2, 3, 2, 3):
         loop._on_item(Sent(node_id, False, "no progress at byte 0 of 9"))
     monkeypatch.setattr(health, "UNSENT_S_MIN", 0.0)
-    alarms = [alarm for alarm in details_of(node).alarms if "snapshot" in alarm]
+    unsent = details_of(node).symptoms.unsent_snapshots
     monkeypatch.undo()
     loop.end()
-    assert [alarm.partition(";")[0] for alarm in alarms] == [
-        "node 3 needs a snapshot, but none reaches it: no progress at byte 0 of 9"
-    ]
+    assert unsent == [(3, "no progress at byte 0 of 9")]
 
 
 def test_the_delay_of_a_late_tick_is_recorded(

@@ -5,10 +5,11 @@ from typing import Any
 
 import pytest
 
-from metastore.node.monitoring.health import FREE_BYTES_MIN, UNSENT_S_MIN, Health
+from metastore.node.monitoring.health import SLOW_SYNC, UNSENT_S_MIN, Health
 from metastore.node.monitoring.repeats import PERIOD_S
 from metastore.node.monitoring.status_board import SyncLatencies
 from metastore.node.raft.model import ConfigurationState, Role
+from metastore.transport.health.findings import FREE_BYTES_URGENT
 
 
 class Lines(list[str]):
@@ -155,16 +156,14 @@ def test_slow_syncs_are_logged_immediately_and_then_once_a_minute_with_their_cou
     assert node.tick() == []
     node.sync(1.5)
     assert node.tick() == ["warning: slow sync took_s=1.5 threshold_s=1.0"]
-    assert list(node.health.problems()) == []  # a single slow sync needs no operator
     for took_s in (1.1, 2.5, 1.2):
         node.sync(took_s)
         assert node.tick() == []
-    (problem,) = node.health.problems()
-    assert problem.startswith("slow syncs of the log took 6.3 s within a minute; ")
+    assert node.health.repeats.lost_s(SLOW_SYNC) == pytest.approx(6.3)
     (line,) = node.tick(PERIOD_S)
     assert line.startswith("warning: slow sync took_s=2.5 threshold_s=1.0 repeated=3 within_s=")
     assert node.tick(PERIOD_S) == []
-    assert list(node.health.problems()) == []
+    assert node.health.repeats.lost_s(SLOW_SYNC) == 0
 
 
 def test_a_sync_that_does_not_end_is_logged_while_it_runs(node: Observed) -> None:
@@ -174,12 +173,10 @@ def test_a_sync_that_does_not_end_is_logged_while_it_runs(node: Observed) -> Non
         seen.extend(node.tick(4.9))
         seen.extend(node.tick(0.2))
         seen.extend(node.tick(30.0))
-        seen.extend(node.health.problems())
 
     node.latencies.measure(hang)
     assert seen == [
         "error: sync stalled running_s=5.1 threshold_s=5.0",
-        "the disk has not finished a sync for 35 s; check the disk of this node",
     ]
 
 
@@ -189,10 +186,9 @@ def test_a_failed_snapshot_is_reported_as_a_problem_until_a_later_one_is_saved(
     node.health.on_snapshot(OSError("no room"))
     node.health.on_snapshot(OSError("no room"))
     assert node.lines.take() == ["error: snapshot failed error=no room"]
-    (problem,) = node.health.problems()
-    assert problem.startswith("the last snapshot could not be saved: no room; ")
+    assert node.health.snapshot_error == "no room"
     node.health.on_snapshot(None)
-    assert list(node.health.problems()) == []
+    assert not node.health.snapshot_error
 
 
 def test_a_node_is_reported_if_snapshots_to_it_fail_repeatedly(
@@ -231,11 +227,10 @@ def test_a_peer_without_its_acknowledged_entries_is_logged_once_and_reported(
     node.lossy = [3]
     assert node.tick() == ["error: acknowledged entries lost node=3"]
     assert node.tick() == []
-    (problem,) = node.health.lossy()
-    assert "start it with an empty data_dir" in problem
+    assert node.health.lossy == {3}
     node.lossy = []
     node.tick()
-    assert list(node.health.lossy()) == []
+    assert not node.health.lossy
 
 
 def test_missing_voters_without_a_known_address_are_logged(node: Observed) -> None:
@@ -245,20 +240,13 @@ def test_missing_voters_without_a_known_address_are_logged(node: Observed) -> No
     assert "without_address=[2]" in node.tick()[-1]
 
 
-def test_a_disk_that_fills_up_is_logged_once_and_reported(node: Observed) -> None:
-    node.health.free_bytes = FREE_BYTES_MIN
+def test_a_disk_that_fills_up_is_logged_once(node: Observed) -> None:
+    node.health.free_bytes = FREE_BYTES_URGENT
     assert node.tick() == []
     node.health.free_bytes -= 1
     (line,) = node.tick()
     assert line.startswith("warning: disk nearly full free_bytes=")
     assert node.tick() == []
-    (problem,) = node.health.problems()
-    assert problem.endswith("free space on this disk")
-
-
-def test_a_gateway_that_does_not_run_is_reported_as_a_problem(node: Observed) -> None:
-    node.health.gateway_problem = lambda: "the etcd gateway ended"
-    assert list(node.health.problems()) == ["the etcd gateway ended"]
 
 
 def test_only_a_pause_longer_than_the_election_timeout_is_logged(node: Observed) -> None:

@@ -2,6 +2,7 @@
 
 import http.client
 import json
+import re
 import shutil
 import socket
 import ssl
@@ -10,6 +11,7 @@ import urllib.request
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from dataclasses import replace
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -100,13 +102,30 @@ def test_a_disconnected_learner_has_no_leader_although_it_keeps_its_id(
 
 
 def test_a_node_whose_loop_hangs_is_not_healthy(server: MetricsServer, board: Board) -> None:
-    board.test_clock.now_s += metrics_server.STALE_S + 1
-    status, _, body = ask(server, "/health?serializable=true")
-    assert (status, json.loads(body)["reason"]) == (503, "the node does not respond")
+    board.test_clock.now_s += 11
+    for path in ("/health", "/health?serializable=true", "/livez"):
+        status, _, body = ask(server, path)
+        assert status == 503
+        assert json.loads(body)["reason"] == "node 1: its main loop has not run for 11 s"
+
+
+def test_the_end_of_a_certificate_is_a_metric_and_a_finding(
+    settings: Settings, tmp_path: Path
+) -> None:
+    end = datetime.now(UTC).replace(microsecond=0) + timedelta(days=9)
+    file, _ = Authority(tmp_path).issue(tmp_path, "node", end=end)
+    board = Board(replace(settings, etcd_cert_file=file))
+    with MetricsServer([URL], None, board, logs.get_logger()) as server:
+        text = ask(server, "/metrics")[2].decode()
+        (shown,) = re.findall(r'end_timestamp_seconds\{setting="etcd_cert_file"} (\S+)', text)
+        assert float(shown) == end.timestamp()
+        assert 'rule="certificate_ends"' in text
+        Authority(tmp_path).issue(tmp_path, "node")  # ends in the next century
+        assert b'rule="certificate_ends"' not in ask(server, "/metrics")[2]
 
 
 def test_other_paths_and_methods_are_refused(server: MetricsServer) -> None:
-    assert ask(server, "/")[::2] == (404, b"there are /metrics and /health\n")
+    assert ask(server, "/")[::2] == (404, b"there are /metrics, /health and /livez\n")
     status, headers, _ = ask(server, "/metrics", "POST")
     assert (status, headers["Allow"]) == (405, "GET, HEAD")
     status, headers, body = ask(server, "/health", "HEAD")

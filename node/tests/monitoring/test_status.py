@@ -19,11 +19,12 @@ from metastore.node.monitoring.status_board import (
 )
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.identity import Identity
+from metastore.transport.health.statuses import Symptoms
 from metastore.transport.protocol.member_ops import MemberInfo
 from metastore.transport.status_socket import UnknownMethod
 
 LEADING = RaftStatus(1, 4, 1, "leader", 17, 18)
-PEER = PeerStatus(2, 16, 18, "StateReplicate", True)
+PEER = PeerStatus(2, 16, 18, "StateReplicate", True, lag_entries=2)
 DETAILS = Details(
     voters=(1, 2),
     learners=(3,),
@@ -42,7 +43,7 @@ DETAILS = Details(
     engine_limits=("no promise",),
     secrets=("s1", "s2"),
     sync_latency=SyncLatency(1, 2.0, 2.0, 2.0),
-    alarms=("no leader is known",),
+    symptoms=Symptoms(paused_s=1.5),
     counters={"peers.dropped": 2},
 )
 
@@ -139,7 +140,7 @@ def test_the_full_status_contains_the_raft_status_and_the_details_of_the_node(
     assert full["engine_limits"] == ["no promise"]
     assert full["secrets"] == ["s1", "s2"]
     assert full["sync_latency_ms"] == {"count": 1, "p50": 2.0, "p99": 2.0, "max": 2.0}
-    assert full["alarms"] == ["no leader is known"]
+    assert full["symptoms"] == {"paused_s": 1.5}
     assert full["counters"] == {"peers.dropped": 2}
 
 

@@ -89,4 +89,14 @@ def test_a_request_for_the_status_ends_the_sleep(
     assert bench.node.status_board.fresh_answer("status")["age_s"] > 1
     assert bench.node.inbox.fileno() in select.select([bench.node.inbox.fileno()], [], [], 0)[0]
     bench.loop.turn()
-    assert bench.node.status_board.age_s() == 0
+    assert bench.node.status_board.answer("status")["age_s"] == 0
+
+
+def test_an_idle_sole_node_writes_only_while_its_status_is_requested(bench: Bench) -> None:
+    core, store = bench.node.core, bench.node.store
+    index, revision = core.last_index, store.revision
+    idle(bench, 60)
+    assert core.last_index == index
+    bench.node.status_board.answer("status")
+    assert idle(bench, 60) <= 45
+    assert (store.last_applied, store.revision) == (index + 1, revision)

@@ -139,3 +139,18 @@ def test_a_gateway_that_does_not_stop_is_killed(monkeypatch: pytest.MonkeyPatch)
     assert "was killed" in logger.lines[0][0]
     with pytest.raises(ProcessLookupError):
         os.kill(pid, 0)
+
+
+def test_a_gateway_that_hangs_is_reported_and_then_restarted(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(supervised, "SILENT_STEP_S", 0.01)
+    monkeypatch.setattr(supervised, "SILENT_STEPS_MAX", 1_000_000)
+    hangs = "import os, sys; os.write(int(sys.argv[-1]), b'1'); sys.stdin.read()"
+    logger = Lines()
+    with Gateway([sys.executable, "-c", hangs], logger) as gateway:
+        eventually(lambda: gateway.problem.startswith("hangs"))
+        first = gateway.pid
+        monkeypatch.setattr(supervised, "SILENT_STEPS_MAX", 10)
+        eventually(lambda: gateway.pid not in (0, first))
+    assert logger.lines[0][0] == "the etcd gateway hangs and is killed"

@@ -167,3 +167,14 @@ def test_the_sender_keeps_to_its_window(
     assert kinds == ["Chunk"] * limits.SNAPSHOT_WINDOW_CHUNKS + ["Offer"]
     sender.close()
     assert outcome.get(timeout=WAIT_S) == (False, "stopped")
+
+
+def test_the_sender_knows_which_receivers_it_can_reach(
+    open_receiver: Any, sender: SnapshotSender, eventually: Any
+) -> None:
+    first, second = open_receiver().server, open_receiver().server
+    addresses = {1: first.address, 3: second.address}
+    eventually(lambda: sorted(sender.keep_connected(addresses)) == [1, 3])
+    second.close()
+    eventually(lambda: sorted(sender.keep_connected(addresses)) == [1])
+    assert not sender.keep_connected({})

@@ -27,23 +27,23 @@ OPERATOR: tuple[Fault, ...] = (
     ),
     Fault(
         name="the verdict on a cluster ignores a node that does not reply",
-        file="client/cluster/cluster_health.py",
-        before='yield self._missing(node_id, answer["error"])',
-        after="pass",
+        file="transport/health/rules.py",
+        before="for n in sorted({*cluster.errors, *cluster.silent_s}) if cluster.running else ():",
+        after="for n in ():",
         breaks="A cluster that the next failure would stop is reported as healthy.",
         caught_by=(
-            "client/tests/calls/test_health.py::"
+            "transport/tests/test_health_rules.py::"
             "test_the_verdict_states_the_problem_and_its_severity"
         ),
     ),
     Fault(
         name="the verdict on a cluster ignores nodes that form a second cluster",
-        file="client/cluster/cluster_health.py",
-        before="yield from self._several_clusters()",
-        after="pass",
+        file="transport/health/rules.py",
+        before="for n, common in cluster.foreign.items():",
+        after="for n, common in ():",
         breaks="Clients write to two clusters, and the status reports one healthy cluster.",
         caught_by=(
-            "client/tests/calls/test_health.py::"
+            "transport/tests/test_health_rules.py::"
             "test_the_verdict_states_the_problem_and_its_severity"
         ),
     ),
@@ -70,14 +70,36 @@ OPERATOR: tuple[Fault, ...] = (
         ),
     ),
     Fault(
-        name="`metastore status` waits for stopped nodes as long as for any request",
-        file="client/command/cluster/cluster_view.py",
-        before="return given_timeout(ctx) or ANSWER_S",
-        after='return float(ctx.obj["timeout_s"])',
-        breaks="With a stopped node, the command takes five seconds instead of half a second.",
+        name="an idle leader does not try to write",
+        file="node/monitoring/write_probe.py",
+        before='self._core.propose(b"")',
+        after="pass",
+        breaks="An idle cluster whose disks hang is reported as healthy.",
         caught_by=(
-            "client/tests/command/test_commands.py::"
-            "test_status_does_not_wait_for_stopped_nodes_one_after_the_other"
+            "integration/simulator/tests/scenarios/test_health_table.py::"
+            "test_the_indicators_agree_with_a_write[hanging disk-followers]"
+        ),
+    ),
+    Fault(
+        name="nodes that a recovery has removed continue as a second cluster",
+        file="node/membership/leader_search.py",
+        before="if book.asked_first:",
+        after="if False:",
+        breaks="Two clusters with one id acknowledge different writes.",
+        caught_by=(
+            "integration/storage/test_recover.py::"
+            "test_a_node_that_has_the_only_copy_of_a_write_says_so_when_it_is_refused"
+        ),
+    ),
+    Fault(
+        name="a node that a recovery has removed does not compare its log",
+        file="node/storage/identity_errors.py",
+        before="if (last_term, last_index) <= (term, index):",
+        after="if True:",
+        breaks="An operator deletes the only copy of acknowledged writes.",
+        caught_by=(
+            "integration/storage/test_recover.py::"
+            "test_a_node_that_has_the_only_copy_of_a_write_says_so_when_it_is_refused"
         ),
     ),
     Fault(

@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 
 from metastore.client import Client, RequestRefused
-from metastore.client.cluster.cluster_health import Health, Verdict, judge
 from metastore.simulator.clients.blocking_client import simulated_client
 from metastore.simulator.cluster import SimulatedCluster
 from metastore.simulator.machine.quiet_logger import QuietLogger
 from metastore.simulator.simulation import Simulation
+from metastore.transport.health.verdict import Health, Verdict, judge
 
 NOW = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
 MISSING = {"error": {"code": "no_answer", "message": "no answer within 0.5 s"}}
@@ -134,7 +134,7 @@ def test_the_cluster_is_reported_as_unavailable_until_its_full_store_has_space_a
     verdict = observed.verdict()
     assert verdict.health is Health.UNAVAILABLE
     assert "NOSPACE" in verdict.summary
-    assert len(verdict.problems) == 1
+    assert len(verdict.findings) == 1
 
     with client:
         client.delete_range("key", prefix=True)
@@ -159,7 +159,7 @@ def test_a_resumed_node_logs_its_pause_and_the_verdict_contains_the_pause_tempor
     stalled = [line for line in observed.log(paused) if "stalled" in line]
     assert len(stalled) == 1
     assert stalled[0].startswith("node stalled took_s=")
-    assert f"node {paused}: this node stood still for " in observed.verdict().summary
+    assert f"node {paused}: it was paused for " in observed.verdict().summary
     observed.run_for(120.0)
     assert observed.verdict().health is Health.HEALTHY
 

@@ -8,6 +8,7 @@ from metastore.simulator.clients.load import Load, LoadOptions
 from metastore.simulator.cluster import SimulatedCluster
 from metastore.simulator.final_checks import check_clients, check_replicas
 from metastore.simulator.simulation import Simulation
+from metastore.transport.health.verdict import judge_node
 
 SEEDS = [*range(1, 7), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(7, 101))]
 
@@ -99,8 +100,8 @@ def test_without_a_majority_of_the_disks_the_cluster_waits_and_says_why(seed: in
     assert cluster.leader_or_none() is None
     assert foundings(cluster) == first
     for node_id in victims:
-        alarms = cluster.nodes[node_id].real.status_board.answer("status")["alarms"]
-        assert alarms[0].startswith("this node has no data, and waits for its place in a cluster")
+        verdict = judge_node(cluster.nodes[node_id].real.status_board.answer("status"))
+        assert "it has no data, and waits for its place in a cluster" in verdict.summary
 
 
 @pytest.mark.parametrize("seed", SEEDS)

@@ -1,11 +1,13 @@
 """The verdict on the health of a cluster contains every problem that an operator must fix."""
 
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import Any
 
 import pytest
 
-from metastore.client.cluster.cluster_health import Health, judge
+from metastore.transport.health.rules import RULES
+from metastore.transport.health.verdict import Health, judge, judge_node, why_not_alive
 
 NOW = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
 NO_ANSWER = {"error": {"code": "no_answer", "message": "no answer within 0.5 s"}}
@@ -21,6 +23,8 @@ def cluster(**changes: Any) -> dict[int, dict[str, Any]]:
             "term": 4,
             "leader_id": 1,
             "version": "1.2",
+            "applied": 9,
+            "commit": 9,
             "alive": [1, 2, 3] if node_id == 1 else [1, node_id],
             "silent": [],
             "alarms": [],
@@ -34,9 +38,13 @@ def cluster(**changes: Any) -> dict[int, dict[str, Any]]:
     return answers
 
 
+def store(used_bytes: int) -> dict[str, int]:
+    return {"used_bytes": used_bytes, "quota_bytes": 100}
+
+
 def test_a_cluster_without_problems_is_healthy() -> None:
     verdict = judge(cluster(), NOW)
-    assert (verdict.health, verdict.problems) == (Health.HEALTHY, ())
+    assert (verdict.health, verdict.findings) == (Health.HEALTHY, ())
     assert verdict.summary == "healthy: node 1 leads, all 3 members answer"
 
 
@@ -44,7 +52,7 @@ def test_an_unqueried_member_is_missing_only_if_the_leader_reports_its_silence()
     answers = cluster(n1={"silent": [{"node_id": 3, "silent_s": 4.0}]})
     assert judge({1: answers[1]}, NOW).summary.startswith("needs attention: node 3 is missing")
     asked = judge({2: answers[2]}, NOW)
-    assert asked.summary == "healthy: node 1 leads; only 1 of 3 members were asked"
+    assert asked.summary == "healthy: node 1 leads, only 1 of 3 members were asked"
 
 
 def test_a_learner_that_still_names_a_failed_leader_does_not_hide_the_lost_quorum() -> None:
@@ -64,7 +72,7 @@ def test_the_verdict_needs_only_the_six_basic_status_fields() -> None:
         (
             {"n1": {"commit": 5_000, "applied": 10}},
             Health.DEGRADED,
-            "the leader has not applied 4990 entries of its log yet, and requests wait",
+            "node 1: it leads, but has not applied 4990 entries yet, and requests wait",
         ),
         (
             {"n3": NO_ANSWER, "n1": {"silent": [{"node_id": 3, "silent_s": 90_061.0}]}},
@@ -96,33 +104,39 @@ def test_the_verdict_needs_only_the_six_basic_status_fields() -> None:
             "several nodes lead: 1, 2",
         ),
         (
-            {f"n{n}": {"alarms": [f"NOSPACE: {n} bytes; delete"]} for n in (1, 2, 3)},
+            {f"n{n}": {"alarms": ["NOSPACE"], "store": store(100 + n)} for n in (1, 2, 3)},
             Health.UNAVAILABLE,
-            "NOSPACE: 1 bytes",
+            "NOSPACE: the store has 101 bytes, quota_bytes is 100, and writes are refused",
         ),
         (
-            {"n2": {"alarms": ["the secret file cannot be used; mend it"]}},
+            {"n1": {"store": store(90)}, "n2": {"store": store(91)}},
             Health.DEGRADED,
-            "node 2: the secret file cannot be used",
+            "the store has 91 bytes, and writes will be refused above quota_bytes = 100",
         ),
         (
-            {
-                "n1": {"alarms": ["node 3 is fenced: its data differ; replace it"]},
-                "n2": {"alarms": ["node 3 is fenced: its data differ; replace it"]},
-                "n3": {"alarms": ["FENCED: the data differ; replace it"]},
-            },
+            {f"n{n}": {"alarms": ["CORRUPT"]} for n in (1, 2, 3)},
+            Health.UNAVAILABLE,
+            "CORRUPT: the replicas differ without a majority, and writes are refused",
+        ),
+        (
+            {f"n{n}": {"fenced": [3]} for n in (1, 2, 3)},
             Health.DEGRADED,
-            "node 3: FENCED: the data differ",
+            "node 3 is fenced: its data differ from those of the other replicas",
         ),
         (
             {"n2": {"version": "1.3"}},
             Health.DEGRADED,
-            "the nodes run different versions: 1.2 (node 1, 3), 1.3 (node 2)",
+            "the nodes run different versions: 1.2 on node 1 and 3, 1.3 on node 2",
         ),
         (
             {f"n{n}": {"secrets": [digest]} for n, digest in ((1, "a"), (2, "b"), (3, "a"))},
             Health.DEGRADED,
-            "the secret files differ between node 1, 3 and node 2",
+            "the secret files differ: one on node 1 and 3, one on node 2",
+        ),
+        (
+            {"n1": {"progress": [{"node_id": 3, "lag_entries": 20_000}]}},
+            Health.DEGRADED,
+            "node 3 is catching up, and lacks 20000 entries",
         ),
     ],
 )
@@ -131,21 +145,126 @@ def test_the_verdict_states_the_problem_and_its_severity(
 ) -> None:
     verdict = judge(cluster(**changes), NOW)
     assert (verdict.health, verdict.summary) == (health, f"{health.value}: {expected}")
-    assert len(verdict.problems) == 1
+    assert len(verdict.findings) == 1
+
+
+DAY_S = 86_400
+
+
+@pytest.mark.parametrize(
+    ("change", "severity", "text"),
+    [
+        ({"age_s": 11}, "warning", "its main loop has not run for 11 s"),
+        ({"counters": {"disk.free_bytes": 900 << 20}}, "note", "has only 900 MiB left"),
+        ({"counters": {"disk.free_bytes": 10 << 20}}, "warning", "has only 10 MiB left"),
+        ({"counters": {"disk.free_bytes": 2000 << 20}}, None, ""),
+        ({"sync_latency_ms": {"count": 900, "p99": 250.0}}, "note", "in a hundred takes 250 ms"),
+        ({"sync_latency_ms": {"count": 9, "p99": 250.0}}, None, ""),
+        ({"process": {"descriptors": 900, "descriptors_max": 1024}}, "warning", "900 open file"),
+        ({"process": {"descriptors": 100, "descriptors_max": -1}}, None, ""),
+        ({"process": {"certificates": {"a": NOW.timestamp() + 31 * DAY_S}}}, None, ""),
+        ({"process": {"certificates": {"a": NOW.timestamp() + DAY_S}}}, "warning", "ends on 2026-"),
+        ({"process": {"certificates": {"a": NOW.timestamp() - DAY_S}}}, "warning", "ended on"),
+        ({"open_gateway": True}, "note", "serves callers without a credential"),
+        (
+            {"symptoms": {"sync_running_s": 4.0, "slow_syncs_s": 4.0, "of a later release": 1}},
+            None,
+            "",
+        ),
+        ({"symptoms": {"sync_running_s": 35.0}}, "warning", "not finished a sync for 35 s"),
+        ({"symptoms": {"slow_syncs_s": 6.3}}, "warning", "slow syncs of the log took 6.3 s"),
+        ({"symptoms": {"paused_s": 8.0}}, "warning", "paused for 8.0 s"),
+        ({"symptoms": {"snapshot_error": "no room"}}, "warning", "could not be saved: no room"),
+        ({"symptoms": {"gateway_error": "hangs"}}, "warning", "the etcd gateway hangs"),
+        ({"symptoms": {"secret_error": "it is empty; mend it"}}, "warning", "it is empty"),
+        ({"symptoms": {"lost_index": 7}}, "warning", "index 7 was committed once"),
+        ({"symptoms": {"stalled_s": 9.0}, "election_timeout_ms": 20_000}, None, ""),
+    ],
+)
+def test_a_problem_of_one_follower_names_this_node(
+    change: dict[str, Any], severity: str | None, text: str
+) -> None:
+    found = judge(cluster(n2=change), NOW).findings
+    assert [(one.severity, one.nodes) for one in found] == ([(severity, (2,))] if text else [])
+    assert all(text in one.text for one in found)
+
+
+def test_the_advice_for_a_full_store_has_a_compaction_only_if_it_is_not_automatic() -> None:
+    for keeps_history in (False, True):
+        full = {"store": store(99), "symptoms": {"keeps_history": keeps_history}}
+        (finding,) = judge(cluster(n1=full), NOW).findings
+        assert ("`metastore compact" in finding.advice) == keeps_history
+
+
+def test_clocks_that_differ_more_than_the_answers_can_are_reported() -> None:
+    def findings(*times: float) -> list[tuple[str, tuple[int, ...]]]:
+        changes = {f"n{n}": {"process": {"time_s": time_s}} for n, time_s in enumerate(times, 1)}
+        return [(one.rule, one.nodes) for one in judge(cluster(**changes), NOW).findings]
+
+    assert findings(100.0, 100.4, 103.0) == []
+    assert findings(100.0, 100.1, 40.0) == [("clocks_differ", (3,))]
+
+
+@pytest.mark.parametrize(
+    ("voters", "silent", "broken", "needed"),
+    [
+        (1, [], [], ()),
+        (2, [], [], (1, 2)),
+        (3, [], [], ()),
+        (3, [3], [], (1, 2)),
+        (3, [], [(2, 3)], (1,)),
+        (5, [5], [], ()),
+        (5, [], [(2, 3)], ()),
+        (5, [4, 5], [], (1, 2, 3)),
+    ],
+)
+def test_the_voters_whose_failure_would_stop_all_writes_are_named(
+    voters: int, silent: list[int], broken: list[tuple[int, int]], needed: tuple[int, ...]
+) -> None:
+    leader = {
+        "configuration": {"voters": list(range(1, voters + 1))},
+        "silent": [{"node_id": node_id, "silent_s": 9.0} for node_id in silent],
+    }
+    links = {f"n{n}": {"symptoms": {"unreached_peers": [[to, 9.0]]}} for n, to in broken}
+    verdict = judge(cluster(n1=leader, **links), NOW)
+    found = [one.nodes for one in verdict.findings if one.rule == "no_reserve"]
+    assert found == ([needed] if needed else [])
+    assert verdict.health is not Health.UNAVAILABLE
+
+
+def test_a_link_to_a_node_that_has_just_started_is_not_reported() -> None:
+    waiting = {"symptoms": {"unreached_peers": [[3, 600.0]]}}
+    assert not judge(cluster(n2=waiting, n3={"uptime_s": 1.0}), NOW).findings
+
+
+def test_a_sole_member_whose_settings_name_other_nodes_is_not_healthy() -> None:
+    """The node was restored without the other members."""
+    alone = {"members": [{"node_id": 1}], "symptoms": {"has_unknown_members": True}}
+    assert "it is the only member" in judge_node(cluster(n1=alone)[1]).summary
+
+
+def test_only_a_hanging_loop_is_a_reason_for_a_restart() -> None:
+    symptoms = {"stalled_s": 60.0, "sync_running_s": 60.0}
+    status = cluster(
+        n2={"leader_id": 0, "alarms": ["NOSPACE"], "fenced": [2], "symptoms": symptoms}
+    )[2]
+    assert not why_not_alive(status)
+    assert why_not_alive(status | {"age_s": 60.0})
+
+
+def test_the_guide_describes_every_rule() -> None:
+    page = (Path(__file__).resolve().parents[2] / "docs/guide/monitoring.md").read_text()
+    assert [rule.__name__ for rule in RULES if f"| `{rule.__name__}` |" not in page] == []
 
 
 def test_a_node_id_with_two_processes_is_reported_once() -> None:
-    twice = "two processes use the id of node 3, and the other nodes refuse one of them; stop it"
-    refused = "node {} refuses this node: old incarnation; see the log of this node"
-    answers = cluster(
-        n1={"alarms": [twice]},
-        n2={"alarms": [twice]},
-        n3={"alarms": [refused.format(1), refused.format(2)]},
-    )
-    (problem,) = judge(answers, NOW).problems
-    assert str(problem) == twice
+    twice = {"symptoms": {"duplicates": [3]}}
+    refused = {"symptoms": {"refused_by": [[1, "old incarnation"], [2, "old incarnation"]]}}
+    answers = cluster(n1=twice, n2=twice, n3=refused)
+    (problem,) = judge(answers, NOW).findings
+    assert problem.text.startswith("two processes use the id of node 3")
     # Without a second process, the data of the node are an old copy.
-    assert len(judge(cluster(n3=answers[3]), NOW).problems) == 2
+    assert len(judge(cluster(n3=answers[3]), NOW).findings) == 2
 
 
 def test_a_missing_leader_makes_the_cluster_unavailable_and_is_reported_first() -> None:
@@ -154,7 +273,6 @@ def test_a_missing_leader_makes_the_cluster_unavailable_and_is_reported_first() 
         "leader_id": 0,
         "leaderless_s": 65.0,
         "silent": [{"node_id": 1, "silent_s": 66.0}, {"node_id": 2, "silent_s": 66.0}],
-        "alarms": ["no leader is known: is a majority running?"],
     }
     verdict = judge(cluster(n1=NO_ANSWER, n2=NO_ANSWER, n3=alone), NOW)
     assert verdict.summary == (
@@ -166,29 +284,29 @@ def test_a_missing_leader_makes_the_cluster_unavailable_and_is_reported_first() 
 
 def test_the_advice_for_a_missing_node_is_to_start_it() -> None:
     silent = {"silent": [{"node_id": 3, "silent_s": 66.0}]}
-    (missing,) = judge(cluster(n1=silent, n3=NO_ANSWER), NOW).problems
+    (missing,) = judge(cluster(n1=silent, n3=NO_ANSWER), NOW).findings
     assert missing.advice == (
         "start it, also if its disk is lost; if it stops by itself, follow the advice in the last "
         "line of its log"
     )
 
     leaderless = silent | {"state": "follower", "leader_id": 0}
-    no_leader, _, missing = judge(cluster(n1=leaderless, n2=NO_ANSWER, n3=NO_ANSWER), NOW).problems
+    no_leader, _, missing = judge(cluster(n1=leaderless, n2=NO_ANSWER, n3=NO_ANSWER), NOW).findings
     assert no_leader.advice.endswith("disks are lost for good, see `metastore recover`")
 
 
 def test_a_repeated_query_is_advised_only_for_a_node_that_does_not_answer() -> None:
     refused = {"error": {"code": "not_let_in", "message": "it refused our key"}}
-    (problem,) = judge(cluster(n2=refused), NOW).problems
+    (problem,) = judge(cluster(n2=refused), NOW).findings
     assert problem.advice == "it refused our key"
-    (problem,) = judge(cluster(n2=NO_ANSWER), NOW).problems
+    (problem,) = judge(cluster(n2=NO_ANSWER), NOW).findings
     assert "ask again, or with a longer --timeout" in problem.advice
 
 
 def test_a_silent_node_that_refuses_this_client_runs_and_must_not_be_replaced() -> None:
     refused = {"error": {"code": "not_let_in", "message": "it refused our key"}}
     silent = {"silent": [{"node_id": 2, "silent_s": 4.0}]}
-    (problem,) = judge(cluster(n1=silent, n2=refused), NOW).problems
+    (problem,) = judge(cluster(n1=silent, n2=refused), NOW).findings
     assert str(problem).startswith("node 2 refuses this client")
     assert problem.advice == "it refused our key"
 
@@ -199,26 +317,26 @@ def test_compatible_founding_ids_are_not_reported_as_a_problem() -> None:
 
 
 def test_a_single_node_without_a_leader_is_reported_as_a_problem_of_that_node() -> None:
-    verdict = judge(cluster(n2={"leader_id": 0, "alarms": ["no leader is known: why?"]}), NOW)
-    assert verdict.summary == "needs attention: node 2: no leader is known: why?"
+    verdict = judge(cluster(n2={"leader_id": 0}), NOW)
+    assert verdict.summary == "needs attention: node 2: it knows no leader"
 
 
 def test_if_no_node_answers_the_problem_includes_the_reason_of_a_refusal() -> None:
     refused = {"error": {"code": "not_let_in", "message": "it refused our key"}}
     verdict = judge({1: NO_ANSWER, 2: refused}, NOW)
     assert verdict.summary == "unavailable: no node answers"
-    assert str(verdict.problems[0]) == "no node answers; it refused our key"
+    assert str(verdict.findings[0]) == "no node answers; it refused our key"
 
 
 def test_an_unknown_address_is_not_the_reason_why_no_node_answers() -> None:
     unknown = {"error": {"code": "no_address", "message": "its address is not known"}}
     verdict = judge({1: NO_ANSWER, 2: unknown}, NOW)
-    assert str(verdict.problems[0]) == "no node answers; start them, or check the addresses"
+    assert str(verdict.findings[0]) == "no node answers; start them, or check the addresses"
 
 
 def test_a_member_without_an_address_is_reported_with_the_setting_to_change() -> None:
     unknown = {"error": {"code": "no_address", "message": "its address is not known"}}
-    (problem,) = judge(cluster(n3=unknown), NOW).problems
+    (problem,) = judge(cluster(n3=unknown), NOW).findings
     assert str(problem) == (
         "the address of node 3 is not known; add it to the setting `members` of every node"
     )
@@ -243,8 +361,8 @@ def test_a_node_that_is_far_behind_after_its_start_is_reported(
 
 def test_a_leader_that_applies_its_old_entries_is_not_also_reported_as_catching_up() -> None:
     leader = {"commit": 5_000, "applied": 10, "waits_for": "the entries that it lacks"}
-    (problem,) = judge(cluster(n1=leader), NOW).problems
-    assert problem.text.startswith("the leader has not applied 4990 entries")
+    (problem,) = judge(cluster(n1=leader), NOW).findings
+    assert problem.text.startswith("node 1: it leads, but has not applied 4990 entries")
 
 
 def test_a_joining_member_is_reported_and_its_leader_id_is_ignored() -> None:

@@ -1,0 +1,70 @@
+"""Lets Prometheus evaluate the alert rules on series that the test makes up."""
+
+import json
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+RULES = Path(__file__).resolve().parents[2] / "deploy" / "monitoring" / "alerts.yml"
+UP = {("up", node, ""): "1x300" for node in "abc"}
+STALLED = 'rule="stalled",severity="error",nodes="2,3"'
+Series = dict[tuple[str, str, str], str]  # values by metric, instance and further labels
+
+
+def available(*values: int) -> Series:
+    pairs = zip("abc", values, strict=True)
+    return {("metastore_available", node, ""): f"{value}x300" for node, value in pairs}
+
+
+# The series, the time between their values, the time of the check, and the alerts that fire.
+CASES: list[tuple[Series, str, str, list[str]]] = [
+    (UP | available(1, 1, 1), "15s", "30m", []),
+    (
+        UP | available(0, 0, 0) | {("metastore_finding", "a", STALLED): "1x300"},
+        "15s",
+        "15s",
+        ["MetaStoreUnavailable"],
+    ),
+    (
+        UP | available(0, 1, 1) | {("metastore_finding", "a", STALLED): "1x300"},
+        "15s",
+        "3m",
+        ["MetaStoreNeedsAttention"],
+    ),
+    (dict.fromkeys(UP, "1x10 stale"), "15s", "4m", ["MetaStoreJobVanished"]),
+    ({}, "15s", "1m", ["MetaStoreJobVanished"]),
+    (UP | {("metastore_backups_total", "a", ""): "1x300"}, "5m", "25h", ["MetaStoreNoBackup"]),
+    (UP | {("metastore_backups_total", "a", ""): "1x100 2x200"}, "5m", "25h", []),
+    (
+        UP | {("metastore_certificate_end_timestamp_seconds", "a", ""): "86400x300"},
+        "15s",
+        "1m",
+        ["MetaStoreCertificateEnds"],
+    ),
+]
+
+
+@pytest.mark.skipif(shutil.which("promtool") is None, reason="promtool is not installed")
+@pytest.mark.parametrize(("series", "interval", "time", "alerts"), CASES)
+def test_exactly_the_expected_alerts_fire(
+    tmp_path: Path, series: Series, interval: str, time: str, alerts: list[str]
+) -> None:
+    inputs = [
+        {"series": f'{name}{{job="metastore",instance="{node}",{labels}}}', "values": values}
+        for (name, node, labels), values in series.items()
+    ]
+    check = {
+        "expr": 'count by (alertname) (ALERTS{alertstate="firing"})',
+        "eval_time": time,
+        "exp_samples": [{"labels": f'{{alertname="{name}"}}', "value": 1} for name in alerts],
+    }
+    test = {"interval": interval, "input_series": inputs, "promql_expr_test": [check]}
+    file = tmp_path / "test.yml"
+    file.write_text(
+        json.dumps({"rule_files": [str(RULES)], "evaluation_interval": interval, "tests": [test]})
+    )
+    command = ["promtool", "test", "rules", str(file)]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60)
+    assert done.returncode == 0, done.stdout + done.stderr

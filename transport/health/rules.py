@@ -1,0 +1,432 @@
+"""The rules of health. A cluster is healthy if a write commits now, and still does after one
+failure.
+
+Each rule reads the statuses of the nodes and yields its findings. An error means that no client can
+write through the nodes that were asked. So the same rules judge a whole cluster and a single node.
+The name of a function is the name of its rule in metrics and in docs/guide/monitoring.md.
+"""
+
+from collections.abc import Callable, Iterable, Iterator
+from datetime import UTC, datetime, timedelta
+from statistics import median
+from typing import TypeAlias
+
+from metastore.transport.health import findings
+from metastore.transport.health.findings import ERROR, NOTE, WARNING, Finding, Severity, duration
+from metastore.transport.health.statuses import Statuses, has_leader
+from metastore.transport.peers.peer_handshake import Refusal
+
+Findings: TypeAlias = Iterator[Finding]
+Rule: TypeAlias = Callable[[Statuses], Findings]
+
+OLD_ENTRIES_MAX = 1_000  # a busy node is always some entries behind
+LAG_ENTRIES_MAX = 10_000
+LOST_S_MAX = 5.0  # seconds per minute; shorter delays do not need an operator
+QUOTA_SHARE_MAX = 0.9
+DESCRIPTORS_SHARE_MAX = 0.8
+CLOCKS_S_MAX = 5.0  # includes the time between the replies of two nodes
+ADD_ADDRESS = "add it to the setting `members` of every node"
+_NETWORK = "check the peer addresses and the network between the nodes"
+_DISK = "check the disk of this node"
+_REPLACE = "start it with an empty data_dir"
+
+RULES: list[Rule] = []  # in the order in which findings of the same severity are shown
+
+
+def _rule(rule: Rule) -> Rule:
+    RULES.append(rule)
+    return rule
+
+
+def names(node_ids: Iterable[int], word: str = "and") -> str:
+    """Returns a text such as "node 1, 2 and 3"."""
+    *others, last = map(str, sorted(node_ids))
+    return f"node {', '.join(others)} {word} {last}" if others else f"node {last}"
+
+
+def _of(node_id: int, text: str, advice: str, severity: Severity = WARNING) -> Finding:
+    return Finding(severity, f"node {node_id}: {text}", advice, (node_id,))
+
+
+def _since(cluster: Statuses, seconds: float) -> str:
+    start = (cluster.now - timedelta(seconds=seconds)).astimezone(UTC)
+    return f" since {start:%Y-%m-%d %H:%M:%S} UTC ({duration(seconds)})" if seconds else ""
+
+
+# Whether a write commits now
+
+
+@_rule
+def no_answer(cluster: Statuses) -> Findings:
+    if not cluster.running:
+        errors = cluster.errors.values()
+        reasons = (
+            one["message"] for one in errors if one["code"] not in ("no_answer", "no_address")
+        )
+        advice = next(reasons, "start them, or check the addresses")
+        yield Finding(ERROR, "no node answers", advice, tuple(sorted(cluster.errors)))
+
+
+@_rule
+def no_leader(cluster: Statuses) -> Findings:
+    running = cluster.running
+    lost = tuple(n for n, status in running.items() if not has_leader(status))
+    # A node that does not vote yet can name a leader that no longer runs.
+    if not lost or any(cluster.state_of(n) != "joining" for n in running if n not in lost):
+        yield from (_of(n, "it knows no leader", _NETWORK) for n in lost)
+        return
+    advice = (
+        "start the missing voters: a majority of them must run and reach each other; if their "
+        "disks are lost for good, see `metastore recover`"
+    )
+    if all(symptoms.has_no_data for symptoms in cluster.symptoms.values()):
+        advice = "no node that answers has data; a new cluster begins when all its members run"
+    elif not cluster.silent_s and not cluster.errors:
+        advice = f"ask again, because an election takes a moment; if this lasts, {_NETWORK}"
+    is_partial = len(running) + len(cluster.errors) == 1 < len(cluster.members)
+    text = f"node {lost[0]} knows no leader" if is_partial else "no node knows a leader"
+    since = _since(cluster, max(status.get("leaderless_s", 0.0) for status in running.values()))
+    yield Finding(
+        ERROR, text + since, advice, tuple(sorted({*cluster.errors, *cluster.silent_s})) or lost
+    )
+
+
+@_rule
+def stalled(cluster: Statuses) -> Findings:
+    """Heartbeats continue while disks hang, so a leader does not prove that writes commit."""
+    waiting, leader = cluster.lasting("stalled_s"), cluster.leader
+    if cluster.leader_id in waiting:
+        voters = [peer for peer in leader["progress"] if not peer["is_learner"]]
+        late = {peer["node_id"] for peer in voters if peer["match_index"] <= leader["applied"]}
+        if leader["commit"] > leader["applied"] or not late:  # a majority has stored the entries
+            late = {cluster.leader_id}
+        text = f"writes have waited {duration(waiting[cluster.leader_id])} for {names(late)}"
+        yield Finding(ERROR, text, "check the disks and the network there", tuple(sorted(late)))
+    elif waiting:
+        text = f"no entry was applied on {names(waiting)} for {duration(max(waiting.values()))}"
+        advice = "check the disks and the network there, and those of the other nodes"
+        yield Finding(cluster.severity(waiting), text, advice, tuple(waiting))
+
+
+@_rule
+def loop_hangs(cluster: Statuses) -> Findings:
+    for n in (hanging := cluster.hanging()):
+        text = f"its main loop has not run for {duration(cluster.running[n]['age_s'])}"
+        yield _of(n, text, "restart the node", cluster.severity(hanging))
+
+
+@_rule
+def disk_hangs(cluster: Statuses) -> Findings:
+    for n, seconds in (hanging := cluster.lasting("sync_running_s")).items():
+        text = f"the disk has not finished a sync for {duration(seconds)}"
+        yield _of(n, text, _DISK, cluster.severity(hanging))
+
+
+@_rule
+def store_full(cluster: Statuses) -> Findings:
+    """All replicas have the same size, so the rule yields at most one finding."""
+    full = tuple(n for n, one in cluster.running.items() if "NOSPACE" in one.get("alarms", ()))
+    for n in full or cluster.running:
+        store = cluster.running[n].get("store", {})
+        used, quota = store.get("used_bytes", 0), store.get("quota_bytes", 0)
+        compact = " and run `metastore compact REVISION` with the revision of the last deletion"
+        compact = compact if cluster.symptoms[n].keeps_history else ""
+        advice = f"delete keys{compact}, or raise quota_bytes on all nodes"
+        size = f"the store has {used} bytes"
+        if full:
+            text = f"NOSPACE: {size}, quota_bytes is {quota}, and writes are refused"
+            yield Finding(cluster.severity(full), text, advice, full)
+            return
+        if used > QUOTA_SHARE_MAX * quota > 0:
+            text = f"{size}, and writes will be refused above quota_bytes = {quota}"
+            yield Finding(WARNING, text, advice, (n,))
+            return
+
+
+@_rule
+def replicas_differ(cluster: Statuses) -> Findings:
+    running = cluster.running
+    if nodes := tuple(n for n, one in running.items() if "CORRUPT" in one.get("alarms", ())):
+        text = "CORRUPT: the replicas differ without a majority, and writes are refused"
+        yield Finding(cluster.severity(nodes), text, "see `metastore check`", nodes)
+    fenced = sorted({n for status in running.values() for n in status.get("fenced", ())})
+    for n in fenced:
+        text = f"node {n} is fenced: its data differ from those of the other replicas"
+        yield Finding(cluster.severity(fenced) if n in running else WARNING, text, _REPLACE, (n,))
+
+
+# Whether a write still commits after one failure
+
+
+@_rule
+def member_missing(cluster: Statuses) -> Findings:
+    for n in sorted({*cluster.errors, *cluster.silent_s}) if cluster.running else ():
+        error, since = cluster.errors.get(n, {}), _since(cluster, cluster.silent_s.get(n, 0))
+        text, advice = f"node {n} does not answer", error.get("message", "")
+        if n in cluster.running:
+            if n in cluster.foreign or not cluster.leader:
+                continue  # other rules report the cause
+            text, advice = f"the leader does not hear node {n}{since}", _NETWORK
+        elif cluster.state_of(n) == "awaited":
+            text = f"node {n} has not joined yet"
+            advice = "start it, or remove it; if it runs, its log names the reason"
+        elif error.get("code") == "no_address":
+            text, advice = f"the address of node {n} is not known", ADD_ADDRESS
+        elif error.get("code") == "not_let_in":
+            text = f"node {n} refuses this client, or has another key than expected"
+        elif n in cluster.silent_s:
+            text = f"node {n} is missing{since}"
+            advice = (
+                "start it, also if its disk is lost; if it stops by itself, follow the advice in "
+                "the last line of its log"
+            )
+        elif error["code"] == "no_answer" and n in cluster.leader.get("alive", ()):
+            advice += "; the leader has just heard it, so ask again, or with a longer --timeout"
+        yield Finding(WARNING, text, advice, (n,))
+
+
+@_rule
+def link_broken(cluster: Statuses) -> Findings:
+    for port, symptom in (("peer", "unreached_peers"), ("snapshot", "unreached_snapshots")):
+        links = cluster.broken_links(symptom)
+        for target in sorted({target for _, target in links}):
+            sources = [source for source, other in links if other == target]
+            # A follower can receive heartbeats although its requests do not reach the leader.
+            is_cut_off = port == "peer" and all(
+                has_leader(status) and status["leader_id"] == target
+                for status in map(cluster.running.__getitem__, sources)
+            )
+            address = cluster.members.get(target, {}).get(port) or "its address"
+            yield Finding(
+                cluster.severity(sources) if is_cut_off else WARNING,
+                f"{names(sources)} cannot connect to the {port} port of node {target}",
+                f"check that the node runs, and that no firewall blocks {address}",
+                tuple(sorted({*sources, target})),
+            )
+
+
+@_rule
+def no_reserve(cluster: Statuses) -> Findings:
+    """A cluster with one voter has chosen to have no reserve."""
+    configuration = cluster.leader.get("configuration", {})
+    halves = [set(configuration.get(name, ())) for name in ("voters", "voters_outgoing")]
+    voters = set().union(*halves)
+    failed = [*cluster.silent_s, *cluster.hanging(), *cluster.lasting("stalled_s")]
+    failed += (n for n, symptoms in cluster.symptoms.items() if symptoms.lost_index)
+    working = voters.difference(failed)
+    broken = set(map(frozenset, cluster.broken_links("unreached_peers")))
+    witnesses = [n for n, member in cluster.members.items() if member.get("role") == "witness"]
+
+    def can_elect(nodes: set[int]) -> bool:
+        candidates = nodes.difference(witnesses, cluster.leader.get("fenced", ()))
+        votes = ({n for n in nodes if frozenset((n, one)) not in broken} for one in candidates)
+        return any(all(2 * len(half & ids) > len(half) for half in halves if half) for ids in votes)
+
+    needed = tuple(n for n in sorted(working) if not can_elect(working - {n}))
+    if len(voters) > 1 and needed and can_elect(working):
+        advice = "repair the other findings before you stop a node"
+        if len(voters) == 2 and working == voters:
+            advice = "add a third voter with `metastore member add`"
+        text = f"if {names(needed, 'or')} fails, nothing can be written"
+        yield Finding(WARNING, text, advice, needed)
+
+
+@_rule
+def member_behind(cluster: Statuses) -> Findings:
+    leader, wait = cluster.leader, "wait until it has caught up before you stop another node"
+    lags = {peer["node_id"]: peer["lag_entries"] for peer in leader.get("progress", ())}
+    for n in sorted({*cluster.running, *lags} - {*cluster.silent_s, *cluster.foreign}):
+        status = cluster.running.get(n, {})
+        # Under load, a ready follower only seems behind, because the replies are not simultaneous.
+        is_compared = status.get("waits_for") or status is leader
+        count = leader.get("commit", 0) - status.get("applied", 0) if is_compared else 0
+        if cluster.state_of(n) == "joining":
+            yield Finding(WARNING, f"node {n} does not vote yet", wait, (n,))
+        elif n == cluster.leader_id and count > OLD_ENTRIES_MAX:
+            text = f"it leads, but has not applied {count} entries yet, and requests wait"
+            yield _of(n, text, "wait; this takes some seconds after a restart")
+        elif count > OLD_ENTRIES_MAX or lags.get(n, 0) > LAG_ENTRIES_MAX:
+            text = f"node {n} is catching up, and lacks {max(count, lags.get(n, 0))} entries"
+            yield Finding(WARNING, text, wait, (n,))
+
+
+@_rule
+def data_missing(cluster: Statuses) -> Findings:
+    for n, symptoms in cluster.symptoms.items():
+        if symptoms.has_no_data:
+            yield _of(n, f"it has no data, and waits for {cluster.running[n]['waits_for']}", "")
+        if symptoms.lost_index:
+            text = f"index {symptoms.lost_index} was committed once, but the log ends before it"
+            yield _of(n, text, "the node neither votes nor leads until it has this entry again")
+        for peer in symptoms.lossy:
+            text = f"node {peer} has restarted without entries that it had acknowledged"
+            advice = f"if its data_dir was put back from an older copy, {_REPLACE}"
+            yield Finding(WARNING, f"{text}, and may have forgotten votes", advice, (peer,))
+
+
+@_rule
+def snapshot_failed(cluster: Statuses) -> Findings:
+    for n, symptoms in cluster.symptoms.items():
+        if symptoms.snapshot_error:
+            text = f"the last snapshot could not be saved: {symptoms.snapshot_error}"
+            yield _of(n, text, "the log of this node grows until one is saved")
+        for peer, reason in symptoms.unsent_snapshots:
+            text = f"node {peer} needs a snapshot, but none reaches it: {reason}"
+            advice = "check the snapshot address, the free disk space and the log of that node"
+            yield Finding(WARNING, text, advice, (peer,))
+
+
+# Whether the nodes form one cluster
+
+
+@_rule
+def several_clusters(cluster: Statuses) -> Findings:
+    for n, common in cluster.foreign.items():
+        text = f"node {n} belongs to another founding of this cluster than node {common}"
+        advice = (
+            f"to continue with the data of node {common}, start node {n} with a new data_dir; keep "
+            "the old one, which can have other writes"
+        )
+        yield Finding(WARNING, text, advice, (n,))
+    if len(cluster.leading) > 1:
+        text = f"several nodes lead: {', '.join(map(str, cluster.leading))}"
+        yield Finding(WARNING, text, f"ask again; if this lasts, {_NETWORK}", (*cluster.leading,))
+
+
+@_rule
+def node_refused(cluster: Statuses) -> Findings:
+    duplicates = {n for symptoms in cluster.symptoms.values() for n in symptoms.duplicates}
+    for n in sorted(duplicates):
+        text = f"two processes use the id of node {n}, and the other nodes refuse one of them"
+        advice = (
+            "stop the copy, then restart the node. To use the copied machine as well, "
+            f"{_REPLACE} and --join"
+        )
+        yield Finding(WARNING, text, advice, (n,))
+    for n, symptoms in cluster.symptoms.items():
+        for peer, reason in symptoms.refused_by:
+            if not (n in duplicates and reason == Refusal.OLD_INCARNATION):
+                yield _of(n, f"node {peer} refuses this node: {reason}", "see the log of this node")
+
+
+@_rule
+def members_setting(cluster: Statuses) -> Findings:
+    for n, symptoms in cluster.symptoms.items():
+        status, listed = cluster.running[n], symptoms.listed_count
+        voters = len(status.get("configuration", {}).get("voters", ()))
+        if listed and (listed < 3 or 2 * listed <= voters):
+            text = (
+                f"the setting `members` of node {n} names {listed} of the {voters} voters, so it "
+                "could begin a second cluster after the loss of its disk"
+            )
+            yield Finding(WARNING, text, "list all members there, and restart the node", (n,))
+        if symptoms.has_unknown_members and len(status["members"]) == 1:
+            text = "it is the only member, but its setting `members` names other nodes"
+            advice = (
+                "if it was restored without them, restore every node again with all members; "
+                "otherwise start the other nodes with empty directories, or correct the setting"
+            )
+            yield _of(n, text, advice)
+        if symptoms.without_address and not status["leader_id"]:
+            text = f"it does not know the address of {names(symptoms.without_address)}"
+            yield _of(n, text, ADD_ADDRESS)
+
+
+@_rule
+def nodes_differ(cluster: Statuses) -> Findings:
+    for field, text, advice in (
+        ("version", "the nodes run different versions", "finish the upgrade"),
+        ("secrets", "the secret files differ", "copy the newest one to every node"),
+    ):
+        groups: dict[str, list[int]] = {}
+        for n, status in cluster.running.items():
+            if status.get(field):
+                groups.setdefault(str(status[field]), []).append(n)
+        if len(groups) > 1:
+            parts = (
+                f"{value} on {names(ids)}" if field == "version" else f"one on {names(ids)}"
+                for value, ids in groups.items()
+            )
+            yield Finding(WARNING, f"{text}: {', '.join(parts)}", advice, tuple(cluster.running))
+
+
+# The machine and the process of each node
+
+
+@_rule
+def node_slow(cluster: Statuses) -> Findings:
+    for n, symptoms in cluster.symptoms.items():
+        syncs = cluster.running[n].get("sync_latency_ms", {})
+        if symptoms.slow_syncs_s >= LOST_S_MAX:
+            text = f"slow syncs of the log took {symptoms.slow_syncs_s:.1f} s within a minute"
+            yield _of(n, text, _DISK)
+        elif syncs.get("count", 0) >= 200 and syncs["p99"] > findings.SYNC_MS_MAX:
+            text = f"the disk is slow: one sync in a hundred takes {syncs['p99']:.0f} ms"
+            advice = "find what else uses this disk, or move data_dir to a faster one"
+            yield _of(n, text, advice, NOTE)
+        if symptoms.paused_s >= LOST_S_MAX:
+            text = f"it was paused for {symptoms.paused_s:.1f} s within a minute"
+            yield _of(n, text, "check the load of its machine, and whether it was suspended")
+
+
+@_rule
+def disk_space(cluster: Statuses) -> Findings:
+    for n, status in cluster.running.items():
+        free_bytes = status.get("counters", {}).get("disk.free_bytes", findings.FREE_BYTES_MIN)
+        if free_bytes < findings.FREE_BYTES_MIN:
+            text = f"the disk of data_dir has only {free_bytes >> 20} MiB left"
+            advice = "free space on this disk, because a full disk stops the node"
+            yield _of(n, text, advice, WARNING if free_bytes < findings.FREE_BYTES_URGENT else NOTE)
+
+
+@_rule
+def descriptors(cluster: Statuses) -> Findings:
+    for n, status in cluster.running.items():
+        process = status.get("process", {})
+        opened, limit = process.get("descriptors", 0), process.get("descriptors_max", -1)
+        if opened > DESCRIPTORS_SHARE_MAX * limit > 0:
+            advice = "raise the limit (LimitNOFILE in systemd) and restart, or close connections"
+            yield _of(n, f"it has {opened} open file descriptors of at most {limit}", advice)
+
+
+@_rule
+def gateway(cluster: Statuses) -> Findings:
+    for n, symptoms in cluster.symptoms.items():
+        if symptoms.gateway_error:
+            yield _of(n, f"the etcd gateway {symptoms.gateway_error}", "see the log of this node")
+    # The operator has chosen this, so it must not stop scripts that wait for a healthy cluster.
+    if nodes := tuple(n for n, status in cluster.running.items() if status.get("open_gateway")):
+        text = f"insecure: the gateway of {names(nodes)} serves callers without a credential"
+        advice = "give the clients tokens or certificates, and remove `etcd_insecure_anonymous`"
+        yield Finding(NOTE, text, advice, nodes)
+
+
+@_rule
+def secret_file(cluster: Statuses) -> Findings:
+    for n, symptoms in cluster.symptoms.items():
+        if symptoms.secret_error:
+            text, _, advice = symptoms.secret_error.partition("; ")
+            yield _of(n, text, advice)
+
+
+@_rule
+def certificate_ends(cluster: Statuses) -> Findings:
+    for n, status in cluster.running.items():
+        for name, end_s in status.get("process", {}).get("certificates", {}).items():
+            end = datetime.fromtimestamp(end_s, UTC)
+            if (end - cluster.now).days < findings.CERTIFICATE_DAYS_MIN:
+                verb = "ended" if end < cluster.now else "ends"
+                advice = "replace the file; a running node reads it again"
+                yield _of(n, f"the certificate of {name} {verb} on {end:%Y-%m-%d}", advice)
+
+
+@_rule
+def clocks_differ(cluster: Statuses) -> Findings:
+    processes = {n: status.get("process", {}) for n, status in cluster.running.items()}
+    times = {n: process["time_s"] for n, process in processes.items() if "time_s" in process}
+    if times and (difference_s := max(times.values()) - min(times.values())) > CLOCKS_S_MAX:
+        middle_s = median(times.values())
+        worst = max(times, key=lambda n: abs(times[n] - middle_s))
+        text = f"its clock differs from another one by {duration(difference_s)}"
+        advice = "synchronize them (NTP), so that logs and certificates have the right times"
+        yield _of(worst, text, advice, NOTE)

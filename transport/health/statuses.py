@@ -1,0 +1,140 @@
+"""The statuses of the nodes that were asked, and the facts that several rules need.
+
+A status can come from another release, so a missing field counts as no problem.
+"""
+
+from collections.abc import Collection, Mapping, Sequence
+from datetime import datetime
+from typing import Any, NamedTuple
+
+from metastore.transport.health.findings import ERROR, WARNING, Severity
+from metastore.transport.peers.peer_handshake import Founding
+from metastore.transport.protocol.schema import Alarm
+
+Status = Mapping[str, Any]
+
+# Seconds for which a disk, a link or an entry may wait, unless the election timeout is longer.
+PATIENCE_S = 5.0
+
+
+class Symptoms(NamedTuple):
+    """The field `symptoms` of a status: observations of a node that only the rules read. The status
+    contains only those that differ from their defaults."""
+
+    stalled_s: float = 0.0  # for so long, entries have waited and none was applied
+    sync_running_s: float = 0.0
+    slow_syncs_s: float = 0.0  # their total duration within a minute
+    paused_s: float = 0.0  # within a minute
+    unreached_peers: Sequence[tuple[int, float]] = ()  # node ids, and for how many seconds
+    unreached_snapshots: Sequence[tuple[int, float]] = ()
+    refused_by: Sequence[tuple[int, str]] = ()  # node ids, and their reasons
+    unsent_snapshots: Sequence[tuple[int, str]] = ()
+    duplicates: Sequence[int] = ()  # node ids that two processes use
+    lossy: Sequence[int] = ()  # peers that have lost acknowledged entries
+    lost_index: int = 0  # an index that was committed once, but is behind the end of the log
+    without_address: Sequence[int] = ()
+    listed_count: int = 0  # the members in the settings, if they are fewer than the voters
+    has_unknown_members: bool = False  # whether the settings name nodes that were never members
+    has_no_data: bool = False
+    keeps_history: bool = False  # whether the history is compacted only on request
+    snapshot_error: str = ""
+    gateway_error: str = ""
+    secret_error: str = ""
+
+    def as_dict(self) -> dict[str, Any]:
+        return {name: value for name, value in self._asdict().items() if value}
+
+
+def has_leader(status: Status) -> bool:
+    """Returns whether the node receives messages of a leader. A learner or a witness keeps its
+    `leader_id` while it is disconnected, because it starts no election."""
+    return bool(status.get("leader_id")) and not status.get("leaderless_s")
+
+
+def is_on(alarm: Alarm, status: Status) -> bool:
+    """Returns whether the alarm is active for this node. If a member is fenced, only this member
+    has the alarm CORRUPT, because the other members serve clients correctly."""
+    is_fenced = status["node_id"] in status.get("fenced", ())
+    return alarm.name in status.get("alarms", ()) or (alarm is Alarm.CORRUPT and is_fenced)
+
+
+class Statuses:
+    """The replies of some or all members at one time.
+
+    `running` contains the statuses by node id, and `errors` the reasons for the missing ones.
+    `leader` is the status of the leader, or empty if no leader has replied. `silent_s` contains the
+    seconds since the last message of each member that the leader misses. Without a leader, these
+    values come from all nodes."""
+
+    def __init__(self, replies: Mapping[int, Status], now: datetime) -> None:
+        """The reply of a node that did not answer is {"error": {"code": ..., "message": ...}}."""
+        self.now = now
+        self.errors = {n: reply["error"] for n, reply in replies.items() if "error" in reply}
+        self.running = {n: replies[n] for n in sorted(replies) if n not in self.errors}
+        self.symptoms = {n: _symptoms(status) for n, status in self.running.items()}
+        self.foreign = self._other_foundings()
+        self.leading = [
+            n
+            for n, status in self.running.items()
+            if status.get("state") == "leader" and n not in self.foreign
+        ]
+        self.leader_id = max(self.leading, key=lambda n: int(self.running[n]["term"]), default=0)
+        self.leader = self.running.get(self.leader_id, {})
+        newest = max(self.running.values(), key=lambda one: one.get("applied", 0), default={})
+        self.members = {m["node_id"]: m for m in (self.leader or newest).get("members", ())}
+        self.silent_s: dict[int, float] = {}
+        for status in [self.leader] if self.leader else self.running.values():
+            for one in status.get("silent", ()):
+                known_s = self.silent_s.get(one["node_id"], 0.0)
+                self.silent_s[one["node_id"]] = max(one["silent_s"], known_s)
+        timeouts_ms = (status.get("election_timeout_ms", 0) for status in self.running.values())
+        self.patience_s = max(PATIENCE_S, max(timeouts_ms, default=0) / 1000)
+
+    def severity(self, node_ids: Collection[int]) -> Severity:
+        """Returns how bad it is that these nodes serve no writes. It is an error if they include
+        the leader, or all nodes that have replied."""
+        stops_writes = self.leader_id in node_ids or self.running.keys() <= set(node_ids)
+        return ERROR if stops_writes else WARNING
+
+    def state_of(self, node_id: int) -> str:
+        return str(self.members.get(node_id, {}).get("state", ""))
+
+    def lasting(self, symptom: str) -> dict[int, float]:
+        """Returns the nodes that have had a symptom for too long, with its duration in seconds."""
+        found = {n: getattr(symptoms, symptom) for n, symptoms in self.symptoms.items()}
+        return {n: seconds for n, seconds in found.items() if seconds >= self.patience_s}
+
+    def hanging(self) -> list[int]:
+        """Returns the nodes whose main loop does not run. Another thread sends the status."""
+        return [n for n, one in self.running.items() if one.get("age_s", 0) > 2 * self.patience_s]
+
+    def broken_links(self, symptom: str) -> list[tuple[int, int]]:
+        """Returns the source and the target of each connection that has failed for too long. Leaves
+        out the targets that do not reply or have just started, because their links are not the
+        cause."""
+        return [
+            (source, target)
+            for source, symptoms in self.symptoms.items()
+            for target, seconds in getattr(symptoms, symptom)
+            if target not in self.errors
+            and min(seconds, self.running.get(target, {}).get("uptime_s", seconds))
+            >= self.patience_s
+        ]
+
+    def _other_foundings(self) -> dict[int, int]:
+        """Returns the nodes whose log comes from another founding (bootstrap) than the logs of most
+        nodes. Each value is the lowest id of a node with the common founding."""
+        foundings = {
+            n: Founding(*one["founding"]) for n, one in self.running.items() if one.get("founding")
+        }
+        # A founding without a seal can match several foundings that exclude each other.
+        candidates = [n for n, founding in foundings.items() if founding.seal] or [*foundings]
+        common = max(
+            candidates, key=lambda n: sum(map(foundings[n].fits, foundings.values())), default=0
+        )
+        return {n: common for n, one in foundings.items() if not one.fits(foundings[common])}
+
+
+def _symptoms(status: Status) -> Symptoms:
+    found = status.get("symptoms", {})
+    return Symptoms(**{name: found[name] for name in Symptoms._fields if name in found})

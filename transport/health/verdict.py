@@ -1,0 +1,82 @@
+"""Applies the rules to the statuses of a cluster, or of one node. The module sends no requests."""
+
+from collections.abc import Collection, Iterable, Mapping
+from datetime import UTC, datetime
+from enum import Enum
+from typing import NamedTuple
+
+from metastore.transport.health import rules
+from metastore.transport.health.findings import ERROR, NOTE, WARNING, Finding, Severity
+from metastore.transport.health.statuses import Status, Statuses, is_on
+from metastore.transport.protocol.schema import Alarm
+
+SHOWN_MAX = 3  # findings in the summary
+NO_LEADER = "RAFT NO LEADER"  # the text of etcd
+ALL_ALARMS = tuple(alarm.name for alarm in Alarm)
+_OF_ALARMS = (rules.store_full.__name__, rules.replicas_differ.__name__)
+
+
+class Health(Enum):
+    HEALTHY = "healthy"
+    DEGRADED = "needs attention"  # clients are served, but an operator must act
+    UNAVAILABLE = "unavailable"  # no client can write
+
+
+class Verdict(NamedTuple):
+    health: Health
+    findings: tuple[Finding, ...]  # the worst ones first
+    summary: str  # one line that begins with the health
+
+    @classmethod
+    def of(cls, findings: Iterable[Finding], praise: str = "") -> "Verdict":
+        """`praise` is the summary if there are only notes."""
+        found = tuple(sorted(findings, key=lambda one: list(Severity).index(one.severity)))
+        worst = found[0].severity if found else NOTE
+        health = {ERROR: Health.UNAVAILABLE, WARNING: Health.DEGRADED, NOTE: Health.HEALTHY}[worst]
+        texts = [one.text for one in found if one.severity is not NOTE] or [praise]
+        if len(texts) > SHOWN_MAX:
+            texts[SHOWN_MAX:] = [f"{len(texts) - SHOWN_MAX} more"]
+        return cls(health, found, f"{health.value}: {'; '.join(texts)}")
+
+    def lines(self) -> list[str]:
+        """Returns one line for each finding with its advice, and the summary as the last line."""
+        return [*(f"* {finding}" for finding in self.findings), self.summary]
+
+
+def judge(replies: Mapping[int, Status], now: datetime | None = None) -> Verdict:
+    """Returns the verdict on the nodes that were asked. `replies` contains their statuses by node
+    id, or {"error": {"code": ..., "message": ...}} for a node that did not answer."""
+    cluster = Statuses(replies, now or datetime.now(UTC))
+    found = (one._replace(rule=rule.__name__) for rule in rules.RULES for one in rule(cluster))
+    leader = max((one.get("leader_id", 0) for one in cluster.running.values()), default=0)
+    count = len(cluster.members)
+    members = "the only member answers" if count < 2 else f"all {count} members answer"
+    if len(replies) < count:
+        members = f"only {len(replies)} of {count} members were asked"
+    return Verdict.of(found, f"node {cluster.leader_id or leader} leads, {members}")
+
+
+def judge_node(status: Status) -> Verdict:
+    """Returns the verdict on one node. An error means that a write through this node fails."""
+    return judge({status["node_id"]: status})
+
+
+def why_unhealthy(status: Status, excluded: Collection[str] = (), *, is_local: bool = False) -> str:
+    """Returns why a probe of this node fails, in the words of etcd if it has some, or "".
+
+    `excluded` contains the names of alarms to ignore. With `is_local`, the result does not depend
+    on other nodes. A probe that restarts nodes needs this, or it would stop the last ones that
+    run."""
+    for alarm in Alarm:
+        if alarm.name not in excluded and is_on(alarm, status):
+            return f"ALARM {alarm.name}"
+    for finding in judge_node(status).findings:
+        is_ignored = is_local and finding.rule != rules.loop_hangs.__name__
+        if finding.severity is ERROR and finding.rule not in _OF_ALARMS and not is_ignored:
+            return NO_LEADER if finding.rule == rules.no_leader.__name__ else finding.text
+    return ""
+
+
+def why_not_alive(status: Status) -> str:
+    """Returns why the node should be restarted, or "". A restart ends no alarm."""
+    return why_unhealthy(status, ALL_ALARMS, is_local=True)
