@@ -47,7 +47,7 @@ def ready(ctx: click.Context, arguments: tuple[str, ...]) -> None:
     if "error" in answer:
         click.echo(f"metastore: {name} at {address}: {answer['error']['message']}", err=True)
         ctx.exit(ExitCode.UNAVAILABLE)
-    if answer["waits_for"]:
+    if answer.get("waits_for"):
         click.echo(f"metastore: {name} waits for {answer['waits_for']}", err=True)
         ctx.exit(ExitCode.FAILED)
     # An alarm must not stop a rolling restart, which may be the repair: it raises the quota.

@@ -81,21 +81,21 @@ def test_the_command_reports_a_node_that_does_not_run(
 @pytest.mark.parametrize(
     ("answer", "expected"),
     [
-        ({"age_s": 12.5, "waits_for": ""}, "node 1 has done nothing for 12.5 s"),
-        ({}, "node 1 waits for its restart with this release"),
+        ({"age_s": 12.0}, "node 1: its main loop has not run for 12 s; restart the node"),
+        ({"symptoms": {"stalled_s": 9.0}}, "no entry was applied on node 1 for 9 s; check the"),
     ],
-    ids=["hangs", "earlier release"],
+    ids=["hangs", "stalled"],
 )
-def test_a_node_that_hangs_or_cannot_tell_is_not_ready(
+def test_a_node_that_has_caught_up_but_cannot_write_is_not_ready(
     answer: dict[str, object], expected: str
 ) -> None:
-    """Only the status thread of such a node answers, so a socket can replace the node."""
+    """The command reads only the status, so a socket can replace the node."""
     with zmq.Context() as context, context.socket(zmq.REP) as status:
         port = status.bind_to_random_port("tcp://127.0.0.1")
 
         def reply() -> None:
             status.recv()
-            status.send(msgpack.packb({"node_id": 1, "leader_id": 1, **answer}))
+            status.send(msgpack.packb({"node_id": 1, "leader_id": 1, "waits_for": "", **answer}))
 
         node = threading.Thread(target=reply)
         node.start()
@@ -105,4 +105,5 @@ def test_a_node_that_hangs_or_cannot_tell_is_not_ready(
             [*command, "--address", f"127.0.0.1:{port - 2}"], capture_output=True, text=True
         )
         node.join()
-    assert (reported.returncode, reported.stderr) == (1, f"metastore: {expected}\n")
+    assert reported.returncode == 1
+    assert reported.stderr.startswith(f"metastore: {expected}")

@@ -37,6 +37,7 @@ from metastore.node.raft.model import (
     EntryType,
 )
 from metastore.node.storage.identity import DataDirectoryLocked, open_data_directory, read_identity
+from metastore.node.storage.identity_errors import RemovedByRecovery
 from metastore.node.storage.recovery import recover
 from metastore.transport.process.system import short_path
 from metastore.transport.protocol.member_ops import Role
@@ -81,7 +82,9 @@ def test_recover_makes_the_node_the_only_member_and_removes_all_others_permanent
         expected = Membership(
             ConfigurationState(voters=(1,)), (own,), removed=(2, 3, 9), index=AFTER_INDEX
         )
-        assert found.membership == replace(expected, founding=found.membership.founding)
+        founding, kept = found.membership.founding, found.membership.recovered_from
+        assert found.membership == replace(expected, founding=founding, recovered_from=kept)
+        assert kept[1] == AFTER_INDEX - 1_000_000
 
 
 def test_two_recoveries_of_the_same_data_create_two_different_clusters(tmp_path: Path) -> None:
@@ -253,3 +256,21 @@ def test_a_directory_in_use_is_refused(tmp_path: Path, mode: int) -> None:
         fcntl.flock(lock, mode)
         with pytest.raises(DataDirectoryLocked):
             run(path)
+
+
+@pytest.mark.parametrize(
+    ("kept", "own", "expected"),
+    [
+        ((12, 3), (12, 3, 12), "holds no committed entries"),
+        ((12, 3), (20, 2, 9), "holds no committed entries"),
+        ((12, 3), (15, 4, 14), "holds committed entries that the cluster lacks (13 to 14)"),
+        ((12, 3), (13, 3, 12), "can hold writes"),  # the node may not know of the commit
+        ((0, 0), (1, 1, 1), "can hold writes"),
+    ],
+)
+def test_a_removed_node_compares_its_log_with_the_one_that_was_kept(
+    kept: tuple[int, int], own: tuple[int, int, int], expected: str
+) -> None:
+    error = RemovedByRecovery(2, *kept)
+    error.compare(*own)
+    assert expected in str(error)

@@ -130,7 +130,7 @@ FOUNDINGS: tuple[Fault, ...] = (
     Fault(
         name="a node with a log of another founding can register",
         file="node/membership/planning.py",
-        before="if not is_removed and not draft.membership.founding.fits(Founding(origin, seal)):",
+        before="if not is_removed and not fits:",
         after="if False:",
         breaks=(
             "The member list contains the data directory of a node that all other members refuse."
