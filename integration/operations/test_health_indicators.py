@@ -34,7 +34,7 @@ class Lab(GatewayCluster):
     """Nodes with gateways and metrics. All connections to a node pass through relays."""
 
     def __init__(self, folder: Path, count: int) -> None:
-        super().__init__(folder, count, ("--snapshot-entries", "20"))
+        super().__init__(folder, count, ("--snapshot-entries", "100"))
         self.relays = Relays()
         self.fronts = {
             (n, name): self.relays.add(self.ports[n][name]) for n in self.ports for name in SOCKETS
@@ -124,11 +124,11 @@ def fenced(lab: Lab, victims: Sequence[int]) -> None:
     """Two victims get different data. Then no replica is fenced, but all writes are refused."""
     leader = lab.leader()
     with lab.client(timeout_s=20) as client:
-        for number in range(50):
+        for number in range(150):
             client.put(f"key {number}", "value")
         for n in victims:
             eventually(
-                "it has a snapshot", lambda n=n: details(lab, n)["log"]["snapshot_index"] > 20
+                "it has a snapshot", lambda n=n: details(lab, n)["log"]["snapshot_index"] > 50
             )
             lab.kill(n)
             alter(lab, n, b"key 0", b"%d" % n)

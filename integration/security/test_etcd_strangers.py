@@ -45,7 +45,9 @@ def test_the_native_commands_show_the_status_but_no_keys(etcds: EtcdLike) -> Non
             ):
                 with pytest.raises(PermissionDenied, match="METASTORE_SECRET_FILE"):
                     call()
-    assert "healthy" in done("metastore", "--endpoints", etcds.sockets("a"), "status")
+    shown = run("metastore", "--endpoints", etcds.sockets("a"), "status").stdout
+    assert shown.count(" voter ") == 2
+    assert "no_answer" not in shown
 
 
 def test_a_node_joins_only_after_member_add(etcds: EtcdLike) -> None:

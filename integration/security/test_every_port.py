@@ -33,7 +33,6 @@ from metastore.api.web.health import Health
 from metastore.api.web.paths import PATHS, PREFIXES
 from metastore.client import Client
 from metastore.client.command.local import layout, processes
-from metastore.client.connections.client_keys import HANDSHAKE_FAILURES
 from metastore.client.folder.files import CONTROL, read_last_start
 from metastore.node.storage.identity import IDENTITY_FILE, read_identity
 from metastore.testing import LocalCluster
@@ -45,6 +44,7 @@ from metastore.transport.encryption.tokens import Token, format_url
 from metastore.transport.peers.peer_handshake import Header, encode_header
 from metastore.transport.protocol import backup_frames, envelope, member_ops, schema, watch_frames
 from metastore.transport.snapshots.snapshot_frames import encode_offer
+from metastore.transport.sockets import HANDSHAKE_FAILURES
 
 HIDDEN, LEASE = "hidden-value", "7"
 KEY, NAME = b64("a/hidden-key"), b64("a/line")

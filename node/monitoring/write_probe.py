@@ -5,13 +5,15 @@ disks hang. The entry of the probe is empty, like the first entry of a new leade
 revision.
 """
 
-from collections.abc import Callable
 from contextlib import suppress
 
 from metastore.engines.contract import Store
+from metastore.node.monitoring.health import STALLED_SYNC_S
+from metastore.node.monitoring.status_board import StatusBoard
 from metastore.node.raft.errors import ProposalDropped
 from metastore.node.raft.model import Role
 from metastore.node.raft.node import RaftCore
+from metastore.node.runtime.environment import Disk
 
 IDLE_S = 10.0  # without an entry; with the patience of the rules, an alert takes under a minute
 
@@ -20,11 +22,11 @@ class WriteProbe:
     """The node calls `on_check` regularly. The probe adds up the times between these calls, so a
     pause of the whole process does not count."""
 
-    def __init__(self, core: RaftCore, store: Store, status_count: Callable[[], int]) -> None:
-        """`status_count` returns how often the status was requested."""
+    def __init__(self, core: RaftCore, store: Store, disk: Disk, board: StatusBoard) -> None:
         self._core = core
         self._store = store
-        self._status_count = status_count
+        self._disk = disk
+        self._board = board
         self._counted = 0  # requests for the status before the last probe
         self._applied = 0
         self._stalled_s = self._idle_s = 0.0
@@ -33,6 +35,16 @@ class WriteProbe:
     def stalled_s(self) -> float:
         """For how many seconds entries have waited while none was applied, under a leader."""
         return self._stalled_s if self._store.last_applied == self._applied else 0.0
+
+    def is_disk_hanging(self) -> bool:
+        """Returns whether a sync does not end, or committed entries wait for the own disk."""
+        is_waited_for = (
+            self.stalled_s >= STALLED_SYNC_S
+            and self._disk.outstanding > 0
+            and self._core.commit_index > self._store.last_applied
+            and not self._store.is_busy
+        )
+        return is_waited_for or self._disk.latencies.running_s() >= STALLED_SYNC_S
 
     def on_check(self, passed_s: float, *, is_stopping: bool) -> None:
         core, applied = self._core, self._store.last_applied
@@ -47,7 +59,7 @@ class WriteProbe:
 
     def _maybe_propose(self) -> None:
         # A sole node sleeps, and leaves its disk alone, as long as its status is not requested.
-        count = self._status_count()
+        count = self._board.read_count
         if len(self._core.raft.tracker.progress) > 1 or count != self._counted:
             self._counted = count
             with suppress(ProposalDropped):  # during a transfer of the leadership

@@ -24,7 +24,7 @@ from metastore.node.membership.leader_search import LeaderSearch, make_registrar
 from metastore.node.membership.manager import MembershipManager
 from metastore.node.membership.member_connections import MemberConnections
 from metastore.node.membership.member_record import MemberRecord
-from metastore.node.monitoring.health import STALLED_SYNC_S, Health
+from metastore.node.monitoring.health import Health
 from metastore.node.monitoring.links import Links
 from metastore.node.monitoring.readiness import Readiness
 from metastore.node.monitoring.round_trips import RoundTrips
@@ -222,10 +222,7 @@ class Node:
         and this one if its disk hangs."""
         unfit = [node_id for node_id, _ in self.store.fenced]
         unfit += self.follower_reports.nodes_with_backlog()
-        # A disk can also hang in a write. Committed entries then wait for it.
-        is_behind = self.core.commit_index > self.store.last_applied and not self.store.is_busy
-        stalled_s = self.probe.stalled_s if is_behind and self.disk.outstanding else 0.0
-        if max(stalled_s, self.disk.latencies.running_s()) >= STALLED_SYNC_S:
+        if self.probe.is_disk_hanging():
             unfit.append(self.settings.node_id)
         return unfit
 
@@ -357,7 +354,7 @@ class Node:
             self.log,
         )
         self.health.without_address = self.address_book.without_address
-        self.probe = WriteProbe(self.core, self.store, lambda: self.status_board.read_count)
+        self.probe = WriteProbe(self.core, self.store, self.disk, self.status_board)
         self.links = Links(self.address_book, self.sockets)
         parts = (self.members, self.address_book, self.sockets, self.environment)
         self.registrar = make_registrar(settings, identity, *parts, self.inbox, self.security)

@@ -320,14 +320,14 @@ def members_setting(cluster: Statuses) -> Findings:
                 "could begin a second cluster after the loss of its disk"
             )
             yield Finding(WARNING, text, "list all members there, and restart the node", (n,))
-        if symptoms.has_unknown_members and len(status["members"]) == 1:
+        if symptoms.has_unknown_members:
             text = "it is the only member, but its setting `members` names other nodes"
             advice = (
                 "if it was restored without them, restore every node again with all members; "
                 "otherwise start the other nodes with empty directories, or correct the setting"
             )
             yield _of(n, text, advice)
-        if symptoms.without_address and not status["leader_id"]:
+        if symptoms.without_address:
             text = f"it does not know the address of {names(symptoms.without_address)}"
             yield _of(n, text, ADD_ADDRESS)
 

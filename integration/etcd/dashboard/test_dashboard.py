@@ -100,7 +100,8 @@ def test_the_overview_describes_all_nodes(cluster: LocalCluster) -> None:
     assert overview["nodes"]["2"]["disk_free_bytes"] > 0
     assert overview["read_ms"] > 0
     assert overview["gateways"] == sorted(cluster.etcd_endpoints)
-    assert overview["health"] == "healthy"
+    reserves = [found["nodes"] for found in overview["findings"] if found["rule"] == "no_reserve"]
+    assert (overview["health"], reserves) == ("degraded", [["1", "2"]])
 
 
 def read(cluster: LocalCluster, name: str, **keys: bytes) -> Any:

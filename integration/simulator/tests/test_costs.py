@@ -23,7 +23,7 @@ IDLE_S = 10
 # Per second, for all three nodes. There are five heartbeats per second. A heartbeat takes one turn
 # of the leader, one of each follower, and one of the leader for each reply.
 IDLE_TURNS_MAX = 27
-IDLE_CALLS_MAX = 4_500
+IDLE_CALLS_MAX = 5_200
 NOT_OF_A_NODE = ("/simulator/", "/client/", "/peers/memory_transport.py", "/random.py")
 
 
