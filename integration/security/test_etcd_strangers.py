@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from etcd_starts import METASTORE, EtcdLike, members, post
-from etcd_tools import done, run
+from etcd_tools import run
 from node_processes import eventually
 
 from metastore.client import Client
