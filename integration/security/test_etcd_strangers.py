@@ -46,7 +46,7 @@ def test_the_native_commands_show_the_status_but_no_keys(etcds: EtcdLike) -> Non
                 with pytest.raises(PermissionDenied, match="METASTORE_SECRET_FILE"):
                     call()
     shown = run("metastore", "--endpoints", etcds.sockets("a"), "status").stdout
-    assert shown.count(" voter ") == 2
+    assert shown.count(" voter  127.0.0.1:") == 2
     assert "no_answer" not in shown
 
 
