@@ -40,7 +40,7 @@ def join(replies: Mapping[int, Reply], now_s: float) -> dict[str, Any]:
 
     `series` has one value per step, and the last one is `age_s` old. The steps are at multiples of
     STEP_S on the clock of `now_s`, so a plot keeps its shape between two calls. `periods` contains
-    the times with a leader, without one, with a silent node, and with an alarm."""
+    the times with a leader, without one, with stalled writes, a silent node, or an alarm."""
     known_s = min(SPAN_S, max((reply["uptime_s"] for reply in replies.values()), default=0))
     age_s = now_s % STEP_S
     ages = [age_s + STEP_S * step for step in reversed(range(int(known_s // STEP_S)))]
@@ -113,6 +113,9 @@ def _conditions(situations: Mapping[int, Situation]) -> Iterator[Condition]:
     term, leader_id = max((one.term, one.leader_id) for one in situations.values())
     yield ("leader", str(leader_id), term) if leader_id else ("leaderless", "", 0)
     witnesses = [one for one in situations.values() if one.leader_id == leader_id]
-    for witness in [situations[leader_id]] if leader_id in situations else witnesses:
+    witnesses = [situations[leader_id]] if leader_id in situations else witnesses
+    if all(witness.is_stalled for witness in witnesses):
+        yield ("stalled", "", 0)
+    for witness in witnesses:
         yield from (("silent", str(node_id), 0) for node_id in witness.silent)
         yield from (("alarm", Alarm(alarm).name, 0) for alarm in witness.alarms)

@@ -11,6 +11,7 @@ from typing import NamedTuple
 from metastore.engines.contract import RaftStatus
 from metastore.node.monitoring.status_board import Details
 from metastore.node.runtime.node import Node
+from metastore.transport.health.statuses import PATIENCE_S
 from metastore.transport.metrics.histogram import Histogram
 from metastore.transport.metrics.history import SPAN_S, STEP_S, Sample, Situation
 
@@ -49,7 +50,9 @@ class RecentPast:
 
     def add(self, raft: RaftStatus, details: Details) -> None:
         uptime_s = self._clock() - self._started_s
-        facts = (raft.term, raft.leader_id, tuple(details.silent), tuple(self._node.store.alarms))
+        silent, alarms = tuple(details.silent), tuple(self._node.store.alarms)
+        is_stalled = details.symptoms.stalled_s >= PATIENCE_S
+        facts = (raft.term, raft.leader_id, silent, alarms, is_stalled)
         if not self._situations or self._situations[-1][1:] != facts:
             self._situations.append(Situation(round(uptime_s, 2), *facts))
         if details.waits_for:  # changes that a starting node catches up with are not new

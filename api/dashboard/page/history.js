@@ -13,6 +13,7 @@ const START_S = 30; // the nodes of a new cluster do not start at the same momen
 const EVENTS_MAX = 200;
 const BRIEF_S = 0.5; // a transfer of the leadership has no leader for a moment
 
+const stopsWrites = ({ kind }) => kind === "leaderless" || kind === "stalled";
 const withUnit = (unit) => (value) => `${short(value)}${unit}`;
 const PLOTS = [
   { name: "changes_per_s", title: "Changes of keys", text: withUnit(" per s"), least: 10 },
@@ -91,7 +92,7 @@ export class History {
     const { periods, known_s } = this.#reply;
     const known = { kind: "known", begin_age_s: known_s, end_age_s: null };
     const band = ({ id, name }) => {
-      const own = periods.filter((one) => one.subject === id || one.kind === "leaderless");
+      const own = periods.filter((one) => one.subject === id || stopsWrites(one));
       const order = (one) => (one.kind === "silent" ? 1 : 0); // drawn last
       const shown = [known, ...own.sort((one, other) => order(one) - order(other))];
       const picture = svg("svg", { class: "band" }, scale.boxes(shown));
@@ -126,7 +127,7 @@ export class History {
       svg(
         "svg",
         { class: "plot", "aria-hidden": "true" },
-        svg("g", {}, scale.boxes(periods.filter(({ kind }) => kind === "leaderless"))),
+        svg("g", {}, scale.boxes(periods.filter(stopsWrites))),
         svg("svg", view, svg("path", { class: "area", d: area }), svg("path", { d: line })),
         chosen && svg("line", { x1: x, x2: x, y1: 0, y2: "100%" }),
       ),
@@ -211,6 +212,9 @@ function eventsOf({ periods, uptimes_s, known_s }, { nameOf }) {
       if (end === null) events.push([begin, "The cluster has no leader.", "bad"]);
       else if (leader && lastedS >= BRIEF_S)
         events.push([begin, `The cluster had no leader for ${lasted}.`, "warn"]);
+    } else if (kind === "stalled") {
+      events.push([begin, "Writes wait, although there is a leader.", "bad"]);
+      if (end !== null) events.push([end, `This stall has ended, after at least ${lasted}.`]);
     } else if (kind === "silent") {
       events.push([begin, `${name} does not answer the other nodes.`, "warn"]);
       if (end !== null) events.push([end, `${name} answers again, after ${lasted}.`]);

@@ -51,7 +51,8 @@ export function showStory({ tone, verdict, headline, detail }) {
 /** Shows each finding with its nodes and its advice. */
 export function showFindings(findings, model) {
   // Nodes of `metastore etcd` have long ids.
-  const named = (text) => text.replace(/node (\d{7,})/gi, (_, id) => within(model.nameOf(id)));
+  const named = (text) =>
+    text.replace(/\d{7,}/g, (id) => model.nodes.find((node) => node.id === id)?.member.name || id);
   const item = ({ text, advice, severity, nodes }) =>
     el(
       "li",

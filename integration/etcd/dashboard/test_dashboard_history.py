@@ -8,7 +8,7 @@ from metastore.transport.metrics.history import Sample
 
 def node(uptime_s: float, *situations: tuple[float, int, int, list[int]]) -> dict[str, Any]:
     """A situation is its age, the term, the leader, and the silent nodes."""
-    records = [(uptime_s - age_s, *facts, []) for age_s, *facts in situations]
+    records = [(uptime_s - age_s, *facts, [], False) for age_s, *facts in situations]
     return {"uptime_s": uptime_s, "samples": [], "situations": records}
 
 
@@ -35,6 +35,13 @@ def test_a_node_that_is_cut_off_does_not_make_the_others_look_silent() -> None:
     leader = node(100, (100, 1, 1, []), (50, 1, 1, [2]))
     cut_off = node(100, (100, 1, 1, []), (50, 1, 0, [1, 3]))
     assert periods(leader, cut_off) == [("leader", "1", 100, None), ("silent", "2", 50, None)]
+
+
+def test_writes_are_stalled_if_the_leader_reports_it_and_not_only_a_follower() -> None:
+    leader, follower = node(100, (100, 1, 1, [])), node(100, (100, 1, 1, []))
+    follower["situations"].append((10, 1, 1, [], [], True))
+    leader["situations"] += [(40, 1, 1, [], [], True), (70, 1, 1, [], [], False)]
+    assert periods(leader, follower) == [("leader", "1", 100, None), ("stalled", "", 60, 30)]
 
 
 def test_only_the_last_hour_is_returned() -> None:
