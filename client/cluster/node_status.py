@@ -67,10 +67,10 @@ class StatusReply(TypedDict):
     secrets: list[str]
     fenced: list[int]
     alarms: list[str]
-    symptoms: dict[str, Any]
+    symptoms: dict[str, object]
     counters: dict[str, int]
     histograms: dict[str, object]
-    process: NotRequired[dict[str, Any]]  # a simulated node has no process
+    process: NotRequired[dict[str, object]]  # a simulated node has no process
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,7 +1,7 @@
 """One thing that an operator should know about a cluster, a machine or a data directory."""
 
 from enum import StrEnum
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 # `metastore doctor` uses the same thresholds before the start of a node.
 SYNC_MS_MAX = 100  # a sync of the log; every write waits for one on a majority of the nodes
@@ -40,7 +40,7 @@ class Finding(NamedTuple):
     def __str__(self) -> str:
         return f"{self.text}; {self.advice}" if self.advice else self.text
 
-    def as_dict(self) -> dict[str, Any]:
+    def as_dict(self) -> dict[str, object]:
         """Returns the finding with only the types of JSON."""
         return self._asdict() | {"severity": self.severity.value, "nodes": list(self.nodes)}
 
