@@ -95,7 +95,26 @@ class Network:
             context.socket(zmq.REQ).close(0)  # the first socket starts the I/O thread
             return context
 
-        return self._on(host, make)
+        return self.on(host, make)
+
+    def on(self, host: int, function: Callable[[], T]) -> T:
+        """Runs the function in a thread inside the host's namespace and returns its result."""
+        results: list[T] = []
+        errors: list[BaseException] = []
+
+        def run() -> None:
+            try:
+                _enter(self._names[host])
+                results.append(function())
+            except BaseException as error:  # raised again in the caller's thread
+                errors.append(error)
+
+        thread = threading.Thread(target=run, name=f"on-host-{host}")
+        thread.start()
+        thread.join()
+        if errors:
+            raise errors[0]
+        return results[0]
 
     # Faults
 
@@ -125,29 +144,10 @@ class Network:
         name = f"ms-{os.getpid()}-{next(_names)}"
         _ip("netns", "add", name)
         self._names[host] = name
-        self._tuns[host] = self._on(host, _open_tun)
+        self._tuns[host] = self.on(host, _open_tun)
         _ip("-n", name, "link", "set", "lo", "up")
         _ip("-n", name, "addr", "add", f"{self.address(host)}/24", "dev", "tun0")
         _ip("-n", name, "link", "set", "tun0", "up")
-
-    def _on(self, host: int, function: Callable[[], T]) -> T:
-        """Runs the function in a thread inside the host's namespace and returns its result."""
-        results: list[T] = []
-        errors: list[BaseException] = []
-
-        def run() -> None:
-            try:
-                _enter(self._names[host])
-                results.append(function())
-            except BaseException as error:  # raised again in the caller's thread
-                errors.append(error)
-
-        thread = threading.Thread(target=run, name=f"on-host-{host}")
-        thread.start()
-        thread.join()
-        if errors:
-            raise errors[0]
-        return results[0]
 
     def _carry(self) -> None:
         hosts = {tun: host for host, tun in self._tuns.items()}
