@@ -26,6 +26,7 @@ LINE_COLUMNS_MAX = 100
 # (file, rule) -> reason for the exception
 EXCEPTIONS: dict[tuple[str, str], str] = {
     ("integration/fuzzing/worker.py", "portable"): "uses getrusage where there is no /proc",
+    ("integration/kube/control_planes.py", "portable"): "is for tests marked `linux`",
     ("integration/support/hardware/capture.py", "portable"): "`why_not` skips its tests",
     ("integration/support/hardware/small_disks.py", "portable"): "refuses without `unshare`",
     ("integration/systems/like_macos/sitecustomize.py", "portable"): "hides what Linux has",

@@ -12,7 +12,15 @@ import pytest
 import yaml
 from certificates import Authority
 from hardware.machines import ROOT
-from kube.control_planes import SUPER_ADMIN, WAIT_S, Api, Host, block_of_the_page, hosts, tls_context
+from kube.control_planes import (
+    SUPER_ADMIN,
+    WAIT_S,
+    Api,
+    Host,
+    block_of_the_page,
+    hosts,
+    tls_context,
+)
 from node_processes import BOTH_ENGINES, eventually
 
 from metastore.transport.encryption.secret import create_secret_file
@@ -77,7 +85,9 @@ def start_control_plane(host: Host) -> Api:
         cluster[part] = {"extraArgs": [{"name": k, "value": v} for k, v in arguments.items()]}
     config = host.write_config(cluster)
     # The machine has no kubelet and no container engine, so errors become warnings.
-    checks = host.kubeadm(f"init phase preflight {config} --dry-run --ignore-preflight-errors=all -v=1")
+    checks = host.kubeadm(
+        f"init phase preflight {config} --dry-run --ignore-preflight-errors=all -v=1"
+    )
     assert "validating the external etcd version" in checks
     assert "ExternalEtcd" not in checks
     for phase in ("certs all", "kubeconfig all", "control-plane all"):
@@ -91,7 +101,10 @@ def start_control_plane(host: Host) -> Api:
 def leader(host: Host, tls: ssl.SSLContext) -> int | None:
     for number in MEMBERS:
         code, text = host.request("POST", f"{client_url(number)}/v3/maintenance/status", {}, tls)
-        if code == 200 and (status := json.loads(text)).get("leader") == status["header"]["member_id"]:
+        if (
+            code == 200
+            and (status := json.loads(text)).get("leader") == status["header"]["member_id"]
+        ):
             return number
     return None
 

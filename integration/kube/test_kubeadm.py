@@ -8,7 +8,16 @@ from typing import Any
 import pytest
 import yaml
 from kube.control_planes import (
-    API_PORT, CRI_SOCKET, KUBEADM_API, SUPER_ADMIN, WAIT_S, Api, Host, block_of_the_page, hosts, tls_context,
+    API_PORT,
+    CRI_SOCKET,
+    KUBEADM_API,
+    SUPER_ADMIN,
+    WAIT_S,
+    Api,
+    Host,
+    block_of_the_page,
+    hosts,
+    tls_context,
 )
 from node_processes import BOTH_ENGINES, eventually
 
@@ -18,7 +27,9 @@ PKI = "/etc/kubernetes/pki"
 # The files that an operator copies to a new control plane node.
 SHARED = (
     *(f"{name}.{end}" for name in ("ca", "front-proxy-ca", "etcd/ca") for end in ("crt", "key")),
-    *("sa.key", "sa.pub", "etcd/metastore-secret"),
+    "sa.key",
+    "sa.pub",
+    "etcd/metastore-secret",
 )
 CONFIG_MAPS = "/api/v1/namespaces/kube-system/configmaps"
 
@@ -107,7 +118,9 @@ def register(host: Host, api: Api) -> None:
 
 def voters(host: Host) -> dict[str, list[str]]:
     """Returns the peer and client URLs of each member, and asserts that no member is a learner."""
-    tls = tls_context(*(host.file(f"{PKI}/etcd/healthcheck-client.{end}") for end in ("crt", "key")))
+    tls = tls_context(
+        *(host.file(f"{PKI}/etcd/healthcheck-client.{end}") for end in ("crt", "key"))
+    )
     url = "https://127.0.0.1:2379/v3/cluster/member/list"
 
     def listed() -> Any:
