@@ -26,7 +26,7 @@ def test_a_cluster_on_ipv6_addresses_accepts_a_new_member_commands_and_etcd_clie
     cluster.start_with_gateways()
     cluster.join(2)  # registers at the client socket, and gets a snapshot
 
-    def run(*arguments: str) -> str:
+    def run(*arguments: str, code: int = 0) -> str:
         command = [sys.executable, "-m", "metastore.client.command.main", "--endpoints"]
         done = subprocess.run(
             [*command, cluster.endpoint(2), *arguments],
@@ -34,7 +34,7 @@ def test_a_cluster_on_ipv6_addresses_accepts_a_new_member_commands_and_etcd_clie
             text=True,
             timeout=60,
         )
-        assert done.returncode == 0, done.stderr
+        assert done.returncode == code, done.stderr
         return done.stdout
 
     run("put", "a", "1")
@@ -44,7 +44,7 @@ def test_a_cluster_on_ipv6_addresses_accepts_a_new_member_commands_and_etcd_clie
     cluster.start(1)
     cluster.leader()
     eventually("it is ready", lambda: details(cluster, 1).get("waits_for") == "")
-    assert cluster.endpoint(1) in run("status")
+    assert cluster.endpoint(1) in run("status", code=1)  # two voters have no reserve
     cluster.wait_for_gateways(1)
     assert get_json(cluster.urls[1], "/version")["etcdcluster"].startswith("3.")
     with grpc.insecure_channel(f"{HOST}:{port}") as channel:

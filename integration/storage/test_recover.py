@@ -3,7 +3,6 @@ gets new members. The lost nodes cannot return.
 """
 
 import shutil
-import signal
 import subprocess
 import sys
 from functools import partial
@@ -76,22 +75,20 @@ def test_a_cluster_can_be_recovered_from_one_of_three_nodes_with_all_acknowledge
 def test_a_node_that_has_the_only_copy_of_a_write_says_so_when_it_is_refused(
     cluster: NodeProcesses,
 ) -> None:
-    """Nodes 2 and 3 have only lacked power, and return before the link to node 1 does."""
+    """Nodes 2 and 3 have only lacked power, and return before node 1 does."""
     with cluster.client(timeout_s=30) as client:
         wait_registered(client, 1, 2, 3)
     cluster.kill(1, 2, 3)
     assert recover(cluster, 1).returncode == 0
-    cluster.start(1)
-    cluster.leader([1])
-    cluster.signal(1, signal.SIGSTOP)
     cluster.start(2, 3)
     with Client([cluster.endpoint(2), cluster.endpoint(3)], timeout_s=30) as client:
         client.put("order", "paid")
     wait_applied(cluster, cluster.status(cluster.leader([2, 3]))["commit"], [2, 3])
     eventually("both have registered", lambda: all(is_ready(cluster, n) for n in (2, 3)))
-    cluster.signal(1, signal.SIGCONT)
+    cluster.start(1)
     for node_id in (2, 3):
         assert cluster.wait_gone(node_id) == ExitCode.REMOVED
         last = cluster.log(node_id).splitlines()[-1]
         assert "holds committed entries that the cluster lacks" in last
         assert "empty" not in last
+    eventually("the recovered node continues", partial(is_ready, cluster, 1))

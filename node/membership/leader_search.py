@@ -47,7 +47,8 @@ def make_registrar(
     """Returns the registrar of a node. Without a place in a cluster, it asks for one."""
     own_addresses = sockets.with_ports(settings.own_member.addresses)
     own = own_record(settings, own_addresses, identity.directory_id)
-    application = Application(own)
+    application, membership = Application(own), members.membership
+    application.is_recovered = bool(membership.recovered_from) and len(membership.members) == 1
     # A node that leads or is the only member registers with itself, so this address comes last.
     last = [str(parse_bind_address(sockets.clients.address).seen_from_here)]
     if not identity.joined and not members.membership.index:

@@ -203,6 +203,8 @@ class Membership:
             parts, members, removed, index, leaving = fields
             if type(index) is not int:
                 raise RecordDamaged("the index of an entry is a number")
+            if len(recovered_from) not in (0, 3):
+                raise RecordDamaged("the end of a recovered log is three numbers")
             records = _records(members)
             configuration = _configuration(parts)
             return cls(

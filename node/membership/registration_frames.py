@@ -60,6 +60,7 @@ class Application:
         self.own = own
         self._listed = listed
         self.place = place
+        self.is_recovered = False  # whether `metastore recover` has made this node the only member
 
     @property
     def is_enrollment(self) -> bool:
@@ -79,6 +80,9 @@ class Application:
         if isinstance(answer, tuple):
             may_pass = self.is_enrollment and not _is_final_for_applicant(*answer)
             error = None if may_pass else final_error_or_none(*answer, self.own.node_id)
+            if isinstance(error, OtherFounding) and self.is_recovered:
+                # The operator has chosen this node. The old nodes stop when they reach it.
+                return "a node from before the recovery answers"
             return error or shortened(answer[1].removeprefix(_PREFIX))
         success = answer if self._listed is None else self._place_or_none(self._listed, data)
         return success or "its response could not be decoded"

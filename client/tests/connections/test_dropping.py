@@ -149,8 +149,9 @@ def test_a_client_can_be_closed_after_the_program_destroyed_its_context(cluster:
 def test_status_requests_close_their_sockets_if_a_later_one_gets_no_socket(cluster: Any) -> None:
     with zmq.Context() as context:
         context.set(zmq.MAX_SOCKETS, 3)  # for one request and both ends of its monitor
-        with pytest.raises(zmq.ZMQError):
-            ask_statuses(context, [cluster.leader.status_address, "tcp://127.0.0.1:1"], WAIT_S)
+        addresses = [cluster.leader.status_address, "tcp://127.0.0.1:1"]
+        first, second = ask_statuses(context, addresses, WAIT_S).values()
+        assert (first["state"], second["error"]["code"]) == ("leader", "no_sockets")
         assert not list(context._sockets)
 
 

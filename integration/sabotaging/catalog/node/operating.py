@@ -103,6 +103,17 @@ OPERATOR: tuple[Fault, ...] = (
         ),
     ),
     Fault(
+        name="the nodes that a recovery has removed can stop the recovered node",
+        file="node/membership/registration_frames.py",
+        before="if isinstance(error, OtherFounding) and self.is_recovered:",
+        after="if False:",
+        breaks="The node that the operator has chosen stops, and advises to empty its directory.",
+        caught_by=(
+            "integration/storage/test_recover.py::"
+            "test_a_node_that_has_the_only_copy_of_a_write_says_so_when_it_is_refused"
+        ),
+    ),
+    Fault(
         name="a closed output pipe stops a detached cluster",
         file="client/command/local/command.py",
         before="if not is_detached:",
