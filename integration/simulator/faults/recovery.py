@@ -72,6 +72,8 @@ class Recovery:
         leader = cluster.leader_or_none()
         if leader is None:
             raise Violation("a cluster that has settled has no leader")
+        if not leader.real.core.may_propose_change:
+            return  # the voters are about to change, so the rest might not be a majority
         configuration = leader.real.core.raft.configuration
         voters = sorted(configuration.voters)
         # A witness can have an entry that only the minority can supply.
