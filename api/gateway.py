@@ -36,8 +36,9 @@ from metastore.transport.protocol.schema import range_
 GRACE_S = 1.0  # for running calls when the gateway stops
 REACH_S = 3600.0  # a node may take long to recover, and its gateway waits for it
 LEADER_LOOK_S = 0.5
-# A node that does not reply within this time counts as a node without a leader.
-LEADER_ANSWER_S = 1.0
+# A node that does not reply within this time counts as a node without a leader. On a busy machine,
+# a second is not enough, and all watches of Kubernetes would end when it can least afford this.
+LEADER_ANSWER_S = 6.0
 LEADERLESS_S = 3.0  # as long as etcd waits
 
 _log = logging.getLogger("metastore.api")

@@ -10,17 +10,21 @@ from metastore.node.raft.state import RaftState
 
 def on_send_heartbeats(raft: RaftState, _message: SendHeartbeats) -> None:
     """Sends heartbeats when the heartbeat timer has expired."""
-    if raft.config.check_quorum and raft.ticks < raft.lease_wanted_until:
-        raft.reads.begin_round(raft.ticks)
-    broadcast_heartbeats(raft)
+    if not raft.config.check_quorum:
+        return broadcast_heartbeats(raft)
+    raft.reads.begin_round(raft.ticks, renews_lease=raft.ticks < raft.lease_wanted_until)
+    _broadcast(raft, raft.reads.sequence)  # with a number, the driver can measure the round trip
 
 
 def broadcast_heartbeats(raft: RaftState) -> None:
     """Sends a heartbeat to every other node in the configuration.
 
     The replies also confirm pending reads."""
-    commit_index = raft.log.commit_index
-    sequence, asks_for_promise = raft.reads.sequence_to_confirm, raft.reads.asks_for_promise
+    _broadcast(raft, raft.reads.sequence_to_confirm)
+
+
+def _broadcast(raft: RaftState, sequence: int) -> None:
+    commit_index, asks_for_promise = raft.log.commit_index, raft.reads.asks_for_promise
     for node in raft.tracker.ids:
         if node == raft.id:
             continue

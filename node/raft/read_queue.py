@@ -63,10 +63,11 @@ class ReadQueue:
         self.lease_tick = -NO_LIMIT
         self._rounds.clear()  # an answer may have waited here while the ticks stood still
 
-    def begin_round(self, tick: int) -> None:
-        """Records that the leader sends heartbeats at `tick`. The replies renew the lease."""
+    def begin_round(self, tick: int, *, renews_lease: bool) -> None:
+        """Records that the leader sends heartbeats at `tick`."""
         self.sequence += 1
-        self._rounds.append((self.sequence, tick))
+        if renews_lease:
+            self._rounds.append((self.sequence, tick))
 
     def add(self, read_index: int, request: ReadIndex) -> None:
         self.sequence += 1
