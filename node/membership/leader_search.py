@@ -110,6 +110,15 @@ class LeaderSearch:
         self._ticks += 1
         if self._ticks % (LEADERLESS_TIMEOUTS * self._timeout_ticks) == 0:
             self._ask_refusing_members()
+            self._ask_for_address_of_leader()
+
+    def _ask_for_address_of_leader(self) -> None:
+        """Registers again if this node has no log, and hears a leader that it cannot reach. Its
+        only member list is from its registration, and the leader may have moved since."""
+        core = self._core
+        is_waiting = not core.last_index and core.hears_leader
+        if is_waiting and core.leader_id not in self._peers.counters()["connected"]:
+            self._registrar.ask(self._address_book.founding)
 
     def _ask_refusing_members(self) -> None:
         """Registers with the members that treat this node as removed, even if it has a leader.

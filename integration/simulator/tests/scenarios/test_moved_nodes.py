@@ -38,3 +38,21 @@ def test_stopped_nodes_that_exchange_their_addresses_find_each_other() -> None:
         node.settings = replace(node.settings, members=members, address=address, listen=address)
     cluster.start()
     cluster.settle()
+
+
+def test_a_node_without_a_log_learns_the_new_address_of_a_leader_that_it_hears() -> None:
+    simulation = Simulation(1)
+    cluster = SimulatedCluster(simulation, size=1)
+    cluster.start()
+    cluster.settle()
+    leader, new = cluster.nodes[1], cluster.join(2, "learner")
+    # As with `open`, the settings of the new node already contain the next address of the leader.
+    moved = replace(member_of(MOVED_TO), node_id=1)
+    new.settings = replace(new.settings, join=(*new.settings.join, moved.client))
+    assert simulation.run_until(lambda: bool(new.loop and new.real.address_book.leader_members), 30)
+    assert not new.real.core.last_index
+    leader.kill()
+    address = str(moved.addresses)
+    leader.settings = replace(leader.settings, members=(moved,), address=address, listen=address)
+    leader.start()
+    assert simulation.run_until(lambda: new.real.core.last_index > 0, 30.0)
