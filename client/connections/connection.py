@@ -178,20 +178,20 @@ class Connection:
     def is_doubtful(self, now: float) -> bool:
         """Returns whether a reply is overdue, so that the client must send a HELLO. The node may be
         stopped, or busy with one long request (HASH). Only a working node replies to the HELLO."""
-        return self._is_reply_overdue(now) and not self._is_greeted()
+        return self._is_reply_overdue(now, SILENCE_S_MAX) and not self._is_greeted()
 
     def is_silent(self, now: float) -> bool:
         """Returns whether a reply is overdue and the node has not replied to a HELLO either. The
         node may have been stopped. Only a message from the node ends this state, not the time-out
         of the calls."""
         is_ignored = self._is_greeted() and now - self._greeted_at > DOUBT_S_MAX
-        return is_ignored and self._is_reply_overdue(now)
+        return is_ignored and self._is_reply_overdue(now, SILENCE_S_MAX)
 
     def is_slow(self, now: float) -> bool:
         """Returns whether a reply is so late that another node may lead soon."""
         return self._is_reply_overdue(now, SLOW_S)
 
-    def _is_reply_overdue(self, now: float, limit_s: float = SILENCE_S_MAX) -> bool:
+    def _is_reply_overdue(self, now: float, limit_s: float) -> bool:
         is_expected = bool(self.waiting) or self._unanswered_since > self.heard_at
         return is_expected and now - max(self.heard_at, self._unanswered_since) > limit_s
 

@@ -193,11 +193,12 @@ class Discovery:
             self._refusing.add(endpoint)
         else:
             self._refusing.discard(endpoint)
-        # Keep the reason that an operator must fix: a refusal, or a node of an earlier release. The
-        # reason of a node that is only down must not replace it.
+        # Keep the reason that an operator must fix: a refusal, a node of an earlier release, or a
+        # missing leader. The reason of a node that is only down must not replace it.
         self._not_forwarding.discard(endpoint)
         self._silent_leaders.discard(endpoint)
-        if is_refusal or not (self._refusing or self._not_forwarding):
+        lacks_leader = self.reason == NO_LEADER and self._node_of.keys() - {endpoint}
+        if is_refusal or not (self._refusing or self._not_forwarding or lacks_leader):
             self.reason = f"{address_for_client(endpoint)}: {reason}"
         if endpoint in self._node_of:
             self._lost_at[endpoint] = now

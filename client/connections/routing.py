@@ -166,11 +166,13 @@ class Router:
         was_leader = welcome.node_id == self.discovery.leader_id
         former = self.nodes.connections.get(self.discovery.leader_endpoint_or_none() or "")
         self.nodes.on_welcome(connection, welcome)
-        if was_leader and not welcome.leader_id:
+        if not welcome.leader_id and (was_leader or not self.nodes.is_detour(connection)):
             self._move_reads(connection)
         is_new = not was_leader and welcome.leader_id == welcome.node_id == self.discovery.leader_id
         if is_new and former is not None and former.is_slow(now):
             self._move_all(former, sent_before=now)  # the former leader may be stopped
+        elif is_new and former is not None and self.discovery.failed_leader_id(now):
+            self._move_reads(former)  # it answers, but may be cut off from the others
 
     def _move_reads(self, connection: Connection) -> None:
         """Takes the reads away from a leader that has lost its majority. It would refuse a write at

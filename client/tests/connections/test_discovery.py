@@ -211,3 +211,11 @@ def test_a_failed_leader_that_a_follower_still_names_is_not_logged_as_found(
     assert caplog.messages == []
     discovery.on_welcome("tcp://n2:7002", 5, 2, 2, MEMBERS)  # node 2 itself, restarted
     assert caplog.messages == ["leader found: node=2 endpoint=n2"]
+
+
+def test_a_node_that_is_down_does_not_hide_that_the_others_have_no_leader() -> None:
+    discovery = picture(leader_id=0)
+    discovery.on_lost("tcp://n2:7002", "connection refused", now=1.0)
+    assert "majority" in discovery.reason
+    discovery.on_lost("tcp://alias:7002", "connection refused", now=2.0)
+    assert "refused" in discovery.reason

@@ -226,8 +226,9 @@ def test_the_first_access_to_an_idle_mirror_gets_the_changes_that_the_node_held_
         assert mirror["port"].text == "99"
 
 
-def test_a_client_that_only_reads_leaves_a_leader_that_is_cut_off() -> None:
-    with SimulatedCluster(3, seed=1) as cluster:
+@pytest.mark.parametrize("seed", range(6))
+def test_a_client_that_only_reads_leaves_a_leader_that_is_cut_off(seed: int) -> None:
+    with SimulatedCluster(3, seed=seed) as cluster:
         client = cluster.client(timeout_s=4.5)
         client.put("key", "value")
         cluster.isolate(cluster.leader())
