@@ -15,6 +15,8 @@ from metastore.client.command.folder import reach_folder
 from metastore.client.connections.client_keys import ClientSecurity, read_security
 from metastore.client.errors import InvalidRequest
 from metastore.transport.addresses import parse_bind_address, parse_node_address
+from metastore.transport.health import rules
+from metastore.transport.health.findings import WARNING, Finding
 from metastore.transport.health.verdict import ALL_ALARMS, judge_node, why_unhealthy
 
 
@@ -55,7 +57,15 @@ def ready(ctx: click.Context, arguments: tuple[str, ...]) -> None:
         for finding in judge_node(answer).findings:
             click.echo(f"metastore: {finding}", err=True)
         ctx.exit(ExitCode.FAILED)
+    # Only a warning for the cluster, but the clients of this gateway must find another one.
+    if trouble := [one for one in judge_node(answer).findings if _is_broken_gateway(one)]:
+        click.echo(f"metastore: {trouble[0]}", err=True)
+        ctx.exit(ExitCode.FAILED)
     click.echo(f"{name} is ready; node {answer['leader_id']} leads")
+
+
+def _is_broken_gateway(finding: Finding) -> bool:
+    return finding.rule == rules.gateway.__name__ and finding.severity == WARNING
 
 
 def _find_node(

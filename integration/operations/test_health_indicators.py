@@ -234,6 +234,7 @@ def test_a_frozen_gateway_is_reported_and_restarted(make_lab: Callable[[int], La
     os.kill(frozen, signal.SIGSTOP)
     try:
         eventually("it is reported", lambda: "gateway hangs" in findings_of(lab, 1), NOTICED_S)
+        assert not lab.is_ready(1)
         eventually("it is replaced", lambda: lab.gateway_pid(1) not in (0, frozen), NOTICED_S)
     except AssertionError:
         os.kill(frozen, signal.SIGKILL)

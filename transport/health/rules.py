@@ -178,7 +178,7 @@ def member_missing(cluster: Statuses) -> Findings:
             text = f"node {n} is missing{since}"
             advice = (
                 "start it, also if its disk is lost; if it stops by itself, follow the advice in "
-                "the last line of its log"
+                "the last line of its log; if it runs, check its network and whether it hangs"
             )
         elif error["code"] == "no_answer" and n in cluster.leader.get("alive", ()):
             advice += "; the leader has just heard it, so ask again, or with a longer --timeout"

@@ -36,6 +36,7 @@ _SAME_VALUES = {
     "snapshot-catchup-entries": "--snapshot-trailing-entries",
 }
 _LEVELS = {"debug": "debug", "info": "info", "warn": "warning", "warning": "warning"}
+_LEVELS |= dict.fromkeys(("error", "dpanic", "panic", "fatal"), "error")
 
 
 @dataclass(frozen=True, slots=True)
@@ -216,6 +217,9 @@ def _gateway_arguments(flags: EtcdFlags) -> Sequence[str]:
             arguments += [option, flags[flag]]
     if flags.is_on("client-cert-auth"):
         arguments += ["--etcd-client-cert-auth", "true"]
+    has_tls = any(url.startswith(("https:", "unixs:")) for url in arguments)
+    if not has_tls and (flags["cert-file"] or flags.is_on("client-cert-auth")):
+        flags.remarks.append("no client URL begins with https, so certificates have no effect")
     # As with etcd, http URLs are not encrypted.
     return [*arguments, "--etcd-auth-token", flags["auth-token"], "--insecure-plaintext", "true"]
 
@@ -230,9 +234,15 @@ def _limits(flags: EtcdFlags) -> Sequence[str]:
         *_retention(flags),
         *("--sync", "never" if flags.is_on("unsafe-no-fsync") else "always"),
         *("--corruption-check-at-start", flags["initial-corrupt-check"]),
-        *("--log-level", _LEVELS.get(flags["log-level"], "error")),
+        *("--log-level", _log_level(flags["log-level"])),
         *("--log-format", flags["log-format"]),
     ]
+
+
+def _log_level(text: str) -> str:
+    if text.lower() not in _LEVELS:
+        raise click.UsageError(f"--log-level {text!r}: expected one of {', '.join(_LEVELS)}")
+    return _LEVELS[text.lower()]
 
 
 def _retention(flags: EtcdFlags) -> Sequence[str]:

@@ -265,6 +265,7 @@ def test_a_flag_becomes_a_setting(flags: str, setting: str, value: object) -> No
         "--cipher-suites=TLS_RSA_WITH_RC4_128_SHA",
         "--tls-min-version=TLS1.3 --tls-max-version=TLS1.2",
         "--bcrypt-cost=99",
+        "--log-level=verbose",
     ],
 )
 def test_an_invalid_value_is_refused_before_the_start(flags: str) -> None:
