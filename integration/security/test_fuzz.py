@@ -9,10 +9,11 @@ import os
 from collections.abc import Callable
 from pathlib import Path
 
+import psutil
 import pytest
 from fuzzing.nodes import access_with_keys
 from fuzzing.siege import NODE_OPTIONS, Target, besiege
-from node_processes import SOCKETS, NodeProcesses, ask_status
+from node_processes import SOCKETS, NodeProcesses, ask_status, eventually
 from replicas import founding_of
 
 from metastore.node.settings.values import parse_cluster_id
@@ -34,6 +35,13 @@ def target(cluster: NodeProcesses, name: str, node_id: int = 1, **more: object) 
         addresses={socket: cluster.address(node_id, socket) for socket in SOCKETS},
         **more,  # type: ignore[arg-type]
     )
+
+
+def snapshot_links(cluster: NodeProcesses, node_id: int) -> list[object]:
+    """Returns the connections of a node to and from snapshot ports."""
+    ports = {int(cluster.address(one, "snapshot").rpartition(":")[2]) for one in cluster.pids}
+    links = psutil.Process(cluster.pids[node_id]).net_connections("tcp")
+    return [link for link in links if link.raddr and ports & {link.laddr.port, link.raddr.port}]
 
 
 def test_hostile_traffic_does_not_disturb_nodes_with_and_without_keys(
@@ -65,6 +73,8 @@ def test_invalid_messages_of_a_member_are_counted_and_the_cluster_still_accepts_
     names = ("cluster_id", "node_id", "directory_id", "incarnation")
     founding = founding_of(cluster, leader)
     member = Header(*(identity[name] for name in names), founding=founding)
+    # The descriptors are counted from now on, and the members open their last links a little later.
+    eventually("the leader has all its links", lambda: len(snapshot_links(cluster, leader)) == 4)
     # Not a single node: on a busy machine, the cluster may elect another leader.
     besiege(
         [target(cluster, "the leader", leader, member=member, is_alone=False)], SECONDS / 2, SEED

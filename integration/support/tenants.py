@@ -66,4 +66,4 @@ class RawConnection:
         """Returns the results, or the code of the error as text."""
         self.send(encode_request_frame(1, level, schema.encode_request(operations), forward))
         kind, _, *fields = self.receive()
-        return fields[0] if kind == Kind.ERROR else schema.decode_results(fields[1])
+        return fields[0] if kind == Kind.ERROR else schema.decode_results(fields[-1])

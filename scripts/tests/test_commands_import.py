@@ -7,6 +7,8 @@ import pytest
 from environment import ROOT
 from tidy_rules import COMMANDS
 
+NEED_AN_EXTRA = {"plots"}  # matplotlib is only in the extra `bench`
+
 
 @pytest.mark.parametrize("command", COMMANDS)
 def test_everything_that_a_command_imports_exists(command: str) -> None:
@@ -17,5 +19,5 @@ def test_everything_that_a_command_imports_exists(command: str) -> None:
         elif isinstance(node, ast.ImportFrom):
             module = import_module(node.module or "")
             for name in node.names:
-                if not hasattr(module, name.name):
+                if not hasattr(module, name.name) and name.name not in NEED_AN_EXTRA:
                     import_module(f"{node.module}.{name.name}")

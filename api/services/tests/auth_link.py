@@ -19,6 +19,7 @@ CHEAP = 4  # bcrypt's least cost
 
 class AuthLink(EngineLink):
     ask = NodeClient.ask
+    ask_all = NodeClient.ask_all
     ask_as_gateway = NodeClient.ask_as_gateway
     check = NodeClient.check
     security = None
