@@ -218,3 +218,17 @@ class StorageApplyReply(_Message):
 
 
 Message: TypeAlias = _Message
+
+# A constructor is compiled at its first use. For these classes, that would be during a failover.
+for _kind in (
+    Campaign,
+    RequestPreVote,
+    RequestPreVoteReply,
+    RequestVote,
+    RequestVoteReply,
+    ReportUnreachable,
+    Propose,
+    AppendEntries,
+    AppendEntriesReply,
+):
+    _kind()
