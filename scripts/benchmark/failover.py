@@ -1,8 +1,8 @@
 """Measures the time from a failure of the leader to the next acknowledged write.
 
 All timeouts have their defaults. One cluster serves for all failures: the former leader comes back
-and catches up before the next one. Our client and a client of etcd write at the same moment, each
-in its own process. The client of etcd is connected to a member that survives.
+and catches up before the next one. Our client is measured on nodes without gateways. The client of
+etcd is connected to a member that survives.
 """
 
 import random
@@ -14,7 +14,7 @@ from contextlib import ExitStack
 from typing import NamedTuple
 
 import psutil
-from benchmark.contenders import Etcd, Gateways
+from benchmark.contenders import Etcd, Gateways, MetaStore
 from benchmark.programs.libraries import TASKS, Aetcd, Ours, OursAsync
 from benchmark.programs.program import Program
 from benchmark.servers import Servers
@@ -24,6 +24,7 @@ ELECTION_TIMEOUT_MS = 1_000  # the default of MetaStore and of etcd
 # the interval between two heartbeats.
 REST_S = (1.2, 1.3)
 PEAK_S = 1.0
+OUR_CLIENT, ETCD_API = "our client", "etcd API"
 
 
 class Failure(NamedTuple):
@@ -52,28 +53,34 @@ class Writer(NamedTuple):
 
 
 def measure(system: str, kills: int, only: str) -> dict[str, list[float]]:
-    """Measures the failures whose name contains `only`, and prints the results. Returns the
+    """Measures the rows whose name contains `only`, and prints the results. Returns the
     milliseconds of each kill, by row."""
     results = {}
-    with ExitStack() as stack:
-        cluster = stack.enter_context(Etcd() if system == "etcd" else Gateways(system))
+    for client in (ETCD_API,) if system == "etcd" else (OUR_CLIENT, ETCD_API):
+        if failures := [one for one in FAILURES if only in f"{one.name}, {client}"]:
+            results |= _measure_client(system, client, failures, kills)
+    return results
 
-        def writer(library: type, addresses: Sequence[str]) -> Writer:
+
+def _measure_client(
+    system: str, client: str, failures: Sequence[Failure], kills: int
+) -> dict[str, list[float]]:
+    results = {}
+    with ExitStack() as stack:
+        nodes = MetaStore if client == OUR_CLIENT else Gateways
+        cluster = stack.enter_context(Etcd() if system == "etcd" else nodes(system))
+
+        def program(library: type, addresses: Sequence[str]) -> Writer:
             return Writer(stack.enter_context(Program(library, addresses)), addresses)
 
-        writers = {"etcd API": writer(Aetcd, cluster.urls)}
-        if system != "etcd":
-            writers = {"our client": writer(Ours, cluster.addresses), **writers}
-        load = writer(Aetcd if system == "etcd" else OursAsync, cluster.addresses)
-        for failure in (failure for failure in FAILURES if only in failure.name):
+        is_ours = client == OUR_CLIENT
+        writer = program(Ours, cluster.addresses) if is_ours else program(Aetcd, cluster.urls)
+        load = program(Aetcd if system == "etcd" else OursAsync, cluster.addresses)
+        for failure in failures:
             paced = (load, _half_of_peak(system, load)) if failure.has_load else None
-            pauses = [
-                pauses_ms(cluster, failure.signal, list(writers.values()), paced)
-                for _ in range(kills)
-            ]
-            for client, samples in zip(writers, zip(*pauses, strict=True), strict=True):
-                results[f"{failure.name}, {client}"] = list(samples)
-                print(_line(system, failure, client, samples), flush=True)
+            samples = [pauses_ms(cluster, failure.signal, [writer], paced)[0] for _ in range(kills)]
+            results[f"{failure.name}, {client}"] = samples
+            print(_line(system, failure, client, samples), flush=True)
     return results
 
 

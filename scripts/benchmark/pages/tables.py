@@ -72,7 +72,7 @@ election timeout of {timeout_ms:,} ms. The range of all failures is in brackets.
 
 {failover}
 
-Our client and a client of etcd (aetcd, at a member that survives) write at the same moment. Half
+Our client uses nodes without gateways. The client of etcd is aetcd, at a member that survives. Half
 load is half of the puts per second that 64 tasks of a Python program get from this system.
 
 ## Starting and catching up
