@@ -287,7 +287,7 @@ def test_the_advice_for_a_missing_node_is_to_start_it() -> None:
     (missing,) = judge(cluster(n1=silent, n3=NO_ANSWER), NOW).findings
     assert missing.advice == (
         "start it, also if its disk is lost; if it stops by itself, follow the advice in the last "
-        "line of its log"
+        "line of its log; if it runs, check its network and whether it hangs"
     )
 
     leaderless = silent | {"state": "follower", "leader_id": 0}
