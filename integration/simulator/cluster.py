@@ -157,7 +157,8 @@ class SimulatedCluster:
             return node is None
         votes = self.lost_disk in leader.real.core.raft.configuration.voters
         match_index = leader.real.core.match_index_or_none(self.lost_disk)
-        return votes and (match_index or 0) >= self.checkers.last_committed
+        # Before the first commit, a node that has received nothing must not count as recovered.
+        return votes and (match_index or 0) >= max(1, self.checkers.last_committed)
 
     def note_lost_disk(self, node: SimulatedNode) -> None:
         self.lost_disk, self.lost_directory = node.node_id, node.directory_id
