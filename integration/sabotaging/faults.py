@@ -5,6 +5,7 @@ runs its test there. This module runs nothing.
 """
 
 import ast
+import tomllib
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -45,6 +46,12 @@ class Fault:
     @property
     def module(self) -> str:
         return ".".join(("metastore", *Path(self.file).with_suffix("").parts))
+
+
+def read_catalog() -> list[Fault]:
+    files = sorted(Path(__file__).with_name("catalog").glob("*.toml"))
+    tables = [table for file in files for table in tomllib.loads(file.read_text("utf-8"))["fault"]]
+    return [Fault(**table) for table in tables]
 
 
 def _parse(text: str) -> ast.Module:

@@ -16,12 +16,12 @@ import pytest
 from environment import PACKAGE_FOLDERS, ROOT
 from rich.console import Console
 from sabotaging import session
-from sabotaging.catalog.all_faults import FAULTS
 from sabotaging.copies import Copy
-from sabotaging.faults import AREAS, Fault, Misfit, problems, sabotaged
+from sabotaging.faults import AREAS, Fault, Misfit, problems, read_catalog, sabotaged
 from sabotaging.trying import Case, Outcome, Report, Result, Running, Verdict, try_fault
 
 LIMIT_S = 60.0
+FAULTS = read_catalog()
 CORE = [fault for fault in FAULTS if fault.area == "core"]
 
 
