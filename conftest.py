@@ -6,10 +6,14 @@ import tempfile
 import pytest
 from hypothesis import settings
 
-from metastore.transport.process import system
+from metastore.base import system
 
-# client/tests/launchers/test_new_project.py runs the tests of this project in a copy.
-collect_ignore = ["client/command/new/project"]
+collect_ignore = [
+    "src/metastore/cli/new/project",  # test_new_project.py runs its tests in a copy
+    "src/metastore/engines",  # this and the next two are links to folders at the top
+    "src/metastore/node",
+    "src/metastore/transport",
+]
 # An example that takes long on a busy machine is no failure. The time limit of a test ends one that
 # hangs.
 settings.register_profile("metastore", deadline=None)

@@ -8,9 +8,9 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Protocol, TypeAlias, runtime_checkable
 
+from metastore.base.quick_dataclass import dataclass
 from metastore.engines.reading.response_budget import ResponseBudget
 from metastore.engines.records import KeyValue, Sliced
-from metastore.transport.process.quick_dataclass import dataclass
 from metastore.transport.protocol.raft_status import RaftStatus as RaftStatus
 from metastore.transport.protocol.schema import Operation, Result
 

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import BinaryIO, ParamSpec, TypeVar
 
-from metastore.transport.process import system
+from metastore.base import system
 
 _READ_BYTES = 1 << 20
 DESCRIPTOR_WAIT_S = 5.0  # longer than an unfinished connection can hold a descriptor

@@ -12,7 +12,6 @@
     access/, settings/         keys and permissions; the settings
     monitoring/                status and log messages
     offline/                   tools for the data directory of a stopped node
-    diagnosis/                 the checks of `metastore doctor` on this machine
 
 codec.py encodes the messages between nodes. etcd_gateway.py runs the gateway of the node.
 failures.py maps each failure to a code in exit_codes.py. logs.py has the logger, and

@@ -2,9 +2,9 @@
 
 import sys
 
+from metastore.base.private_files import make_new_files_private
+from metastore.base.standard_streams import open_missing_streams
 from metastore.node import gc_tuning
-from metastore.transport.files.private_files import make_new_files_private
-from metastore.transport.process.standard_streams import open_missing_streams
 
 if __name__ == "__main__":
     open_missing_streams()

@@ -16,10 +16,10 @@ from typing import Any
 
 import msgpack
 
+from metastore.base.quick_dataclass import dataclass
 from metastore.node.membership.member_record import Membership
 from metastore.node.raft import messages as m
 from metastore.node.raft.model import ConfigurationState, Entry, EntryType, RaftFailed, Snapshot
-from metastore.transport.process.quick_dataclass import dataclass
 
 PAYLOAD_BYTES_MAX = 64 << 20
 MESSAGES_MAX = 1 << 16  # in one payload

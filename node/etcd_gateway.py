@@ -21,9 +21,9 @@ from contextlib import ExitStack
 from importlib.util import find_spec
 from typing import Any, BinaryIO
 
+from metastore.base.private_files import temporary_folder
 from metastore.node.settings.schema import PackageMissing, Settings
 from metastore.transport.addresses import NodeAddress, parse_bind_address
-from metastore.transport.files.private_files import temporary_folder
 
 NEEDED_PACKAGES = ("google.protobuf", "aiohttp")
 TEMPORARY_FOLDER = "temporary"  # below the data directory
@@ -92,7 +92,7 @@ def command_of(settings: Settings, bound: Sequence[str]) -> Sequence[str]:
             arguments.append(option)
     if settings.etcd_advertise:
         arguments += ["--advertised", ",".join(settings.etcd_advertise)]
-    return [sys.executable, "-P", "-m", "metastore.api", *arguments, "--until-stdin-ends"]
+    return [sys.executable, "-P", "-m", "metastore.etcd", *arguments, "--until-stdin-ends"]
 
 
 def environment_of(settings: Settings, private_id: bytes = b"") -> Mapping[str, str]:

@@ -1,14 +1,14 @@
 """The logger of a node: events with fields, including the events of the Raft core.
 
-All modules get a logger from `get_logger`. transport/process/log_lines.py writes the lines.
+All modules get a logger from `get_logger`. base/log_lines.py writes the lines.
 """
 
 import logging
 from functools import partialmethod
 from typing import Any
 
+from metastore.base.log_lines import Event
 from metastore.node.raft.events import EventKind, Tracer
-from metastore.transport.process.log_lines import Event
 
 # Events of the core that are logged for operators: the event name and the fields of each line.
 _FOR_OPERATORS = {EventKind.SNAPSHOT_RESTORED: ("snapshot received", ("index", "term"))}

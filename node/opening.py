@@ -26,11 +26,11 @@ from metastore.node.storage.identity import IDENTITY_FILE, DataDirectory, open_d
 from metastore.transport.addresses import check_listening
 
 if TYPE_CHECKING:
+    from metastore.base.tls import Tls
     from metastore.node.monitoring.metrics_server import MetricsServer
     from metastore.node.runtime.loop import NodeLoop
     from metastore.node.runtime.node import Node
     from metastore.node.runtime.sockets import Sockets
-    from metastore.transport.encryption.tls import Tls
 
 DIRECTORY_CHECK_TICKS = 10  # between two checks of the data directory and its free space
 INSTALL_HINT = "pip install metastore-raft[rocksdb]"
@@ -175,7 +175,7 @@ def _metrics_tls_or_none(settings: Settings) -> "Tls | None":
     cert_file, key_file = settings.metrics_cert_file, settings.metrics_key_file
     if not settings.metrics or cert_file is None or key_file is None:
         return None
-    from metastore.transport.encryption.tls import Tls, TlsFiles
+    from metastore.base.tls import Tls, TlsFiles
 
     return Tls(TlsFiles(cert_file=cert_file, key_file=key_file))
 

@@ -17,14 +17,14 @@ from functools import partial
 from types import FrameType
 from typing import TYPE_CHECKING, Any
 
+from metastore.base import log_lines, system
+from metastore.base.service_manager import ServiceManager
 from metastore.node import logs, opening
 from metastore.node.exit_codes import ExitCode
 from metastore.node.failures import describe
 from metastore.node.monitoring.service_state import ServiceState
 from metastore.node.settings.schema import Settings
 from metastore.node.settings.sources import load, unknown_variables
-from metastore.transport.process import log_lines, system
-from metastore.transport.process.service_manager import ServiceManager
 
 if TYPE_CHECKING:
     from metastore.node.runtime.loop import NodeLoop

@@ -11,25 +11,13 @@ import sys
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 
-from environment import PACKAGE_FOLDERS, ROOT
-from tidy_rules import COMMANDS
-
-FAST_FOLDERS = (
-    "node",
-    "transport",
-    "engines",
-    "client",
-    "api",
-    "scripts",
-    "integration/fuzzing",
-    "integration/sabotaging",
-)
-
+from environment import ROOT
 
 # Without the two random comparisons of the logs with a list, which take a quarter of the time.
 QUICK = (
-    "node/raft",
+    "node/tests/raft",
     "engines",
     "integration/cluster/test_elections.py",
     "--ignore=engines/tests/memory/test_log_model.py",
@@ -43,18 +31,21 @@ class Step:
     environment: Mapping[str, str] = field(default_factory=dict)
 
 
-def format_check() -> Step:
-    return Step("format", _module("ruff", "format", "--check", "--quiet", ".", *COMMANDS))
+def style() -> Sequence[Step]:
+    return (
+        Step("format", _module("ruff", "format", "--check", "--quiet")),
+        Step("lint", _module("ruff", "check", "--quiet")),
+    )
 
 
-def lint() -> Step:
-    return Step("lint", _module("ruff", "check", "--quiet", ".", *COMMANDS))
-
-
-def types() -> Step:
-    names = [name for name, folder in PACKAGE_FOLDERS.items() if (ROOT / folder).is_dir()]
-    packages = [part for name in names for part in ("-p", f"metastore.{name}")]
-    return Step("types", _module("mypy", "--strict", *packages))
+def static() -> Sequence[Step]:
+    """Returns all checks that only read the code."""
+    return (
+        *style(),
+        Step("imports", (str(Path(sys.executable).with_name("lint-imports")),)),
+        Step("tidy", (sys.executable, "scripts/tidy.py")),
+        Step("types", _module("mypy")),
+    )
 
 
 def simulated(*options: str) -> Step:
@@ -78,7 +69,7 @@ def quick_tests(arguments: Sequence[str]) -> Step:
 
 def all_tests(arguments: Sequence[str]) -> Step:
     """Runs all tests and measures the coverage of the product."""
-    return _tests("--cov=metastore", "--cov-report=term:skip-covered", *arguments)
+    return _tests("--cov", "--cov-report=term:skip-covered", *arguments)
 
 
 def _tests(*arguments: str) -> Step:
@@ -103,19 +94,10 @@ def end_shared_cluster() -> None:
     subprocess.run(_module("pytest", "--xkill"), cwd=ROOT, capture_output=True, check=False)
 
 
-def fast_tests() -> Step:
-    """Runs the tests that need no other processes. Writes no cache files."""
-    folders = [name for name in FAST_FOLDERS if (ROOT / name).is_dir()]
-    quiet = {"PYTHONDONTWRITEBYTECODE": "1"}
-    return Step(
-        "tests", _module("pytest", "-p", "no:cacheprovider", "-m", "not long", *folders), quiet
-    )
-
-
 def fixes() -> Sequence[Step]:
     return (
-        Step("lint", _module("ruff", "check", "--fix", "--quiet", ".", *COMMANDS)),
-        Step("format", _module("ruff", "format", "--quiet", ".", *COMMANDS)),
+        Step("lint", _module("ruff", "check", "--fix", "--quiet", ".")),
+        Step("format", _module("ruff", "format", "--quiet", ".")),
     )
 
 

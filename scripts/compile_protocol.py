@@ -11,7 +11,7 @@ from pathlib import Path
 
 import environment
 
-FOLDER = environment.ROOT / "api" / "protocol"
+FOLDER = environment.ROOT / "src" / "metastore" / "etcd" / "protocol"
 SOURCES = (
     "rpc.proto",
     "lock.proto",

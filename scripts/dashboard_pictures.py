@@ -81,7 +81,7 @@ def main() -> int:
 
 def start_programs(cluster: Any, stack: contextlib.ExitStack) -> None:
     """Stores 20,000 keys, and starts clients that hold locks, run jobs and write."""
-    from metastore.client import MetastoreError, ops
+    from metastore import MetastoreError, ops
 
     def in_background(function: Any) -> None:
         def call() -> None:

@@ -23,7 +23,6 @@ import json
 import os
 import subprocess
 import time
-import tomllib
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -31,18 +30,10 @@ from typing import Any
 
 ROOT = Path(__file__).resolve().parent.parent
 VENV = ROOT / ".venv"
-# The folder of each package metastore.NAME
-PACKAGE_FOLDERS = {
-    **{name: name for name in ("api", "client", "engines", "node", "transport")},
-    **{name: f"integration/{name}" for name in ("histories", "simulator", "testing")},
-    "integrations": "client/integrations",
-}
-PACKAGE_ROOT = "client/root"  # the folder of `metastore` itself
+LOCK = "requirements-dev.txt"  # the exact versions of the dependency group "dev"
 OVERRIDE = "METASTORE_PYTHON"
 _ENTERED = "METASTORE_PYTHON_ENTERED"  # set if the interpreter of METASTORE_PYTHON already runs
 _PIP_LINES_SHOWN = 15
-# Makes a package also contain the modules of the next folder with its name on Python's path.
-_SEVERAL_FOLDERS = "from pkgutil import extend_path\n\n__path__ = extend_path(__path__, __name__)\n"
 
 
 class PreparationFailed(Exception):
@@ -52,7 +43,8 @@ class PreparationFailed(Exception):
 def enter(extras: Sequence[str] = ()) -> None:
     """Returns if this interpreter can import `metastore` with these extras. Otherwise, starts the
     script again in an interpreter that can, which replaces this process. If the environment cannot
-    be created, ends the process with a message and exit code 1."""
+    be created, ends the process with a message and exit code 1. The extra "dev" stands for the
+    development tools."""
     try:
         python = _chosen_interpreter(extras)
     except PreparationFailed as failure:
@@ -77,25 +69,6 @@ def _chosen_interpreter(extras: Sequence[str]) -> Path | None:
     return None if Path(sys.prefix).resolve() == VENV.resolve() else VENV / "bin" / "python"
 
 
-def link_packages(tree: Path, folder: Path) -> None:
-    """Makes the packages of another tree importable from `folder`, in place of the installed
-    ones."""
-    package = folder / "metastore"
-    package.mkdir(parents=True)
-    for name, place in PACKAGE_FOLDERS.items():
-        if (tree / place / "__init__.py").exists():
-            (package / name).symlink_to(tree / place)
-        elif any((tree / place).glob("*.py")):
-            # An older release. Python would prefer the installed package to a folder without it.
-            (package / name).mkdir()
-            (package / name / "__init__.py").write_text(f"__path__ = [{str(tree / place)!r}]\n")
-    modules = list((tree / PACKAGE_ROOT).glob("*.py"))
-    for module in modules:
-        (package / module.name).symlink_to(module)
-    if not modules:  # an older release; without the file Python would take the installed package
-        (package / "__init__.py").write_text(_SEVERAL_FOLDERS)
-
-
 def prepare(extras: Sequence[str]) -> None:
     """Creates or updates .venv. If .venv is up to date, only reads the stamp file and compares it
     with the project."""
@@ -107,16 +80,13 @@ def prepare(extras: Sequence[str]) -> None:
         stamp = _read_stamp()
         fresh = stamp.get("base") != _base()
         all_extras = sorted(set(extras) | set(() if fresh else stamp.get("extras", ())))
-        changed = fresh or stamp.get("pyproject") != _pyproject() or all_extras != stamp["extras"]
         started = time.monotonic()
-        _print_progress(
-            f"Preparing .venv ({'installs the packages' if changed else 'new files'}) ... "
-        )
+        _print_progress("Preparing .venv (installs the packages) ... ")
         try:
             _stamp_path().unlink(missing_ok=True)
             if fresh:
                 _create()
-            _install(all_extras, changed)
+            _install(all_extras)
             _write_stamp(all_extras)
         except PreparationFailed:
             _print_progress("failed\n")
@@ -132,26 +102,13 @@ def _create() -> None:
     )
 
 
-def _install(extras: Sequence[str], changed: bool) -> None:
-    """Installs the project in .venv. If `changed` is False, only the list of files has changed.
-    Then pip does not check the dependencies, so this works offline."""
-    pip = [
-        str(VENV / "bin" / "python"),
-        "-m",
-        "pip",
-        "--disable-pip-version-check",
-        "install",
-        "-q",
-    ]
+def _install(extras: Sequence[str]) -> None:
+    pip = [str(VENV / "bin" / "python"), "-m", "pip", "--disable-pip-version-check", "install"]
     advice = "check the network or the package index that pip is configured for, and run this again"
-    requires = tomllib.loads((ROOT / "pyproject.toml").read_text())["build-system"]["requires"]
-    if changed:
-        _run([*pip, *requires], "pip could not install the build tools", advice)
-    target = f"{ROOT}[{','.join(extras)}]" if extras else str(ROOT)
-    # With `strict`, exactly the packaged files are importable, as in a wheel. After a new file was
-    # added, the project must be installed again.
-    strict = ["--no-build-isolation", "--config-settings", "editable_mode=strict", "-e", target]
-    _run([*pip, *([] if changed else ["--no-deps"]), *strict], "pip could not install", advice)
+    if "dev" in extras:
+        _run([*pip, "-q", "--no-deps", "-r", LOCK], "pip could not install the tools", advice)
+    names = ",".join(name for name in extras if name != "dev")
+    _run([*pip, "-q", "-e", f".[{names}]" if names else "."], "pip could not install", advice)
 
 
 def _run(command: Sequence[str], problem: str, advice: str) -> None:
@@ -167,8 +124,7 @@ def _is_current(extras: Sequence[str]) -> bool:
     stamp = _read_stamp()
     return (
         stamp.get("base") == _base()
-        and stamp.get("pyproject") == _pyproject()
-        and stamp.get("files") == _files()
+        and stamp.get("dependencies") == _dependencies()
         and set(extras) <= set(stamp.get("extras", ()))
     )
 
@@ -179,18 +135,9 @@ def _base() -> str:
     return f"{ROOT} {sys.version_info.major}.{sys.version_info.minor}"
 
 
-def _pyproject() -> str:
-    return hashlib.sha256((ROOT / "pyproject.toml").read_bytes()).hexdigest()
-
-
-def _files() -> str:
-    names = sorted(
-        str(path.relative_to(ROOT))
-        for folder in PACKAGE_FOLDERS.values()
-        for path in (ROOT / folder).rglob("*")
-        if path.suffix in (".py", ".typed", ".html", ".css", ".js") and "tests" not in path.parts
-    )
-    return hashlib.sha256("\n".join(names).encode()).hexdigest()
+def _dependencies() -> str:
+    contents = (ROOT / "pyproject.toml").read_bytes() + (ROOT / LOCK).read_bytes()
+    return hashlib.sha256(contents).hexdigest()
 
 
 def _stamp_path() -> Path:
@@ -208,8 +155,7 @@ def _read_stamp() -> dict[str, Any]:
 def _write_stamp(extras: Sequence[str]) -> None:
     stamp = {
         "base": _base(),
-        "pyproject": _pyproject(),
-        "files": _files(),
+        "dependencies": _dependencies(),
         "extras": list(extras),
     }
     temporary = _stamp_path().with_suffix(".new")

@@ -23,7 +23,7 @@ def main() -> None:
     is_wanted = {"rocksdb": "rocksdb" in " ".join(arguments), "etcd": "--etcd" in arguments}
     environment.enter(extras=[name for name, wanted in is_wanted.items() if wanted])
     sys.argv[1:] = ["local", *arguments]
-    from metastore.client.command.main import main as metastore
+    from metastore.cli.main import main as metastore
 
     metastore()
 

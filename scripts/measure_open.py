@@ -32,7 +32,7 @@ with metastore.open(sys.argv[1]).lock("job"):
 
 
 def measure_open(what: str, folders: list[Path], *, stops: bool) -> None:
-    from metastore.client.command.folder import stop_node
+    from metastore.cli.folder import stop_node
 
     rows = []
     for folder in folders:
@@ -73,7 +73,7 @@ def measure_idle(folder: Path) -> None:
 def main() -> None:
     environment.enter()
     import metastore
-    from metastore.client.command.folder import stop_node
+    from metastore.cli.folder import stop_node
 
     with tempfile.TemporaryDirectory() as name:
         folders = [Path(name, str(number)) for number in range(RUNS_COUNT)]

@@ -26,16 +26,19 @@ def main() -> int:
     environment.enter(extras=("dev",))
     import checks
 
-    static_checks = (checks.format_check(), checks.lint(), checks.types())
     if options.quick:
-        steps = (*static_checks[:2], checks.quick_tests(arguments))
+        steps = (*checks.style(), checks.quick_tests(arguments))
     elif options.long:
-        steps = (*static_checks, checks.simulated("--seeds", "1-2000"), checks.all_tests(arguments))
+        steps = (
+            *checks.static(),
+            checks.simulated("--seeds", "1-2000"),
+            checks.all_tests(arguments),
+        )
         steps += (checks.sabotages(),)
     elif arguments:
         steps = (checks.named_tests(arguments),)
     else:
-        steps = (*static_checks, checks.simulated("--seconds", "60"), checks.tests())
+        steps = (*checks.static(), checks.simulated("--seconds", "60"), checks.tests())
     try:
         return checks.run(steps)
     finally:

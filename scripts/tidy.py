@@ -1,57 +1,102 @@
-"""Checks those rules of the source tree that a program can check. Used by
-scripts/tests/test_tidy.py.
+"""Checks the rules that ruff and import-linter do not know: sizes, wording and portability.
 
-As a command, prints every violation and exits with code 1 if there are any. Each rule takes one
-Source (or the whole tree) and yields sentences. Therefore a test can also run a rule on a bad
-example. Justified exceptions are in EXCEPTIONS, with the reason.
+Prints every violation, and exits with code 1 if there are any.
 """
 
 import ast
 import io
 import re
-import sys
 import tokenize
-import tomllib
-from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from graphlib import CycleError, TopologicalSorter
 from pathlib import Path, PurePosixPath
 
-from tidy_rules import (
-    BANNED_MODULES,
-    BANNED_NAMES,
-    BANNED_WORDS,
-    COMMANDS,
-    DIFFERING_NAMES,
-    EXAMPLE_PROJECT,
-    EXCEPTIONS,
-    FILE_LINES_MAX,
-    FOLDERS,
-    FUNCTION_LINES_MAX,
-    HUMAN_WORDS,
-    INTEGRATIONS,
-    LARGE_FOLDERS,
-    LIBRARY,
-    LINE_COLUMNS_MAX,
-    LINUX_NAMES,
-    LINUX_PATHS,
-    MAY_IMPORT,
-    MAY_IMPORT_SERVER,
-    MODULES_MAX,
-    PACKAGE_ROOT,
-    POSITIONAL_MAX,
-    RAFT_MAY_IMPORT,
-    SERVER_MODULES,
-    STANDING_ALONE,
-    SYSTEM_MODULE,
-    TESTING,
-    UNCLEAR_ENGLISH,
-    UNFINISHED,
+ROOT = Path(__file__).resolve().parent.parent
+FOLDERS = ("src", "node", "engines", "transport", "integration", "scripts")
+# Python files without the extension .py
+COMMANDS = sorted(
+    f"scripts/{path.name}"
+    for path in (ROOT / "scripts").iterdir()
+    if path.is_file() and "." not in path.name
 )
 
-ROOT = Path(__file__).resolve().parent.parent
+# Lines of all .py files. The product is what is shipped, without metastore.testing. If a feature
+# needs more lines, first look for what it replaces.
+PRODUCT_LINES_MAX = 80_000
+REPOSITORY_LINES_MAX = 219_000
+FILE_LINES_MAX = 600
+FUNCTION_LINES_MAX = 60
+POSITIONAL_MAX = 7  # parameters of a constructor
+
+# The Raft core computes and never waits, so it imports nothing that can wait.
+RAFT_MAY_IMPORT = {
+    "abc",
+    "bisect",
+    "collections",
+    "copy",
+    "dataclasses",
+    "enum",
+    "functools",
+    "itertools",
+    "metastore.base.quick_dataclass",
+    "metastore.node.raft",
+    "operator",
+    "random",
+    "types",
+    "typing",
+}
+# The core uses one word for each concept. These are the synonyms to avoid (right column of the
+# glossary).
+BANNED_WORDS = {
+    "idx",
+    "epoch",
+    "ballot",
+    "acked",
+    "journal",
+    "anchor",
+    "slave",
+    "observer",
+    "standby",
+    "barrier",
+    "nonce",
+    "master",
+}
+BANNED_NAMES = {"applied_index", "commit_idx", "dump", "checkpoint", "generation"}
+# Patterns of docstrings and comments that are hard to read -> how to write instead
+UNCLEAR_ENGLISH = {
+    r"^(Of|That|So many|None:) ": "begin with a verb or with the thing itself",
+    r"^(It|They|This one) ": "begin with the noun to which the pronoun refers",
+    r"\b(shall|is to be|are to be|need not)\b": "use must, can, will or may",
+    r"\b(for ever|by itself|by themselves)\b": "use permanently or automatically",
+    r"\bwhoever\b": "name the actor, such as the client or the caller",
+}
+# Words for people, which no name may contain. Use send, report, receive, process and so on.
+HUMAN_WORDS = {"told", "tells", "said", "believes", "life", "door", "doors", "desk", "office"}
+
+SYSTEM_MODULE = "src/metastore/base/system.py"  # the only module for calls that differ
+# Names that Python 3.11 lacks on macOS
+LINUX_NAMES = (
+    r"os\.(eventfd\w*|EFD_\w+|pipe2|fdatasync|posix_fa\w+|sched_[gs]et\w+|pidfd_open|memfd_create"
+    r"|waitid|splice|copy_file_range|\w+xattr|[gs]etres[ug]id|O_(DIRECT|NOATIME|PATH|TMPFILE))"
+    r"|select\.(epoll|EPOLL\w+|POLLRDHUP)|time\.CLOCK_BOOTTIME|resource\.(prlimit|RUSAGE_THREAD)"
+    r"|socket\.(TCP_(KEEPIDLE|INFO|USER_TIMEOUT|CORK|QUICKACK)|SO_(PEERCRED|PASSCRED)|AF_PACKET"
+    r"|SOCK_(CLOEXEC|NONBLOCK)|MSG_MORE)|fcntl\.F_([GS]ETPIPE_SZ|OFD_\w+)"
+    r"|signal\.(sigtimedwait|sigwaitinfo|pidfd_send_signal|SIGPWR|SIGRT\w+)"
+)
+LINUX_PATHS = r"/(proc|sys)/"
+# The library also leaves these to SYSTEM_MODULE: they exist on macOS, but do something else.
+DIFFERING_NAMES = r"os\.fsync|resource\.setrlimit|sys\.platform"
+# Helpers of tests and scripts that use calls of Linux -> why they may
+LINUX_HELPERS = {
+    "integration/fuzzing/worker.py": "uses getrusage where there is no /proc",
+    "integration/kube/control_planes.py": "is for tests marked `linux`",
+    "integration/support/hardware/capture.py": "`why_not` skips its tests",
+    "integration/support/hardware/small_disks.py": "refuses without `unshare`",
+    "integration/systems/like_macos/sitecustomize.py": "hides what Linux has",
+    "node/tests/data_directories.py": "make_unreadable is for tests marked `linux`",
+    "scripts/benchmark/report.py": "reads /proc/cpuinfo only if it exists",
+}
 
 
 @dataclass(frozen=True)
@@ -100,57 +145,25 @@ class Source:
         return self.text.splitlines()
 
     @property
-    def package(self) -> tuple[str, ...]:
-        """The package that contains the file. The name of the package can differ from the
-        folder."""
-        parts = self.path.parent.parts
-        if "/".join(parts) == PACKAGE_ROOT:
-            return ("metastore",)
-        if "/".join(parts) == INTEGRATIONS:
-            return ("metastore", "integrations")
-        if parts[:1] == ("integration",) and parts[1:2] and parts[1] in TESTING:
-            parts = parts[1:]
-        return ("metastore", *parts)
-
-    @cached_property
-    def imports(self) -> Sequence[tuple[str, bool]]:
-        """The full name of each imported module or name, and whether the import is inside a
-        function or only for type checkers."""
-        found = []
+    def imports(self) -> Iterator[str]:
+        """Yields the full name of each imported module or name."""
         for node in self.nodes:
-            is_inside = isinstance(node, ast.Import | ast.ImportFrom) and self._is_inside(node)
             if isinstance(node, ast.Import):
-                found += [(alias.name, is_inside) for alias in node.names]
+                yield from (alias.name for alias in node.names)
             elif isinstance(node, ast.ImportFrom):
-                package = self.package
-                base = package[: len(package) + 1 - node.level] if node.level else ()
-                start = ".".join((*base, *([node.module] if node.module else [])))
-                found += [(f"{start}.{alias.name}", is_inside) for alias in node.names]
-        return tuple(found)
-
-    def _is_inside(self, statement: ast.stmt) -> bool:
-        return statement.col_offset > 0 and any(
-            node.lineno <= statement.lineno <= (node.end_lineno or 0)
-            for node in self.nodes
-            if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
-            or (isinstance(node, ast.If) and ast.unparse(node.test) == "TYPE_CHECKING")
-        )
+                yield from (f"{node.module}.{alias.name}" for alias in node.names)
 
     @property
     def is_test(self) -> bool:
-        return "tests" in self.path.parts or "integration" in self.package
+        return "tests" in self.path.parts or self.path.parts[0] == "integration"
 
     @property
     def is_library(self) -> bool:
-        is_installed = set(self.package[1:2]) <= {*LIBRARY, *TESTING, "integrations"}
-        return is_installed and not self.is_test and self.path.parts[:-1] != EXAMPLE_PROJECT
+        return not self.is_test and self.path.parts[0] not in ("scripts", "conftest.py")
 
     @property
     def is_core(self) -> bool:
-        return self.path.parts[:2] == ("node", "raft") and not self.is_test
-
-
-Rule = Callable[[Source], Iterator[str]]
+        return self.path.is_relative_to("node/raft")
 
 
 def check_file_length(source: Source) -> Iterator[str]:
@@ -180,29 +193,11 @@ def check_constructors(source: Source) -> Iterator[str]:
                 )
 
 
-def check_line_length(source: Source) -> Iterator[str]:
-    for number, line in enumerate(source.lines, 1):
-        if len(line) > LINE_COLUMNS_MAX:
-            yield f"line {number} has {len(line)} columns, at most {LINE_COLUMNS_MAX}"
-
-
-def check_imports(source: Source) -> Iterator[str]:
-    if not source.is_library:
-        return
-    folder = "node/raft" if source.is_core else ".".join(source.package[1:2])
-    for name, in_function in source.imports:
-        if not name.startswith("metastore"):
-            module = name.rpartition(".")[0] or name
-            if source.is_core and not {name, module} & RAFT_MAY_IMPORT:
+def check_core_imports(source: Source) -> Iterator[str]:
+    if source.is_core:
+        for name in source.imports:
+            if not any(f"{name}.".startswith(f"{allowed}.") for allowed in RAFT_MAY_IMPORT):
                 yield f"the core may not import {name}"
-        elif (
-            str(source.path) in MAY_IMPORT_SERVER
-            and in_function
-            and name.startswith(SERVER_MODULES)
-        ):
-            continue
-        elif not any(name == may or name.startswith(may + ".") for may in MAY_IMPORT[folder]):
-            yield f"{folder} may not import {name}"
 
 
 def check_glossary(source: Source) -> Iterator[str]:
@@ -220,43 +215,6 @@ def _identifiers(node: ast.AST) -> Iterator[str]:
         value = getattr(node, attribute, None)
         if isinstance(value, str):
             yield value
-
-
-def check_name(source: Source) -> Iterator[str]:
-    name = source.path.stem
-    if name in BANNED_MODULES:
-        yield f"a module named {name} says nothing of what is in it"
-    if name in sys.stdlib_module_names and name != "__main__":
-        yield f"{name} shadows a module of the standard library"
-    for part in source.path.parent.parts:
-        if part in sys.stdlib_module_names or part in BANNED_MODULES:
-            yield f"the folder {part} shadows the standard library or says nothing"
-
-
-def check_docstring(source: Source) -> Iterator[str]:
-    if source.text.strip() and not ast.get_docstring(source.tree):
-        yield "the module does not open with a docstring"
-
-
-def check_no_print(source: Source) -> Iterator[str]:
-    if source.is_library:
-        for node in source.nodes:
-            called = node.func if isinstance(node, ast.Call) else None
-            if isinstance(called, ast.Name) and called.id == "print":
-                yield f"line {called.lineno}: print in library code"
-
-
-def check_no_assert(source: Source) -> Iterator[str]:
-    if source.is_library:
-        for node in source.nodes:
-            if isinstance(node, ast.Assert):
-                yield f"line {node.lineno}: assert is removed by python -O; use invariant()"
-
-
-def check_nothing_unfinished(source: Source) -> Iterator[str]:
-    for number, text in source.comments:
-        if any(word in text for word in UNFINISHED):
-            yield f"line {number}: {text}"
 
 
 def check_english(source: Source) -> Iterator[str]:
@@ -285,10 +243,11 @@ def check_nothing_packed(source: Source) -> Iterator[str]:
 
 def check_portable(source: Source) -> Iterator[str]:
     """Finds what would fail on macOS. A file with tests that are marked `linux` may use it."""
-    if str(source.path) == SYSTEM_MODULE or (source.is_test and "mark.linux" in source.text):
+    is_marked = source.is_test and "mark.linux" in source.text
+    if is_marked or str(source.path) in (SYSTEM_MODULE, *LINUX_HELPERS):
         return
     names = re.compile(f"{LINUX_NAMES}|{DIFFERING_NAMES}" if source.is_library else LINUX_NAMES)
-    used = [name for name, _ in source.imports]
+    used = list(source.imports)
     for node in source.nodes:
         if isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name):
             used.append(f"{node.value.id}.{node.attr}")
@@ -299,139 +258,52 @@ def check_portable(source: Source) -> Iterator[str]:
             yield f"{name} differs on macOS; use {SYSTEM_MODULE}, psutil, or pytest.mark.linux"
 
 
-def check_tests_are_no_package(source: Source) -> Iterator[str]:
-    if source.path.name == "__init__.py" and source.path.parent.name == "tests":
-        yield "tests/ is no package (it would be imported under a name of its own)"
+def check_map(source: Source) -> Iterator[str]:
+    """Checks that the `__init__.py` of a package mentions all its modules and subpackages."""
+    if source.path.name != "__init__.py":
+        return
+    if source.is_test:
+        yield "a folder of tests must be no package, because packages are shipped"
+    text = ast.get_docstring(source.tree) or ""
+    for path in (ROOT / source.path.parent).glob("[a-z]*"):
+        is_module = path.suffix == ".py" or (path / "__init__.py").exists()
+        if is_module and not re.search(rf"\b{path.stem}\b", text):
+            yield f"the docstring does not mention {path.name}"
 
 
-RULES: dict[str, Rule] = {
-    "file length": check_file_length,
-    "function length": check_function_length,
-    "constructors": check_constructors,
-    "line length": check_line_length,
-    "imports": check_imports,
-    "glossary": check_glossary,
-    "name": check_name,
-    "docstring": check_docstring,
-    "no print": check_no_print,
-    "no assert": check_no_assert,
-    "nothing unfinished": check_nothing_unfinished,
-    "english": check_english,
-    "nothing packed": check_nothing_packed,
-    "portable": check_portable,
-    "tests are no package": check_tests_are_no_package,
-}
+RULES = (
+    check_file_length,
+    check_function_length,
+    check_constructors,
+    check_core_imports,
+    check_glossary,
+    check_english,
+    check_nothing_packed,
+    check_portable,
+    check_map,
+)
 
 
-def check_packages(root: Path, sources: Sequence[Source]) -> Iterator[str]:
-    """Checks that pyproject.toml lists exactly the packages of the library, and that each has a
-    py.typed file.
-    """
-    tool = tomllib.loads((root / "pyproject.toml").read_text())["tool"]["setuptools"]
-    listed = set(tool["packages"])
-    found = {".".join(s.package) for s in sources if s.is_library}
-    for name in sorted(found - listed):
-        yield f"pyproject.toml does not list {name}: it would be missing from the wheel"
-    for name in sorted(listed - found):
-        yield f"pyproject.toml lists {name}, which has no module"
-    for name in sorted({".".join(package.split(".")[1:2]) for package in found}):
-        elsewhere = {"": PACKAGE_ROOT, "integrations": INTEGRATIONS}
-        folder = f"integration/{name}" if name in TESTING else elsewhere.get(name, name)
-        if not (root / folder / "py.typed").is_file():
-            yield f"{folder}/py.typed is missing"
-
-
-def check_no_dead_module(sources: Sequence[Source]) -> Iterator[str]:
-    """Checks that each library module is imported by another module or is an entry point."""
-    imported = {name for source in sources if not source.is_test for name, _ in source.imports}
-    named = imported | {name.rpartition(".")[0] for name in imported}
-    for source in sources:
-        name = ".".join((*source.package, source.path.stem))
-        # The command imports its subcommands by name when they are called.
-        by_name = "command" in source.path.parent.parts
-        entry = by_name or source.path.stem in ("__main__", "__init__", "main")
-        entry = entry or source.package == ("metastore",)  # names for the programs of users
-        entry = entry or str(source.path) in STANDING_ALONE
-        if source.is_library and not entry and name not in named:
-            yield f"{source.path}: nothing imports this module"
-
-
-def check_folders(sources: Sequence[Source]) -> Iterator[str]:
-    """Checks that each folder has few enough modules for a reader to find the right one."""
-    counts = Counter(
-        str(source.path.parent)
-        for source in sources
-        if source.path.suffix == ".py" and source.path.stem not in ("__init__", "conftest")
-    )
-    for folder, count in sorted(counts.items()):
-        if count > MODULES_MAX and folder not in LARGE_FOLDERS:
-            yield f"{folder}: {count} modules side by side, at most {MODULES_MAX}; make packages"
-    for folder in LARGE_FOLDERS:
-        if 0 < counts[folder] <= MODULES_MAX:
-            yield f"{folder} no longer needs its exception in LARGE_FOLDERS"
-
-
-def check_maps(sources: Sequence[Source]) -> Iterator[str]:
-    """Checks that the `__init__.py` of each package mentions all its modules and subpackages."""
-    maps = {source.path.parent: source for source in sources if source.path.stem == "__init__"}
-    for source in sources:
-        path = source.path.parent if source.path.stem == "__init__" else source.path
-        if source.is_library and path.parent in maps and not path.stem.startswith("_"):
-            text = ast.get_docstring(maps[path.parent].tree) or ""
-            if not re.search(rf"\b{path.stem}\b", text):
-                yield f"{path.parent}/__init__.py: the docstring does not mention {path.name}"
-
-
-def check_circles(sources: Sequence[Source]) -> Iterator[str]:
-    """Checks that no modules import each other, not even inside functions or for types only."""
-    modules = {".".join((*source.package, source.path.stem)): source for source in sources}
-    edges = {
-        name: {
-            target
-            for imported, _ in source.imports
-            for target in (imported, imported.rpartition(".")[0])
-            if target in modules and target != name
-        }
-        for name, source in modules.items()
-        if source.is_library
-    }
-    try:
-        TopologicalSorter(edges).prepare()
-    except CycleError as error:
-        yield f"modules import each other: {' <- '.join(error.args[1])}"
-
-
-def read_tree(root: Path = ROOT) -> Sequence[Source]:
-    paths = [path for folder in FOLDERS for path in sorted((root / folder).rglob("*.py"))]
-    paths += [root / name for name in COMMANDS if (root / name).is_file()]
-    return [
-        Source(PurePosixPath(path.relative_to(root).as_posix()), path.read_text("utf-8"))
-        for path in paths
-        if "__pycache__" not in path.parts
-    ]
-
-
-def problems(sources: Sequence[Source]) -> Iterator[str]:
-    for source in sources:
-        for name, rule in RULES.items():
-            if (str(source.path), name) not in EXCEPTIONS:
-                yield from (f"{source.path}: {name}: {sentence}" for sentence in rule(source))
-
-
-def unused_exceptions(sources: Sequence[Source]) -> Iterator[str]:
-    """Yields exceptions that are no longer needed and should be removed."""
-    by_path = {str(source.path): source for source in sources}
-    for (path, rule), _ in EXCEPTIONS.items():
-        if path not in by_path or not list(RULES[rule](by_path[path])):
-            yield f"{path} no longer needs its exception from: {rule}"
+def read_tree() -> Iterator[Source]:
+    paths = [path for folder in FOLDERS for path in sorted((ROOT / folder).rglob("*.py"))]
+    for path in (*paths, *ROOT.glob("*.py"), *(ROOT / name for name in COMMANDS)):
+        yield Source(PurePosixPath(path.relative_to(ROOT)), path.read_text("utf-8"))
 
 
 def main() -> int:
-    sources = read_tree()
-    found = [*problems(sources), *check_packages(ROOT, sources), *check_no_dead_module(sources)]
-    found += [*check_folders(sources), *check_maps(sources), *check_circles(sources)]
-    found += unused_exceptions(sources)
-    print(*found, sep="\n", end="\n" if found else "")
+    found = []
+    product = repository = 0
+    for source in read_tree():
+        found += [f"{source.path}: {sentence}" for rule in RULES for sentence in rule(source)]
+        if source.path.suffix == ".py":
+            repository += len(source.lines)
+        if source.is_library and not source.path.is_relative_to("src/metastore/testing"):
+            product += len(source.lines)
+    if product > PRODUCT_LINES_MAX:
+        found.append(f"the product may have at most {PRODUCT_LINES_MAX:,} lines")
+    if repository > REPOSITORY_LINES_MAX:
+        found.append(f"the repository may have at most {REPOSITORY_LINES_MAX:,} lines")
+    print(f"lines: {product:,} in the product, {repository:,} in the repository", *found, sep="\n")
     return 1 if found else 0
 
 

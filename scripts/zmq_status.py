@@ -46,7 +46,7 @@ def arguments() -> argparse.Namespace:
 
 def show(options: argparse.Namespace, security: "ClientSecurity | None") -> bool:
     """Prints the status once. Returns whether the cluster is healthy."""
-    from metastore.client.command.local import status
+    from metastore.cli.local import status
 
     answers = status.ask_all(options.sockets, "status", security=security)
     verdict = status.verdict(answers)

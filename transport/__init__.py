@@ -9,11 +9,8 @@
     sockets                  creates all ZeroMQ sockets; dialing.py and host_names.py connect them
     poller                   waits until a socket has messages
     addresses, urls          addresses of MetaStore, and URLs of etcd
-    health/                  the rules that judge the statuses of the nodes
-    metrics/                 the metrics for Prometheus, which nodes and gateways share
     encryption/              checks the keys of connections; refusals.py counts refused ones
     limits, errors           all limits and exceptions; counters.py counts by peer and reason
-    files/, process/, clock  code without sockets that nodes, clients and tools share
 
 This package does not depend on Raft.
 """

@@ -11,7 +11,8 @@ from typing import Any, NamedTuple
 
 import zmq
 
-from metastore.transport import clock, limits
+from metastore.base import clock
+from metastore.transport import limits
 from metastore.transport.counters import ANYBODY, Counters
 from metastore.transport.encryption.curve_keys import CurveServer, Keys
 from metastore.transport.errors import Malformed

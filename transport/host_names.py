@@ -9,7 +9,7 @@ import socket
 import threading
 from typing import Any
 
-from metastore.transport import clock
+from metastore.base import clock
 
 FRESH_S = 0.5  # seconds for which the result of a lookup is used again
 # Seconds of a lookup after which the addresses of the previous lookup are used.

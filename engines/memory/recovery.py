@@ -9,6 +9,7 @@ import struct
 from itertools import pairwise
 from pathlib import Path
 
+from metastore.base.quick_dataclass import dataclass
 from metastore.engines.contract import RecoveredLog, StorageDamaged
 from metastore.engines.files import Files
 from metastore.engines.memory.replay import Impossible, Replay
@@ -20,7 +21,6 @@ from metastore.engines.memory.segments import (
     is_torn,
     records,
 )
-from metastore.transport.process.quick_dataclass import dataclass
 
 _NAME = re.compile(r"log-([0-9]{16})\.segment")
 _UNFINISHED = ".unfinished"

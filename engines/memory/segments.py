@@ -22,8 +22,8 @@ from collections.abc import Iterator
 from enum import IntEnum
 from typing import NamedTuple
 
+from metastore.base.quick_dataclass import dataclass
 from metastore.engines.contract import SnapshotMeta
-from metastore.transport.process.quick_dataclass import dataclass
 
 FORMAT_VERSION = 1
 RECORD_BYTES_MAX = 256 << 20  # of the payload of one record

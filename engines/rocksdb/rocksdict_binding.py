@@ -29,6 +29,7 @@ from rocksdict import (
     WriteOptions,
 )
 
+from metastore.base import system
 from metastore.engines.files import with_descriptor
 from metastore.engines.rocksdb.binding import (
     BACKGROUND_JOBS_MAX,
@@ -48,7 +49,6 @@ from metastore.engines.rocksdb.binding import (
     files_bytes,
     translated,
 )
-from metastore.transport.process import system
 
 # RocksDB's log does not record how much of it was synced.
 LIMITS = (

@@ -15,12 +15,12 @@ from collections.abc import Callable, Iterable, Iterator
 
 import msgpack
 
+from metastore.base.quick_dataclass import dataclass
 from metastore.engines.contract import SnapshotMeta, StorageDamaged, StorageFailed
 from metastore.engines.records import KeyValue
 from metastore.engines.scalars import SCALARS_FACT, Scalars, decode_scalars
 from metastore.engines.snapshots.background import PAUSE_S
 from metastore.engines.snapshots.hashing import visible
-from metastore.transport.process.quick_dataclass import dataclass
 
 DIGEST_BYTES = 16
 DIGEST_FORMAT = 1  # must increase whenever the same state gives another digest; see `digest_of`

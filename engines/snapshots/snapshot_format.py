@@ -22,13 +22,13 @@ from operator import itemgetter
 from pathlib import Path
 from typing import Any, Self, TypeAlias
 
+from metastore.base.quick_dataclass import dataclass
 from metastore.engines.contract import SnapshotMeta
 from metastore.engines.files import Files
 from metastore.engines.records import KEY, MOD, KeyValue, record_bytes
 from metastore.engines.snapshots.background import PAUSE_S
 from metastore.engines.snapshots.hashing import visible
 from metastore.engines.snapshots.snapshot_blocks import BlockReader, encode_blocks
-from metastore.transport.process.quick_dataclass import dataclass
 
 # No other thread can run while a block is packed. Packing must take well under a millisecond.
 BLOCK_ITEMS_MAX = 256

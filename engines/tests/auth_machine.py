@@ -4,8 +4,7 @@ user's name.
 
 from typing import Any
 
-from state_machine import Machine
-
+from metastore.engines.tests.state_machine import Machine
 from metastore.transport.protocol.auth_ops import (
     SECRET_BYTES,
     AuthAction,

@@ -1,24 +1,16 @@
 """Fixtures for the engines' tests: a simulated file system that loses data, fails and becomes full,
-and stores of every engine.
-
-Adds this folder to sys.path, for `engines_under_test`.
-"""
+and stores of every engine."""
 
 import random
-import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from metastore.simulator.machine.disk import PowerLost, SimulatedDisk
-
-_HERE = str(Path(__file__).resolve().parent)
-if _HERE not in sys.path:
-    sys.path.append(_HERE)
-from engines_under_test import ENGINES, OPEN  # noqa: E402  (needs the line above)
-from simulated_engines import forget_disks  # noqa: E402
+from metastore.engines.tests.engines_under_test import ENGINES, OPEN
+from metastore.engines.tests.simulated_engines import forget_disks
+from metastore.testing.simulator.machine.disk import PowerLost, SimulatedDisk
 
 
 @pytest.fixture

@@ -10,11 +10,10 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
-from simulated_engines import SimulatedMemoryStore, SimulatedRocksStore
-
 from metastore.engines.contract import LogRecord, RaftStatus, SnapshotMeta
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.rocksdb.store import RocksStore
+from metastore.engines.tests.simulated_engines import SimulatedMemoryStore, SimulatedRocksStore
 from metastore.transport.protocol.schema import (
     Op,
     Operation,

@@ -1,7 +1,7 @@
 """Stores on simulated disks for the contract tests, which also run with the real stores.
 
 The tests show how well a simulated disk replaces a real one. The comparison with RocksDB has the
-same purpose (integration/simulator/tests/disks/test_rocks_as_rocksdb.py).
+same purpose (testing/tests/simulator/machine/test_rocks_as_rocksdb.py).
 """
 
 import random
@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 from metastore.engines.contract import SnapshotMeta
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.rocksdb.store import RocksStore
-from metastore.simulator.machine.disk import SimulatedDisk
+from metastore.testing.simulator.machine.disk import SimulatedDisk
 
 T = TypeVar("T")
 

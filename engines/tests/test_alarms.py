@@ -3,10 +3,10 @@
 from typing import Any
 
 import pytest
-from state_machine import SEEN, Machine
 
 from metastore.engines.alarms import Alarms, allowed
 from metastore.engines.contract import EntryUnreadable
+from metastore.engines.tests.state_machine import SEEN, Machine
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.schema import Alarm, Code, Flag, Op
 

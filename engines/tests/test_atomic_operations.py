@@ -5,7 +5,6 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from state_machine import SEEN, Machine
 
 from metastore.client import ops
 from metastore.engines import atomic_operations, leases
@@ -18,6 +17,7 @@ from metastore.engines.error_results import (
     PREFIXES_OVERLAP,
     TOO_MANY_LEASES,
 )
+from metastore.engines.tests.state_machine import SEEN, Machine
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.schema import Op
 

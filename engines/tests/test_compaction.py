@@ -1,11 +1,11 @@
 """Compaction: older revisions are refused immediately, and their versions are removed in slices."""
 
 import pytest
-from key_spaces import all_versions, empty_keys, out_of_range
 
 from metastore.engines import mvcc
 from metastore.engines.mvcc import KeySpace
 from metastore.engines.records import at_once, record_bytes, tombstone
+from metastore.engines.tests.key_spaces import all_versions, empty_keys, out_of_range
 from metastore.transport.protocol.schema import (
     COMPACTED,
     FUTURE_REVISION,

@@ -5,12 +5,12 @@ leader.
 from unittest.mock import ANY
 
 import pytest
-from state_machine import SEEN, Machine, loaded
 
 from metastore.engines import leases
 from metastore.engines.contract import LeaseChange, StorageDamaged
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.state import State
+from metastore.engines.tests.state_machine import SEEN, Machine, loaded
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.schema import Code, Op
 

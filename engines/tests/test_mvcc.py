@@ -1,9 +1,16 @@
 """Puts, deletes, leases, revisions and events, with the same results as etcd 3.5."""
 
 import pytest
-from key_spaces import LEASE, LeaseTable, all_versions, content, empty_keys, invalid
 
 from metastore.engines.records import at_once, record_bytes, tombstone
+from metastore.engines.tests.key_spaces import (
+    LEASE,
+    LeaseTable,
+    all_versions,
+    content,
+    empty_keys,
+    invalid,
+)
 from metastore.transport.protocol.schema import (
     KEY_NOT_FOUND,
     KEY_NOT_PROVIDED,

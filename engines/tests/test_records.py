@@ -11,12 +11,12 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from record_changes import delete, put, versions
-from rocks_records import PlainRecords, SearchingRecords, rocks_records
 
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.records import KeyValue, Place, Records, record_bytes, tombstone
 from metastore.engines.rocksdb.encoding import encode_record
+from metastore.engines.tests.record_changes import delete, put, versions
+from metastore.engines.tests.rocks_records import PlainRecords, SearchingRecords, rocks_records
 
 Maker = Callable[[], AbstractContextManager[Records]]
 

@@ -3,13 +3,13 @@
 from typing import Any
 
 import pytest
-from state_machine import Machine
 
 from metastore.engines import sessions
 from metastore.engines.contract import StorageDamaged
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.sessions import KEPT_OVERHEAD_BYTES, Sessions
 from metastore.engines.state import State
+from metastore.engines.tests.state_machine import Machine
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.schema import Code, Op, Operation
 

@@ -3,10 +3,17 @@ everything is written at once.
 """
 
 import pytest
-from key_spaces import LEASE, LeaseTable, content, empty_keys, invalid, out_of_range
 
 from metastore.engines.mvcc import KeySpace
 from metastore.engines.records import at_once
+from metastore.engines.tests.key_spaces import (
+    LEASE,
+    LeaseTable,
+    content,
+    empty_keys,
+    invalid,
+    out_of_range,
+)
 from metastore.transport.protocol.schema import (
     COMPACTED,
     DUPLICATE_KEY,

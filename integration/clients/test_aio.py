@@ -7,7 +7,7 @@ import pytest
 from node_processes import NodeProcesses
 from shared_cluster import SharedCluster
 
-from metastore.client import aio
+from metastore import aio
 
 PUTS_COUNT = 600
 TTL_S = 5

@@ -17,7 +17,7 @@ Shell = Callable[..., "subprocess.CompletedProcess[str]"]
 
 
 def command(cluster: NodeProcesses, *arguments: str) -> list[str]:
-    python = [sys.executable, "-m", "metastore.client.command.main", "--timeout", "20"]
+    python = [sys.executable, "-m", "metastore.cli.main", "--timeout", "20"]
     return [*python, "--endpoints", ",".join(cluster.endpoints), *arguments]
 
 

@@ -14,7 +14,7 @@ import pytest
 from lagging_followers import all_hold_the_same
 from node_processes import BOTH_ENGINES, NodeProcesses, eventually
 
-from metastore.client import Client, ops, value
+from metastore import Client, ops, value
 from metastore.client.errors import MetastoreError, OutcomeUnknown
 
 ROUNDS = int(os.environ.get("METASTORE_COUNT_ROUNDS", "2"))

@@ -15,7 +15,7 @@ import pytest
 from node_processes import BOTH_ENGINES, NodeProcesses, eventually
 from replicas import at_node, paused, wait_applied, wait_for_same_hash
 
-from metastore.client import Client, Lease, MetastoreError, ops
+from metastore import Client, Lease, MetastoreError, ops
 from metastore.client.results import TimeToLive
 
 ROUNDS = int(os.environ.get("METASTORE_LEASE_ROUNDS", "2"))

@@ -14,7 +14,7 @@ import pytest
 from etcd_tools import BINARIES
 from node_processes import BOTH_ENGINES, NodeProcesses, eventually
 
-from metastore.client import Client, LeaseLost, Lock, ops
+from metastore import Client, LeaseLost, Lock, ops
 from metastore.testing import LocalCluster
 
 TTL_S = 2

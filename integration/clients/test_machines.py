@@ -11,7 +11,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from shared_cluster import SharedCluster
 
-from metastore.client import (
+from metastore import (
     ClientMisused,
     Compacted,
     InvalidRequest,

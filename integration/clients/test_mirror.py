@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 from shared_cluster import SharedCluster
 
-from metastore.client import (
+from metastore import (
     Client,
     ClientMisused,
     InvalidRequest,

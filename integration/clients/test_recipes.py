@@ -1,6 +1,6 @@
 """The recipes in real programs: with threads, asyncio, bursts, forks, signals and exits.
 
-client/tests/coordination has the tests that need only one thread, in simulated time.
+client/tests/recipes has the tests that need only one thread, in simulated time.
 """
 
 import asyncio
@@ -15,7 +15,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from metastore.client import Client, ClientClosed, Leadership, aio, ops
+from metastore import Client, ClientClosed, Leadership, aio, ops
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 

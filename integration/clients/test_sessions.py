@@ -12,7 +12,7 @@ import pytest
 from node_processes import BOTH_ENGINES, NodeProcesses, eventually
 from replicas import wait_for_same_hash, write_past_the_log
 
-from metastore.client import Client, OutcomeUnknown, aio, ops, version
+from metastore import Client, OutcomeUnknown, aio, ops, version
 from metastore.client.results import KeyValue
 from metastore.testing.links import Link, links
 

@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 import pytest
 
-from metastore.client import Unavailable, Watch
+from metastore import Unavailable, Watch
 from metastore.node.runtime.node import INFLIGHT_COUNT_MAX
 from metastore.testing import SimulatedCluster
 

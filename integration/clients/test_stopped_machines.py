@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from metastore.client import MachineStopped, OutcomeUnknown
+from metastore import MachineStopped, OutcomeUnknown
 from metastore.client.machines import follower
 from metastore.testing import SimulatedCluster
 

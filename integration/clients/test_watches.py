@@ -15,7 +15,7 @@ from node_processes import BOTH_ENGINES, NodeProcesses, eventually
 from replicas import at_node, details, paused, wait_for_same_hash
 from workloads.watch_readers import KEYS, KEYS_END, Reader, Written
 
-from metastore.client import Client, Compacted
+from metastore import Client, Compacted
 from metastore.testing.links import Link, links
 
 WRITES = int(os.environ.get("METASTORE_WATCH_WRITES", "400"))

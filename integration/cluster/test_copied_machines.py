@@ -6,9 +6,9 @@ from collections.abc import Callable
 import pytest
 from node_processes import SOCKETS, NodeProcesses, ask_status, eventually
 
+from metastore.health.verdict import judge
 from metastore.testing.node_process import NodeProcess
 from metastore.testing.ports import free_ports
-from metastore.transport.health.verdict import judge
 
 
 @pytest.mark.long

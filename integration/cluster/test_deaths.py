@@ -16,7 +16,7 @@ from node_changes import BROKEN
 from node_keys import Keyring
 from node_processes import SOCKETS, NodeProcesses, eventually
 
-from metastore.client import Client
+from metastore import Client
 from metastore.node.exit_codes import ExitCode
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.protocol.envelope import encode_request_frame

@@ -12,9 +12,9 @@ from operator_tools.opened_folders import Programs
 from replicas import details, findings_of
 
 from metastore import Client
-from metastore.client.command.folder import stop_node
-from metastore.client.command.main import cli
-from metastore.client.folder.files import read_last_start
+from metastore.cli.folder import stop_node
+from metastore.cli.main import cli
+from metastore.embedded.files import read_last_start
 from metastore.node.exit_codes import ExitCode
 from metastore.node.storage.identity import IDENTITY_FILE, read_identity
 from metastore.testing.ports import free_ports

@@ -9,7 +9,7 @@ from gateways import GatewayCluster, get_json
 from node_processes import eventually
 from replicas import details
 
-from metastore.api.protocol.messages import rpc
+from metastore.etcd.protocol.messages import rpc
 from metastore.testing.ports import free_ports
 
 HOST = "[::1]"
@@ -27,7 +27,7 @@ def test_a_cluster_on_ipv6_addresses_accepts_a_new_member_commands_and_etcd_clie
     cluster.join(2)  # registers at the client socket, and gets a snapshot
 
     def run(*arguments: str, code: int = 0) -> str:
-        command = [sys.executable, "-m", "metastore.client.command.main", "--endpoints"]
+        command = [sys.executable, "-m", "metastore.cli.main", "--endpoints"]
         done = subprocess.run(
             [*command, cluster.endpoint(2), *arguments],
             capture_output=True,

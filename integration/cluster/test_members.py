@@ -9,7 +9,7 @@ from node_processes import BOTH_ENGINES, NodeProcesses, eventually
 from replicas import details, wait_for_same_hash
 from workloads.load import Written, start_writers
 
-from metastore.client import Client, MetastoreError
+from metastore import Client, MetastoreError
 from metastore.client.results import Member
 
 IDENTITY, REMOVED = 6, 7  # exit codes

@@ -15,9 +15,9 @@ from gateways import GatewayCluster
 from node_processes import NodeProcesses, eventually
 from prometheus_client.parser import text_string_to_metric_families
 
+from metastore.metrics.descriptions import OF_GATEWAYS, OF_NODES, OF_PROCESSES, table
 from metastore.node.exit_codes import ExitCode
 from metastore.testing.ports import free_ports
-from metastore.transport.metrics.descriptions import OF_GATEWAYS, OF_NODES, OF_PROCESSES, table
 
 ROOT = Path(__file__).resolve().parents[2]
 MONITORING = ROOT / "deploy" / "monitoring"
@@ -128,7 +128,7 @@ def test_the_examples_of_the_metrics_page_print_the_documented_output(
 
 
 def test_the_metrics_page_contains_the_table_of_all_metrics() -> None:
-    """`python -m metastore.transport.metrics.descriptions` prints the current table."""
+    """`python -m metastore.metrics.descriptions` prints the current table."""
     assert PAGE.read_text().endswith(table().rstrip() + "\n")
 
 

@@ -16,7 +16,7 @@ from releases import NEXT, TODAY, Release, release_of
 from replicas import details, wait_applied, wait_for_same_hash
 from workloads.load import Written, start_writers
 
-from metastore.client import Client, InvalidRequest
+from metastore import Client, InvalidRequest
 from metastore.node.exit_codes import ExitCode
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.versions import CLUSTER_VERSION_MAX

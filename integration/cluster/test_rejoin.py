@@ -7,7 +7,7 @@ import pytest
 from node_processes import BOTH_ENGINES, NodeProcesses, eventually
 from replicas import paused, wait_for_same_hash
 
-from metastore.client import Client
+from metastore import Client
 
 pytestmark = BOTH_ENGINES
 

@@ -9,7 +9,7 @@ import threading
 from node_processes import NodeProcesses, eventually
 from replicas import details
 
-from metastore.client import Client, MetastoreError
+from metastore import Client, MetastoreError
 
 STOP_DEADLINE_S = 2.0  # guaranteed after SIGTERM
 
@@ -50,7 +50,7 @@ def put_in_vain(client: Client, number: int) -> None:
 IMPORTED = """
 import psutil
 import zmq
-import metastore.client, metastore.client.aio, metastore.node.runtime.loop, metastore.node.process
+import metastore.aio, metastore.node.runtime.loop, metastore.node.process
 print(zmq.Context._instance, psutil.Process().num_threads())
 """
 

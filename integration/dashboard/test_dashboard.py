@@ -16,10 +16,10 @@ from urllib.parse import urlsplit
 import pytest
 from certificates import Authority
 
-from metastore.api.dashboard import contents
-from metastore.api.gateway import Gateway
-from metastore.api.settings import GatewaySettings
 from metastore.client import ops
+from metastore.dashboard import contents
+from metastore.etcd.gateway import Gateway
+from metastore.etcd.settings import GatewaySettings
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 
@@ -225,7 +225,7 @@ def test_with_users_each_request_needs_a_token_and_only_root_transfers_the_leade
 
 def test_the_command_serves_the_page_for_nodes_without_gateways_to_holders_of_the_secret() -> None:
     with LocalCluster(1, settings=FAST) as cluster:
-        command = [sys.executable, "-m", "metastore.client.command.main", "--endpoints"]
+        command = [sys.executable, "-m", "metastore.cli.main", "--endpoints"]
         process = subprocess.Popen(
             [*command, cluster.endpoints[0], "dashboard"], stdout=subprocess.PIPE, text=True
         )
@@ -246,7 +246,7 @@ def test_the_command_serves_the_page_for_nodes_without_gateways_to_holders_of_th
 
 def test_the_command_shows_the_other_nodes_if_its_own_has_failed_before_the_first_page() -> None:
     with LocalCluster(3, settings=FAST) as cluster:
-        command = [sys.executable, "-m", "metastore.client.command.main", "--endpoints"]
+        command = [sys.executable, "-m", "metastore.cli.main", "--endpoints"]
         with subprocess.Popen(
             [*command, ",".join(cluster.endpoints), "dashboard"], stdout=subprocess.PIPE, text=True
         ) as process:

@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from metastore.api.dashboard.history import join
-from metastore.transport.metrics.history import Sample
+from metastore.dashboard.history import join
+from metastore.metrics.history import Sample
 
 
 def node(uptime_s: float, *situations: tuple[float, int, int, list[int]]) -> dict[str, Any]:

@@ -64,7 +64,7 @@ def command_environment(cluster: NodeProcesses, folder: Path) -> dict[str, str]:
     """Returns an environment in which `metastore` is a command for this cluster."""
     python = shlex.quote(sys.executable)
     script = folder / "metastore"
-    script.write_text(f'#!/bin/sh\nexec {python} -m metastore.client.command.main "$@"\n')
+    script.write_text(f'#!/bin/sh\nexec {python} -m metastore.cli.main "$@"\n')
     script.chmod(0o755)
     return os.environ | {
         "METASTORE_ENDPOINTS": cluster.endpoints[0],

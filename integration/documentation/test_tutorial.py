@@ -40,7 +40,7 @@ def environment(tmp_path: Path) -> Mapping[str, str]:
     commands = tmp_path / "commands"
     commands.mkdir()
     python = shlex.quote(sys.executable)
-    for name, module in (("python", ""), ("metastore", "-m metastore.client.command.main")):
+    for name, module in (("python", ""), ("metastore", "-m metastore.cli.main")):
         (commands / name).write_text(f'#!/bin/sh\nexec {python} {module} "$@"\n')
         (commands / name).chmod(0o755)
     return os.environ | {"PATH": f"{commands}:{os.environ['PATH']}"}

@@ -8,8 +8,8 @@ from node_processes import eventually
 from operator_tools.opened_folders import Programs, node_of, nodes_below
 
 import metastore
-from metastore.client.command.folder import stop_node
-from metastore.client.folder import files
+from metastore.cli.folder import stop_node
+from metastore.embedded import files
 from metastore.testing.ports import free_ports
 from metastore.transport.addresses import parse_node_address
 from metastore.transport.encryption.secret import create_secret_file

@@ -20,15 +20,15 @@ from operator_tools.opened_folders import Programs, next_line, node_of, nodes_be
 from shared_cluster import SharedCluster
 
 import metastore
-from metastore.client.command.folder import stop_node
-from metastore.client.folder import control, files
+from metastore.cli.folder import stop_node
+from metastore.embedded import control, files
 from metastore.testing.ports import free_ports
 from metastore.transport.addresses import parse_node_address
 
 AT_ONCE = """
     import os, pathlib, metastore
-    from metastore.client.folder.files import connect_or_none
-    from metastore.transport.process.system import peer_process_id
+    from metastore.embedded.files import connect_or_none
+    from metastore.base.system import peer_process_id
     metastore.open
     for number in range({rounds}):
         (go, say_go), (results, report) = os.pipe(), os.pipe()
@@ -117,7 +117,7 @@ def test_a_message_to_a_dead_node_does_not_end_a_program_that_allows_sigpipe(
 ) -> None:
     program = programs.start("""
         import signal, socket
-        from metastore.client.folder import files
+        from metastore.embedded import files
         signal.signal(signal.SIGPIPE, signal.SIG_DFL)
         link, node = socket.socketpair()
         node.close()

@@ -18,7 +18,7 @@ from metastore.client.cluster.etcd_endpoints import DISTANCES, Place
 from metastore.testing.ports import PORT_HIGH, free_ports
 from metastore.transport.addresses import NodeAddress
 
-METASTORE = [sys.executable, "-m", "metastore.client.command.main"]
+METASTORE = [sys.executable, "-m", "metastore.cli.main"]
 QUICK = ("--heartbeat-interval", "50", "--election-timeout", "500")
 
 

@@ -15,8 +15,8 @@ from typing import Any
 import grpc
 from etcd_tools import BINARIES
 
-from metastore.api.protocol.messages import lock as locks
-from metastore.api.protocol.messages import rpc
+from metastore.etcd.protocol.messages import lock as locks
+from metastore.etcd.protocol.messages import rpc
 
 ANSWER_S = 20.0
 AGAIN_S = 0.05  # between two attempts to open a stream

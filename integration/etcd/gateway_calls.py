@@ -10,7 +10,7 @@ from typing import Any
 import grpc
 from google.protobuf import json_format, message_factory
 
-from metastore.api.protocol.messages import pool
+from metastore.etcd.protocol.messages import pool
 
 CALL_S = 20.0
 _REFLECTION = "grpc.reflection.v1.ServerReflection.ServerReflectionInfo"

@@ -12,7 +12,7 @@ from gateways import GatewayCluster
 from node_processes import ask_status, eventually
 from raw_http2 import connect
 
-from metastore.api.protocol.messages import rpc
+from metastore.etcd.protocol.messages import rpc
 
 ANSWER_S = 20.0
 MIB = 1 << 20

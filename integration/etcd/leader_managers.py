@@ -21,7 +21,7 @@ import grpc
 from failover_clients import EtcdChannel
 from node_processes import eventually
 
-from metastore.api.protocol.messages import rpc
+from metastore.etcd.protocol.messages import rpc
 
 TTL_S = 5
 LOOP_WAIT_S = 1.0

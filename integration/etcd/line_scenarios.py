@@ -7,7 +7,7 @@ from typing import Any
 
 from services.watch_systems import QUIET_S, System
 
-from metastore.api.protocol.messages import election, lock, rpc
+from metastore.etcd.protocol.messages import election, lock, rpc
 
 
 async def lock_calls(system: System) -> Any:

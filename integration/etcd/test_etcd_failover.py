@@ -28,8 +28,8 @@ from gateways import EtcdCluster, GatewayCluster, is_healthy
 from leader_managers import GrpcStore, HttpStore, Team
 from node_processes import eventually
 
-from metastore.api.protocol.messages import lock as locks
-from metastore.api.protocol.messages import rpc
+from metastore.etcd.protocol.messages import lock as locks
+from metastore.etcd.protocol.messages import rpc
 
 PREFIX = b"w/"
 LOCK = b"mutex"

@@ -28,7 +28,7 @@ from hostile_target import (
     fault_of,
 )
 
-from metastore.api.protocol.messages import SERVICES, pool, rpc
+from metastore.etcd.protocol.messages import SERVICES, pool, rpc
 
 SEED = int(os.environ.get("METASTORE_HOSTILE_SEED", "1"))
 # The allowed growth of each process in one test. The gateway starts with 80 MiB. The node also

@@ -17,7 +17,7 @@ from failover_clients import ANSWER_S, EtcdChannel
 from gateways import GatewayCluster, get_json
 from node_processes import eventually
 
-from metastore.api.protocol.messages import rpc
+from metastore.etcd.protocol.messages import rpc
 
 KEY = b"k"
 

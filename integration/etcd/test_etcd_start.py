@@ -23,7 +23,7 @@ from gateways import GatewayCluster, get_json, is_healthy
 from node_keys import Keyring
 from node_processes import LOOPBACK, eventually
 
-from metastore.api.protocol.messages import rpc
+from metastore.etcd.protocol.messages import rpc
 from metastore.testing.ports import free_ports
 from metastore.transport.encryption.secret import (
     begin_rotation,
@@ -310,11 +310,11 @@ def test_the_gateway_of_a_node_and_a_separate_gateway_both_work_with_a_node_that
 
 
 def test_ctrl_c_during_the_imports_of_a_gateway_ends_the_process_without_a_traceback() -> None:
-    command = [sys.executable, "-X", "importtime", "-m", "metastore.api", "--help"]
+    command = [sys.executable, "-X", "importtime", "-m", "metastore.etcd", "--help"]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as loading:
         assert loading.stderr is not None
         # This is one of the first modules to be imported.
-        while not loading.stderr.readline().endswith("metastore.api.calls\n"):
+        while not loading.stderr.readline().endswith("metastore.etcd.calls\n"):
             assert loading.poll() is None
         loading.send_signal(signal.SIGINT)
         message = loading.stderr.read()

@@ -12,7 +12,7 @@ from etcd_process import EtcdProcess
 from etcd_tools import all_keys, done, run
 from node_processes import NodeProcesses
 
-from metastore.client import Client
+from metastore import Client
 
 LEASE = 0x5CA1AB1E
 

@@ -9,7 +9,7 @@ from fault_runs.machines import Machines, NodeFailed
 from hardware.lost_power import log_files
 from node_processes import eventually
 
-from metastore.client import Client
+from metastore import Client
 
 STORAGE, IDENTITY = 3, 6  # exit codes
 BYTES_MIN = 8 * 1024  # minimum log size, so that records follow the damaged byte

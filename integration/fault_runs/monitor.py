@@ -15,7 +15,7 @@ from typing import Any
 from fault_runs.checks.growth import Sample, sample, sample_of_status
 from fault_runs.machines import Machines
 
-from metastore.client.command.local.status import ask_all
+from metastore.cli.local.status import ask_all
 
 ASK_S = 0.4
 PAUSE_S = 0.5

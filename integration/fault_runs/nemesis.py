@@ -19,8 +19,8 @@ from fault_runs.partitions import cut_pairs
 from fault_runs.schedule import Fault, Storm
 from node_processes import eventually
 
-from metastore.client import Client, MetastoreError
-from metastore.client.command.local.status import ask_all
+from metastore import Client, MetastoreError
+from metastore.cli.local.status import ask_all
 
 DISK_FULL = 8  # exit code of a node
 LOOK_S = 0.05

@@ -36,7 +36,7 @@ from fault_runs.report import Report
 from fault_runs.schedule import storms
 from node_processes import eventually
 
-from metastore.client import Client
+from metastore import Client
 
 CLIENTS = ("client-1", "client-2")
 ROUND_S = 5.0

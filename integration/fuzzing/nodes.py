@@ -11,8 +11,8 @@ from typing import NamedTuple
 from fuzzing.decoding import Finding
 from fuzzing.siege import NODE_OPTIONS, Target
 
-from metastore.client.command.local import layout as layouts
-from metastore.client.command.local import processes
+from metastore.cli.local import layout as layouts
+from metastore.cli.local import processes
 from metastore.node.settings.values import parse_cluster_id
 from metastore.transport.addresses import parse_node_address
 from metastore.transport.encryption.curve_keys import CurveClient, new_keys

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import pytest
 from job_runs import WAIT_S
 
-from metastore.client import Client, ops
+from metastore import Client, ops
 from metastore.testing import LocalCluster
 
 

@@ -4,7 +4,7 @@ import threading
 import time
 from itertools import pairwise
 
-from metastore.client import Client, Tick
+from metastore import Client, Tick
 from metastore.client.jobs.listing import JobInfo, read_jobs
 from metastore.testing.waiting import eventually
 

@@ -14,7 +14,7 @@ import pytest
 from job_runs import WAIT_S, Runs, gaps_s, job_of, revoke_leader, shift_clock, wait_for_waiters
 from tenants import add_token, client_of
 
-from metastore.client import (
+from metastore import (
     Client,
     ClientClosed,
     ClientMisused,

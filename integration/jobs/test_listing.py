@@ -14,8 +14,8 @@ from click.testing import CliRunner
 from job_runs import WAIT_S, Runs, wait_for_waiters
 from tenants import add_token, url_of
 
-from metastore.client import Client, ops
-from metastore.client.command.main import cli
+from metastore import Client, ops
+from metastore.cli.main import cli
 from metastore.client.jobs.listing import read_locks
 from metastore.client.jobs.record import Record
 from metastore.client.recipes import lock

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from job_runs import WAIT_S, Runs, job_of, revoke_leader, wait_for_waiters
 
-from metastore.client import Client, RequestRefused, Tick, TimedOut, aio
+from metastore import Client, RequestRefused, Tick, TimedOut, aio
 from metastore.testing import LocalCluster, SimulatedCluster
 from metastore.testing.waiting import eventually
 

@@ -14,7 +14,7 @@ import psutil
 import pytest
 from job_runs import WAIT_S, Runs, job_of, wait_for_waiters
 
-from metastore.client import Client
+from metastore import Client
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 

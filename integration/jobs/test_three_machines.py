@@ -215,7 +215,7 @@ class Deployment:
         for worker in self._workers:
             _input_of(worker).close()
         assert [worker.wait(LIMIT_S) for worker in self._workers] == [0] * WORKERS
-        stop = [sys.executable, "-m", "metastore.client.command.main", "--dir", "data", "stop"]
+        stop = [sys.executable, "-m", "metastore.cli.main", "--dir", "data", "stop"]
         for machine in self._machines:
             subprocess.run([*machine.command(), *stop], check=True, timeout=LIMIT_S)
             machine.close()

@@ -67,9 +67,7 @@ def _own_commands(folder: Path) -> Path:
     """Returns a folder with `metastore`, and with `etcd` as the image for kubeadm creates it."""
     folder.mkdir()
     python = shlex.quote(sys.executable)
-    (folder / "metastore").write_text(
-        f'#!/bin/sh\nexec {python} -P -m metastore.client.command.main "$@"\n'
-    )
+    (folder / "metastore").write_text(f'#!/bin/sh\nexec {python} -P -m metastore.cli.main "$@"\n')
     (folder / "metastore").chmod(0o755)
     (step,) = re.findall("^RUN (.*)", (ROOT / "deploy/kubeadm/Containerfile").read_text(), re.M)
     assert step.count("/usr/local/bin/") == 2

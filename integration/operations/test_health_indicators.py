@@ -20,14 +20,14 @@ from hardware.relays import Relays
 from node_processes import LOOPBACK, SOCKETS, eventually
 from replicas import details, findings_of
 
-from metastore.client import MetastoreError
+from metastore import MetastoreError
 from metastore.testing.ports import free_ports
 from metastore.transport.addresses import NodeAddress
 from metastore.transport.encryption.secret import create_secret_file
 
 NOTICED_S = 90.0
 DELAY_S = 0.075  # in each direction
-METASTORE = (sys.executable, "-m", "metastore.client.command.main")
+METASTORE = (sys.executable, "-m", "metastore.cli.main")
 
 
 class Lab(GatewayCluster):

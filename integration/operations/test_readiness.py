@@ -31,7 +31,7 @@ class ManagedProcesses(NodeProcesses):
 
 def ready(cluster: NodeProcesses, node_id: int) -> "subprocess.CompletedProcess[str]":
     options = cluster.command(node_id)[3:]  # without `python -m metastore.node`
-    command = [sys.executable, "-m", "metastore.client.command.main", "--timeout", "2", "ready"]
+    command = [sys.executable, "-m", "metastore.cli.main", "--timeout", "2", "ready"]
     return subprocess.run([*command, *options], capture_output=True, text=True)
 
 
@@ -100,7 +100,7 @@ def test_a_node_that_has_caught_up_but_cannot_write_is_not_ready(
         node = threading.Thread(target=reply)
         node.start()
         options = ["--node-id", "1", "--data-dir", "unused"]
-        command = [sys.executable, "-m", "metastore.client.command.main", "ready", *options]
+        command = [sys.executable, "-m", "metastore.cli.main", "ready", *options]
         reported = subprocess.run(
             [*command, "--address", f"127.0.0.1:{port - 2}"], capture_output=True, text=True
         )

@@ -1,7 +1,7 @@
 """Copies the source tree for each worker, so that faults never change the original tree.
 
-Each copy has its own folder for `metastore.NAME`, which takes precedence over the installed
-package. The tests in the copy, and the processes that they start, therefore import the copy.
+The folder `src` of a copy takes precedence over the installed package. The tests in the copy,
+and the processes that they start, therefore import the copy.
 """
 
 import os
@@ -12,10 +12,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from environment import link_packages
 from sabotaging.faults import Fault, Misfit, sabotaged
 
-_PACKAGES = "build/packages"
 _LEFT_OUT = (".*", "build", "dist", "__pycache__", "*.egg-info", "fuzz-findings")
 _OF_ANOTHER_RUN = ("PYTEST_", "COV_CORE_")  # this process can itself run inside a test
 _WHERE = """
@@ -29,8 +27,7 @@ class Copy:
     def __init__(self, source: Path, folder: Path) -> None:
         """Copies the tree at `source` to `folder`, which must not exist."""
         self.folder = folder
-        shutil.copytree(source, folder, ignore=shutil.ignore_patterns(*_LEFT_OUT))
-        link_packages(folder, folder / _PACKAGES)
+        shutil.copytree(source, folder, symlinks=True, ignore=shutil.ignore_patterns(*_LEFT_OUT))
 
     @property
     def environment(self) -> Mapping[str, str]:
@@ -41,7 +38,7 @@ class Copy:
             for name, value in os.environ.items()
             if not name.startswith(_OF_ANOTHER_RUN)
         }
-        packages = str(self.folder / _PACKAGES)
+        packages = str(self.folder / "src")
         return {**inherited, "PYTHONPATH": os.pathsep.join([packages, *others])}
 
     def check_imports(self, faults: Sequence[Fault]) -> None:

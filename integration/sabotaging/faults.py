@@ -8,10 +8,10 @@ import ast
 import tomllib
 from collections.abc import Iterator
 from dataclasses import dataclass
+from functools import lru_cache
 from pathlib import Path
 from threading import Lock
 
-AREAS = ("core", "engines", "node", "client", "transport", "api")
 _PARSING = Lock()
 
 
@@ -39,13 +39,9 @@ class Fault:
     hangs: bool = False  # whether the test detects the fault by not finishing
 
     @property
-    def area(self) -> str:
-        parts = Path(self.file).parts
-        return "core" if parts[:2] == ("node", "raft") else parts[0]
-
-    @property
     def module(self) -> str:
-        return ".".join(("metastore", *Path(self.file).with_suffix("").parts))
+        path = Path(self.file.removeprefix("src/metastore/"))
+        return ".".join(("metastore", *path.with_suffix("").parts))
 
 
 def read_catalog() -> list[Fault]:
@@ -54,6 +50,7 @@ def read_catalog() -> list[Fault]:
     return [Fault(**table) for table in tables]
 
 
+@lru_cache(maxsize=64)
 def _parse(text: str) -> ast.Module:
     """Parses in one thread at a time. Parallel calls would corrupt the recursion depth that CPython
     3.11 counts.
@@ -123,8 +120,6 @@ def problems(fault: Fault, root: Path) -> Iterator[str]:
         sabotaged(fault, (root / fault.file).read_text("utf-8"))
     except (Misfit, OSError) as error:
         yield f"{fault.name}: {error}"
-    if fault.area not in AREAS:
-        yield f"{fault.name}: {fault.file} is in none of {', '.join(AREAS)}"
     path, _, test = fault.caught_by.partition("::")
     try:
         tree = _parse((root / path).read_text("utf-8"))

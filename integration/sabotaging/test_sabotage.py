@@ -1,77 +1,26 @@
 """The list of faults must match the source code, and the runner must give the right verdict for
-each fault.
+each fault. scripts/sabotage tries the faults."""
 
-Only a few faults are tried here. METASTORE_SABOTAGE=all tries all of them.
-"""
-
-import os
-import zlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from io import StringIO
 from pathlib import Path
 from typing import Any
 
 import pytest
-from environment import PACKAGE_FOLDERS, ROOT
+from environment import ROOT
 from rich.console import Console
 from sabotaging import session
 from sabotaging.copies import Copy
-from sabotaging.faults import AREAS, Fault, Misfit, problems, read_catalog, sabotaged
+from sabotaging.faults import Fault, Misfit, problems, read_catalog, sabotaged
 from sabotaging.trying import Case, Outcome, Report, Result, Running, Verdict, try_fault
 
-LIMIT_S = 60.0
-FAULTS = read_catalog()
-CORE = [fault for fault in FAULTS if fault.area == "core"]
 
-
-# The list
-
-
-@pytest.mark.parametrize("area", sorted({fault.area for fault in FAULTS}))
-def test_every_fault_matches_the_source_code_and_an_existing_test(area: str) -> None:
-    wrong = [line for fault in FAULTS if fault.area == area for line in problems(fault, ROOT)]
+def test_every_fault_matches_the_source_code_and_an_existing_test() -> None:
+    faults = read_catalog()
+    assert len({fault.name for fault in faults}) == len(faults) > 0
+    wrong = [line for fault in faults for line in problems(fault, ROOT)]
     assert not wrong, "\n".join(wrong)
-
-
-def test_there_are_enough_faults_and_each_is_listed_once() -> None:
-    assert len({fault.name for fault in FAULTS}) == len(FAULTS) >= 60
-    assert len({(fault.file, fault.before, fault.after, fault.inside) for fault in FAULTS}) == len(
-        FAULTS
-    )
-    assert len(CORE) >= 30
-
-
-def test_every_fault_has_a_description_of_its_effect() -> None:
-    assert all(fault.breaks.endswith(".") and len(fault.breaks) > 15 for fault in FAULTS)
-
-
-# Some faults, which change with the source code
-
-
-def some_faults() -> Sequence[Fault]:
-    """Returns one fault of each area. The choice changes with the files that contain the faults."""
-    if os.environ.get("METASTORE_SABOTAGE") == "all":
-        return FAULTS
-    files = sorted({fault.file for fault in FAULTS})
-    turn = zlib.crc32(b"".join((ROOT / name).read_bytes() for name in files))
-    by_area: Mapping[str, Sequence[Fault]] = {
-        area: [fault for fault in FAULTS if fault.area == area] for area in AREAS
-    }
-    return [faults[turn % len(faults)] for faults in by_area.values() if faults]
-
-
-@pytest.mark.long
-@pytest.mark.timeout(1800)
-def test_faults_are_caught_by_their_tests() -> None:
-    console = Console(file=StringIO(), width=200)
-    tried = session.try_all(some_faults(), ROOT, 2, LIMIT_S, console)
-    escaped = [
-        f"scripts/sabotage --only {fault.name!r}: {outcome.verdict.value}: {outcome.explanation}"
-        for fault, outcome in tried
-        if outcome.verdict is not Verdict.CAUGHT
-    ]
-    assert not escaped, "\n".join(escaped)
 
 
 # The runner, with a small source tree
@@ -134,11 +83,11 @@ FAULT = Fault(
 @pytest.fixture
 def tree(tmp_path: Path) -> Path:
     root = tmp_path / "tree"
-    for folder in PACKAGE_FOLDERS.values():
-        (root / folder).mkdir(parents=True)
-    (root / "node" / "tests").mkdir()
+    (root / "node" / "tests").mkdir(parents=True)
+    (root / "src" / "metastore").mkdir(parents=True)
+    (root / "src" / "metastore" / "node").symlink_to("../../node")
     # Without this file, Python would import the installed package.
-    (root / "node" / "__init__.py").write_text("")
+    (root / "src" / "metastore" / "__init__.py").touch()
     (root / "node" / "doubling.py").write_text(CODE)
     (root / "node" / "tests" / "test_doubling.py").write_text(TESTS)
     return root

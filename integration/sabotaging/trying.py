@@ -20,8 +20,8 @@ from xml.etree import ElementTree
 from sabotaging.copies import Copy
 from sabotaging.faults import Fault
 
+from metastore.base import system
 from metastore.testing.guardian import end_group
-from metastore.transport.process import system
 
 _GRACE_SECONDS = 20.0  # for pytest to start, and to exit after a test's time limit
 _OUTPUT_CHARACTERS_SHOWN = 2000

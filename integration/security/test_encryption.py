@@ -14,7 +14,7 @@ from node_keys import Keyring
 from node_processes import SOCKETS, NodeProcesses, eventually
 from replicas import snapshots_received, wait_for_same_hash
 
-from metastore.client import Client, prefix_range
+from metastore import Client, prefix_range
 
 OPTIONS = ("--snapshot-entries", "100", "--snapshot-trailing-entries", "10")
 PIECE = 12  # characters; packet borders may split a marker

@@ -12,7 +12,7 @@ from etcd_starts import METASTORE, EtcdLike, members, post
 from etcd_tools import run
 from node_processes import eventually
 
-from metastore.client import Client
+from metastore import Client
 from metastore.client.errors import PermissionDenied
 from metastore.node.access.strangers import NOT_ADDED
 

@@ -26,14 +26,14 @@ from node_processes import LOOPBACK, eventually
 from operator_tools.opened_folders import Programs, node_of
 from tenants import add_token
 
-from metastore.api.dashboard.page_server import PageServer
-from metastore.api.metrics import Metrics
-from metastore.api.web.browsers import BrowserRules
-from metastore.api.web.health import Health
-from metastore.api.web.paths import PATHS, PREFIXES
-from metastore.client import Client
-from metastore.client.command.local import layout, processes
-from metastore.client.folder.files import CONTROL, read_last_start
+from metastore import Client
+from metastore.cli.local import layout, processes
+from metastore.dashboard.page_server import PageServer
+from metastore.embedded.files import CONTROL, read_last_start
+from metastore.etcd.metrics import Metrics
+from metastore.etcd.web.browsers import BrowserRules
+from metastore.etcd.web.health import Health
+from metastore.etcd.web.paths import PATHS, PREFIXES
 from metastore.node.storage.identity import IDENTITY_FILE, read_identity
 from metastore.testing import LocalCluster
 from metastore.testing.ports import free_ports

@@ -20,8 +20,8 @@ from gateway_calls import Calls, b64
 from node_processes import START_S, eventually
 from tenants import add_token, client_of, url_of
 
-from metastore.api.access.guard import RIGHTS_CHANGED
-from metastore.api.protocol.messages import rpc
+from metastore.etcd.access.guard import RIGHTS_CHANGED
+from metastore.etcd.protocol.messages import rpc
 from metastore.testing import LocalCluster
 from metastore.transport.encryption.curve_keys import new_keys
 from metastore.transport.encryption.secret import (

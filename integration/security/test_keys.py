@@ -11,7 +11,7 @@ from node_keys import Keyring, check_logged_once, plaintext_member
 from node_processes import NodeProcesses, eventually
 from replicas import details, snapshots_received, wait_for_same_hash
 
-from metastore.client import Client, Unavailable
+from metastore import Client, Unavailable
 from metastore.client.connections.client_keys import NO_HANDSHAKE, OTHER_KEY
 from metastore.node.access.node_keys import NOT_A_NODE
 from metastore.transport.encryption.secret import create_secret_file

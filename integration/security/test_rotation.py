@@ -13,8 +13,8 @@ from node_processes import SOCKETS, NodeProcesses, eventually
 from replicas import details
 from workloads.load import Written, start_writers
 
-from metastore.client import Client, PermissionDenied, Unavailable
-from metastore.client.command.main import cli
+from metastore import Client, PermissionDenied, Unavailable
+from metastore.cli.main import cli
 from metastore.transport.encryption.secret import (
     begin_rotation,
     finish_rotation,

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from tenants import RawConnection, add_token, client_of
 
-from metastore.client import Client, PermissionDenied, RequestRefused, Unavailable, ops
+from metastore import Client, PermissionDenied, RequestRefused, Unavailable, ops
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 from metastore.transport.encryption.curve_keys import new_keys

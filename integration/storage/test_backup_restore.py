@@ -14,7 +14,7 @@ import pytest
 from node_processes import NodeProcesses, eventually
 from replicas import details, wait_applied
 
-from metastore.client import Client, Compacted, aio
+from metastore import Client, Compacted, aio
 from metastore.testing import LocalCluster
 
 ENGINES = ("memory", "rocksdb")
@@ -22,7 +22,7 @@ BUMP = 1_000_000
 
 
 def run(*arguments: object) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "metastore.client.command.main", *map(str, arguments)]
+    command = [sys.executable, "-m", "metastore.cli.main", *map(str, arguments)]
     return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
 
 

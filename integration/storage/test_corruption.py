@@ -16,7 +16,7 @@ from member_states import wait_registered
 from node_processes import BOTH_ENGINES, NodeProcesses, eventually
 from replicas import at_node, details, findings_of, wait_applied
 
-from metastore.client import Client, ClusterCorrupt, ReplicaCorrupt
+from metastore import Client, ClusterCorrupt, ReplicaCorrupt
 from metastore.client.member_results import ReplicaCheck
 
 # The state must be in a snapshot file, and only requested checks may run.

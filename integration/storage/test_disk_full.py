@@ -12,7 +12,7 @@ from hardware.small_disks import DiskRefused, SmallDisk
 from lagging_followers import all_hold_the_same
 from node_processes import BOTH_ENGINES, NodeProcesses, eventually
 
-from metastore.client import Client
+from metastore import Client
 from metastore.client.errors import MetastoreError
 from metastore.node.exit_codes import ExitCode
 

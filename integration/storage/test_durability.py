@@ -10,7 +10,7 @@ import pytest
 from hardware.lost_power import log_files
 from node_processes import BOTH_ENGINES, NodeProcesses, eventually
 
-from metastore.client import Client
+from metastore import Client
 from metastore.client.errors import MetastoreError
 from metastore.node.exit_codes import ExitCode
 

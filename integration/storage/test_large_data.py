@@ -26,7 +26,7 @@ from hardware import memory_limit
 from node_processes import NodeProcesses, ask_status, eventually
 from workloads.filling import fill, some_are_right
 
-from metastore.client import Client
+from metastore import Client
 
 MIB = 1 << 20
 IS_LONG = "METASTORE_LARGE_BYTES" in os.environ or "METASTORE_LARGE_KEYS" in os.environ

@@ -34,7 +34,7 @@ def test_only_the_owner_can_access_the_files_of_nodes_and_commands(
     cluster.leader()
 
     def run(*arguments: object) -> None:
-        command = [sys.executable, "-m", "metastore.client.command.main"]
+        command = [sys.executable, "-m", "metastore.cli.main"]
         command += ["--endpoints", cluster.endpoints[0], *map(str, arguments)]
         subprocess.run(command, check=True, capture_output=True)
 

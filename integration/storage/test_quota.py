@@ -6,7 +6,7 @@ import pytest
 from node_processes import BOTH_ENGINES, NodeProcesses, eventually
 from replicas import at_node, details, wait_for_same_hash
 
-from metastore.client import Client, MetastoreError, RequestRefused, ops, version
+from metastore import Client, MetastoreError, RequestRefused, ops, version
 from metastore.transport.protocol.schema import Alarm, Code
 
 QUOTA_BYTES = 200_000

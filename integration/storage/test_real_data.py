@@ -40,7 +40,7 @@ def installed_packages() -> list[dict[str, str]]:
 
 
 def metastore(*arguments: str) -> list[str]:
-    return [sys.executable, "-m", "metastore.client.command.main", *arguments]
+    return [sys.executable, "-m", "metastore.cli.main", *arguments]
 
 
 def lines_of(path: Path) -> list[str]:

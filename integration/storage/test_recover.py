@@ -11,14 +11,14 @@ from member_states import wait_registered
 from node_processes import NodeProcesses, eventually
 from replicas import details, wait_applied
 
-from metastore.client import Client
+from metastore import Client
 from metastore.node.exit_codes import ExitCode
 
 
 def recover(
     cluster: NodeProcesses, node_id: int, *options: str
 ) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "metastore.client.command.main", "recover"]
+    command = [sys.executable, "-m", "metastore.cli.main", "recover"]
     command += [str(cluster.data_dir(node_id)), "--node-id", str(node_id), "--yes", *options]
     return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
 

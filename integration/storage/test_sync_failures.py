@@ -8,7 +8,7 @@ import pytest
 from hardware.lost_power import faults_that_note_syncs, lose_power
 from node_processes import BOTH_ENGINES, NodeProcesses
 
-from metastore.client import Client
+from metastore import Client
 from metastore.client.errors import MetastoreError
 from metastore.node.exit_codes import ExitCode
 

@@ -27,7 +27,7 @@ def run(*arguments: object, text: str = "") -> "subprocess.CompletedProcess[str]
     program, *rest = map(str, arguments)
     command = [str(BINARIES / program)]
     if program == "metastore":
-        command = [sys.executable, "-m", "metastore.client.command.main"]
+        command = [sys.executable, "-m", "metastore.cli.main"]
     return subprocess.run(
         [*command, *rest],
         capture_output=True,

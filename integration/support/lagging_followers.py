@@ -2,7 +2,7 @@
 
 from node_processes import NodeProcesses, ask_status, eventually
 
-from metastore.client import Client
+from metastore import Client
 
 
 def a_follower(cluster: NodeProcesses) -> int:

@@ -2,7 +2,7 @@
 
 from node_processes import eventually
 
-from metastore.client import Client
+from metastore import Client
 
 
 def wait_for_state(client: Client, node_id: int, state: str) -> None:

@@ -8,7 +8,7 @@ import zmq
 from node_processes import NodeProcesses, eventually
 from replicas import details
 
-from metastore.client import Client
+from metastore import Client
 from metastore.client.connections.client_keys import read_security
 from metastore.client.tokens import Prefixes
 from metastore.transport.encryption.curve_keys import CurveClient, Keys, new_keys

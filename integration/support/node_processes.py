@@ -18,9 +18,9 @@ import psutil
 import pytest
 import zmq
 
-from metastore.client import Client, RequestRefused
+from metastore import Client, RequestRefused
+from metastore.cli.local.status import ask_all
 from metastore.client.cluster.etcd_endpoints import DISTANCES
-from metastore.client.command.local.status import ask_all
 from metastore.client.connections.client_keys import ClientSecurity
 from metastore.testing.node_process import NodeFailed, NodeProcess
 from metastore.testing.ports import LOOPBACK, free_ports

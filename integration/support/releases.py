@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from environment import ROOT, link_packages
+from environment import ROOT
 from node_processes import NodeProcesses
 
 
@@ -36,10 +36,9 @@ NEXT = Release(faults=("--change", "next release"))  # see node_changes.py
 def release_of(reference: str, folder: Path) -> Release:
     """Returns the release of a commit or tag, whose tree is extracted to `folder`. The release runs
     with the current interpreter and dependencies."""
-    tree, packages = folder / "tree", folder / "packages"
+    tree = folder / "tree"
     tree.mkdir(parents=True)
     archive = folder / "tree.tar"
     subprocess.run(["git", "-C", ROOT, "archive", "-o", archive, reference], check=True)
     subprocess.run(["tar", "-xf", archive, "-C", tree], check=True)
-    link_packages(tree, packages)
-    return Release(around=("env", f"PYTHONPATH={packages}"))
+    return Release(around=("env", f"PYTHONPATH={tree / 'src'}"))

@@ -11,9 +11,9 @@ from typing import Any
 
 from node_processes import NodeProcesses, ask_status, eventually
 
-from metastore.client import Client, MetastoreError
+from metastore import Client, MetastoreError
 from metastore.client.results import HashResult
-from metastore.transport.health.verdict import judge_node
+from metastore.health.verdict import judge_node
 from metastore.transport.peers.peer_handshake import Founding
 
 Hash = tuple[int, int, int]  # revision, checksum, compacted revision

@@ -17,11 +17,11 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Any
 
-from environment import PACKAGE_FOLDERS, ROOT
+from environment import ROOT
 from xprocess import ProcessStarter, XProcess
 
-from metastore.client import ALL_KEYS, Client, ops
-from metastore.client.command.local import layout, processes, status
+from metastore import ALL_KEYS, Client, ops
+from metastore.cli.local import layout, processes, status
 from metastore.testing.waiting import eventually
 
 NAME = "metastore-cluster"  # the name for --xshow and --xkill
@@ -132,6 +132,7 @@ def _running(xprocess: XProcess, control_directory: Path) -> SharedCluster:
 
 def _product_code() -> str:
     """Returns a hash that changes with every edit of the packages."""
-    files = [path for folder in PACKAGE_FOLDERS.values() for path in (ROOT / folder).rglob("*.py")]
+    folders = ("src", "node", "engines", "transport")
+    files = [path for folder in folders for path in (ROOT / folder).rglob("*.py")]
     found = sorted((str(path), path.stat().st_mtime_ns) for path in files)
     return hashlib.sha256(repr(found).encode()).hexdigest()

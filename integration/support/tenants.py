@@ -4,7 +4,7 @@ from typing import Any
 
 import zmq
 
-from metastore.client import Client
+from metastore import Client
 from metastore.client.tokens import Prefixes
 from metastore.testing import LocalCluster
 from metastore.transport.encryption.curve_keys import Keys, new_keys

@@ -12,12 +12,12 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 LIKE_MACOS = Path(__file__).with_name("like_macos")
-METASTORE = (sys.executable, "-m", "metastore.client.command.main")
+METASTORE = (sys.executable, "-m", "metastore.cli.main")
 # Tests of single modules whose code differs, or meets other behaviour of the system.
 UNIT_TESTS = (
-    "transport/tests/test_system.py",
-    "api/listener/tests/test_leaving.py",
-    "node/tests/loop/test_wake_queue.py",
+    "src/metastore/base/tests/test_system.py",
+    "src/metastore/etcd/tests/listener/test_leaving.py",
+    "node/tests/runtime/test_wake_queue.py",
     "node/tests/monitoring/test_logs.py",
 )
 
@@ -131,7 +131,7 @@ def test_a_watch_ends_with_its_reader_but_not_because_its_output_is_a_device(
             process.kill()
     program = """
 import os, threading
-from metastore.client.command.terminal.interrupts import while_read
+from metastore.cli.terminal.interrupts import while_read
 os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
 with while_read():
     for thread in threading.enumerate():

@@ -10,8 +10,8 @@ from collections import Counter
 from collections.abc import Collection, Mapping
 from enum import StrEnum
 
+from metastore.base.quick_dataclass import dataclass
 from metastore.engines.snapshots.digests import UNREADABLE
-from metastore.transport.process.quick_dataclass import dataclass
 
 
 class Verdict(StrEnum):

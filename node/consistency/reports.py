@@ -10,9 +10,9 @@ MalformedMessage and no other exception.
 
 import struct
 
+from metastore.base.quick_dataclass import dataclass
 from metastore.engines.snapshots.digests import DIGEST_BYTES
 from metastore.node.codec import MalformedMessage
-from metastore.transport.process.quick_dataclass import dataclass
 
 MARK = b"\xc1chk"
 VERSION = 1

@@ -7,13 +7,13 @@ message then passes the same gate and the same request handler as any other mess
 import struct
 from collections.abc import Callable, Sequence
 
+from metastore.base.quick_dataclass import dataclass
 from metastore.node.forwarding import frames
 from metastore.node.raft.model import Role
 from metastore.node.raft.node import RaftCore
 from metastore.node.runtime.outbox import PAYLOAD_BYTES_AIM
 from metastore.transport.client_socket import ClientMessage, Delivery
 from metastore.transport.limits import PEER_PAYLOAD_BYTES_MAX
-from metastore.transport.process.quick_dataclass import dataclass
 from metastore.transport.protocol.envelope import ErrorCode, ReadLevel, Request, encode_error
 
 # Only libzmq creates ids that begin with a zero byte, and all of those have 5 bytes. So the longer

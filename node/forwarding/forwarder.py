@@ -8,6 +8,7 @@ Otherwise, the outcome is reported as unknown.
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 
+from metastore.base.quick_dataclass import dataclass
 from metastore.node.codec import MalformedMessage
 from metastore.node.forwarding import frames
 from metastore.node.forwarding.frames import ForwardedRequest
@@ -17,7 +18,6 @@ from metastore.node.requests.pending_proposals import Waiter
 from metastore.node.requests.replies import Replies
 from metastore.node.runtime.outbox import PAYLOAD_BYTES_AIM
 from metastore.transport.errors import Malformed
-from metastore.transport.process.quick_dataclass import dataclass
 from metastore.transport.protocol import envelope
 from metastore.transport.protocol.envelope import ErrorCode, Request
 

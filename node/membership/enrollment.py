@@ -16,13 +16,13 @@ from dataclasses import replace
 from itertools import count
 from typing import NamedTuple
 
+from metastore.base.quick_dataclass import dataclass
 from metastore.node.membership.address_book import to_record
 from metastore.node.membership.member_record import MemberRecord, Membership, first_membership
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.identity import Identity
 from metastore.node.storage.recovery import BOOTSTRAP_INDEX
 from metastore.transport.addresses import NodeAddress
-from metastore.transport.process.quick_dataclass import dataclass
 from metastore.transport.protocol.member_ops import Change, ChangeKind
 
 # An applicant asks several times in this time. After it, the applicant may have joined a cluster.

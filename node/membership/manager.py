@@ -12,6 +12,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Protocol
 
+from metastore.base.quick_dataclass import dataclass
 from metastore.node import logs
 from metastore.node.membership.drafts import Refusal
 from metastore.node.membership.enrollment import HAS_NO_DATA, Applicant, id_for
@@ -34,7 +35,6 @@ from metastore.node.raft.node import RaftCore
 from metastore.node.requests.pending_proposals import Waiter
 from metastore.node.requests.replies import Replies
 from metastore.node.settings.values import MEMBERS_MAX
-from metastore.transport.process.quick_dataclass import dataclass
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.framing import ErrorCode
 from metastore.transport.protocol.member_ops import (

@@ -12,10 +12,10 @@ from typing import Any
 
 import msgpack
 
+from metastore.base.quick_dataclass import dataclass
 from metastore.engines.contract import EntryUnreadable
 from metastore.node.raft.model import ConfigurationChange, ConfigurationState, Entry
 from metastore.transport.peers.peer_handshake import UNNAMED, Founding
-from metastore.transport.process.quick_dataclass import dataclass
 from metastore.transport.protocol.member_ops import MemberInfo, MemberState, Role
 from metastore.transport.protocol.versions import FIRST_VERSION
 

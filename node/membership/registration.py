@@ -20,6 +20,7 @@ from typing import TypeAlias
 
 import zmq
 
+from metastore.base.quick_dataclass import dataclass
 from metastore.node import logs
 from metastore.node.membership.enrollment import Enrolled
 from metastore.node.membership.registration_frames import Application, shortened
@@ -30,7 +31,6 @@ from metastore.transport.addresses import address_for_client
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.errors import BadAddress
 from metastore.transport.peers.peer_handshake import Founding
-from metastore.transport.process.quick_dataclass import dataclass
 from metastore.transport.protocol.envelope import Error, ErrorCode, Results, Welcome
 from metastore.transport.request_client import HandshakeEvent, RequestClient, connect_to_node
 from metastore.transport.sockets import Context

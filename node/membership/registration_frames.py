@@ -7,6 +7,7 @@ listen at a former address of the cluster, so the answers are not trusted.
 import re
 from collections.abc import Sequence
 
+from metastore.base.quick_dataclass import dataclass
 from metastore.node.membership.enrollment import Applicant, Enrolled, list_digest, place_or_none
 from metastore.node.membership.member_record import MemberRecord
 from metastore.node.settings.values import NODE_ID_MAX
@@ -18,7 +19,6 @@ from metastore.node.storage.identity_errors import (
     RemovedFromCluster,
 )
 from metastore.transport.peers.peer_handshake import Founding
-from metastore.transport.process.quick_dataclass import dataclass
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.member_ops import (
     LOST_DATA,

@@ -1,7 +1,7 @@
 """Monitors a node and its cluster, and logs each change in one line.
 
 The node calls this module twice per second. status_details.py publishes the observations, and
-transport/health/ judges them. Elections do not depend on this module.
+health/ judges them. Elections do not depend on this module.
 """
 
 import math
@@ -9,13 +9,13 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 from metastore.engines.contract import Store
+from metastore.health.findings import FREE_BYTES_URGENT
 from metastore.node.membership.manager import MembershipManager
 from metastore.node.monitoring.repeats import Repeats
 from metastore.node.monitoring.status_board import SyncLatencies
 from metastore.node.raft.model import NO_NODE, Role
 from metastore.node.raft.node import RaftCore
 from metastore.node.settings.schema import Settings
-from metastore.transport.health.findings import FREE_BYTES_URGENT
 from metastore.transport.protocol.schema import Alarm
 
 # Without a leader, each voter starts an election at least once in two election timeouts, and then

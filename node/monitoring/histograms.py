@@ -3,8 +3,8 @@
 from collections.abc import Iterable
 from typing import Any
 
+from metastore.metrics.histogram import Histogram
 from metastore.node.runtime.node import Node
-from metastore.transport.metrics.histogram import Histogram
 
 
 def histograms_of(node: Node) -> dict[str, Any]:

@@ -17,11 +17,11 @@ from socket import socket
 from typing import Any, NamedTuple
 from urllib.parse import parse_qs, urlsplit
 
+from metastore.base.tls import Tls
+from metastore.health.verdict import why_not_alive, why_unhealthy
+from metastore.metrics.node_metrics import CONTENT_TYPE, of_status, to_text
 from metastore.node.monitoring.status_board import StatusBoard
 from metastore.transport.addresses import Address, listen
-from metastore.transport.encryption.tls import Tls
-from metastore.transport.health.verdict import why_not_alive, why_unhealthy
-from metastore.transport.metrics.node_metrics import CONTENT_TYPE, of_status, to_text
 from metastore.transport.urls import parse_listen_url
 
 CONNECTIONS_MAX = 16  # Prometheus and a probe need one each; a further one closes the oldest

@@ -9,11 +9,11 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from metastore.engines.contract import RaftStatus
+from metastore.health.statuses import PATIENCE_S
+from metastore.metrics.histogram import Histogram
+from metastore.metrics.history import SPAN_S, STEP_S, Sample, Situation
 from metastore.node.monitoring.status_board import Details
 from metastore.node.runtime.node import Node
-from metastore.transport.health.statuses import PATIENCE_S
-from metastore.transport.metrics.histogram import Histogram
-from metastore.transport.metrics.history import SPAN_S, STEP_S, Sample, Situation
 
 SITUATIONS_MAX = 500
 

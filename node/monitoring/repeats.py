@@ -9,7 +9,7 @@ from collections.abc import Callable
 from dataclasses import field
 from typing import Any
 
-from metastore.transport.process.quick_dataclass import dataclass
+from metastore.base.quick_dataclass import dataclass
 
 PERIOD_S = 60.0
 

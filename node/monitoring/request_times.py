@@ -9,8 +9,8 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterable
 from typing import TypeAlias
 
+from metastore.metrics.histogram import COUNT_BOUNDS, DURATION_BOUNDS_S, Histogram
 from metastore.node.requests.pending_proposals import Request, single_operation
-from metastore.transport.metrics.histogram import COUNT_BOUNDS, DURATION_BOUNDS_S, Histogram
 from metastore.transport.protocol.schema import Op
 
 Groups: TypeAlias = dict[tuple[float, int], int]

@@ -6,8 +6,8 @@ runtime/loop.py).
 
 from collections.abc import Callable, Iterable, Mapping
 
+from metastore.metrics.histogram import Histogram
 from metastore.node.raft.messages import Heartbeat, HeartbeatReply, Message
-from metastore.transport.metrics.histogram import Histogram
 
 LOST_S = 10.0  # a heartbeat without a reply for this time is not measured any more
 

@@ -9,8 +9,8 @@ import threading
 import time
 from collections.abc import Callable
 
+from metastore.base.service_manager import WATCHDOG_SHARE, ServiceManager
 from metastore.node.runtime.node import Node
-from metastore.transport.process.service_manager import WATCHDOG_SHARE, ServiceManager
 
 WAITING_S = 10.0  # between two requests for more time while the node is not ready
 

@@ -17,13 +17,13 @@ from dataclasses import asdict, field
 from typing import Any
 
 from metastore import __version__
+from metastore.base.certificates import end_of_certificate
+from metastore.base.quick_dataclass import dataclass
 from metastore.engines.contract import RaftStatus
+from metastore.health.statuses import Symptoms
+from metastore.metrics.histogram import DURATION_BOUNDS_S, Histogram
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.identity import Identity
-from metastore.transport.encryption.certificates import end_of_certificate
-from metastore.transport.health.statuses import Symptoms
-from metastore.transport.metrics.histogram import DURATION_BOUNDS_S, Histogram
-from metastore.transport.process.quick_dataclass import dataclass
 from metastore.transport.protocol import versions
 from metastore.transport.protocol.member_ops import MemberInfo
 from metastore.transport.status_socket import UnknownMethod

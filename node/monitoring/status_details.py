@@ -2,11 +2,11 @@
 
 from collections.abc import Container
 
+from metastore.health.statuses import Symptoms
 from metastore.node.monitoring.health import SLOW_SYNC, STALLED, alarm_name
 from metastore.node.monitoring.status_board import Details, PeerStatus
 from metastore.node.raft.model import Role
 from metastore.node.runtime.node import Node
-from metastore.transport.health.statuses import Symptoms
 
 
 def details_of(node: Node) -> Details:

@@ -14,6 +14,7 @@ from pathlib import Path
 from queue import Queue
 from typing import NamedTuple
 
+from metastore.base import system
 from metastore.engines.contract import Store
 from metastore.engines.files import Files
 from metastore.engines.memory.records import MemoryRecords
@@ -35,7 +36,6 @@ from metastore.node.offline.restore import opened_engine
 from metastore.node.raft.model import NO_LIMIT, NO_NODE, Entry, EntryType
 from metastore.node.storage.identity import LOCK_FILE, Identity
 from metastore.node.storage.recovery import recover
-from metastore.transport.process import system
 
 KEPT = "before-recovery-"  # followed by the index at which the new log starts
 _WORK = "recovery" + UNFINISHED

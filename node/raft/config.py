@@ -6,10 +6,10 @@ This module contains only values. No file, flag or environment variable is read 
 from enum import Enum
 from typing import Protocol
 
+from metastore.base.quick_dataclass import dataclass
 from metastore.node.raft.events import Tracer
 from metastore.node.raft.model import APPEND_THREAD, APPLY_THREAD, NO_LIMIT, NO_NODE
 from metastore.node.raft.storage import LogReader
-from metastore.transport.process.quick_dataclass import dataclass
 
 
 class ReadOnly(Enum):

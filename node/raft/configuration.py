@@ -6,10 +6,10 @@ keeps one Tracker. The code here does not decide when a configuration changes.
 
 from collections.abc import Iterable
 
+from metastore.base.quick_dataclass import dataclass
 from metastore.node.raft.model import ConfigurationState
 from metastore.node.raft.progress import Inflights, Progress
 from metastore.node.raft.quorum import VoteResult, joint_commit, joint_vote
-from metastore.transport.process.quick_dataclass import dataclass
 
 _NOBODY: frozenset[int] = frozenset()
 

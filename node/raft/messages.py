@@ -6,8 +6,8 @@ logs. Local messages are never sent over the network.
 
 from typing import ClassVar, TypeAlias
 
+from metastore.base.quick_dataclass import dataclass
 from metastore.node.raft.model import NO_NODE, Entry, HardState, Snapshot
-from metastore.transport.process.quick_dataclass import dataclass
 
 _NO_SNAPSHOT = Snapshot()
 

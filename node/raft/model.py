@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import field
 from enum import Enum, IntEnum
 
-from metastore.transport.process.quick_dataclass import dataclass
+from metastore.base.quick_dataclass import dataclass
 
 NO_NODE = 0
 # Reserved ids of the two storage threads in asynchronous mode; no node may use them.

@@ -8,6 +8,7 @@ reading order; read it last.
 from collections.abc import Sequence
 from copy import deepcopy
 
+from metastore.base.quick_dataclass import dataclass
 from metastore.node.raft import messages as m
 from metastore.node.raft import reads, replication, succession
 from metastore.node.raft.config import RaftConfig
@@ -27,7 +28,6 @@ from metastore.node.raft.model import (
 from metastore.node.raft.progress import Progress
 from metastore.node.raft.raft import Raft
 from metastore.node.raft.ready import Ready, ReadyMaker
-from metastore.transport.process.quick_dataclass import dataclass
 
 STORAGE_THREADS = (APPEND_THREAD, APPLY_THREAD)
 LOCAL = frozenset(

@@ -8,8 +8,8 @@ the log nor other peers are accessed.
 from collections import deque
 from enum import Enum
 
+from metastore.base.quick_dataclass import dataclass
 from metastore.node.raft.model import RaftFailed
-from metastore.transport.process.quick_dataclass import dataclass
 
 
 class ProgressState(Enum):

@@ -6,9 +6,9 @@ This module only stores data for one term of a leader and sends no messages.
 
 from collections import deque
 
+from metastore.base.quick_dataclass import dataclass
 from metastore.node.raft.messages import ReadIndex
 from metastore.node.raft.model import NO_LIMIT
-from metastore.transport.process.quick_dataclass import dataclass
 
 # Maximum number of unconfirmed heartbeat rounds to store. If older rounds are discarded, the lease
 # can only become shorter.

@@ -4,6 +4,7 @@ Not part of the reading order; read it after raft.py. Some messages may be sent 
 data is on disk. This module only describes the work and does no input or output.
 """
 
+from metastore.base.quick_dataclass import dataclass
 from metastore.node.raft.messages import (
     Message,
     StorageAppend,
@@ -22,7 +23,6 @@ from metastore.node.raft.model import (
     total_bytes,
 )
 from metastore.node.raft.raft import Raft
-from metastore.transport.process.quick_dataclass import dataclass
 
 
 @dataclass(frozen=True, slots=True)

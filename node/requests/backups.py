@@ -12,11 +12,11 @@ from dataclasses import field
 from functools import partial
 from typing import TypeAlias
 
+from metastore.base.quick_dataclass import dataclass
 from metastore.engines.contract import SnapshotMeta, Store
 from metastore.engines.files import Files
 from metastore.engines.snapshots.background import BackgroundWork
 from metastore.engines.snapshots.snapshot_format import SnapshotReader
-from metastore.transport.process.quick_dataclass import dataclass
 from metastore.transport.protocol.backup_frames import (
     BackupRequest,
     ClientBackupFrame,

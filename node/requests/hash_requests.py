@@ -7,9 +7,9 @@ already being computed, all its clients get the same reply.
 
 from collections.abc import Callable, Sequence
 
+from metastore.base.quick_dataclass import dataclass
 from metastore.engines.contract import Store
 from metastore.node.requests.pending_proposals import Waiter, single_operation
-from metastore.transport.process.quick_dataclass import dataclass
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import AuthAction, Need, auth
 

@@ -10,9 +10,9 @@ from collections.abc import Iterator
 from dataclasses import field
 from typing import NamedTuple
 
+from metastore.base.quick_dataclass import dataclass
 from metastore.engines.reading.response_budget import Kept
 from metastore.node.requests.pending_proposals import Request
-from metastore.transport.process.quick_dataclass import dataclass
 
 READ_RETRY_TICKS = 5  # then repeat the request, because a message may have been lost
 READ_TIMEOUT_TICKS = 50  # then refuse the read, because no quorum replied

@@ -11,10 +11,10 @@ from collections.abc import Callable, Sequence
 from queue import Empty, SimpleQueue
 from typing import Literal, TypeAlias
 
+from metastore.base.quick_dataclass import dataclass
 from metastore.engines.contract import DurableLog, SnapshotMeta
 from metastore.node.monitoring.status_board import SyncLatencies
 from metastore.node.raft.messages import StorageAppend
-from metastore.transport.process.quick_dataclass import dataclass
 
 SyncMode: TypeAlias = Literal["always", "interval", "never"]
 

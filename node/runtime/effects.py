@@ -16,6 +16,7 @@ from typing import Protocol
 from metastore.engines.contract import SnapshotMeta, Store
 from metastore.engines.mvcc import DELETED_AT_ONCE
 from metastore.engines.records import Sliced
+from metastore.metrics.histogram import DURATION_BOUNDS_S, Histogram
 from metastore.node.raft.errors import RaftError
 from metastore.node.raft.messages import (
     InstallSnapshot,
@@ -32,7 +33,6 @@ from metastore.node.runtime.outbox import Outbox
 from metastore.node.storage.recovery import Recovered
 from metastore.node.storage.snapshots import SnapshotManager
 from metastore.node.storage.witness import without_data
-from metastore.transport.metrics.histogram import DURATION_BOUNDS_S, Histogram
 
 # A node that catches up or deletes many keys could spend many seconds on applying entries. The node
 # sends and acknowledges nothing during this time.

@@ -11,6 +11,7 @@ from typing import Any
 
 import zmq
 
+from metastore.base.quick_dataclass import dataclass
 from metastore.node.access.handshakes import HandshakeAuthenticator
 from metastore.node.access.node_keys import NodeSecurity
 from metastore.node.monitoring.status_board import StatusBoard
@@ -28,7 +29,6 @@ from metastore.transport.encryption.curve_keys import (
 )
 from metastore.transport.encryption.secret import Secret
 from metastore.transport.peers.peer_transport import PeerTransport
-from metastore.transport.process.quick_dataclass import dataclass
 from metastore.transport.snapshots.snapshot_receiver import SnapshotReceiver, SnapshotSender
 from metastore.transport.status_socket import StatusServer, anybody
 

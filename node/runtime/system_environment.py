@@ -13,6 +13,7 @@ from typing import Any
 
 import zmq
 
+from metastore.base import clock, system
 from metastore.engines.contract import DurableLog
 from metastore.engines.files import Files
 from metastore.node import gc_tuning
@@ -27,8 +28,6 @@ from metastore.node.runtime.sockets import Sockets, ThreadDied, bind_sockets
 from metastore.node.runtime.wake_queue import WakeQueue
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.identity import Identity
-from metastore.transport import clock
-from metastore.transport.process import system
 from metastore.transport.protocol.schema import Stamp
 
 

@@ -8,7 +8,7 @@ import os
 from collections import deque
 from typing import Generic, TypeVar
 
-from metastore.transport.process.system import WAKE_UP, open_wake_channel
+from metastore.base.system import WAKE_UP, open_wake_channel
 
 T = TypeVar("T")
 

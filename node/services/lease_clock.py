@@ -15,8 +15,8 @@ import time
 from collections.abc import Callable, Sequence
 from heapq import heapify, heappop, heappush
 
+from metastore.base.quick_dataclass import dataclass
 from metastore.engines.contract import Store
-from metastore.transport.process.quick_dataclass import dataclass
 
 CHECKPOINT_INTERVAL_S = 10.0
 CHECKPOINT_TTL_MIN_S = 10  # a lease with less remaining time is not worth a log entry

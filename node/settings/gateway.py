@@ -80,7 +80,7 @@ def parse_auth_token(value: object) -> str:
 
 
 def parse_cipher_suites(value: object) -> str:
-    from metastore.transport.encryption.tls import openssl_ciphers  # most nodes never load `ssl`
+    from metastore.base.tls import openssl_ciphers  # most nodes never load `ssl`
 
     try:
         openssl_ciphers(text := "" if value == "" else parse_text(value))

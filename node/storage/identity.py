@@ -18,6 +18,9 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
 
+from metastore.base import system
+from metastore.base.private_files import keep_mode
+from metastore.base.quick_dataclass import dataclass
 from metastore.node.settings.values import DEFAULT_CLUSTER, parse_cluster_id
 from metastore.node.storage.identity_errors import DataDirectoryForeign as DataDirectoryForeign
 from metastore.node.storage.identity_errors import DataDirectoryLocked as DataDirectoryLocked
@@ -26,9 +29,6 @@ from metastore.node.storage.identity_errors import DataDirectoryWiped as DataDir
 from metastore.node.storage.identity_errors import LostData as LostData
 from metastore.node.storage.identity_errors import NotYetJoined as NotYetJoined
 from metastore.node.storage.identity_errors import RemovedFromCluster as RemovedFromCluster
-from metastore.transport.files.private_files import keep_mode
-from metastore.transport.process import system
-from metastore.transport.process.quick_dataclass import dataclass
 
 IDENTITY_FILE = "identity"
 LOCK_FILE = "lock"

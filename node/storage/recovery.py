@@ -8,6 +8,7 @@ This module handles all these cases before the core is created.
 
 from collections.abc import Sequence
 
+from metastore.base.quick_dataclass import dataclass
 from metastore.engines.contract import (
     DurableLog,
     EntryUnreadable,
@@ -27,7 +28,6 @@ from metastore.node.offline.members import membership_after
 from metastore.node.raft.model import NO_NODE, Entry, EntryType, HardState, Snapshot
 from metastore.node.raft.storage import MemoryStorage
 from metastore.transport.peers.peer_handshake import Founding
-from metastore.transport.process.quick_dataclass import dataclass
 
 # The log of every founder begins at this index and term, so the first entries agree without any
 # communication. A node that joins a cluster begins at index 0 and gets its state from the leader.

@@ -10,6 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Protocol
 
+from metastore.base.quick_dataclass import dataclass
 from metastore.engines.contract import SnapshotMeta, StorageDamaged, StorageFailed, Store
 from metastore.engines.files import Files
 from metastore.node.codec import MalformedMessage, unpack_snapshot_facts
@@ -18,7 +19,6 @@ from metastore.node.raft.model import Snapshot
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.recovery import BOOTSTRAP_INDEX, LogMirror, to_meta, to_snapshot
 from metastore.node.storage.witness import write_empty_snapshot
-from metastore.transport.process.quick_dataclass import dataclass
 
 WITNESS_FOLDER = "for-witnesses"  # below the data directory; for snapshots without data
 TRAILING_BYTES_SHARE = 4  # entries kept before a snapshot use at most this part of bytes_max

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from metastore.transport.process.log_lines import Event
+from metastore.base.log_lines import Event
 
 
 @contextmanager

@@ -5,8 +5,6 @@ from dataclasses import replace
 from queue import Queue
 from typing import Any
 
-from runtime import Runtime
-
 from metastore.engines.contract import SnapshotMeta
 from metastore.engines.snapshots.digests import DIGEST_FORMAT, Digest
 from metastore.node.consistency.checker import ConsistencyChecker
@@ -14,6 +12,7 @@ from metastore.node.consistency.fence import Fence
 from metastore.node.consistency.reports import Report, Wish, decode, encode
 from metastore.node.raft.model import Role
 from metastore.node.settings.schema import Settings
+from metastore.node.tests.driven_node import Runtime
 from metastore.transport.protocol import envelope, schema
 
 OWN_DIRECTORY = 101

@@ -1,25 +1,14 @@
-"""Fixtures for the tests of node/. Adds this folder to sys.path, so that tests can import its
-modules, for example `runtime` and `watchers`."""
+"""Fixtures for the tests of node/."""
 
-from __future__ import annotations
-
-import sys
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
 
 from metastore.node.settings.schema import Settings
 from metastore.node.settings.sources import load
-
-if TYPE_CHECKING:
-    from runtime import Runtime
-    from watchers import Bench
-
-_HERE = str(Path(__file__).resolve().parent)
-if _HERE not in sys.path:
-    sys.path.append(_HERE)
+from metastore.node.tests.driven_node import Runtime
+from metastore.node.tests.watchers import Bench
 
 
 @pytest.fixture
@@ -30,7 +19,6 @@ def settings(tmp_path: Path) -> Settings:
 @pytest.fixture
 def make_runtime(settings: Settings, tmp_path: Path) -> Callable[..., Runtime]:
     """Returns a function that makes one node of a cluster of `voters`."""
-    from runtime import Runtime
 
     def make(voters: Sequence[int] = (1,), **options: int) -> Runtime:
         return Runtime(settings, tmp_path, voters, **options)
@@ -58,8 +46,6 @@ def leader(make_runtime: Callable[..., Runtime]) -> Runtime:
 @pytest.fixture
 def bench(tmp_path: Path) -> Iterator[Bench]:
     """A store with a watch service."""
-    from watchers import Bench
-
     bench = Bench(tmp_path / "store")
     yield bench
     bench.store.close()

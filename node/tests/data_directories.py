@@ -8,7 +8,6 @@ from pathlib import Path
 from queue import Queue
 
 import pytest
-from founding import founders
 from hardware.open_directories import copy_open_directory
 
 from metastore.engines.contract import LogRecord
@@ -17,6 +16,7 @@ from metastore.node.offline.restore import opened_engine
 from metastore.node.offline.verify import Finding, Verdict, verify_directory
 from metastore.node.storage.identity import open_data_directory
 from metastore.node.storage.recovery import recover
+from metastore.node.tests.founding import founders
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.schema import Operation
 

@@ -6,14 +6,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from data_directories import CLUSTER_ID, LEASE, NODE_ID, quiet
-from founding import founders
 
 from metastore.node.membership.member_record import MemberRecord
 from metastore.node.offline.etcd import buckets
 from metastore.node.offline.etcd.bolt_writer import BoltWriter
 from metastore.node.offline.etcd.messages import encode, encode_key_value, encode_lease
 from metastore.node.offline.restore import Restored, new_identity, restore
+from metastore.node.tests.data_directories import CLUSTER_ID, LEASE, NODE_ID, quiet
+from metastore.node.tests.founding import founders
 from metastore.transport.protocol.member_ops import Role
 
 Items = list[tuple[bytes, bytes]]

@@ -6,16 +6,6 @@ from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 
-from data_directories import (
-    CLUSTER_ID,
-    LAST_INDEX,
-    NODE_ID,
-    TERM,
-    make_directory,
-    quiet,
-)
-from founding import founders
-
 from metastore.engines.contract import LogRecord, Store
 from metastore.node.membership.member_record import MemberRecord, encode_edits
 from metastore.node.offline.recover import Done, open_recovery
@@ -29,6 +19,15 @@ from metastore.node.raft.model import (
 )
 from metastore.node.storage.identity import open_data_directory, read_identity
 from metastore.node.storage.recovery import Recovered, recover
+from metastore.node.tests.data_directories import (
+    CLUSTER_ID,
+    LAST_INDEX,
+    NODE_ID,
+    TERM,
+    make_directory,
+    quiet,
+)
+from metastore.node.tests.founding import founders
 from metastore.transport.protocol import schema
 
 ALL_OF_THEM = tuple(founders((1, 2, 3)))

@@ -4,13 +4,12 @@ from collections.abc import Sequence
 from pathlib import Path
 from queue import Queue
 
-from founding import founded_by, founders
-
 from metastore.engines.contract import SnapshotMeta
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.node.raft.model import ConfigurationState, Entry
 from metastore.node.storage.recovery import Recovered, recover
+from metastore.node.tests.founding import founded_by, founders
 from metastore.transport.protocol import schema
 
 THREE = ConfigurationState(voters=(1, 2, 3))

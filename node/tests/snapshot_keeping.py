@@ -6,8 +6,6 @@ from pathlib import Path
 from queue import Queue
 from typing import Any, NamedTuple
 
-from founding import founded_by, snapshot_of
-
 from metastore.engines.contract import SnapshotMeta
 from metastore.engines.files import Files
 from metastore.engines.memory.store import MemoryStore
@@ -16,6 +14,7 @@ from metastore.node.raft.model import Entry
 from metastore.node.settings.sources import load
 from metastore.node.storage.recovery import LogMirror
 from metastore.node.storage.snapshots import Received, Saved, Sent, SnapshotManager, Unusable
+from metastore.node.tests.founding import founded_by, snapshot_of
 from metastore.transport.protocol import schema
 
 FOUNDED = founded_by(1, 2, 3)

@@ -5,8 +5,6 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
-from founding import listed_in
-
 from metastore.node import logs
 from metastore.node.opening import open_engine
 from metastore.node.raft.model import Role
@@ -15,6 +13,7 @@ from metastore.node.runtime.node import Node
 from metastore.node.runtime.system_environment import SystemEnvironment
 from metastore.node.settings.sources import load
 from metastore.node.storage.identity import DataDirectory, Identity
+from metastore.node.tests.founding import listed_in
 from metastore.transport.client_socket import ClientMessage, Delivery
 from metastore.transport.protocol import envelope, schema
 

@@ -16,6 +16,7 @@ from typing import Any, cast
 
 import pytest
 
+from metastore.base import log_lines
 from metastore.engines.contract import StorageDamaged, StorageFailed
 from metastore.engines.rocksdb.binding import EngineMissing
 from metastore.node import failures, logs, opening, process
@@ -24,7 +25,6 @@ from metastore.node.raft.model import LogLost, RaftFailed
 from metastore.node.settings.schema import SettingsInvalid, parse_cluster_id
 from metastore.node.storage.identity import open_data_directory
 from metastore.transport.errors import BindFailed, InvariantViolated
-from metastore.transport.process import log_lines
 
 ANY_PORTS = ["--address=127.0.0.1:0"]
 

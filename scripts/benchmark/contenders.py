@@ -16,9 +16,9 @@ import zmq
 from benchmark import fan_out, h2, load
 from benchmark.servers import LOOPBACK, Member, Servers
 
-from metastore.client import Client
+from metastore import Client
+from metastore.cli.local.layout import random_ports
 from metastore.client.cluster.status_client import ask_statuses
-from metastore.client.command.local.layout import random_ports
 from metastore.transport.addresses import NodeAddress
 
 RESTART_S = 120.0
@@ -139,7 +139,7 @@ class EarlierMetaStore(MetaStore):
     drives them, because the protocol may have changed since."""
 
     def __init__(self, engine: str, tree: Path) -> None:
-        super().__init__(engine, tree / "packages")
+        super().__init__(engine, tree / "src")
         self._scripts = tree / "scripts"
 
     def measure(self, row: Row, seconds: float) -> float | None:

@@ -20,9 +20,9 @@ import psutil
 from benchmark import comparison
 from benchmark.comparison import EARLIER, Samples
 from benchmark.contenders import Contender, EarlierMetaStore, Gateways, MetaStore, Row
-from environment import ROOT, link_packages
+from environment import ROOT
 
-from metastore.transport.process.system import sync_data
+from metastore.base.system import sync_data
 
 RESULTS = ROOT / "docs" / "benchmarks" / "results.json"
 ENGINES = ("memory", "rocksdb")
@@ -61,8 +61,7 @@ def _with_earlier(commit: str, folder: Path) -> list[Contender]:
     """Returns our systems, each from this checkout and from the commit."""
     archive = subprocess.check_output(["git", "-C", ROOT, "archive", commit])
     subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
-    packages = folder / "packages"
-    link_packages(folder, packages)
+    packages = folder / "src"
     earlier = [*(EarlierMetaStore(name, folder) for name in ENGINES), Gateways(packages=packages)]
     for contender in earlier:
         contender.name = EARLIER + contender.name

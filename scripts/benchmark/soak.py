@@ -17,7 +17,7 @@ import zmq
 from benchmark import load, resets
 from benchmark.workload import BEAT_KEY, KINDS, Kind, Workload
 
-from metastore.client import MetastoreError
+from metastore import MetastoreError
 from metastore.testing import LocalCluster
 from metastore.transport.protocol import envelope, schema, watch_frames
 from metastore.transport.protocol.envelope import ErrorCode

@@ -61,7 +61,7 @@ def test_the_best_replicated_system_is_bold_and_a_missing_one_is_named(tmp_path:
 
 
 def test_large_values_are_encoded_as_protobuf() -> None:
-    from metastore.api.protocol.messages import rpc
+    from metastore.etcd.protocol.messages import rpc
 
     request = rpc.PutRequest.FromString(h2.message("put", 64 << 10)[5:])
     assert (request.key, len(request.value)) == (h2.KEY, 64 << 10)

@@ -5,7 +5,7 @@ from importlib import import_module
 
 import pytest
 from environment import ROOT
-from tidy_rules import COMMANDS
+from tidy import COMMANDS
 
 NEED_AN_EXTRA = {"plots"}  # matplotlib is only in the extra `bench`
 

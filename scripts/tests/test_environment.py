@@ -25,9 +25,8 @@ class Commands:
 
 @pytest.fixture
 def commands(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Commands:
-    (tmp_path / "node").mkdir()
-    (tmp_path / "node" / "a.py").write_text("")
-    (tmp_path / "pyproject.toml").write_text('[build-system]\nrequires = ["setuptools>=77"]\n')
+    (tmp_path / "pyproject.toml").touch()
+    (tmp_path / environment.LOCK).touch()
     monkeypatch.setattr(environment, "ROOT", tmp_path)
     monkeypatch.setattr(environment, "VENV", tmp_path / ".venv")
     noted = Commands()
@@ -39,8 +38,8 @@ def test_a_missing_environment_is_made_with_the_extras(commands: Commands) -> No
     environment.prepare(("dev",))
     made, tools, install = commands.lines
     assert "-m venv --clear" in made
-    assert tools.endswith("setuptools>=77")
-    assert install.endswith(f"editable_mode=strict -e {environment.ROOT}[dev]")
+    assert tools.endswith("-r requirements-dev.txt")
+    assert install.endswith("-e .")
 
 
 def test_an_up_to_date_environment_runs_no_commands(commands: Commands) -> None:
@@ -51,38 +50,20 @@ def test_an_up_to_date_environment_runs_no_commands(commands: Commands) -> None:
     assert commands.lines == []
 
 
-def test_a_new_file_needs_an_install_without_any_dependency(commands: Commands) -> None:
+@pytest.mark.parametrize("name", ["pyproject.toml", environment.LOCK])
+def test_changed_dependencies_are_installed(commands: Commands, name: str) -> None:
     environment.prepare(())
     commands.lines.clear()
-    (environment.ROOT / "node" / "b.py").write_text("")
-    environment.prepare(())
-    (install,) = commands.lines
-    assert "--no-deps" in install
-
-
-def test_a_new_test_file_needs_no_install(commands: Commands) -> None:
-    environment.prepare(())
-    commands.lines.clear()
-    (environment.ROOT / "node" / "tests").mkdir()
-    (environment.ROOT / "node" / "tests" / "test_b.py").write_text("")
-    environment.prepare(())
-    assert commands.lines == []
-
-
-def test_a_changed_pyproject_needs_the_dependencies_again(commands: Commands) -> None:
-    environment.prepare(())
-    commands.lines.clear()
-    with (environment.ROOT / "pyproject.toml").open("a") as file:
+    with (environment.ROOT / name).open("a") as file:
         file.write("# new\n")
     environment.prepare(())
-    assert len(commands.lines) == 2
-    assert "--no-deps" not in commands.lines[1]
+    assert len(commands.lines) == 1
 
 
 def test_new_extras_are_installed_together_with_the_previous_ones(commands: Commands) -> None:
-    environment.prepare(("dev",))
+    environment.prepare(("docs",))
     environment.prepare(("rocksdb",))
-    assert commands.lines[-1].endswith("[dev,rocksdb]")
+    assert commands.lines[-1].endswith("[docs,rocksdb]")
 
 
 def test_a_checkout_that_moved_gets_a_new_environment(commands: Commands) -> None:
@@ -98,7 +79,7 @@ def test_a_failed_install_leaves_no_stamp(
     commands: Commands, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     environment.prepare(())
-    (environment.ROOT / "node" / "b.py").write_text("")
+    (environment.ROOT / "pyproject.toml").write_text("# new")
 
     def fail(command: Sequence[str], what: str, advice: str) -> None:
         raise PreparationFailed("no network")

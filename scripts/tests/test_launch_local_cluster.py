@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from metastore.client.command.exit_codes import ExitCode
-from metastore.client.command.local import layout, processes
-from metastore.client.command.local.layout import ClusterLayout
+from metastore.cli.exit_codes import ExitCode
+from metastore.cli.local import layout, processes
+from metastore.cli.local.layout import ClusterLayout
 from metastore.transport.encryption.secret import read_secret_file
 
 SCRIPTS = Path(__file__).resolve().parent.parent

@@ -1,10 +1,10 @@
 """The wheel and the source archive contain what they should, and each extra can be installed
 alone."""
 
+import os
 import subprocess
 import sys
 import tarfile
-import tomllib
 import zipfile
 from pathlib import Path, PurePosixPath
 
@@ -14,9 +14,9 @@ ROOT = Path(__file__).resolve().parents[2]
 EXTRAS = ("", "rocksdb", "etcd", "testing")
 # Files that the package reads at run time.
 DATA = (
-    "metastore/api/dashboard/page/index.html",
-    "metastore/api/protocol/etcd.binpb",
-    "metastore/client/command/new/project/service.py",
+    "metastore/dashboard/page/index.html",
+    "metastore/etcd/protocol/etcd.binpb",
+    "metastore/cli/new/project/service.py",
     "metastore/py.typed",
 )
 NOT_FOR_USERS = ("tests", "scripts", "sabotaging", "fault_runs", "fuzzing", "docs")
@@ -49,11 +49,13 @@ def test_the_wheel_contains_the_packages_and_their_data_and_nothing_else(
     modules = [name for name in names if name.parts[0] == "metastore"]
     assert {*DATA} <= {str(name) for name in modules}
     assert [name for name in modules if {*NOT_FOR_USERS} & {*name.parts}] == []
-    packages = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["setuptools"][
-        "packages"
-    ]
-    found = {".".join(name.parent.parts) for name in modules if name.name == "__init__.py"}
-    assert found == {*packages}
+    sources = {
+        PurePosixPath(folder, file).relative_to(ROOT / "src")
+        for folder, _, files in os.walk(ROOT / "src" / "metastore", followlinks=True)
+        for file in files
+        if file.endswith(".py")
+    }
+    assert {name for name in sources if "tests" not in name.parts} <= {*modules}
 
 
 def test_the_source_archive_contains_no_caches(archives: tuple[Path, Path]) -> None:
@@ -79,6 +81,6 @@ def test_each_extra_can_be_installed_alone(
     run(str(tmp_path / "bin" / "python"), "-c", program)
     run(str(tmp_path / "bin" / "metastore"), "--dir", str(tmp_path / "data"), "stop")
     if extra == "etcd":
-        run(str(tmp_path / "bin" / "python"), "-c", "import metastore.api.gateway")
+        run(str(tmp_path / "bin" / "python"), "-c", "import metastore.etcd.gateway")
     if extra == "testing":
         run(str(tmp_path / "bin" / "python"), "-c", "import metastore.testing.plugin")

@@ -1,9 +1,20 @@
-"""The package `metastore` itself: `from metastore import Client`.
+"""MetaStore: jobs, locks, leaders and configuration for the processes of a Python program.
 
-This package exports the names of metastore.client and the version. The files aio.py, members.py and
-ops.py make the modules of metastore.client available as `metastore.aio` and so on. A name is loaded
-on its first use, because every `import metastore.node` also runs this module, and a node does not
-need the client.
+    embedded/      `open`: a node for a folder, which the processes of a program share
+    client/        the client library; aio.py, members.py and ops.py export parts of it
+    integrations/  APScheduler, Celery and pydantic-settings
+    testing/       the test kit, with the simulator
+    cli/           the `metastore` command
+    etcd/          the gateway that serves the etcd v3 API
+    dashboard/     the page for browsers
+    node/          one node: Raft, and the loop that drives it
+    engines/       the state machine, its two stores and their logs
+    health/        the rules that judge a cluster; metrics/ has the metrics for Prometheus
+    transport/     the sockets and the protocol
+    base/          files, clocks and calls of the operating system
+
+A public name is loaded on its first use, because every `import metastore.node` also runs this
+module, and a node does not need the client.
 """
 
 from importlib import import_module
@@ -15,26 +26,208 @@ if find_spec("fcntl") is None:
         "MetaStore needs Linux or macOS, so on Windows, run it in WSL (`wsl --install`)."
     )
 
-__version__ = "0.1.0"  # as in pyproject.toml; importlib.metadata would slow down every start
-
-_CLIENT_MODULES = ("aio", "members", "ops")  # the files beside this one
+__version__ = "0.1.0"
 
 if TYPE_CHECKING:
-    from metastore.client import *  # noqa: F403
+    from metastore import aio, members, ops
+    from metastore.client.calls.admin import Admin
+    from metastore.client.client import Client
+    from metastore.client.cluster.node_status import NodeStatus, RaftStatus
+    from metastore.client.comparisons import (
+        Comparison,
+        create_revision,
+        lease_of,
+        mod_revision,
+        value,
+        version,
+    )
+    from metastore.client.errors import (
+        AnswerTooLarge,
+        BindFailed,
+        ClientClosed,
+        ClientMisused,
+        ClusterCorrupt,
+        Compacted,
+        FailedRequest,
+        InvalidRequest,
+        LeaseLost,
+        MachineStopped,
+        MetastoreError,
+        NodeStopped,
+        NotRaftLeader,
+        OperationalError,
+        OutcomeUnknown,
+        PermissionDenied,
+        ProgrammingError,
+        Rejected,
+        ReplicaCorrupt,
+        RequestRefused,
+        RequestsFailed,
+        SettingsInvalid,
+        TimedOut,
+        Unavailable,
+        WrongCluster,
+        WrongVersion,
+    )
+    from metastore.client.futures import Future, Pipeline
+    from metastore.client.jobs.function import Tick
+    from metastore.client.jobs.periodic import PeriodicJob
+    from metastore.client.keys import ALL_KEYS, prefix_range
+    from metastore.client.machines.machine import StateMachine
+    from metastore.client.machines.replicated import ReplicatedMachine
+    from metastore.client.recipes.barrier import Barrier
+    from metastore.client.recipes.counter import Counter
+    from metastore.client.recipes.election import Election
+    from metastore.client.recipes.job import DeadJob, Job
+    from metastore.client.recipes.leader import Leader, Leadership
+    from metastore.client.recipes.lease import Lease
+    from metastore.client.recipes.lock import Lock, Semaphore
+    from metastore.client.recipes.mirror import Mirror, MirrorEvent
+    from metastore.client.recipes.registry import Registration, Registry
+    from metastore.client.recipes.work_queue import Queue
+    from metastore.client.results import (
+        AddResult,
+        AlarmList,
+        ClaimResult,
+        DeleteResult,
+        HashResult,
+        KeyValue,
+        Member,
+        PutResult,
+        RangeResult,
+        Refused,
+        TimeToLive,
+        TxnResult,
+    )
+    from metastore.client.tokens import TokenInfo
+    from metastore.client.watches.watch import Event, Revision, Watch
+    from metastore.embedded.opening import open
 
-if not TYPE_CHECKING:  # a type checker would take every misspelled name for one that exists
+__all__ = [
+    "ALL_KEYS",
+    "AddResult",
+    "Admin",
+    "AlarmList",
+    "AnswerTooLarge",
+    "Barrier",
+    "BindFailed",
+    "ClaimResult",
+    "Client",
+    "ClientClosed",
+    "ClientMisused",
+    "ClusterCorrupt",
+    "Compacted",
+    "Comparison",
+    "Counter",
+    "DeadJob",
+    "DeleteResult",
+    "Election",
+    "Event",
+    "FailedRequest",
+    "Future",
+    "HashResult",
+    "InvalidRequest",
+    "Job",
+    "KeyValue",
+    "Leader",
+    "Leadership",
+    "Lease",
+    "LeaseLost",
+    "Lock",
+    "MachineStopped",
+    "Member",
+    "MetastoreError",
+    "Mirror",
+    "MirrorEvent",
+    "NodeStatus",
+    "NodeStopped",
+    "NotRaftLeader",
+    "OperationalError",
+    "OutcomeUnknown",
+    "PeriodicJob",
+    "PermissionDenied",
+    "Pipeline",
+    "ProgrammingError",
+    "PutResult",
+    "Queue",
+    "RaftStatus",
+    "RangeResult",
+    "Refused",
+    "Registration",
+    "Registry",
+    "Rejected",
+    "ReplicaCorrupt",
+    "ReplicatedMachine",
+    "RequestRefused",
+    "RequestsFailed",
+    "Revision",
+    "Semaphore",
+    "SettingsInvalid",
+    "StateMachine",
+    "Tick",
+    "TimeToLive",
+    "TimedOut",
+    "TokenInfo",
+    "TxnResult",
+    "Unavailable",
+    "Watch",
+    "WrongCluster",
+    "WrongVersion",
+    "__version__",
+    "aio",
+    "create_revision",
+    "lease_of",
+    "members",
+    "mod_revision",
+    "open",
+    "ops",
+    "prefix_range",
+    "value",
+    "version",
+]
+
+_SUBMODULES = ("aio", "members", "ops")
+_MODULES = (
+    "client.errors",
+    "client.results",
+    "client.tokens",
+    "client.keys",
+    "client.comparisons",
+    "client.client",
+    "client.futures",
+    "client.calls.admin",
+    "client.cluster.node_status",
+    "client.recipes.lease",
+    "client.recipes.lock",
+    "client.recipes.election",
+    "client.recipes.leader",
+    "client.recipes.work_queue",
+    "client.recipes.registry",
+    "client.recipes.mirror",
+    "client.recipes.counter",
+    "client.recipes.barrier",
+    "client.jobs.function",
+    "client.jobs.periodic",
+    "client.machines.machine",
+    "client.machines.replicated",
+    "client.watches.watch",
+    "embedded.opening",
+)
+
+
+def __dir__() -> list[str]:
+    return sorted({*globals(), *__all__})
+
+
+# A type checker that sees this function would accept misspelled names.
+if not TYPE_CHECKING:
 
     def __getattr__(name: str) -> Any:
-        if name in _CLIENT_MODULES:
-            return import_module(f"{__name__}.{name}")
-        # `from metastore import node` asks for the attribute first, and imports the package then.
-        if name == "__all__" or not (name.startswith("__") or find_spec(f"{__name__}.{name}")):
-            client = import_module("metastore.client")
-            if name == "__all__":
-                return ["__version__", *client.__all__]
-            if name in client.__all__:
-                return getattr(client, name)
+        if name in _SUBMODULES:
+            return import_module(f"metastore.{name}")
+        if name in __all__:
+            for module_name in _MODULES:
+                module = import_module(f"metastore.{module_name}")
+                if hasattr(module, name):
+                    return getattr(module, name)
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-
-    def __dir__() -> list[str]:
-        return sorted({*globals(), *__getattr__("__all__")})

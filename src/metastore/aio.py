@@ -1,8 +1,47 @@
-"""The module metastore.client.aio under the name `metastore.aio`."""
+"""The client for asyncio: `async with aio.Client(endpoints) as client: await client.put("k", "v")`.
 
-import sys
+The names, the results and the errors are those of the threaded client.
+"""
 
-from metastore.client import aio
-from metastore.client.aio import *  # noqa: F403  (for type checkers)
+from metastore.client.aio.client import Client
+from metastore.client.aio.jobs import PeriodicJob
+from metastore.client.aio.leader import Leader, Leadership
+from metastore.client.aio.watch import Watch
+from metastore.client.calls.admin import AsyncAdmin as Admin
+from metastore.client.jobs.function import AsyncTick as Tick
+from metastore.client.machines.replicated import AsyncReplicatedMachine as ReplicatedMachine
+from metastore.client.recipes.barrier import AsyncBarrier as Barrier
+from metastore.client.recipes.counter import AsyncCounter as Counter
+from metastore.client.recipes.election import AsyncElection as Election
+from metastore.client.recipes.job import AsyncJob as Job
+from metastore.client.recipes.lease import AsyncLease as Lease
+from metastore.client.recipes.lock import AsyncLock as Lock
+from metastore.client.recipes.lock import AsyncSemaphore as Semaphore
+from metastore.client.recipes.mirror import AsyncMirror as Mirror
+from metastore.client.recipes.registry import AsyncRegistration as Registration
+from metastore.client.recipes.registry import AsyncRegistry as Registry
+from metastore.client.recipes.work_queue import AsyncQueue as Queue
+from metastore.embedded.aio import open
 
-sys.modules[__name__] = aio
+__all__ = [
+    "Admin",
+    "Barrier",
+    "Client",
+    "Counter",
+    "Election",
+    "Job",
+    "Leader",
+    "Leadership",
+    "Lease",
+    "Lock",
+    "Mirror",
+    "PeriodicJob",
+    "Queue",
+    "Registration",
+    "Registry",
+    "ReplicatedMachine",
+    "Semaphore",
+    "Tick",
+    "Watch",
+    "open",
+]

@@ -16,6 +16,9 @@ from functools import cached_property
 from pathlib import Path
 from typing import TypeAlias
 
+from metastore.base import system
+from metastore.base.atomic_files import written_aside
+from metastore.base.private_files import opener
 from metastore.transport.encryption.curve_keys import (
     KEY_BYTES,
     CurveClient,
@@ -25,9 +28,6 @@ from metastore.transport.encryption.curve_keys import (
 )
 from metastore.transport.encryption.tokens import without_tokens
 from metastore.transport.errors import SecretFileInvalid
-from metastore.transport.files.atomic_files import written_aside
-from metastore.transport.files.private_files import opener
-from metastore.transport.process import system
 
 FILE_BYTES_MAX = 4096
 _SALT = b"metastore cluster secret"

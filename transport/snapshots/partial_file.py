@@ -10,7 +10,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from metastore.transport.process import system
+from metastore.base import system
 
 _READ_BYTES = 1 << 20
 _PARTIAL = "partial-"

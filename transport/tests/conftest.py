@@ -1,10 +1,6 @@
-"""Fixtures for the transport's tests: contexts, nodes, receivers, and waiting for a condition.
-
-Adds this folder to sys.path, for the modules `keyed` and `hand_sender`.
-"""
+"""Fixtures for the transport's tests: contexts, nodes, receivers, and waiting for a condition."""
 
 import queue
-import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -16,10 +12,6 @@ import zmq
 
 from metastore.transport.peers.peer_transport import PeerTransport
 from metastore.transport.snapshots.snapshot_receiver import SnapshotReceiver
-
-_HERE = str(Path(__file__).resolve().parent)
-if _HERE not in sys.path:
-    sys.path.append(_HERE)
 
 DEADLINE_S = 20.0
 ANY_PORT = "tcp://127.0.0.1:*"

@@ -5,7 +5,6 @@ import socket as tcp
 from collections.abc import Callable, Iterator
 from typing import Any
 
-import keyed
 import msgpack
 import pytest
 import zmq
@@ -32,6 +31,7 @@ from metastore.transport.protocol.envelope import (
     encode_request_frame,
     encode_results_frame,
 )
+from metastore.transport.tests import keyed
 
 ANY_PORT = "tcp://127.0.0.1:*"
 Eventually = Callable[[Callable[[], Any]], Any]

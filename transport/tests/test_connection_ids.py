@@ -4,7 +4,6 @@ import ctypes
 from collections.abc import Callable
 from typing import Any
 
-import keyed
 import zmq
 
 from metastore.transport.client_socket import OWN_ID, ClientSocket
@@ -12,6 +11,7 @@ from metastore.transport.encryption.curve_keys import CLIENT_DOMAIN, CurveServer
 from metastore.transport.encryption.zap import ZapHandler
 from metastore.transport.protocol.envelope import Error, decode_node_frame, encode_hello
 from metastore.transport.sockets import open_router
+from metastore.transport.tests import keyed
 
 Eventually = Callable[[Callable[[], Any]], Any]
 

@@ -6,7 +6,6 @@ import threading
 from collections.abc import Iterator
 from typing import Any
 
-import keyed
 import msgpack
 import pytest
 import zmq
@@ -16,6 +15,7 @@ from metastore.transport.encryption.curve_keys import STATUS_DOMAIN, CurveServer
 from metastore.transport.encryption.zap import ZapHandler
 from metastore.transport.errors import BindFailed
 from metastore.transport.status_socket import StatusServer, UnknownMethod
+from metastore.transport.tests import keyed
 
 ANSWER = {"node_id": 1, "term": 7}
 

@@ -1,7 +1,10 @@
 """The guard allows and refuses the same requests as etcd, before it applies any operation."""
 
 import pytest
-from auth_machine import (
+
+from metastore.engines.auth.authorizer import DENIED, NO_NAME, OLD_REVISION
+from metastore.engines.auth.ranges import KeySet
+from metastore.engines.tests.auth_machine import (
     DISABLE,
     ENABLE,
     FOREIGN,
@@ -11,10 +14,7 @@ from auth_machine import (
     peopled,
     revision_of,
 )
-from state_machine import Machine
-
-from metastore.engines.auth.authorizer import DENIED, NO_NAME, OLD_REVISION
-from metastore.engines.auth.ranges import KeySet
+from metastore.engines.tests.state_machine import Machine
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import AuthAction, Need, as_user, auth
 from metastore.transport.protocol.schema import (

@@ -5,11 +5,19 @@ The table was recorded from etcd 3.5.1, in this order, with the auth revision af
 from typing import Any
 
 import pytest
-from auth_machine import DISABLE, ENABLE, ROOT_IS_THERE, SECRET, done, guarded, revision_of
-from state_machine import Machine
 
 from metastore.engines.auth import tables
 from metastore.engines.auth.operations import NO_ROOM
+from metastore.engines.tests.auth_machine import (
+    DISABLE,
+    ENABLE,
+    ROOT_IS_THERE,
+    SECRET,
+    done,
+    guarded,
+    revision_of,
+)
+from metastore.engines.tests.state_machine import Machine
 from metastore.transport.protocol import auth_ops
 from metastore.transport.protocol.auth_ops import AuthAction, auth
 from metastore.transport.protocol.schema import Code, Operation, put

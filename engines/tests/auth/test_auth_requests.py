@@ -4,7 +4,14 @@ permissions, in log entries and in reads."""
 from typing import Any
 
 import pytest
-from auth_machine import (
+
+from metastore.engines import error_results
+from metastore.engines.auth import authorizer
+from metastore.engines.auth.authorizer import DENIED, NO_NAME, OLD_REVISION
+from metastore.engines.leases import Leases
+from metastore.engines.sessions import Sessions
+from metastore.engines.state import HASH_ELSEWHERE
+from metastore.engines.tests.auth_machine import (
     DISABLE,
     ENABLE,
     FOREIGN,
@@ -17,14 +24,7 @@ from auth_machine import (
     peopled,
     revision_of,
 )
-from state_machine import SEEN, Machine
-
-from metastore.engines import error_results
-from metastore.engines.auth import authorizer
-from metastore.engines.auth.authorizer import DENIED, NO_NAME, OLD_REVISION
-from metastore.engines.leases import Leases
-from metastore.engines.sessions import Sessions
-from metastore.engines.state import HASH_ELSEWHERE
+from metastore.engines.tests.state_machine import SEEN, Machine
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import AuthAction, as_user, auth
 from metastore.transport.protocol.schema import Code, Op, Operation, delete_range, put, range_, txn

@@ -1,10 +1,19 @@
 """Requests of tokens: they are always checked, and their leases and sessions are their own."""
 
 import pytest
-from auth_machine import BOTH, READ, done, guarded, key_of, named, token_add, with_token
-from state_machine import Machine
 
 from metastore.engines.auth.authorizer import DENIED, NO_TOKEN
+from metastore.engines.tests.auth_machine import (
+    BOTH,
+    READ,
+    done,
+    guarded,
+    key_of,
+    named,
+    token_add,
+    with_token,
+)
+from metastore.engines.tests.state_machine import Machine
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import AuthAction, as_token, as_user, auth
 from metastore.transport.protocol.schema import Code, Op, Operation, put, range_, txn

@@ -1,10 +1,10 @@
 """Tokens in the state: a token belongs to an ordinary user, and is added in one step."""
 
 import pytest
-from auth_machine import BOTH, READ, add_user, done, key_of, token_add
-from state_machine import Machine
 
 from metastore.engines.auth import tables
+from metastore.engines.tests.auth_machine import BOTH, READ, add_user, done, key_of, token_add
+from metastore.engines.tests.state_machine import Machine
 from metastore.transport.protocol.auth_ops import AuthAction, auth
 from metastore.transport.protocol.schema import Code, Operation
 

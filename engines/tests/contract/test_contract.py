@@ -4,7 +4,6 @@
 from typing import Any
 
 import pytest
-from engines_under_test import ALL, OPEN, StubNode, apply_data, read, run
 
 from metastore.engines.contract import (
     EntryUnreadable,
@@ -14,6 +13,7 @@ from metastore.engines.contract import (
     SnapshotMeta,
     StorageFailed,
 )
+from metastore.engines.tests.engines_under_test import ALL, OPEN, StubNode, apply_data, read, run
 from metastore.transport.protocol.schema import (
     FUTURE_REVISION,
     KEY_NOT_PROVIDED,

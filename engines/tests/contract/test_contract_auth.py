@@ -5,14 +5,21 @@ from typing import Any
 
 import msgpack
 import pytest
-from auth_machine import BOTH, ENABLE, ROOT_IS_THERE, SECRET, key_of, token_add
-from engines_under_test import OPEN, hash_of, install, read, run, save
 
 from metastore.engines.auth import tables
 from metastore.engines.auth.authorizer import DENIED, OLD_REVISION
 from metastore.engines.contract import StorageDamaged
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.state import State
+from metastore.engines.tests.auth_machine import (
+    BOTH,
+    ENABLE,
+    ROOT_IS_THERE,
+    SECRET,
+    key_of,
+    token_add,
+)
+from metastore.engines.tests.engines_under_test import OPEN, hash_of, install, read, run, save
 from metastore.transport.protocol.auth_ops import AuthAction, as_user, auth
 from metastore.transport.protocol.schema import Operation, put, range_
 

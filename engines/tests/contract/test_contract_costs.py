@@ -8,7 +8,6 @@ from contextlib import suppress
 from typing import Any
 
 import pytest
-from engines_under_test import ALL, read, run, run_each
 
 from metastore.engines import admission
 from metastore.engines.reading import ranges, response_budget
@@ -19,6 +18,7 @@ from metastore.engines.reading.response_budget import (
     ResponseBudget,
 )
 from metastore.engines.records import OldPage
+from metastore.engines.tests.engines_under_test import ALL, read, run, run_each
 from metastore.transport.protocol.auth_ops import AuthAction, auth
 from metastore.transport.protocol.schema import (
     Op,

@@ -7,7 +7,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from engines_under_test import (
+
+from metastore.engines.contract import LogRecord
+from metastore.engines.tests.engines_under_test import (
     ENGINES,
     OPEN,
     TERM,
@@ -19,10 +21,8 @@ from engines_under_test import (
     run_internal,
     save,
 )
-from simulated_engines import WorkAtOnce
-from state_machine import random_entries
-
-from metastore.engines.contract import LogRecord
+from metastore.engines.tests.simulated_engines import WorkAtOnce
+from metastore.engines.tests.state_machine import random_entries
 from metastore.transport.protocol.schema import (
     Op,
     encode_batch,

@@ -3,9 +3,18 @@
 from typing import Any
 
 import pytest
-from engines_under_test import ALL, OPEN, hash_of, install, read, run, run_each, run_internal
 
 from metastore.engines.records import RECORD_OVERHEAD_BYTES, record_bytes, tombstone
+from metastore.engines.tests.engines_under_test import (
+    ALL,
+    OPEN,
+    hash_of,
+    install,
+    read,
+    run,
+    run_each,
+    run_internal,
+)
 from metastore.transport.protocol.schema import (
     COMPACTED,
     FUTURE_REVISION,

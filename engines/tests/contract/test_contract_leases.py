@@ -3,7 +3,9 @@
 from typing import Any
 
 import pytest
-from engines_under_test import (
+
+from metastore.engines.contract import LeaseChange
+from metastore.engines.tests.engines_under_test import (
     ALL,
     OPEN,
     hash_of,
@@ -14,8 +16,6 @@ from engines_under_test import (
     run_internal,
     save,
 )
-
-from metastore.engines.contract import LeaseChange
 from metastore.transport.protocol.schema import (
     LEASE_NOT_FOUND,
     SESSION_NOT_FOUND,

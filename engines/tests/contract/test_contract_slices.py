@@ -5,11 +5,20 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from engines_under_test import ALL, OPEN, TERM, digest_of, hash_of, install, run, save
-from state_machine import random_entries
 
 from metastore.engines.contract import LogRecord, StorageFailed
 from metastore.engines.records import at_once
+from metastore.engines.tests.engines_under_test import (
+    ALL,
+    OPEN,
+    TERM,
+    digest_of,
+    hash_of,
+    install,
+    run,
+    save,
+)
+from metastore.engines.tests.state_machine import random_entries
 from metastore.transport.protocol.schema import (
     Op,
     Operation,

@@ -8,7 +8,12 @@ from queue import Queue
 from typing import Any
 
 import pytest
-from engines_under_test import (
+
+from metastore.engines.contract import LogRecord, SnapshotMeta, StorageDamaged
+from metastore.engines.memory.store import SLOW_PAUSE_S, MemoryStore
+from metastore.engines.rocksdb.store import RocksStore
+from metastore.engines.snapshots.background import PAUSE_S, BackgroundWork
+from metastore.engines.tests.engines_under_test import (
     ALL,
     ENGINES,
     OPEN,
@@ -20,11 +25,6 @@ from engines_under_test import (
     run_each,
     save,
 )
-
-from metastore.engines.contract import LogRecord, SnapshotMeta, StorageDamaged
-from metastore.engines.memory.store import SLOW_PAUSE_S, MemoryStore
-from metastore.engines.rocksdb.store import RocksStore
-from metastore.engines.snapshots.background import PAUSE_S, BackgroundWork
 from metastore.transport.protocol.schema import (
     COMPACTED,
     Code,

@@ -10,9 +10,9 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from engines_under_test import digest_of, hash_of, run_each, save
 
 from metastore.engines.rocksdb.store import RocksStore
+from metastore.engines.tests.engines_under_test import digest_of, hash_of, run_each, save
 from metastore.transport.protocol.schema import put
 
 VERSIONS, VALUE_BYTES = 200, 60_000

@@ -8,13 +8,13 @@ from itertools import product
 from typing import Any
 
 import pytest
-from record_changes import delete, put, versions
 from sortedcontainers import SortedList
 
 from metastore.engines.memory import key_order
 from metastore.engines.memory.key_order import KeyOrder
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.records import MOD, KeyValue, tombstone
+from metastore.engines.tests.record_changes import delete, put, versions
 
 
 def history() -> MemoryRecords:

@@ -9,12 +9,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from engines_under_test import OPEN, install, run
-from record_changes import put as put_record
 
 from metastore.engines.memory import records as records_module
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.memory.store import MemoryStore
+from metastore.engines.tests.engines_under_test import OPEN, install, run
+from metastore.engines.tests.record_changes import put as put_record
 from metastore.transport.protocol.schema import put
 
 DEADLINE_S = 30.0

@@ -9,14 +9,23 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from engines_under_test import apply_data, run_each
-from memory_snapshots import DIRECTORY, NEW, OLD, RECEIVED, REVISION, Answers, opened, write
 
 from metastore.engines.contract import SnapshotMeta, StorageDamaged, StorageFailed
 from metastore.engines.files import Files
 from metastore.engines.memory.snapshot_files import SNAPSHOTS_KEPT, snapshot_name
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.snapshots.snapshot_format import WritingStopped
+from metastore.engines.tests.engines_under_test import apply_data, run_each
+from metastore.engines.tests.memory_snapshots import (
+    DIRECTORY,
+    NEW,
+    OLD,
+    RECEIVED,
+    REVISION,
+    Answers,
+    opened,
+    write,
+)
 from metastore.transport.protocol.schema import Op, put
 
 # Power cuts

@@ -4,7 +4,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from engines_under_test import run_each
 
 from metastore.engines.contract import StorageDamaged
 from metastore.engines.memory.store import MemoryStore
@@ -12,6 +11,7 @@ from metastore.engines.reading import ranges
 from metastore.engines.reading.encoded_records import EncodedRecords, encode_read_results
 from metastore.engines.reading.response_budget import AnswerTooLarge, ResponseBudget
 from metastore.engines.rocksdb.store import RocksStore
+from metastore.engines.tests.engines_under_test import run_each
 from metastore.transport.protocol.schema import (
     delete_range,
     encode_request,

@@ -3,10 +3,10 @@
 from itertools import pairwise
 
 import pytest
-from key_spaces import empty_keys, out_of_range
 
 from metastore.engines.mvcc import KeySpace
 from metastore.engines.records import at_once
+from metastore.engines.tests.key_spaces import empty_keys, out_of_range
 from metastore.transport.protocol.schema import (
     COMPACTED,
     FUTURE_REVISION,

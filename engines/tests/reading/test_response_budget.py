@@ -3,10 +3,10 @@
 from typing import Any
 
 import pytest
-from engines_under_test import ALL, run, run_each
 
 from metastore.engines.reading.ranges import SLICE_KEYS
 from metastore.engines.reading.response_budget import FRAMING_BYTES, AnswerTooLarge, ResponseBudget
+from metastore.engines.tests.engines_under_test import ALL, run, run_each
 from metastore.transport.protocol.schema import (
     CompareResult,
     CompareTarget,

@@ -9,12 +9,12 @@ from threading import Event
 from typing import Any
 
 import pytest
-from rocksdb_files import LOG, binding_params, opened
 
 from metastore.engines.contract import StorageFailed
 from metastore.engines.rocksdb import binding, opening
 from metastore.engines.rocksdb.binding import EngineMissing, end_iterators
 from metastore.engines.rocksdb.opening import open_database
+from metastore.engines.tests.rocksdb_files import LOG, binding_params, opened
 
 
 def test_the_error_for_a_missing_binding_names_the_pip_extra_to_install(

@@ -9,8 +9,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from engines_under_test import ALL, export, hash_of, read, run, save
-from rocks_crashes import Power, PowerLoss, every_cut, open_cut_store
 
 from metastore.engines.contract import LogRecord, SnapshotMeta, StorageFailed
 from metastore.engines.files import Files
@@ -18,6 +16,8 @@ from metastore.engines.rocksdb import loading
 from metastore.engines.rocksdb.opening import open_database
 from metastore.engines.rocksdb.store import RocksStore
 from metastore.engines.snapshots.snapshot_format import verify
+from metastore.engines.tests.engines_under_test import ALL, export, hash_of, read, run, save
+from metastore.engines.tests.rocks_crashes import Power, PowerLoss, every_cut, open_cut_store
 from metastore.transport.protocol.schema import (
     Code,
     CompareResult,

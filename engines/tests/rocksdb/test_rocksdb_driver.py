@@ -7,12 +7,20 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from rocksdb_files import LOG, META, binding_params, copied, damage, newest_wal, opened
 
 from metastore.engines.contract import StorageDamaged, StorageFailed
 from metastore.engines.rocksdb import rocksdict_binding
 from metastore.engines.rocksdb.binding import Binding, Write
 from metastore.engines.rocksdb.opening import open_database
+from metastore.engines.tests.rocksdb_files import (
+    LOG,
+    META,
+    binding_params,
+    copied,
+    damage,
+    newest_wal,
+    opened,
+)
 
 ROWS = [(b"%d" % number, b"value %d" % number) for number in range(10)]
 

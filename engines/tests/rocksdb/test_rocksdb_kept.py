@@ -5,13 +5,13 @@ installation of a snapshot.
 from pathlib import Path
 
 import pytest
-from engines_under_test import export, install, read, run, run_each, save
-from rocks_crashes import Power, open_cut_store
 
 from metastore.engines.contract import SnapshotMeta, StorageDamaged
 from metastore.engines.records import record_bytes
 from metastore.engines.rocksdb.records import family_names
 from metastore.engines.rocksdb.store import RocksStore
+from metastore.engines.tests.engines_under_test import export, install, read, run, run_each, save
+from metastore.engines.tests.rocks_crashes import Power, open_cut_store
 from metastore.transport.protocol.schema import Op, put
 
 

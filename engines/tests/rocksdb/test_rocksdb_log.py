@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from rocksdb_files import LOG, META, binding_params, opened
 
 from metastore.engines.contract import (
     LogRecord,
@@ -18,6 +17,7 @@ from metastore.engines.contract import (
 )
 from metastore.engines.rocksdb.binding import Binding, Write
 from metastore.engines.rocksdb.log import RocksLog
+from metastore.engines.tests.rocksdb_files import LOG, META, binding_params, opened
 
 SNAPSHOT = SnapshotMeta(3, 1, b"a, b and c")
 

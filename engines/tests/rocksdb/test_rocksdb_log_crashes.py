@@ -8,10 +8,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from rocksdb_files import binding_params, copied, damage, newest_wal, opened
 
 from metastore.engines.contract import LogRecord, RecoveredLog, StorageDamaged
 from metastore.engines.rocksdb.log import RocksLog
+from metastore.engines.tests.rocksdb_files import binding_params, copied, damage, newest_wal, opened
 
 
 def entries(first: int, last: int) -> list[LogRecord]:

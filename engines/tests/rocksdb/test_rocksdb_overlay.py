@@ -6,10 +6,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from rocksdb_files import LOG, opened
 
 from metastore.engines.rocksdb import rocksdict_binding
 from metastore.engines.rocksdb.overlay import MANY, OverlaidFamily
+from metastore.engines.tests.rocksdb_files import LOG, opened
 
 pytest.importorskip("rocksdict")
 

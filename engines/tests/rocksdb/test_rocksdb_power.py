@@ -13,13 +13,13 @@ from typing import Any
 
 import pytest
 from hardware.open_directories import copy_open_directory
-from rocks.test_rocksdb_crashes import counted, counter_of, entry
-from rocks_crashes import CutDriver, CutFiles, Power, PowerLoss
-from rocksdb_files import newest_wal
 
 from metastore.engines.rocksdb.binding import Write
 from metastore.engines.rocksdb.opening import open_database
 from metastore.engines.rocksdb.store import RocksStore
+from metastore.engines.tests.rocks_crashes import CutDriver, CutFiles, Power, PowerLoss
+from metastore.engines.tests.rocksdb.test_rocksdb_crashes import counted, counter_of, entry
+from metastore.engines.tests.rocksdb_files import newest_wal
 
 LAST = 9
 

@@ -11,9 +11,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from engines_under_test import ALL, read, run
-from record_changes import delete, put, versions
-from rocks_records import PlainRecords, WrittenRecords, rocks_records
 
 from metastore.engines.records import KeyValue
 from metastore.engines.rocksdb import records as records_module
@@ -23,6 +20,9 @@ from metastore.engines.rocksdb.changes import CHANGES_PER_ROW
 from metastore.engines.rocksdb.encoding import decode_record
 from metastore.engines.rocksdb.overlay import GAPS_MAX, Gaps
 from metastore.engines.rocksdb.store import RocksStore
+from metastore.engines.tests.engines_under_test import ALL, read, run
+from metastore.engines.tests.record_changes import delete, put, versions
+from metastore.engines.tests.rocks_records import PlainRecords, WrittenRecords, rocks_records
 from metastore.transport.protocol import schema
 
 DELETED = 5_000

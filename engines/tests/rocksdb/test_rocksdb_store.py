@@ -5,8 +5,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from engines_under_test import ALL, export, hash_of, install, run, run_each, save
-from rocks_crashes import Power, open_cut_store
 
 from metastore.engines.contract import StorageDamaged, StorageFailed
 from metastore.engines.files import Files
@@ -14,6 +12,16 @@ from metastore.engines.rocksdb.opening import open_database
 from metastore.engines.rocksdb.records import family_names
 from metastore.engines.rocksdb.store import RocksStore
 from metastore.engines.snapshots.snapshot_format import UNFINISHED, SnapshotReader
+from metastore.engines.tests.engines_under_test import (
+    ALL,
+    export,
+    hash_of,
+    install,
+    run,
+    run_each,
+    save,
+)
+from metastore.engines.tests.rocks_crashes import Power, open_cut_store
 from metastore.transport.protocol.schema import Op, delete_range, put
 
 

@@ -12,7 +12,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from rocksdb_files import copied, damage, newest_wal
+
+from metastore.engines.tests.rocksdb_files import copied, damage, newest_wal
 
 rocksdict = pytest.importorskip("rocksdict", reason="the module rocksdict is not installed")
 Rdict, Mode = rocksdict.Rdict, rocksdict.DBRecoveryMode

@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 import pytest
-from state_machine import SEEN, Machine, random_entries
 
 from metastore.engines.contract import LogRecord, SnapshotMeta, StorageDamaged, StorageFailed
 from metastore.engines.memory.records import MemoryRecords
@@ -23,6 +22,7 @@ from metastore.engines.snapshots.digests import (
     digest_of,
 )
 from metastore.engines.state import State
+from metastore.engines.tests.state_machine import SEEN, Machine, random_entries
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import AuthAction, auth
 from metastore.transport.protocol.schema import Alarm, Op

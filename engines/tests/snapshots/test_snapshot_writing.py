@@ -7,14 +7,14 @@ from threading import Event, current_thread
 from typing import Any, TypeVar
 
 import pytest
-from engines_under_test import hash_of, run, run_each
-from memory_snapshots import NEW, Answers, opened, write
 
 from metastore.engines import leases, sessions
 from metastore.engines.contract import LogRecord, SnapshotMeta
 from metastore.engines.files import Files
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.snapshots.background import BackgroundWork
+from metastore.engines.tests.engines_under_test import hash_of, run, run_each
+from metastore.engines.tests.memory_snapshots import NEW, Answers, opened, write
 from metastore.transport.protocol.schema import Op, decode_results, encode_internal, put
 
 T = TypeVar("T")

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from google.protobuf import text_format
 
-from metastore.api.protocol.messages import rpc
+from metastore.etcd.protocol.messages import rpc
 
 _REVISION = re.compile(r"((?:[Rr]ev(?:ision)?|compacted revision)\"?(?: ?[:=] ?\"?| ))(\d+)")
 _AUTH_REVISION = re.compile(r"((?:auth_?revision)\"?(?: ?: ?| ))(\d+)", re.IGNORECASE)

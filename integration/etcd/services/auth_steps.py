@@ -8,7 +8,7 @@ permissions, change users and roles, disable authentication.
 from collections.abc import Iterator
 from typing import Any
 
-from metastore.api.protocol.messages import auth, rpc
+from metastore.etcd.protocol.messages import auth, rpc
 
 NOBODY = ""  # sends no token
 LIAR = "liar"  # sends a token that was never issued

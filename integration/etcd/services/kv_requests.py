@@ -10,8 +10,8 @@ import random
 from collections.abc import Iterator
 from typing import Any
 
-from metastore.api.protocol.messages import rpc
-from metastore.api.services.translation import MESSAGE_BYTES_MAX
+from metastore.etcd.protocol.messages import rpc
+from metastore.etcd.services.translation import MESSAGE_BYTES_MAX
 
 KEYS = (b"a", b"ab", b"abc", b"b", b"b\x00", b"c", b"\xfe", b"\xff")
 NEVER_PUT_IN_TXN = b"bb"

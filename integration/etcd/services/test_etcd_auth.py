@@ -17,13 +17,13 @@ from etcd_process import EtcdProcess
 from node_processes import NodeProcesses
 from services.auth_steps import LIAR, NOBODY, add, change, everything, get, give, log_in
 
-from metastore.api.access.authenticator import INVALID_TOKEN, Authenticator
-from metastore.api.calls import ApiError, Caller, Method, methods
-from metastore.api.node_client import NodeClient
-from metastore.api.protocol.messages import rpc
-from metastore.api.services.auth import Auth
-from metastore.api.services.kv import Kv
-from metastore.api.services.lease import Lease
+from metastore.etcd.access.authenticator import INVALID_TOKEN, Authenticator
+from metastore.etcd.calls import ApiError, Caller, Method, methods
+from metastore.etcd.node_client import NodeClient
+from metastore.etcd.protocol.messages import rpc
+from metastore.etcd.services.auth import Auth
+from metastore.etcd.services.kv import Kv
+from metastore.etcd.services.lease import Lease
 
 START_S = 10.0
 ANSWER_S = 20.0

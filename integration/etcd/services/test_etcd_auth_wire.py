@@ -19,7 +19,7 @@ from google.protobuf import json_format
 from node_processes import BOTH_ENGINES
 from services.auth_steps import LIAR, NOBODY, READ, WRITE, add, change, get, give, grant
 
-from metastore.api.protocol.messages import pool, rpc
+from metastore.etcd.protocol.messages import pool, rpc
 
 ANSWER_S = 10.0
 INVALID_TOKEN = "etcdserver: invalid auth token"

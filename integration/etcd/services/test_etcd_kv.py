@@ -18,11 +18,11 @@ from etcd_process import EtcdProcess
 from node_processes import BOTH_ENGINES, NodeProcesses
 from services.kv_requests import EVERYTHING, MANY, Drawing, Request, limits, many_keys, oddities
 
-from metastore.api.calls import ApiError, Caller, Method, methods
-from metastore.api.node_client import NodeClient
-from metastore.api.protocol.messages import rpc
-from metastore.api.services.kv import Kv
-from metastore.api.services.lease import Lease
+from metastore.etcd.calls import ApiError, Caller, Method, methods
+from metastore.etcd.node_client import NodeClient
+from metastore.etcd.protocol.messages import rpc
+from metastore.etcd.services.kv import Kv
+from metastore.etcd.services.lease import Lease
 
 pytestmark = BOTH_ENGINES
 SEEDS = (1, 2, 3)

@@ -13,10 +13,10 @@ import zmq
 from etcd_process import EtcdProcess
 from node_processes import DEADLINE_S, NodeProcesses, ask_status
 
-from metastore.api.calls import ApiError, Caller
-from metastore.api.node_client import NodeClient
-from metastore.api.protocol.messages import rpc
-from metastore.api.services.cluster import Cluster
+from metastore.etcd.calls import ApiError, Caller
+from metastore.etcd.node_client import NodeClient
+from metastore.etcd.protocol.messages import rpc
+from metastore.etcd.services.cluster import Cluster
 
 REMOVED = 7  # exit code
 Call = Callable[..., Awaitable[Any]]

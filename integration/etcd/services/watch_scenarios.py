@@ -12,7 +12,7 @@ from typing import Any
 
 from services.watch_systems import QUIET_S, System, Talk
 
-from metastore.api.protocol.messages import rpc
+from metastore.etcd.protocol.messages import rpc
 
 
 @asynccontextmanager

@@ -17,15 +17,15 @@ import grpc
 import zmq
 from google.protobuf import json_format
 
-from metastore.api import calls
-from metastore.api.calls import ApiError, Caller
-from metastore.api.node_client import NodeClient
-from metastore.api.protocol.messages import election, lock, rpc
-from metastore.api.services.election import Election
-from metastore.api.services.kv import Kv
-from metastore.api.services.lease import Lease
-from metastore.api.services.lock import Lock
-from metastore.api.services.watch.watch import Watch
+from metastore.etcd import calls
+from metastore.etcd.calls import ApiError, Caller
+from metastore.etcd.node_client import NodeClient
+from metastore.etcd.protocol.messages import election, lock, rpc
+from metastore.etcd.services.election import Election
+from metastore.etcd.services.kv import Kv
+from metastore.etcd.services.lease import Lease
+from metastore.etcd.services.lock import Lock
+from metastore.etcd.services.watch.watch import Watch
 
 ANSWER_S = 20.0
 QUIET_S = 0.3  # if no response arrives for this time, none is expected

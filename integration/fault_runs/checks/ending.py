@@ -28,7 +28,7 @@ from fault_runs.report import Report
 from node_processes import eventually
 from replicas import wait_for_same_hash
 
-from metastore.client import Client, MetastoreError, prefix_range
+from metastore import Client, MetastoreError, prefix_range
 
 LEASES_END_S = 60.0
 BAD_WORDS = re.compile(r"Traceback|invariant|InvariantViolated|CORRUPT")

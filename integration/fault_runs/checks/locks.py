@@ -1,4 +1,5 @@
-"""Converts the records of a lock's holders to a history, and checks it with metastore.histories."""
+"""Converts the records of a lock's holders to a history, and checks it with
+metastore.testing.histories."""
 
 import math
 from collections.abc import Iterable
@@ -6,8 +7,8 @@ from typing import NamedTuple
 
 from fault_runs.clients.fenced_register import Access
 
-from metastore.histories import history as histories
-from metastore.histories.locks import check_locks
+from metastore.testing.histories import history as histories
+from metastore.testing.histories.locks import check_locks
 
 
 class Holding(NamedTuple):

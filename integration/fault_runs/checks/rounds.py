@@ -1,4 +1,4 @@
-"""Converts a round to a history, and checks it with metastore.histories.
+"""Converts a round to a history, and checks it with metastore.testing.histories.
 
 In a round, every written value is unique. So the events of the watches also show which operation
 caused each change, and whether a write with an unknown outcome was applied.
@@ -12,9 +12,9 @@ from itertools import groupby, takewhile
 
 from fault_runs.records import FAILURE, SUCCESS, UNKNOWN, Change, Operation, Seen
 
-from metastore.histories import calls
-from metastore.histories import history as histories
-from metastore.histories.checking import check
+from metastore.testing.histories import calls
+from metastore.testing.histories import history as histories
+from metastore.testing.histories.checking import check
 
 _OUTCOMES = {
     SUCCESS: histories.Outcome.OK,

@@ -24,7 +24,7 @@ from fault_runs.records import (
     write_lines,
 )
 
-from metastore.client import Client, MetastoreError, prefix_range
+from metastore import Client, MetastoreError, prefix_range
 
 NAME = "auditor"
 ATTEMPT_S = 5.0

@@ -19,7 +19,7 @@ from fault_runs.clients.round_log import RoundLog
 from fault_runs.clients.watchers import Watcher
 from fault_runs.clients.workers import Plan, Shared, Worker
 
-from metastore.client import Client
+from metastore import Client
 
 KINDS: tuple[tuple[str, type[Worker]], ...] = (
     ("a", Registers),

@@ -8,7 +8,7 @@ from typing import Any
 from fault_runs.clients.fenced_register import FencedRegister, StaleToken
 from fault_runs.clients.workers import Worker
 
-from metastore.client import Lease, Lock, create_revision, ops
+from metastore import Lease, Lock, create_revision, ops
 from metastore.client.errors import ClientMisused, LeaseLost, MetastoreError, OutcomeUnknown
 
 LEASES = "l/"

@@ -16,7 +16,7 @@ from fault_runs.checks.locks import Holding, check_lock
 from fault_runs.clients.workers import Worker
 from fault_runs.records import FAILURE, SUCCESS, UNKNOWN, read_lines
 
-from metastore.client import Client, Leadership
+from metastore import Client, Leadership
 from metastore.client.errors import (
     LeaseLost,
     MachineStopped,

@@ -8,7 +8,8 @@ from typing import Any
 from fault_runs.clients.workers import Worker
 from fault_runs.records import PAIR, REGISTERS, Operation, Seen, Version, prefix_of
 
-from metastore.client import ops, value, version
+from metastore import value, version
+from metastore.client import ops
 from metastore.client.results import BatchResult, KeyValue, RangeResult
 
 TIMEOUT_S = 2.0

@@ -10,7 +10,7 @@ from typing import Any
 from fault_runs.clients.workers import Shared
 from fault_runs.records import END_KEY, PREFIX, Change, round_folder, round_of, write_lines
 
-from metastore.client import Client, Event, MetastoreError, Watch
+from metastore import Client, Event, MetastoreError, Watch
 
 SUFFIX = ".changes"
 

@@ -18,7 +18,7 @@ from pathlib import Path
 from fault_runs.clients.round_log import OVER, RoundLog
 from fault_runs.records import FAILURE, SUCCESS, UNKNOWN, Operation
 
-from metastore.client import Client
+from metastore import Client
 from metastore.client.errors import MetastoreError, OutcomeUnknown, Unavailable
 
 PAUSE_AFTER_FAILURE_S = 0.05

@@ -17,7 +17,7 @@ from node_processes import NodeProcesses, eventually
 from replicas import at_node, paused, wait_for_same_hash
 from workloads.load import Written, start_writers, terms
 
-from metastore.client import Client, MetastoreError, OutcomeUnknown
+from metastore import Client, MetastoreError, OutcomeUnknown
 from metastore.testing.links import Link, links
 
 MORE_S = [float(text) for text in os.environ.get("METASTORE_PAUSE_SECONDS", "").split(",") if text]

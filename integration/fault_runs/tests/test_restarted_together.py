@@ -15,7 +15,7 @@ from node_processes import BOTH_ENGINES, NodeProcesses
 from replicas import wait_for_same_hash
 from workloads.load import terms
 
-from metastore.client import Client
+from metastore import Client
 
 TERM = 5
 

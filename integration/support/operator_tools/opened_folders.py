@@ -12,7 +12,7 @@ import psutil
 from node_processes import eventually
 
 import metastore
-from metastore.client.folder.files import HOST_MODULE
+from metastore.embedded.files import HOST_MODULE
 
 
 def nodes_below(path: Path) -> list[psutil.Process]:
@@ -86,7 +86,7 @@ class Programs:
         )
 
     def command_line(self, *arguments: object, name: str = "data") -> list[str]:
-        main = [sys.executable, "-m", "metastore.client.command.main"]
+        main = [sys.executable, "-m", "metastore.cli.main"]
         return [*main, "--dir", name, *map(str, arguments)]
 
     def close(self) -> None:

@@ -7,7 +7,7 @@ The value of a key follows from its number. Therefore a test can check any key.
 import random
 from collections.abc import Iterator
 
-from metastore.client import Client, ops
+from metastore import Client, ops
 
 BATCH_KEYS = 100
 BATCH_BYTES = 64 << 10

@@ -5,7 +5,7 @@ import time
 
 from node_processes import NodeProcesses, eventually
 
-from metastore.client import Client
+from metastore import Client
 from metastore.client.errors import MetastoreError, OutcomeUnknown
 
 KEYS_EACH = 50

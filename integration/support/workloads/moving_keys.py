@@ -11,7 +11,7 @@ from collections import deque
 
 from workloads.filling import key_of
 
-from metastore.client import Client, ops
+from metastore import Client, ops
 
 Moved = dict[bytes, int]  # key -> revision of its put
 LIVING = 20  # keys that one mover has at a time

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from workloads.filling import key_of
 from workloads.moving_keys import MARK, Moved
 
-from metastore.client import AnswerTooLarge, Client, KeyValue
+from metastore import AnswerTooLarge, Client, KeyValue
 from metastore.client.keys import prefix_range
 
 RANGE = prefix_range(b"large/")

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from metastore.client import Client, Compacted, DeleteResult, Event, PutResult, Revision, Watch, ops
+from metastore import Client, Compacted, DeleteResult, Event, PutResult, Revision, Watch, ops
 
 PREFIX = "watched/"
 KEYS = tuple(f"{PREFIX}{number:02}" for number in range(20))

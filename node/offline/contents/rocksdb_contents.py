@@ -12,6 +12,7 @@ from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from metastore.base.private_files import temporary_folder
 from metastore.engines.contract import RecoveredLog, SnapshotMeta, StorageDamaged
 from metastore.engines.rocksdb.generations import META, Generations, stored_generation
 from metastore.engines.rocksdb.loading import open_state
@@ -24,7 +25,6 @@ from metastore.engines.state import State
 from metastore.node.offline.contents.data_directory import Held, KeptSnapshot
 from metastore.node.offline.contents.read_only_database import UnwrittenDriver, real_names
 from metastore.node.offline.contents.read_only_files import Progress, ReadingFiles
-from metastore.transport.files.private_files import temporary_folder
 
 _BUFFERS_BYTES = 8 << 20
 _LINKED_SUFFIXES = (".sst", ".log")

@@ -11,6 +11,7 @@ from operator import itemgetter
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from metastore.base.external_sort import ExternalSorter
 from metastore.engines.contract import SnapshotMeta, StorageDamaged
 from metastore.engines.files import Files
 from metastore.engines.leases import LEASE_TTL_MAX_S, LEASE_TTL_MIN_S, LEASES_MAX
@@ -37,7 +38,6 @@ from metastore.node.offline.etcd import buckets
 from metastore.node.offline.etcd.auth import read_auth
 from metastore.node.offline.etcd.bolt_reader import BoltReader
 from metastore.node.offline.etcd.messages import BadMessage, decode_key_value, decode_lease
-from metastore.transport.files.external_sort import ExternalSorter
 
 _PROGRESS_CHANGES = 1000
 _META = {buckets.CONSISTENT_INDEX, buckets.TERM, buckets.FINISHED_COMPACT}

@@ -11,6 +11,7 @@ from operator import itemgetter
 from pathlib import Path
 from typing import NamedTuple
 
+from metastore.base.external_sort import ExternalSorter
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.records import KEY as RECORD_KEY
 from metastore.engines.records import VALUE, KeyValue, is_tombstone
@@ -23,7 +24,6 @@ from metastore.node.offline.etcd.auth import write_auth
 from metastore.node.offline.etcd.bolt_writer import BoltWriter
 from metastore.node.offline.etcd.messages import encode, encode_key_value, encode_lease
 from metastore.node.offline.etcd.snapshot_file import new_snapshot_file
-from metastore.transport.files.external_sort import ExternalSorter
 
 _PROGRESS_CHANGES = 1000  # between two progress reports
 _Row = tuple[int, KeyValue]

@@ -10,11 +10,11 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO
 
+from metastore.base.atomic_files import written_aside
 from metastore.engines.contract import StorageDamaged
 from metastore.node.offline.contents.read_only_files import Progress
 from metastore.node.offline.etcd.bolt_pages import META_BYTES, PAGE_BYTES_MAX, PAGE_BYTES_MIN
 from metastore.node.offline.etcd.bolt_pages import decode_meta_or_none as decode_meta
-from metastore.transport.files.atomic_files import written_aside
 
 HASH_BYTES = 32
 _BLOCK_BYTES = 512  # the size of a database is a multiple of this; etcdctl detects the hash by it

@@ -3,7 +3,10 @@
 integration/security/test_every_operation.py tests what each kind of caller may do."""
 
 import pytest
-from admitting import (
+
+from metastore.node.access import admission as gates
+from metastore.node.access import held_frames
+from metastore.node.tests.access.admitting import (
     BUSY,
     ELECTION_TICKS,
     GET,
@@ -19,10 +22,7 @@ from admitting import (
     C,
     token_add,
 )
-from captured_logs import capture_logs
-
-from metastore.node.access import admission as gates
-from metastore.node.access import held_frames
+from metastore.node.tests.captured_logs import capture_logs
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import UNKNOWN_TOKEN, AuthAction, as_token, auth
 from metastore.transport.protocol.backup_frames import BackupRequest

@@ -4,9 +4,22 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
-from admitting import BUSY, FULL, GET, IDLE_TICKS, JOB, NODE, PUT, WEB, A, Admitter, B, C
 
 from metastore.node.access import admission as gates
+from metastore.node.tests.access.admitting import (
+    BUSY,
+    FULL,
+    GET,
+    IDLE_TICKS,
+    JOB,
+    NODE,
+    PUT,
+    WEB,
+    A,
+    Admitter,
+    B,
+    C,
+)
 from metastore.transport.protocol.backup_frames import BackupRequest, Fetch
 from metastore.transport.protocol.envelope import ClientFrame, Error, Hello, encode_results_frame
 from metastore.transport.protocol.watch_frames import Cancel, Credit, ProgressRequest, Watch

@@ -3,9 +3,9 @@
 from pathlib import Path
 
 import pytest
-from captured_logs import capture_logs
 
 from metastore.node.access.node_keys import NOT_A_NODE, NodeSecurity
+from metastore.node.tests.captured_logs import capture_logs
 from metastore.transport.encryption.curve_keys import (
     CLIENT_DOMAIN,
     PEER_DOMAIN,

@@ -4,9 +4,6 @@ from collections.abc import Callable
 from dataclasses import replace
 
 import pytest
-from checked import OWN_DIRECTORY, Checked
-from leader_messages import normal
-from runtime import CLIENT, Runtime, ask, put
 
 from metastore.engines.snapshots.digests import UNREADABLE
 from metastore.node.codec import MalformedMessage
@@ -14,6 +11,9 @@ from metastore.node.consistency.checker import PATIENCE_MS, WISHES_PAUSE_MS
 from metastore.node.consistency.reports import Report, Wish
 from metastore.node.raft.messages import AppendEntries, Heartbeat
 from metastore.node.settings.schema import Settings
+from metastore.node.tests.checked import OWN_DIRECTORY, Checked
+from metastore.node.tests.driven_node import CLIENT, Runtime, ask, put
+from metastore.node.tests.leader_messages import normal
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.schema import Alarm, Op
 

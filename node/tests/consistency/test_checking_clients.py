@@ -3,14 +3,14 @@
 from dataclasses import replace
 
 import pytest
-from checked import OWN_DIRECTORY, Checked
-from runtime import CLIENT, Runtime, put
 
 from metastore.node.consistency.checker import PATIENCE_MS, WAITING_MAX
 from metastore.node.consistency.reports import Report
 from metastore.node.raft.messages import Heartbeat
 from metastore.node.raft.model import Role
 from metastore.node.settings.schema import Settings
+from metastore.node.tests.checked import OWN_DIRECTORY, Checked
+from metastore.node.tests.driven_node import CLIENT, Runtime, put
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.framing import ErrorCode
 from metastore.transport.protocol.member_ops import check_replicas, members

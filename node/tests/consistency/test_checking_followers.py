@@ -4,8 +4,6 @@ from collections.abc import Callable
 from dataclasses import replace
 
 import pytest
-from checked import Checked, digest
-from runtime import CLIENT, Runtime
 
 from metastore.engines.snapshots.digests import UNREADABLE
 from metastore.node.consistency.checker import PATIENCE_MS
@@ -15,6 +13,8 @@ from metastore.node.membership.member_record import Membership
 from metastore.node.raft.messages import AppendEntries, Heartbeat
 from metastore.node.raft.model import Entry, EntryType
 from metastore.node.settings.schema import Settings
+from metastore.node.tests.checked import Checked, digest
+from metastore.node.tests.driven_node import CLIENT, Runtime
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.framing import ErrorCode
 from metastore.transport.protocol.schema import Op

@@ -4,7 +4,6 @@ in order, and each request gets a reply."""
 from collections.abc import Callable
 
 import pytest
-from runtime import CLIENT, Runtime, errors, put, results
 
 from metastore.node.codec import MalformedMessage
 from metastore.node.forwarding import frames
@@ -17,6 +16,7 @@ from metastore.node.forwarding.forwarder import (
     Forwarder,
 )
 from metastore.node.raft.messages import Heartbeat
+from metastore.node.tests.driven_node import CLIENT, Runtime, errors, put, results
 from metastore.transport.client_socket import ClientMessage, Delivery
 from metastore.transport.limits import PEER_PAYLOAD_BYTES_MAX
 from metastore.transport.protocol import envelope

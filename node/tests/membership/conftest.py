@@ -1,23 +1,12 @@
-"""Fixtures for the registration tests.
+"""Fixtures for the registration tests."""
 
-Adds this folder and those of the core's and the node's tests to sys.path, for `scripted_nodes`,
-`member_cluster`, `raft_network` and `captured_logs`.
-"""
-
-import sys
 from collections.abc import Callable, Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
 
 from metastore.node.membership import registration
-
-_HERE = Path(__file__).resolve().parent
-for _folder in map(str, (_HERE, _HERE.parents[1] / "raft" / "tests", _HERE.parents[1] / "tests")):
-    if _folder not in sys.path:
-        sys.path.append(_folder)
-from scripted_nodes import Asking, Recorder, ScriptedNode  # noqa: E402  (needs the lines above)
+from metastore.node.tests.membership.scripted_nodes import Asking, Recorder, ScriptedNode
 
 
 @pytest.fixture

@@ -10,10 +10,6 @@ ticks every core, delivers all messages, and ticks every manager, as the node's 
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
-from member_records import directory, founded, places, record
-from raft_network import PROTECTIONS, Network
-from raft_server import ELECTION_TIMEOUT_TICKS, Server
-
 from metastore.node.membership.manager import MembershipManager
 from metastore.node.membership.member_record import MemberRecord, Membership
 from metastore.node.raft.messages import Message
@@ -21,6 +17,9 @@ from metastore.node.raft.model import Entry, Snapshot
 from metastore.node.raft.node import RaftCore
 from metastore.node.requests.pending_proposals import Waiter
 from metastore.node.requests.replies import Replies
+from metastore.node.tests.membership.member_records import directory, founded, places, record
+from metastore.node.tests.raft.raft_network import PROTECTIONS, Network
+from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.framing import ErrorCode
 from metastore.transport.protocol.member_ops import Change, MemberInfo, member_change, move_leader

@@ -2,13 +2,12 @@
 
 from collections.abc import Collection
 
-from member_records import record, three, with_learner
-
 from metastore.node.membership.drafts import Nothing, Plan, Refused
 from metastore.node.membership.member_record import MemberRecord, Membership, decode_edits
 from metastore.node.membership.planning import plan
 from metastore.node.raft.model import Change as RaftChange
 from metastore.node.raft.model import ChangeType, Transition
+from metastore.node.tests.membership.member_records import record, three, with_learner
 from metastore.transport.protocol.member_ops import Change
 from metastore.transport.protocol.schema import Code
 

@@ -1,11 +1,18 @@
 """The cluster version is the lowest version that the members have registered."""
 
 import pytest
-from member_plans import made, refusal
-from member_records import awaiting, founded, join, record, three, with_learner
 
 from metastore.node.membership.member_record import Membership
 from metastore.node.membership.registration_frames import encode_join
+from metastore.node.tests.membership.member_plans import made, refusal
+from metastore.node.tests.membership.member_records import (
+    awaiting,
+    founded,
+    join,
+    record,
+    three,
+    with_learner,
+)
 from metastore.transport.protocol.member_ops import decode_member_request
 from metastore.transport.protocol.schema import Code
 

@@ -3,8 +3,6 @@
 from dataclasses import replace
 
 import pytest
-from member_plans import REMOVED_5, made, one, refusal
-from member_records import awaiting, directory, founded, join, record, three
 
 from metastore.node.membership.drafts import Plan, Refused
 from metastore.node.membership.enrollment import (
@@ -21,6 +19,15 @@ from metastore.node.membership.enrollment import (
 from metastore.node.membership.member_record import decode_edits
 from metastore.node.membership.planning import plan
 from metastore.node.raft.model import ChangeType, ConfigurationState
+from metastore.node.tests.membership.member_plans import REMOVED_5, made, one, refusal
+from metastore.node.tests.membership.member_records import (
+    awaiting,
+    directory,
+    founded,
+    join,
+    record,
+    three,
+)
 
 LISTED = [record(node_id, directory_id=0) for node_id in (1, 2, 3)]
 FOUNDERS = tuple(map(record, (1, 2, 3)))

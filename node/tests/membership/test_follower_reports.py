@@ -3,8 +3,6 @@
 from collections.abc import Callable
 
 import pytest
-from leader_messages import append, normal, put
-from runtime import Runtime
 
 from metastore.node.membership.follower_reports import (
     BACKLOG,
@@ -12,6 +10,8 @@ from metastore.node.membership.follower_reports import (
     WATCHES,
     FollowerReports,
 )
+from metastore.node.tests.driven_node import Runtime
+from metastore.node.tests.leader_messages import append, normal, put
 
 MakeRuntime = Callable[..., Runtime]
 TIMEOUT_TICKS = 10

@@ -4,11 +4,11 @@ from dataclasses import replace
 
 import msgpack
 import pytest
-from member_plans import planned, refusal
-from member_records import directory, founded, join, record, three
 
 from metastore.node.membership.drafts import Nothing
 from metastore.node.membership.member_record import Membership, RecordDamaged, first_membership
+from metastore.node.tests.membership.member_plans import planned, refusal
+from metastore.node.tests.membership.member_records import directory, founded, join, record, three
 from metastore.transport.peers.peer_handshake import UNNAMED, Founding
 from metastore.transport.protocol.member_ops import (
     LOST_DATA,

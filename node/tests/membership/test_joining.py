@@ -9,10 +9,6 @@ from queue import Queue
 from typing import TypeAlias
 
 import pytest
-from data_directories import ENGINES
-from founding import founded_by, founders
-from restarts import entries, entry, indexes
-from runtime import Runtime, ask, put
 
 from metastore.engines.contract import DurableLog, SnapshotMeta, StorageDamaged, Store
 from metastore.engines.memory.store import MemoryStore
@@ -32,6 +28,10 @@ from metastore.node.settings.sources import load
 from metastore.node.storage.identity import Identity
 from metastore.node.storage.recovery import recover
 from metastore.node.storage.snapshots import Received
+from metastore.node.tests.data_directories import ENGINES
+from metastore.node.tests.driven_node import Runtime, ask, put
+from metastore.node.tests.founding import founded_by, founders
+from metastore.node.tests.restarts import entries, entry, indexes
 
 LEADERS = founded_by(1, 2, 3)
 Opened: TypeAlias = AbstractContextManager[tuple[Store, DurableLog]]

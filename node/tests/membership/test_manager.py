@@ -1,9 +1,16 @@
 """The membership manager in clusters in memory: members join, leave and are replaced."""
 
 import pytest
-from captured_logs import capture_logs
-from member_cluster import CLUSTER_ID, ELECTION_TIMEOUT_TICKS, MemberCluster
-from member_records import (
+
+from metastore.node.raft.messages import AppendEntriesReply
+from metastore.node.raft.model import Role
+from metastore.node.tests.captured_logs import capture_logs
+from metastore.node.tests.membership.member_cluster import (
+    CLUSTER_ID,
+    ELECTION_TIMEOUT_TICKS,
+    MemberCluster,
+)
+from metastore.node.tests.membership.member_records import (
     add,
     directory,
     founded,
@@ -14,9 +21,6 @@ from member_records import (
     remove,
     update,
 )
-
-from metastore.node.raft.messages import AppendEntriesReply
-from metastore.node.raft.model import Role
 from metastore.transport.protocol.framing import ErrorCode
 from metastore.transport.protocol.member_ops import Change, ChangeKind, MemberState, member_change
 from metastore.transport.protocol.schema import Code

@@ -1,9 +1,6 @@
 """The effect of applied entries and snapshots on the member record and on waiting requests."""
 
 import pytest
-from captured_logs import capture_logs
-from member_cluster import ELECTION_TIMEOUT_TICKS, MemberCluster, MemberServer
-from member_records import add, founded, join, record, three, update
 
 from metastore.engines.contract import EntryUnreadable
 from metastore.node.membership.member_record import Membership, RecordDamaged, encode_edits
@@ -16,6 +13,13 @@ from metastore.node.raft.model import (
     EntryType,
 )
 from metastore.node.raft.node import RaftCore
+from metastore.node.tests.captured_logs import capture_logs
+from metastore.node.tests.membership.member_cluster import (
+    ELECTION_TIMEOUT_TICKS,
+    MemberCluster,
+    MemberServer,
+)
+from metastore.node.tests.membership.member_records import add, founded, join, record, three, update
 from metastore.transport.protocol.framing import ErrorCode
 from metastore.transport.protocol.member_ops import member_change
 from metastore.transport.protocol.schema import Code

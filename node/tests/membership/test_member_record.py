@@ -2,7 +2,6 @@
 
 import msgpack
 import pytest
-from member_records import awaiting, directory, founded, record, three, with_learner
 
 from metastore.node.membership.member_record import (
     MemberRecord,
@@ -12,6 +11,14 @@ from metastore.node.membership.member_record import (
     encode_edits,
 )
 from metastore.node.raft.model import ConfigurationState
+from metastore.node.tests.membership.member_records import (
+    awaiting,
+    directory,
+    founded,
+    record,
+    three,
+    with_learner,
+)
 from metastore.transport.protocol.member_ops import MemberState
 
 # A valid value followed by extra bytes. The value is nested too deeply for Python to print it.

@@ -5,8 +5,20 @@ test_planning_voters.py.
 """
 
 import pytest
-from member_plans import LEARNER_4, REMOVED_5, made, one, planned, refusal
-from member_records import (
+
+from metastore.node.membership.drafts import Nothing, Plan, Refused
+from metastore.node.membership.member_record import MemberRecord, Membership, decode_edits
+from metastore.node.raft.model import Change as RaftChange
+from metastore.node.raft.model import ChangeType
+from metastore.node.tests.membership.member_plans import (
+    LEARNER_4,
+    REMOVED_5,
+    made,
+    one,
+    planned,
+    refusal,
+)
+from metastore.node.tests.membership.member_records import (
     add,
     awaiting,
     directory,
@@ -20,11 +32,6 @@ from member_records import (
     update,
     with_learner,
 )
-
-from metastore.node.membership.drafts import Nothing, Plan, Refused
-from metastore.node.membership.member_record import MemberRecord, Membership, decode_edits
-from metastore.node.raft.model import Change as RaftChange
-from metastore.node.raft.model import ChangeType
 from metastore.transport.protocol.member_ops import Change
 from metastore.transport.protocol.schema import Code
 

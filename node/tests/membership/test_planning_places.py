@@ -1,8 +1,14 @@
 """Rules for all membership changes: ids, addresses, the number of members, and joint changes."""
 
 import pytest
-from member_plans import LEARNER_4, made, one, planned, refusal
-from member_records import (
+
+from metastore.node.membership.drafts import Plan
+from metastore.node.membership.member_record import decode_edits
+from metastore.node.raft.model import Change as RaftChange
+from metastore.node.raft.model import ChangeType, ConfigurationState, Transition
+from metastore.node.settings.values import MEMBERS_MAX, NODE_ID_MAX
+from metastore.node.tests.membership.member_plans import LEARNER_4, made, one, planned, refusal
+from metastore.node.tests.membership.member_records import (
     add,
     directory,
     founded,
@@ -14,12 +20,6 @@ from member_records import (
     three,
     update,
 )
-
-from metastore.node.membership.drafts import Plan
-from metastore.node.membership.member_record import decode_edits
-from metastore.node.raft.model import Change as RaftChange
-from metastore.node.raft.model import ChangeType, ConfigurationState, Transition
-from metastore.node.settings.values import MEMBERS_MAX, NODE_ID_MAX
 from metastore.transport.protocol.member_ops import PRIORITY_MAX, Change
 from metastore.transport.protocol.schema import Code
 

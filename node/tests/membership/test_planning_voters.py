@@ -3,11 +3,19 @@
 from collections.abc import Collection
 
 import pytest
-from member_records import add, founded, join, promote, record, remove, with_learner
 
 from metastore.node.membership.drafts import Nothing, Plan, Refused
 from metastore.node.membership.member_record import Membership
 from metastore.node.membership.planning import plan
+from metastore.node.tests.membership.member_records import (
+    add,
+    founded,
+    join,
+    promote,
+    record,
+    remove,
+    with_learner,
+)
 from metastore.transport.protocol.member_ops import Change
 from metastore.transport.protocol.schema import Code
 

@@ -3,9 +3,6 @@ transfers the leadership to a preferred node.
 """
 
 import pytest
-from member_cluster import ELECTION_TIMEOUT_TICKS, MemberCluster
-from member_records import add, join, promote, record, update
-from raft_network import Network
 
 from metastore.node.membership.manager import _Pending
 from metastore.node.membership.promotion import (
@@ -15,6 +12,9 @@ from metastore.node.membership.promotion import (
     Promotion,
 )
 from metastore.node.raft.messages import AppendEntries, AppendEntriesReply, Message, TimeoutNow
+from metastore.node.tests.membership.member_cluster import ELECTION_TIMEOUT_TICKS, MemberCluster
+from metastore.node.tests.membership.member_records import add, join, promote, record, update
+from metastore.node.tests.raft.raft_network import Network
 from metastore.transport.protocol.member_ops import MemberState
 
 ENTRIES_BEHIND = CAUGHT_UP_ENTRIES + 10

@@ -11,10 +11,18 @@ from typing import Any
 
 import pytest
 import zmq
-from scripted_nodes import INFO, OWN, REPORT_S, Recorder, accepted, failed, free_address
 
 from metastore.node.membership import registration
 from metastore.node.membership.registration import Registered
+from metastore.node.tests.membership.scripted_nodes import (
+    INFO,
+    OWN,
+    REPORT_S,
+    Recorder,
+    accepted,
+    failed,
+    free_address,
+)
 from metastore.transport import request_client
 from metastore.transport.addresses import address_for_client as shown
 from metastore.transport.encryption.curve_keys import CurveClient, new_keys

@@ -3,7 +3,6 @@
 from typing import Any
 
 import pytest
-from scripted_nodes import REPORT_S, Answer, Recorder, accepted, failed, free_address, refused
 
 from metastore.node.membership import registration
 from metastore.node.membership.registration import RefusedForGood, Registered
@@ -12,6 +11,15 @@ from metastore.node.storage.identity_errors import (
     LostData,
     OtherFounding,
     RemovedFromCluster,
+)
+from metastore.node.tests.membership.scripted_nodes import (
+    REPORT_S,
+    Answer,
+    Recorder,
+    accepted,
+    failed,
+    free_address,
+    refused,
 )
 from metastore.transport.addresses import address_for_client as shown
 from metastore.transport.peers.peer_handshake import Founding

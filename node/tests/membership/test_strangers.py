@@ -3,7 +3,15 @@
 from dataclasses import replace
 
 import pytest
-from member_records import (
+
+from metastore.node.access.strangers import (
+    NOT_ADDED,
+    ONLY_THE_GATEWAY,
+    admitted_or_refusal,
+    with_own_directory,
+)
+from metastore.node.membership.member_record import Membership
+from metastore.node.tests.membership.member_records import (
     add,
     awaiting,
     directory,
@@ -16,14 +24,6 @@ from member_records import (
     three,
     update,
 )
-
-from metastore.node.access.strangers import (
-    NOT_ADDED,
-    ONLY_THE_GATEWAY,
-    admitted_or_refusal,
-    with_own_directory,
-)
-from metastore.node.membership.member_record import Membership
 from metastore.transport.protocol import member_ops, schema
 from metastore.transport.protocol.envelope import ReadLevel, Request
 from metastore.transport.protocol.member_ops import Change, ChangeKind

@@ -5,11 +5,11 @@ from typing import Any
 
 import pytest
 
+from metastore.health.findings import FREE_BYTES_URGENT
 from metastore.node.monitoring.health import SLOW_SYNC, UNSENT_S_MIN, Health
 from metastore.node.monitoring.repeats import PERIOD_S
 from metastore.node.monitoring.status_board import SyncLatencies
 from metastore.node.raft.model import ConfigurationState, Role
-from metastore.transport.health.findings import FREE_BYTES_URGENT
 
 
 class Lines(list[str]):

@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
+from metastore.base import log_lines
 from metastore.node import logs
 from metastore.node.raft.configuration import Configuration
 from metastore.node.raft.events import EventKind
-from metastore.transport.process import log_lines
 
 
 @pytest.fixture(autouse=True)
@@ -106,7 +106,7 @@ def test_lines_of_the_standard_librarys_logging_are_structured_too() -> None:
 def test_the_extra_fields_of_a_record_are_part_of_its_line() -> None:
     stream = io.StringIO()
     log_lines.configure("info", "json", stream)
-    logging.getLogger("metastore.api").info("ready", extra={"listen": "here"})
+    logging.getLogger("metastore.etcd").info("ready", extra={"listen": "here"})
     line = json.loads(stream.getvalue())
     assert line.keys() == {"event", "listen", "part", "level", "timestamp"}
     assert (line["event"], line["listen"]) == ("ready", "here")

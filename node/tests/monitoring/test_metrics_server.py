@@ -16,15 +16,15 @@ from pathlib import Path
 
 import pytest
 from certificates import Authority
-from monitoring.test_status import DETAILS, LEADING, started
 
+from metastore.base.tls import Tls, TlsFiles
 from metastore.engines.contract import RaftStatus
 from metastore.node import logs
 from metastore.node.monitoring import metrics_server
 from metastore.node.monitoring.metrics_server import MetricsServer
 from metastore.node.monitoring.status_board import StatusBoard
 from metastore.node.settings.schema import Settings
-from metastore.transport.encryption.tls import Tls, TlsFiles
+from metastore.node.tests.monitoring.test_status import DETAILS, LEADING, started
 from metastore.transport.errors import BindFailed
 
 URL = "http://127.0.0.1:0"

@@ -1,11 +1,11 @@
 """The node measures how long requests take and how long followers take to reply."""
 
 import pytest
-from runtime import CLIENT, Runtime, ask, get, put
 
+from metastore.metrics.histogram import DURATION_BOUNDS_S, Histogram
 from metastore.node.monitoring.round_trips import LOST_S, RoundTrips
 from metastore.node.raft.messages import AppendEntries, Heartbeat, HeartbeatReply
-from metastore.transport.metrics.histogram import DURATION_BOUNDS_S, Histogram
+from metastore.node.tests.driven_node import CLIENT, Runtime, ask, get, put
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ReadLevel
 

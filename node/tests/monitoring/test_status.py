@@ -9,6 +9,7 @@ import msgpack
 import pytest
 
 from metastore.engines.contract import RaftNode, RaftStatus
+from metastore.health.statuses import Symptoms
 from metastore.node.monitoring.status_board import (
     LATENCIES_KEPT,
     Details,
@@ -19,7 +20,6 @@ from metastore.node.monitoring.status_board import (
 )
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.identity import Identity
-from metastore.transport.health.statuses import Symptoms
 from metastore.transport.protocol.member_ops import MemberInfo
 from metastore.transport.status_socket import UnknownMethod
 

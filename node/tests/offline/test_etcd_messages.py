@@ -19,7 +19,7 @@ NUMBERS = (0, 1, 127, 128, 300, 1 << 31, (1 << 63) - 1)
 
 def mvcc() -> Any:
     pytest.importorskip("google.protobuf")
-    from metastore.api.protocol.messages import mvcc
+    from metastore.etcd.protocol.messages import mvcc
 
     return mvcc
 

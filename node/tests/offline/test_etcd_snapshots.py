@@ -5,11 +5,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-import etcd_snapshots as etcd
 import pytest
-from data_directories import CLUSTER_ID, LEASE, NODE_ID, TERM, make_backup, quiet
-from etcd_snapshots import KEYS, LEASES, make
 
+from metastore.base.external_sort import ExternalSorter
 from metastore.engines.auth.tables import User
 from metastore.engines.contract import LogRecord, SnapshotMeta, StorageDamaged, Store
 from metastore.engines.files import Files
@@ -34,7 +32,16 @@ from metastore.node.offline.restore import (
 )
 from metastore.node.offline.verify import Verdict, verify_directory
 from metastore.node.storage.identity import open_data_directory
-from metastore.transport.files.external_sort import ExternalSorter
+from metastore.node.tests import etcd_snapshots as etcd
+from metastore.node.tests.data_directories import (
+    CLUSTER_ID,
+    LEASE,
+    NODE_ID,
+    TERM,
+    make_backup,
+    quiet,
+)
+from metastore.node.tests.etcd_snapshots import KEYS, LEASES, make
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.member_ops import Role
 

@@ -3,10 +3,7 @@
 from pathlib import Path
 from typing import Any
 
-import etcd_snapshots as etcd
 import pytest
-from data_directories import make_backup, quiet
-from etcd_snapshots import KEYS, make
 
 from metastore.engines.contract import StorageDamaged
 from metastore.node.offline.etcd import adoption, buckets
@@ -15,6 +12,9 @@ from metastore.node.offline.etcd.messages import encode
 from metastore.node.offline.etcd.snapshot_file import is_etcd_snapshot
 from metastore.node.offline.restore import Refused
 from metastore.node.offline.verify import Verdict, verify_file
+from metastore.node.tests import etcd_snapshots as etcd
+from metastore.node.tests.data_directories import make_backup, quiet
+from metastore.node.tests.etcd_snapshots import KEYS, make
 
 
 def refused(snapshot: Path, tmp_path: Path, **options: Any) -> str:

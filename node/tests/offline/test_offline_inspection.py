@@ -4,7 +4,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from data_directories import ENGINES, LAST_INDEX, REVISION, fingerprint, make_directory, quiet
 
 from metastore.engines.contract import LogRecord
 from metastore.engines.memory.wal import WriteAheadLog
@@ -13,6 +12,14 @@ from metastore.node.offline.formatting import BYTES_SHOWN_MAX, in_words, request
 from metastore.node.offline.inspection import Wanted, inspect_directory
 from metastore.node.raft.model import Change, ChangeType, ConfigurationChange, EntryType
 from metastore.node.storage.identity import open_data_directory
+from metastore.node.tests.data_directories import (
+    ENGINES,
+    LAST_INDEX,
+    REVISION,
+    fingerprint,
+    make_directory,
+    quiet,
+)
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import AuthAction, as_user, auth
 from metastore.transport.protocol.member_ops import Role

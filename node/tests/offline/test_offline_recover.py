@@ -8,21 +8,8 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from data_directories import (
-    CLUSTER_ID,
-    CONTENTS,
-    ENGINES,
-    LAST_INDEX,
-    LEASE,
-    NODE_ID,
-    TERM,
-    damages,
-    make_directory,
-    quiet,
-)
-from founding import founders
-from recovering import AFTER_INDEX, ALL_OF_THEM, append, keys, make, run, started
 
+from metastore.base.system import short_path
 from metastore.engines.contract import LogRecord
 from metastore.node.etcd_gateway import TEMPORARY_FOLDER
 from metastore.node.membership.member_record import Membership, encode_edits
@@ -39,7 +26,28 @@ from metastore.node.raft.model import (
 from metastore.node.storage.identity import DataDirectoryLocked, open_data_directory, read_identity
 from metastore.node.storage.identity_errors import RemovedByRecovery
 from metastore.node.storage.recovery import recover
-from metastore.transport.process.system import short_path
+from metastore.node.tests.data_directories import (
+    CLUSTER_ID,
+    CONTENTS,
+    ENGINES,
+    LAST_INDEX,
+    LEASE,
+    NODE_ID,
+    TERM,
+    damages,
+    make_directory,
+    quiet,
+)
+from metastore.node.tests.founding import founders
+from metastore.node.tests.recovering import (
+    AFTER_INDEX,
+    ALL_OF_THEM,
+    append,
+    keys,
+    make,
+    run,
+    started,
+)
 from metastore.transport.protocol.member_ops import Role
 from metastore.transport.protocol.schema import Op, encode_internal
 

@@ -7,18 +7,18 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from data_directories import (
+
+from metastore.node.offline import recover as recover_module
+from metastore.node.offline.recover import EndMissing
+from metastore.node.offline.restore import opened_engine
+from metastore.node.tests.data_directories import (
     CONTENTS,
     ENGINES,
     LAST_INDEX,
     TERM,
     damages,
 )
-from recovering import AFTER_INDEX, keys, make, run, started
-
-from metastore.node.offline import recover as recover_module
-from metastore.node.offline.recover import EndMissing
-from metastore.node.offline.restore import opened_engine
+from metastore.node.tests.recovering import AFTER_INDEX, keys, make, run, started
 
 engines = pytest.mark.parametrize("engine", ENGINES)
 

@@ -8,21 +8,6 @@ from typing import Any
 
 import msgpack
 import pytest
-from data_directories import (
-    CONTENTS,
-    ENGINES,
-    LAST_INDEX,
-    LEASE,
-    REVISION,
-    SESSION,
-    TERM,
-    damage,
-    fingerprint,
-    make_backup,
-    make_directory,
-    quiet,
-)
-from founding import founders
 
 from metastore.engines.contract import LogRecord, RecoveredLog, StorageDamaged, Store
 from metastore.engines.files import Files
@@ -41,6 +26,21 @@ from metastore.node.offline.restore import (
 from metastore.node.offline.verify import Verdict, verify_directory
 from metastore.node.storage.identity import DataDirectoryForeign, open_data_directory, read_identity
 from metastore.node.storage.recovery import recover
+from metastore.node.tests.data_directories import (
+    CONTENTS,
+    ENGINES,
+    LAST_INDEX,
+    LEASE,
+    REVISION,
+    SESSION,
+    TERM,
+    damage,
+    fingerprint,
+    make_backup,
+    make_directory,
+    quiet,
+)
+from metastore.node.tests.founding import founders
 from metastore.transport.protocol import schema
 
 NEW_CLUSTER = 99

@@ -2,15 +2,14 @@
 
 from pathlib import Path
 
-from data_directories import make_backup, quiet
-from founding import founders
-
 from metastore.engines.auth.authorizer import DENIED
 from metastore.engines.auth.tables import TOKEN_FACT, AuthTables, Token, User
 from metastore.engines.files import Files
 from metastore.engines.snapshots.snapshot_format import SnapshotReader, write_snapshot
 from metastore.node.offline.restore import new_identity, opened_engine, restore
 from metastore.node.storage.identity import open_data_directory
+from metastore.node.tests.data_directories import make_backup, quiet
+from metastore.node.tests.founding import founders
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import AuthAction, as_token, as_user, auth
 

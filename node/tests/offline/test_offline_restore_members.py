@@ -6,8 +6,6 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from data_directories import make_backup, quiet
-from founding import founded_by, founders
 
 from metastore.engines.files import Files
 from metastore.engines.snapshots.snapshot_format import SnapshotReader, write_snapshot
@@ -23,6 +21,8 @@ from metastore.node.offline.verify import Verdict, verify_directory
 from metastore.node.raft.model import ConfigurationState
 from metastore.node.storage.identity import open_data_directory
 from metastore.node.storage.recovery import recover
+from metastore.node.tests.data_directories import make_backup, quiet
+from metastore.node.tests.founding import founded_by, founders
 from metastore.transport.protocol.member_ops import Role
 
 NEW_CLUSTER = 99

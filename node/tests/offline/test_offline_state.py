@@ -3,7 +3,6 @@
 from collections.abc import Sequence
 
 import pytest
-from data_directories import quiet
 
 from metastore.engines.contract import SnapshotMeta, StorageDamaged
 from metastore.engines.memory.records import MemoryRecords
@@ -11,6 +10,7 @@ from metastore.engines.records import KeyValue
 from metastore.engines.state import State
 from metastore.node.offline.contents.data_directory import Held
 from metastore.node.offline.state_check import check_state
+from metastore.node.tests.data_directories import quiet
 
 A: KeyValue = (b"a", b"1", 2, 2, 1, 0)
 B: KeyValue = (b"b", b"1", 3, 3, 1, 0)

@@ -6,7 +6,17 @@ from pathlib import Path
 
 import psutil
 import pytest
-from data_directories import (
+
+from metastore.engines.contract import LogRecord, SnapshotMeta
+from metastore.engines.memory.wal import WriteAheadLog
+from metastore.node.offline.restore import opened_engine
+from metastore.node.offline.verify import Verdict, verify_directory, verify_file
+from metastore.node.storage.identity import (
+    DataDirectoryLocked,
+    DataDirectoryUnusable,
+    open_data_directory,
+)
+from metastore.node.tests.data_directories import (
     CLUSTER_ID,
     ENGINES,
     LAST_INDEX,
@@ -23,17 +33,7 @@ from data_directories import (
     make_unreadable,
     quiet,
 )
-from founding import founded_by
-
-from metastore.engines.contract import LogRecord, SnapshotMeta
-from metastore.engines.memory.wal import WriteAheadLog
-from metastore.node.offline.restore import opened_engine
-from metastore.node.offline.verify import Verdict, verify_directory, verify_file
-from metastore.node.storage.identity import (
-    DataDirectoryLocked,
-    DataDirectoryUnusable,
-    open_data_directory,
-)
+from metastore.node.tests.founding import founded_by
 
 engines = pytest.mark.parametrize("engine", ENGINES)
 

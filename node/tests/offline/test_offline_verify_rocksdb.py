@@ -3,7 +3,12 @@
 import resource
 from pathlib import Path
 
-from data_directories import (
+from metastore.engines.contract import LogRecord
+from metastore.node.offline.contents.rocksdb_contents import open_rocksdb
+from metastore.node.offline.restore import opened_engine
+from metastore.node.offline.verify import Verdict
+from metastore.node.storage.identity import open_data_directory
+from metastore.node.tests.data_directories import (
     CLUSTER_ID,
     CONTENTS,
     NODE_ID,
@@ -16,12 +21,6 @@ from data_directories import (
     make_directory,
     quiet,
 )
-
-from metastore.engines.contract import LogRecord
-from metastore.node.offline.contents.rocksdb_contents import open_rocksdb
-from metastore.node.offline.restore import opened_engine
-from metastore.node.offline.verify import Verdict
-from metastore.node.storage.identity import open_data_directory
 from metastore.transport.protocol import schema
 
 

@@ -9,12 +9,11 @@ everything is healed. The cluster must then make progress and contain all acknow
 
 from typing import Any
 
-from raft_checks import check
-from raft_network import Network
-from raft_server import Server, Stage
-
 from metastore.node.raft.model import NO_NODE, Role, Transition
 from metastore.node.raft.progress import Progress
+from metastore.node.tests.raft.raft_checks import check
+from metastore.node.tests.raft.raft_network import Network
+from metastore.node.tests.raft.raft_server import Server, Stage
 
 STEPS = 150
 IDS_MAX = 6

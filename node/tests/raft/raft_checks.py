@@ -9,12 +9,11 @@ from collections.abc import Iterable
 from functools import lru_cache
 from itertools import combinations
 
-from raft_server import Server
-
 from metastore.node.raft.configuration import Configuration
 from metastore.node.raft.model import Entry, EntryType
 from metastore.node.raft.quorum import VoteResult, joint_vote
 from metastore.node.raft.storage import Compacted
+from metastore.node.tests.raft.raft_server import Server
 
 # Matches the text of Broken if there are two leaders or contradictory commits.
 LOST = r"both lead|without committed entry|was committed as"

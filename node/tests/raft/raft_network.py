@@ -22,10 +22,6 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
-from change_group import changes
-from raft_checks import Broken, Checks
-from raft_server import ELECTION_TIMEOUT_TICKS, Server, encode_state
-
 from metastore.node.raft.errors import ProposalDropped, RaftError
 from metastore.node.raft.messages import InstallSnapshot, Message
 from metastore.node.raft.model import (
@@ -36,6 +32,9 @@ from metastore.node.raft.model import (
     Snapshot,
     Transition,
 )
+from metastore.node.tests.raft.change_group import changes
+from metastore.node.tests.raft.raft_checks import Broken, Checks
+from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server, encode_state
 
 Link = tuple[int, int]  # the data directories of sender and receiver at the time of sending
 

@@ -4,11 +4,10 @@ raft_server.py.
 No vote requests and no appends are sent.
 """
 
-from raft_server import Server
-
 from metastore.node.raft.messages import AppendEntries, Message
 from metastore.node.raft.model import Role
 from metastore.node.raft.progress import Progress
+from metastore.node.tests.raft.raft_server import Server
 
 
 def put_in_role(server: Server, role: Role) -> Server:

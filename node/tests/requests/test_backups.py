@@ -9,7 +9,6 @@ from typing import Any
 
 import msgpack
 import pytest
-from data_directories import CONTENTS, LAST_INDEX, REVISION, entries, quiet
 
 from metastore.engines.contract import SnapshotMeta, Store
 from metastore.engines.memory.store import MemoryStore
@@ -17,6 +16,7 @@ from metastore.engines.rocksdb.store import RocksStore
 from metastore.node.offline.restore import check_backup
 from metastore.node.requests.backups import BACKUPS_MAX, IDLE_MS_MAX, PIECES_MAX, Backups, Done
 from metastore.node.storage.recovery import BOOTSTRAP_INDEX, BOOTSTRAP_TERM
+from metastore.node.tests.data_directories import CONTENTS, LAST_INDEX, REVISION, entries, quiet
 from metastore.transport.protocol.backup_frames import BackupRequest, Fetch
 
 TICK_MS = 100

@@ -12,10 +12,6 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from leader_messages import normal
-from runtime import ELECTION_TICKS, Runtime, ask, put
-from runtime import get as get_request
-from snapshot_keeping import Node, received_from
 
 from metastore.node.raft.errors import RaftError
 from metastore.node.raft.messages import AppendEntries, AppendEntriesReply, HeartbeatReply
@@ -25,6 +21,10 @@ from metastore.node.requests.read_requests import ReadRequests
 from metastore.node.requests.request_handler import RequestHandler
 from metastore.node.runtime.loop import NodeLoop
 from metastore.node.storage.snapshots import Received
+from metastore.node.tests.driven_node import ELECTION_TICKS, Runtime, ask, put
+from metastore.node.tests.driven_node import get as get_request
+from metastore.node.tests.leader_messages import normal
+from metastore.node.tests.snapshot_keeping import Node, received_from
 from metastore.transport.protocol import envelope
 from metastore.transport.protocol.envelope import ErrorCode, ReadLevel
 

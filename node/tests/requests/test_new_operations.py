@@ -1,8 +1,8 @@
 """A leader proposes no operation at which a member of an earlier release would stop."""
 
 import pytest
-from runtime import Runtime, ask, errors, put, results
 
+from metastore.node.tests.driven_node import Runtime, ask, errors, put, results
 from metastore.transport.protocol import schema, versions
 from metastore.transport.protocol.framing import ErrorCode
 from metastore.transport.protocol.schema import Op, Operation

@@ -5,9 +5,9 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from runtime import Runtime
 
 from metastore.node.requests.replies import Replies
+from metastore.node.tests.driven_node import Runtime
 from metastore.transport.protocol import envelope
 from metastore.transport.protocol.envelope import Error, ErrorCode, Results
 

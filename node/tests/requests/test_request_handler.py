@@ -3,7 +3,6 @@
 from collections.abc import Callable
 
 import pytest
-from runtime import CLIENT, Runtime, ask, errors, put, results
 
 from metastore.node.raft.messages import (
     AppendEntries,
@@ -11,6 +10,7 @@ from metastore.node.raft.messages import (
 from metastore.node.raft.model import Role
 from metastore.node.requests.write_requests import APPENDS_IN_FLIGHT_MAX, WAITING_BYTES_MAX
 from metastore.node.settings.schema import Settings
+from metastore.node.tests.driven_node import CLIENT, Runtime, ask, errors, put, results
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ErrorCode, Hello
 

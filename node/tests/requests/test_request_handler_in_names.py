@@ -6,10 +6,10 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from runtime import Runtime, ask, errors, results
 
 from metastore.engines.auth.authorizer import DENIED, NO_NAME
 from metastore.node.requests.hash_requests import HASHES_MAX
+from metastore.node.tests.driven_node import Runtime, ask, errors, results
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.auth_ops import SECRET_BYTES, AuthAction, as_user, auth
 from metastore.transport.protocol.envelope import ErrorCode, ReadLevel

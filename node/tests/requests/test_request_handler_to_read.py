@@ -3,7 +3,6 @@
 from collections.abc import Callable
 
 import pytest
-from runtime import Runtime, ask, errors, get, put, results
 
 from metastore.node.raft.messages import (
     Heartbeat,
@@ -12,6 +11,7 @@ from metastore.node.raft.messages import (
 from metastore.node.requests import pending_reads
 from metastore.node.requests.hash_requests import HASHES_MAX, Hashed
 from metastore.node.requests.pending_reads import READ_TIMEOUT_TICKS
+from metastore.node.tests.driven_node import Runtime, ask, errors, get, put, results
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ErrorCode, ReadLevel
 

@@ -10,13 +10,13 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from leader_messages import append, normal, put
-from runtime import Runtime
 
 from metastore.engines.files import Files
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.node.raft.messages import Heartbeat, RequestVote, StorageAppend
 from metastore.node.runtime.effects import Effects
+from metastore.node.tests.driven_node import Runtime
+from metastore.node.tests.leader_messages import append, normal, put
 
 MakeRuntime = Callable[..., Runtime]
 

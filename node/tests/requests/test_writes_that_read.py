@@ -4,11 +4,11 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from leader_messages import append, normal
-from runtime import Runtime, ask, errors, put, results
 
 from metastore.engines import admission
 from metastore.node.raft.messages import AppendEntriesReply
+from metastore.node.tests.driven_node import Runtime, ask, errors, put, results
+from metastore.node.tests.leader_messages import append, normal
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.framing import ErrorCode
 

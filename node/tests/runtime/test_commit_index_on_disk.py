@@ -2,11 +2,10 @@
 
 from collections.abc import Callable
 
-from leader_messages import append, normal, put
-from runtime import Runtime
-
 from metastore.node.raft.model import Change, ChangeType, ConfigurationChange, Entry, EntryType
 from metastore.node.runtime.disk import Append
+from metastore.node.tests.driven_node import Runtime
+from metastore.node.tests.leader_messages import append, normal, put
 
 MakeRuntime = Callable[..., Runtime]
 
@@ -20,7 +19,7 @@ def commit_index_on_disk(node: Runtime) -> int:
 def test_a_commit_index_received_without_entries_is_written_with_the_next_entry(
     make_runtime: MakeRuntime,
 ) -> None:
-    # Scenario E1 with a restart (node/raft/tests/membership/test_single_changes.py). Without the
+    # Scenario E1 with a restart (node/tests/raft/membership/test_single_changes.py). Without the
     # commit index, the node's disk has a membership change but not the commit of the previous one.
     # The node then uses an old configuration in elections.
     node = make_runtime((1, 2, 3))

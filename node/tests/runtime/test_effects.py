@@ -5,9 +5,6 @@ from pathlib import Path
 from queue import Queue
 
 import pytest
-from founding import record_of
-from leader_messages import append, normal, put
-from runtime import CLIENT, Runtime
 
 from metastore.engines.contract import SnapshotMeta
 from metastore.engines.memory.store import MemoryStore
@@ -32,6 +29,9 @@ from metastore.node.runtime import effects
 from metastore.node.runtime.disk import Append, Compact
 from metastore.node.storage.recovery import to_meta
 from metastore.node.storage.snapshots import Received, Saved
+from metastore.node.tests.driven_node import CLIENT, Runtime
+from metastore.node.tests.founding import record_of
+from metastore.node.tests.leader_messages import append, normal, put
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ErrorCode
 

@@ -5,13 +5,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from leader_messages import append, normal
-from runtime import ELECTION_TICKS, Runtime, ask, get, put, results
 
 from metastore.node.raft.messages import AppendEntriesReply, Heartbeat, HeartbeatReply
 from metastore.node.raft.model import Role
 from metastore.node.runtime.loop import NodeLoop
 from metastore.node.storage.snapshots import Received, Saved
+from metastore.node.tests.driven_node import ELECTION_TICKS, Runtime, ask, get, put, results
+from metastore.node.tests.leader_messages import append, normal
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import AuthAction, as_token, auth
 from metastore.transport.protocol.envelope import ReadLevel

@@ -3,11 +3,11 @@
 from collections.abc import Callable
 
 import pytest
-from runtime import Runtime
 
 from metastore.node.raft.model import Role
 from metastore.node.runtime.voting_rules import LoneVoter
 from metastore.node.storage.identity_errors import OtherFounding
+from metastore.node.tests.driven_node import Runtime
 
 MakeRuntime = Callable[..., Runtime]
 APART = OtherFounding("another founding")

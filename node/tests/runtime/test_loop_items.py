@@ -8,7 +8,6 @@ from typing import Any
 import msgpack
 import pytest
 import zmq
-from founding import listed_in
 
 from metastore.engines.contract import StorageDamaged
 from metastore.engines.memory.store import MemoryStore
@@ -37,6 +36,7 @@ from metastore.node.runtime.ticks import AT_ONCE_MAX
 from metastore.node.settings.sources import load
 from metastore.node.storage.identity import open_data_directory
 from metastore.node.storage.snapshots import Received, Saved, Sent, Unusable
+from metastore.node.tests.founding import listed_in
 from metastore.transport.protocol import schema
 
 TICK_S = 0.1  # the default

@@ -7,8 +7,6 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from leader_messages import append, normal, put
-from runtime import ELECTION_TICKS, Runtime, ask, errors, get
 
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.node.raft.messages import (
@@ -22,6 +20,8 @@ from metastore.node.raft.messages import (
 from metastore.node.raft.model import Entry, Role
 from metastore.node.runtime.voting_rules import LostTail
 from metastore.node.settings.schema import Settings
+from metastore.node.tests.driven_node import ELECTION_TICKS, Runtime, ask, errors, get
+from metastore.node.tests.leader_messages import append, normal, put
 from metastore.transport.protocol.envelope import ErrorCode, ReadLevel
 
 MakeRuntime = Callable[..., Runtime]

@@ -8,10 +8,10 @@ from queue import Queue
 from typing import Any
 
 import pytest
-from sole_node import DIRECTORY, Bench
 
 from metastore.node.runtime.node import Node
 from metastore.node.runtime.system_environment import SystemEnvironment
+from metastore.node.tests.sole_node import DIRECTORY, Bench
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.backup_frames import BackupRequest
 from metastore.transport.protocol.watch_frames import Canceled, Events, Watch, Watched

@@ -4,9 +4,6 @@ wait for the disk."""
 from collections.abc import Callable
 from dataclasses import replace
 
-from leader_messages import append, normal, put
-from runtime import CLIENT, Runtime
-
 from metastore.node.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
@@ -15,6 +12,8 @@ from metastore.node.raft.messages import (
     RequestVote,
     RequestVoteReply,
 )
+from metastore.node.tests.driven_node import CLIENT, Runtime
+from metastore.node.tests.leader_messages import append, normal, put
 from metastore.transport.protocol import envelope
 
 MakeRuntime = Callable[..., Runtime]

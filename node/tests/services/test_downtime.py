@@ -5,13 +5,13 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from runtime import Runtime, ask
-from sole_node import Bench
 
+from metastore.base import system
 from metastore.client import ops
 from metastore.node.raft.model import Role
 from metastore.node.runtime.system_environment import SystemEnvironment
-from metastore.transport.process import system
+from metastore.node.tests.driven_node import Runtime, ask
+from metastore.node.tests.sole_node import Bench
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.auth_ops import as_user
 from metastore.transport.protocol.envelope import ReadLevel

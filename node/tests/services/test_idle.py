@@ -6,11 +6,11 @@ from itertools import pairwise
 from pathlib import Path
 
 import pytest
-from sole_node import Bench
 
 from metastore.client import ops
+from metastore.metrics.history import STEP_S
 from metastore.node.monitoring import recent_past, status_board
-from metastore.transport.metrics.history import STEP_S
+from metastore.node.tests.sole_node import Bench
 from metastore.transport.protocol.member_ops import ChangeKind, member_change
 from metastore.transport.protocol.watch_frames import Canceled, Watch
 

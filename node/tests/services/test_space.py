@@ -4,10 +4,10 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from runtime import Runtime, ask, errors, put, results
 
 from metastore.node.services import space
 from metastore.node.settings.schema import Settings
+from metastore.node.tests.driven_node import Runtime, ask, errors, put, results
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.framing import ErrorCode
 

@@ -1,9 +1,9 @@
 """The frames that a client receives for its watches, and how a watch ends."""
 
 import pytest
-from watchers import PROGRESS_TICKS, Bench
 
 from metastore.node.services import watch_service
+from metastore.node.tests.watchers import PROGRESS_TICKS, Bench
 from metastore.transport.protocol.schema import delete_range, put, txn
 from metastore.transport.protocol.watch_frames import WatchFlag
 

@@ -11,13 +11,13 @@ from pathlib import Path
 from typing import Any, cast
 
 import pytest
-from watchers import PROGRESS_TICKS, Bench, commit, install
 
 from metastore.engines import mvcc
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.watches import watch_table
 from metastore.engines.watches.range_index import is_in_range
 from metastore.node.services import watch_connections, watch_service
+from metastore.node.tests.watchers import PROGRESS_TICKS, Bench, commit, install
 from metastore.transport.protocol.schema import Op, Operation, delete_range, put, txn
 from metastore.transport.protocol.watch_frames import (
     Canceled,

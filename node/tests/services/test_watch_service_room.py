@@ -1,9 +1,9 @@
 """Watches of clients that read slowly or have disconnected, and progress notifications."""
 
 import pytest
-from watchers import PLENTY, PROGRESS_TICKS, Bench, commit
 
 from metastore.node.services import watch_connections, watch_service
+from metastore.node.tests.watchers import PLENTY, PROGRESS_TICKS, Bench, commit
 from metastore.transport.protocol.schema import put
 
 ALL = (b"\0", b"\0")

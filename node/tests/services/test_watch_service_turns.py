@@ -4,7 +4,6 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 import pytest
-from watchers import PLENTY, PROGRESS_TICKS, Bench, commit, install
 
 from metastore.engines import mvcc
 from metastore.engines.contract import Event, LogRecord
@@ -12,6 +11,7 @@ from metastore.engines.memory.store import MemoryStore
 from metastore.engines.records import MOD, at_once
 from metastore.engines.watches import watch_table
 from metastore.node.services import watch_connections, watch_service
+from metastore.node.tests.watchers import PLENTY, PROGRESS_TICKS, Bench, commit, install
 from metastore.transport.protocol.schema import delete_range, encode_batch, encode_request, put, txn
 from metastore.transport.protocol.watch_frames import encode_event_list
 

@@ -7,8 +7,6 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from founding import founders, snapshot_of
-from restarts import FOUNDED, THREE, Disk, entries, entry, indexes
 
 from metastore.engines.contract import EntryUnreadable, LogRecord, SnapshotMeta, StorageDamaged
 from metastore.engines.memory.store import MemoryStore
@@ -23,6 +21,8 @@ from metastore.node.raft.model import (
     HardState,
 )
 from metastore.node.storage.recovery import BOOTSTRAP_INDEX, BOOTSTRAP_TERM, recover
+from metastore.node.tests.founding import founders, snapshot_of
+from metastore.node.tests.restarts import FOUNDED, THREE, Disk, entries, entry, indexes
 
 
 @pytest.fixture

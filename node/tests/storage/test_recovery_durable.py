@@ -4,14 +4,14 @@ the applied entries, the node repairs the log or refuses to start."""
 from pathlib import Path
 
 import pytest
-from founding import founders, record_of, snapshot_of
-from restarts import FOUNDED, THREE, Disk, entries, entry, indexes
 
 from metastore.engines.contract import SnapshotMeta, StorageDamaged
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.node.raft.model import ConfigurationState
 from metastore.node.storage.recovery import Recovered, recover, to_meta
+from metastore.node.tests.founding import founders, record_of, snapshot_of
+from metastore.node.tests.restarts import FOUNDED, THREE, Disk, entries, entry, indexes
 
 
 class DurableStore(MemoryStore):

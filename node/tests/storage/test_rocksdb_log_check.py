@@ -7,16 +7,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from data_directories import (
-    CLUSTER_ID,
-    ENGINES,
-    NODE_ID,
-    damages,
-    entries,
-    findings,
-    make_directory,
-)
-from founding import founders
 from hardware.open_directories import copy_open_directory
 
 from metastore.engines.contract import StorageDamaged
@@ -28,6 +18,16 @@ from metastore.node.runtime.system_environment import SystemEnvironment
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.identity import DataDirectoryWiped, open_data_directory, read_identity
 from metastore.node.storage.recovery import recover
+from metastore.node.tests.data_directories import (
+    CLUSTER_ID,
+    ENGINES,
+    NODE_ID,
+    damages,
+    entries,
+    findings,
+    make_directory,
+)
+from metastore.node.tests.founding import founders
 
 engines = pytest.mark.parametrize("engine", ENGINES)
 

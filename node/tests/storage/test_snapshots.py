@@ -3,12 +3,12 @@
 from pathlib import Path
 
 import pytest
-from founding import snapshot_of
-from snapshot_keeping import ADDRESS, FIRST, FOUNDED, Node, Sender, message_for
 
 from metastore.engines.contract import SnapshotMeta, StorageDamaged
 from metastore.node.storage.recovery import to_meta
 from metastore.node.storage.snapshots import Saved, Sent, Unusable
+from metastore.node.tests.founding import snapshot_of
+from metastore.node.tests.snapshot_keeping import ADDRESS, FIRST, FOUNDED, Node, Sender, message_for
 
 
 @pytest.fixture

@@ -5,8 +5,6 @@ import weakref
 from pathlib import Path
 
 import pytest
-from founding import snapshot_of
-from snapshot_keeping import FOUNDED, Node, received_from
 
 from metastore.engines.contract import SnapshotMeta, StorageDamaged, StorageFailed
 from metastore.node.codec import MalformedMessage
@@ -14,6 +12,8 @@ from metastore.node.membership.member_record import Membership
 from metastore.node.raft.messages import InstallSnapshot
 from metastore.node.storage.recovery import to_meta
 from metastore.node.storage.snapshots import NotNow, Received, Unusable
+from metastore.node.tests.founding import snapshot_of
+from metastore.node.tests.snapshot_keeping import FOUNDED, Node, received_from
 
 
 @pytest.fixture

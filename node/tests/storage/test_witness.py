@@ -4,11 +4,6 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from data_directories import ENGINES
-from founding import founded_by
-from leader_messages import append, normal, put
-from runtime import Runtime
-from snapshot_keeping import ADDRESS, FOUNDED, Node, Sender, message_for
 
 from metastore.engines.contract import SnapshotMeta
 from metastore.engines.files import Files
@@ -21,6 +16,11 @@ from metastore.node.runtime import effects
 from metastore.node.runtime.outbox import Outbox
 from metastore.node.storage.identity import Identity
 from metastore.node.storage.witness import write_empty_snapshot
+from metastore.node.tests.data_directories import ENGINES
+from metastore.node.tests.driven_node import Runtime
+from metastore.node.tests.founding import founded_by
+from metastore.node.tests.leader_messages import append, normal, put
+from metastore.node.tests.snapshot_keeping import ADDRESS, FOUNDED, Node, Sender, message_for
 
 MakeRuntime = Callable[..., Runtime]
 THREE = (1, 2, 3)

@@ -16,7 +16,7 @@ from collections import Counter
 import msgpack
 import zmq
 
-from metastore.transport.process.system import sync_data
+from metastore.base.system import sync_data
 
 LOG_BYTES = 16 << 20
 

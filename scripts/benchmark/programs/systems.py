@@ -10,7 +10,7 @@ from pathlib import Path
 
 from benchmark.servers import LOOPBACK, Member, Servers
 
-from metastore.client.command.local.layout import random_ports
+from metastore.cli.local.layout import random_ports
 
 ZOOKEEPER_JAR = Path("/usr/share/java/zookeeper.jar")
 

@@ -1,8 +1,13 @@
-"""Process support that nodes, gateways and commands share: systemd, streams, warning thresholds.
+"""What all other packages share: files, clocks, and the calls of the operating system.
 
-log_lines         writes the log of a node or a gateway
-quick_dataclass   a `dataclass` decorator that keeps the start of a process short
-service_manager   reports the state of the process to its service manager, usually systemd
-standard_streams  replaces standard streams that the caller has closed
-system            the calls that differ between Linux and macOS
+system             the calls that differ between Linux and macOS
+clock              the clocks
+private_files      creates files that only their owner can read
+atomic_files       gives a file its final name only when the file is complete
+external_sort      sorts more items than fit into memory
+log_lines          writes the log of a node or a gateway
+service_manager    reports the state of the process to its service manager, usually systemd
+standard_streams   replaces standard streams that the caller has closed
+tls, certificates  the certificates of servers for HTTP and gRPC, and when they expire
+quick_dataclass    a decorator that keeps the start of a process short
 """

@@ -16,8 +16,8 @@ from fcntl import LOCK_EX, LOCK_NB, flock
 from pathlib import Path
 from typing import BinaryIO
 
-from metastore.transport.files.private_files import keep_mode, opener
-from metastore.transport.process import system
+from metastore.base import system
+from metastore.base.private_files import keep_mode, opener
 
 UNFINISHED = ".unfinished"  # a temporary file is named TARGET.xxxxxxxx.unfinished (8 hex digits)
 

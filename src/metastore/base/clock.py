@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable
 from functools import partial
 
-from metastore.transport.process.system import SLEEPLESS_CLOCK
+from metastore.base.system import SLEEPLESS_CLOCK
 
 now: Callable[[], float] = partial(time.clock_gettime, SLEEPLESS_CLOCK)
 """Returns the seconds since an arbitrary moment.

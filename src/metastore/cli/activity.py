@@ -7,9 +7,9 @@ from datetime import UTC, datetime
 
 import click
 
-from metastore.client.command.addresses import open_client
-from metastore.client.command.terminal.formats import TABLE, output_option, write_document
-from metastore.client.command.terminal.printing import write_table
+from metastore.cli.addresses import open_client
+from metastore.cli.terminal.formats import TABLE, output_option, write_document
+from metastore.cli.terminal.printing import write_table
 from metastore.client.errors import PermissionDenied
 from metastore.client.jobs.listing import (
     JobInfo,

@@ -13,8 +13,8 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
+from metastore.cli.folder import reach_folder
 from metastore.client.client import Client
-from metastore.client.command.folder import reach_folder
 from metastore.client.connections.client_keys import ClientSecurity, read_security
 from metastore.client.errors import InvalidRequest
 from metastore.client.target import URL_VARIABLE, url_of_environment_or_none

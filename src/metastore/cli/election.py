@@ -4,16 +4,16 @@ import os
 
 import click
 
-from metastore.client.command.addresses import open_client
-from metastore.client.command.lock import ttl_option
-from metastore.client.command.terminal.formats import JSON, stream_option, write_item_now
-from metastore.client.command.terminal.interrupts import (
+from metastore.cli.addresses import open_client
+from metastore.cli.lock import ttl_option
+from metastore.cli.terminal.formats import JSON, stream_option, write_item_now
+from metastore.cli.terminal.interrupts import (
     hold,
     interrupted_by_sigterm,
     until_interrupted,
     while_read,
 )
-from metastore.client.command.terminal.printing import (
+from metastore.cli.terminal.printing import (
     held_line,
     item_fields,
     pair_line,

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import click
 
-from metastore.client.command.exit_codes import ExitCode
+from metastore.cli.exit_codes import ExitCode
 from metastore.client.errors import NodeStopped
-from metastore.client.folder import files
+from metastore.embedded import files
 
 STOP_S_MAX = 60.0
 LOOK_S = 0.02
@@ -48,7 +48,7 @@ def remember(folder: Path, **settings: str) -> None:
 def reach_folder(ctx: click.Context) -> files.LastStart:
     """Returns the address of the folder's node. Starts a sole node for the time of the command. A
     member that was stopped stays so, and the result then leads to the other members."""
-    from metastore.client.folder.attachment import Attachment
+    from metastore.embedded.attachment import Attachment
 
     if "reached" not in ctx.obj:
         folder = _existing_folder(ctx)

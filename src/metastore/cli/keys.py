@@ -10,16 +10,15 @@ from itertools import islice
 
 import click
 
-from metastore.client.client import Client
-from metastore.client.command.addresses import open_client
-from metastore.client.command.exit_codes import ExitCode
-from metastore.client.command.terminal.formats import (
+from metastore.cli.addresses import open_client
+from metastore.cli.exit_codes import ExitCode
+from metastore.cli.terminal.formats import (
     TABLE,
     output_option,
     write_document,
     write_item,
 )
-from metastore.client.command.terminal.printing import (
+from metastore.cli.terminal.printing import (
     item_fields,
     lease_id,
     pair_line,
@@ -30,6 +29,7 @@ from metastore.client.command.terminal.printing import (
     revision_option,
     write_line,
 )
+from metastore.client.client import Client
 from metastore.client.connections.pending_request import LEVELS, Level
 from metastore.client.ops import Order, OrderBy
 from metastore.client.results import KeyValue

@@ -8,11 +8,9 @@ from typing import TypeVar
 
 import click
 
-from metastore.client import ops
-from metastore.client.client import Client
-from metastore.client.command.addresses import open_client
-from metastore.client.command.exit_codes import ExitCode
-from metastore.client.command.terminal.formats import (
+from metastore.cli.addresses import open_client
+from metastore.cli.exit_codes import ExitCode
+from metastore.cli.terminal.formats import (
     JSON,
     TABLE,
     output_option,
@@ -20,10 +18,12 @@ from metastore.client.command.terminal.formats import (
     write_document,
     write_item_now,
 )
-from metastore.client.command.terminal.interrupts import until_interrupted, while_read
-from metastore.client.command.terminal.json_lines import encode_field
-from metastore.client.command.terminal.printing import lease_id as to_lease_id
-from metastore.client.command.terminal.printing import write_line, write_line_now
+from metastore.cli.terminal.interrupts import until_interrupted, while_read
+from metastore.cli.terminal.json_lines import encode_field
+from metastore.cli.terminal.printing import lease_id as to_lease_id
+from metastore.cli.terminal.printing import write_line, write_line_now
+from metastore.client import ops
+from metastore.client.client import Client
 from metastore.client.errors import Unavailable
 from metastore.client.leases.lease_state import KEEP_ALIVES_PER_TTL
 from metastore.client.results import Done, KeepAlive, decode_only

@@ -13,17 +13,17 @@ from contextlib import ExitStack, contextmanager
 import click
 import psutil
 
-from metastore.client.command.addresses import open_client
-from metastore.client.command.exit_codes import ExitCode
-from metastore.client.command.process_tree import guard, stop_tree, tree_of
-from metastore.client.command.terminal.formats import stream_option
-from metastore.client.command.terminal.interrupts import LOOK_S_MAX, hold, interrupted_by_sigterm
-from metastore.client.command.terminal.printing import held_line
+from metastore.base.private_files import inherited_umask
+from metastore.cli.addresses import open_client
+from metastore.cli.exit_codes import ExitCode
+from metastore.cli.process_tree import guard, stop_tree, tree_of
+from metastore.cli.terminal.formats import stream_option
+from metastore.cli.terminal.interrupts import LOOK_S_MAX, hold, interrupted_by_sigterm
+from metastore.cli.terminal.printing import held_line
 from metastore.client.errors import LeaseLost
 from metastore.client.recipes.contender import TTL_S
 from metastore.client.recipes.lease import Lease
 from metastore.client.recipes.lock import Lock
-from metastore.transport.files.private_files import inherited_umask
 
 STOP_S_MAX = 5.0  # seconds between SIGTERM and SIGKILL for a command that has lost its lock
 STOPS_PER_TTL = 4  # the command has a quarter of the TTL to end before the lease expires

@@ -17,10 +17,10 @@ from click.core import ParameterSource
 from click.shell_completion import CompletionItem
 
 from metastore import __version__
-from metastore.client.command.exit_codes import ExitCode, exit_code_of
+from metastore.base.private_files import make_new_files_private
+from metastore.base.standard_streams import open_missing_streams
+from metastore.cli.exit_codes import ExitCode, exit_code_of
 from metastore.client.errors import MetastoreError
-from metastore.transport.files.private_files import make_new_files_private
-from metastore.transport.process.standard_streams import open_missing_streams
 
 
 class Entry(NamedTuple):
@@ -93,7 +93,7 @@ class LazyGroup(click.Group):
         entry = SUBCOMMANDS.get(cmd_name)
         if entry is None:
             return None
-        module = import_module(f"metastore.client.command.{entry.module}")
+        module = import_module(f"metastore.cli.{entry.module}")
         command: click.Command = getattr(module, entry.attribute)
         return command
 
@@ -220,7 +220,7 @@ def cli(
         "folder": None if folder is None else Path(folder).absolute(),
     }
     if folder is not None:
-        from metastore.client.command.folder import use_folder
+        from metastore.cli.folder import use_folder
 
         if cluster or ctx.get_parameter_source("endpoints") is ParameterSource.COMMANDLINE:
             ctx.fail("--dir names the store already; leave --cluster and --endpoints out")

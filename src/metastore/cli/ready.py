@@ -9,15 +9,15 @@ import os
 import click
 import zmq
 
+from metastore.cli.exit_codes import ExitCode
+from metastore.cli.folder import reach_folder
 from metastore.client.cluster.status_client import ask_statuses
-from metastore.client.command.exit_codes import ExitCode
-from metastore.client.command.folder import reach_folder
 from metastore.client.connections.client_keys import ClientSecurity, read_security
 from metastore.client.errors import InvalidRequest
+from metastore.health import rules
+from metastore.health.findings import WARNING, Finding
+from metastore.health.verdict import ALL_ALARMS, judge_node, why_unhealthy
 from metastore.transport.addresses import parse_bind_address, parse_node_address
-from metastore.transport.health import rules
-from metastore.transport.health.findings import WARNING, Finding
-from metastore.transport.health.verdict import ALL_ALARMS, judge_node, why_unhealthy
 
 
 @click.command(

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 
 import click
 
-from metastore.client.command.terminal.forwarding import (
+from metastore.cli.terminal.forwarding import (
     FORWARDED,
     ForwardingCommand,
     forwarded_argument,

@@ -8,11 +8,11 @@ from collections.abc import Iterable, Sequence
 
 import click
 
-from metastore.client.command.addresses import open_client
-from metastore.client.command.exit_codes import ExitCode
-from metastore.client.command.terminal.formats import TABLE, output_option, write_document
-from metastore.client.command.terminal.printing import pair_line, result_fields, write_line
-from metastore.client.command.txn_syntax import (
+from metastore.cli.addresses import open_client
+from metastore.cli.exit_codes import ExitCode
+from metastore.cli.terminal.formats import TABLE, output_option, write_document
+from metastore.cli.terminal.printing import pair_line, result_fields, write_line
+from metastore.cli.txn_syntax import (
     BadWords,
     Transaction,
     parse_lines,

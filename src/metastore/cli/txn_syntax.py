@@ -11,8 +11,8 @@ import shlex
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
+from metastore.cli.terminal.printing import parse_lease_id
 from metastore.client import comparisons, ops
-from metastore.client.command.terminal.printing import parse_lease_id
 from metastore.client.comparisons import Comparison, Subject
 from metastore.client.keys import prefix_range
 from metastore.transport.protocol.schema import Operation

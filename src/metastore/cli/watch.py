@@ -5,10 +5,10 @@ from itertools import islice
 
 import click
 
-from metastore.client.command.addresses import open_client
-from metastore.client.command.terminal.formats import JSON, stream_option, write_item_now
-from metastore.client.command.terminal.interrupts import until_interrupted, while_read
-from metastore.client.command.terminal.printing import (
+from metastore.cli.addresses import open_client
+from metastore.cli.terminal.formats import JSON, stream_option, write_item_now
+from metastore.cli.terminal.interrupts import until_interrupted, while_read
+from metastore.cli.terminal.printing import (
     event_fields,
     event_line,
     prefix_option,

@@ -121,7 +121,7 @@ def check_function(name: str, function: object) -> None:
         return
     raise InvalidRequest(
         f"{name} must be a plain function, not {_as_text(function)}; coroutines need the client "
-        "metastore.client.aio"
+        "metastore.aio"
     )
 
 

@@ -10,10 +10,10 @@ from dataclasses import fields, is_dataclass
 from datetime import UTC, datetime
 from typing import Any
 
-from metastore.api.dashboard.user_reads import UserReads
 from metastore.client import ops
 from metastore.client.jobs.listing import Listing
 from metastore.client.results import KeyValue, RangeResult, decode_only
+from metastore.dashboard.user_reads import UserReads
 from metastore.transport.protocol.schema import prefix_end
 
 FOLDER_ROWS = 100

@@ -7,11 +7,11 @@ import asyncio
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from metastore.api.calls import ApiError
-from metastore.api.node_client import NodeClient
+from metastore.base import clock
 from metastore.client.cluster.status_client import ANSWER_S
-from metastore.transport import clock
-from metastore.transport.health.verdict import Verdict, judge
+from metastore.etcd.calls import ApiError
+from metastore.etcd.node_client import NodeClient
+from metastore.health.verdict import Verdict, judge
 from metastore.transport.protocol.schema import Op
 
 READ_S = 0.5  # the limit for the measured read

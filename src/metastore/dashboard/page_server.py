@@ -13,19 +13,19 @@ from typing import Any
 
 from aiohttp import web
 
-from metastore.api.calls import ApiError, Caller, Status
-from metastore.api.dashboard import contents, history
-from metastore.api.dashboard.overview import Overview
-from metastore.api.dashboard.page_files import PageFiles
-from metastore.api.dashboard.user_reads import ANY_USER, UserReads
-from metastore.api.failures import translated
-from metastore.api.node_client import NodeClient
-from metastore.api.web.answers import NOT_FOUND, WRONG_METHOD, answer, plain, refusal
-from metastore.api.web.browsers import BrowserRules
-from metastore.api.web.call_headers import caller_of
-from metastore.api.web.incoming import read_json
+from metastore.base import clock
 from metastore.client.errors import MetastoreError
-from metastore.transport import clock
+from metastore.dashboard import contents, history
+from metastore.dashboard.overview import Overview
+from metastore.dashboard.page_files import PageFiles
+from metastore.dashboard.user_reads import ANY_USER, UserReads
+from metastore.etcd.calls import ApiError, Caller, Status
+from metastore.etcd.failures import translated
+from metastore.etcd.node_client import NodeClient
+from metastore.etcd.web.answers import NOT_FOUND, WRONG_METHOD, answer, plain, refusal
+from metastore.etcd.web.browsers import BrowserRules
+from metastore.etcd.web.call_headers import caller_of
+from metastore.etcd.web.incoming import read_json
 from metastore.transport.protocol.auth_ops import AuthAction, auth
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.member_ops import MOVE_LEADER

@@ -10,16 +10,16 @@ from contextlib import AsyncExitStack
 
 import zmq
 
-from metastore.api.calls import methods
-from metastore.api.dashboard.page_server import PATH, PageServer
-from metastore.api.grpc.server import GrpcServer
-from metastore.api.listener.listener import Listener
-from metastore.api.metrics import Metrics
-from metastore.api.node_client import NodeClient
-from metastore.api.services.kv import Kv
-from metastore.api.web.app import WebApp
-from metastore.api.web.browsers import BrowserRules
 from metastore.client.connections.client_keys import ClientSecurity
+from metastore.dashboard.page_server import PATH, PageServer
+from metastore.etcd.calls import methods
+from metastore.etcd.grpc.server import GrpcServer
+from metastore.etcd.listener.listener import Listener
+from metastore.etcd.metrics import Metrics
+from metastore.etcd.node_client import NodeClient
+from metastore.etcd.services.kv import Kv
+from metastore.etcd.web.app import WebApp
+from metastore.etcd.web.browsers import BrowserRules
 
 HOST = "127.0.0.1"
 CONNECTIONS_MAX = 100

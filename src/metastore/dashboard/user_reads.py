@@ -5,11 +5,11 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
-from metastore.api.calls import ApiError, Caller, Status
-from metastore.api.failures import AnswerTooLarge
-from metastore.api.node_client import NodeClient
 from metastore.client import errors, ops
 from metastore.client.results import BatchResult, RangeResult, decode_only, decode_result
+from metastore.etcd.calls import ApiError, Caller, Status
+from metastore.etcd.failures import AnswerTooLarge
+from metastore.etcd.node_client import NodeClient
 from metastore.transport.protocol.auth_ops import AuthAction, Need, Permission, auth
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import Op, Operation, prefix_end

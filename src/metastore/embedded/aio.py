@@ -7,7 +7,7 @@ from typing import Literal
 from metastore.client.aio.client import Client
 from metastore.client.arguments import check_default_timeout
 from metastore.client.client import TIMEOUT_S
-from metastore.client.folder.opening import reach
+from metastore.embedded.opening import reach
 
 
 def open(

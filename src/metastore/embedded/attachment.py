@@ -20,12 +20,12 @@ from pathlib import Path
 from weakref import WeakSet
 
 from metastore import __version__
+from metastore.base.system import peer_process_id
 from metastore.client.errors import BindFailed, MetastoreError, NodeStopped, SettingsInvalid
-from metastore.client.folder import files
 from metastore.client.leases.lease_state import LeaseState
 from metastore.client.process_bound import ForkAware, abandon
+from metastore.embedded import files
 from metastore.transport.addresses import parse_connect_address, parse_node_address
-from metastore.transport.process.system import peer_process_id
 
 LOG = logging.getLogger("metastore.client")
 START_S_MAX = 60.0  # a node with much data reads it first

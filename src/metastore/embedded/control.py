@@ -24,8 +24,8 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from metastore import __version__
-from metastore.client.folder import files
-from metastore.transport.process.system import peer_process_id, watch_process_end
+from metastore.base.system import peer_process_id, watch_process_end
+from metastore.embedded import files
 
 if TYPE_CHECKING:
     from metastore.client.client import Client

@@ -19,7 +19,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from metastore.transport.process.system import NO_SIGPIPE, short_path
+from metastore.base.system import NO_SIGPIPE, short_path
 
 CONTROL = "control"  # the Unix socket
 LOCK = "lock"  # held by the process of the node
@@ -28,7 +28,7 @@ SECRET = "secret"  # unless the settings name another file
 LAST_START = "last-start.json"
 LOG, OLD_LOG = "node.log", "node.log.1"
 START_VARIABLE = "_METASTORE_START"  # gives a Start to the process of the node
-HOST_MODULE = "metastore.client.folder.host"
+HOST_MODULE = "metastore.embedded.host"
 
 Message = dict[str, Any]
 
@@ -77,7 +77,7 @@ def read_last_start(folder: Path) -> LastStart:
 
 def write_last_start(folder: Path, last: LastStart) -> None:
     """Raises OSError."""
-    from metastore.transport.files.atomic_files import written_aside
+    from metastore.base.atomic_files import written_aside
 
     with written_aside(folder / LAST_START) as file:
         file.write(json.dumps(last._asdict(), indent=2).encode())

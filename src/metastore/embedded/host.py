@@ -1,4 +1,4 @@
-"""The process of a folder's node: `python -P -m metastore.client.folder.host FOLDER`.
+"""The process of a folder's node: `python -P -m metastore.embedded.host FOLDER`.
 
 It takes the lock and listens at the control socket before it imports the node. So all users wait
 at this socket, and all of them receive the cause if the start fails.
@@ -18,7 +18,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
 
-from metastore.client.folder import files
+from metastore.embedded import files
 
 if TYPE_CHECKING:
     from metastore.node.runtime.loop import NodeLoop
@@ -94,7 +94,7 @@ class Host:
     """Runs the node once, with the remembered settings and those of `start`."""
 
     def __init__(self, folder: Path, start: files.Start, listener: socket.socket) -> None:
-        from metastore.client.folder.control import Control
+        from metastore.embedded.control import Control
 
         self._folder = folder
         self._start = start
@@ -116,7 +116,7 @@ class Host:
         return self._control.end(None)
 
     def _run_node(self) -> None:
-        from metastore.client.command.local.layout import random_address
+        from metastore.cli.local.layout import random_address
         from metastore.node.process import run_node
         from metastore.transport.errors import BindFailed
 
@@ -195,9 +195,9 @@ def _load(given: dict[str, str], address: str) -> "Settings":
 
 
 def _create_files(settings: "Settings") -> None:
+    from metastore.base.atomic_files import written_aside
     from metastore.node.settings.schema import SettingsInvalid
     from metastore.transport.encryption.secret import file_content, new_secret
-    from metastore.transport.files.atomic_files import written_aside
 
     if not (ignored := Path(".gitignore")).exists():
         ignored.write_text("*\n")  # the secret must not be committed

@@ -12,6 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Literal
 
+from metastore.base.private_files import DIRECTORY_MODE
 from metastore.client.arguments import check_default_timeout
 from metastore.client.client import TIMEOUT_S, Client
 from metastore.client.connections.client_keys import ClientSecurity, read_security
@@ -19,14 +20,13 @@ from metastore.client.connections.environment import CannotConnect
 from metastore.client.connections.sockets import SocketChannel
 from metastore.client.connections.system_environment import SystemEnvironment
 from metastore.client.errors import SettingsInvalid
-from metastore.client.folder import files
-from metastore.client.folder.attachment import Attachment
 from metastore.client.leases.lease_state import LeaseState
 from metastore.client.target import URL_VARIABLE, Target, find_target
+from metastore.embedded import files
+from metastore.embedded.attachment import Attachment
 from metastore.transport.addresses import parse_node_address
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.encryption.secret import SecretFile
-from metastore.transport.files.private_files import DIRECTORY_MODE
 
 PREFIX = "METASTORE_"
 _ADDRESS = re.compile(r".*://.*|[^/]+:\d+")  # "./a:1" is a folder

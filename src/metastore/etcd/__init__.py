@@ -10,7 +10,6 @@
     node_client        the connection to the node, which all services use; shared_requests.py sends
                        small operations of many calls in one request; also own_node, followed_watch
     failures           translates the errors of the client library into those of etcd
-    dashboard/         the page for browsers
     protocol/          the messages of etcd v3
     snapshot/          etcd's snapshots; importing/ is for `metastore import`, not for the gateway
 

@@ -1,12 +1,12 @@
-"""Runs `python -m metastore.api`, which serves the etcd API of one node. See process.py."""
+"""Runs `python -m metastore.etcd`, which serves the etcd API of one node. See process.py."""
 
 import gc
 import os
 import signal
 import sys
 
-from metastore.transport.files.private_files import make_new_files_private
-from metastore.transport.process.standard_streams import open_missing_streams
+from metastore.base.private_files import make_new_files_private
+from metastore.base.standard_streams import open_missing_streams
 
 
 def _import_aiohttp() -> None:
@@ -31,7 +31,7 @@ if __name__ == "__main__":
     gc.disable()  # modules contain no garbage, so each collection would only delay the start
     _import_aiohttp()
 
-    from metastore.api.process import main
+    from metastore.etcd.process import main
 
     gc.freeze()
     gc.enable()

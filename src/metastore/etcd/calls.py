@@ -15,7 +15,7 @@ from typing import Any, NamedTuple, Protocol, TypeAlias
 
 from google.protobuf import message_factory
 
-from metastore.api.protocol.messages import pool
+from metastore.etcd.protocol.messages import pool
 
 
 class Status(IntEnum):

@@ -4,8 +4,8 @@ Read with node_client.py. The client library classifies errors by what its user 
 etcd compare the texts of errors. The module has no state.
 """
 
-from metastore.api.calls import ApiError, Status
 from metastore.client import errors
+from metastore.etcd.calls import ApiError, Status
 from metastore.transport.protocol import auth_ops
 from metastore.transport.protocol.schema import COMPACTED, CORRUPT_CLUSTER
 

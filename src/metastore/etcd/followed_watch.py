@@ -8,11 +8,11 @@ the watch. The module does not interpret batches for etcd clients.
 from collections import deque
 from collections.abc import Callable, Sequence
 
-from metastore.api.calls import ApiError, Status
-from metastore.api.failures import TIMED_OUT, TOO_MANY_WATCHES, translated
 from metastore.client import errors
 from metastore.client.aio.bridge import Bridge
 from metastore.client.watches.watch_state import CREDIT_FRAMES, Batch, WatchState
+from metastore.etcd.calls import ApiError, Status
+from metastore.etcd.failures import TIMED_OUT, TOO_MANY_WATCHES, translated
 
 
 class FollowedWatch:

@@ -12,24 +12,24 @@ from contextlib import AsyncExitStack, suppress
 
 import zmq
 
-from metastore.api.access.authenticator import Authenticator
-from metastore.api.access.guard import Guard
-from metastore.api.access.passwords import Passwords
-from metastore.api.calls import ApiError, methods
-from metastore.api.dashboard.page_server import PATH as DASHBOARD_PATH
-from metastore.api.dashboard.page_server import PageServer
-from metastore.api.grpc.server import GrpcServer
-from metastore.api.listener.listener import Listener
-from metastore.api.metrics import Metrics
-from metastore.api.node_client import NodeClient
-from metastore.api.service_table import services_of
-from metastore.api.settings import GatewaySettings, check
-from metastore.api.snapshot.snapshot_files import SnapshotFiles
-from metastore.api.web.app import WebApp
-from metastore.api.web.browsers import BrowserRules
+from metastore.base.tls import TlsFiles
 from metastore.client.connections.client_keys import read_security
+from metastore.dashboard.page_server import PATH as DASHBOARD_PATH
+from metastore.dashboard.page_server import PageServer
+from metastore.etcd.access.authenticator import Authenticator
+from metastore.etcd.access.guard import Guard
+from metastore.etcd.access.passwords import Passwords
+from metastore.etcd.calls import ApiError, methods
+from metastore.etcd.grpc.server import GrpcServer
+from metastore.etcd.listener.listener import Listener
+from metastore.etcd.metrics import Metrics
+from metastore.etcd.node_client import NodeClient
+from metastore.etcd.service_table import services_of
+from metastore.etcd.settings import GatewaySettings, check
+from metastore.etcd.snapshot.snapshot_files import SnapshotFiles
+from metastore.etcd.web.app import WebApp
+from metastore.etcd.web.browsers import BrowserRules
 from metastore.transport.addresses import parse_node_address
-from metastore.transport.encryption.tls import TlsFiles
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import range_
 
@@ -41,7 +41,7 @@ LEADER_LOOK_S = 0.5
 LEADER_ANSWER_S = 6.0
 LEADERLESS_S = 3.0  # as long as etcd waits
 
-_log = logging.getLogger("metastore.api")
+_log = logging.getLogger("metastore.etcd")
 
 
 class Gateway:

@@ -1,6 +1,6 @@
 """The metrics of the gateway for Prometheus, under etcd's names, so that etcd's dashboards work.
 
-The values of the node are read from its status socket for each request. transport/metrics contains
+The values of the node are read from its status socket for each request. metrics contains
 the names, and converts the status.
 """
 
@@ -9,8 +9,8 @@ from typing import Any
 
 from prometheus_client.metrics_core import Metric
 
-from metastore.api.calls import Method, Status
-from metastore.transport.metrics.node_metrics import metric, of_status, to_text
+from metastore.etcd.calls import Method, Status
+from metastore.metrics.node_metrics import metric, of_status, to_text
 from metastore.transport.protocol.etcd_options import ETCD_VERSION
 
 # Dashboards expect Go's names of the codes: "OK", "InvalidArgument".

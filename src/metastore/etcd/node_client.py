@@ -14,16 +14,7 @@ from typing import Any
 
 import zmq
 
-from metastore.api.access.identity import NOBODY, Access, Identity
-from metastore.api.calls import ApiError, Caller, Status
-from metastore.api.failures import STOPPED as STOPPED
-from metastore.api.failures import TIMED_OUT, TOO_LARGE, translated
-from metastore.api.failures import AnswerTooLarge as AnswerTooLarge
-from metastore.api.failures import WatchCompacted as WatchCompacted
-from metastore.api.followed_watch import FollowedWatch
-from metastore.api.own_node import LocalReads, OwnNode
-from metastore.api.protocol.messages import rpc
-from metastore.api.shared_requests import Outcome, SharedRequests
+from metastore.base import clock
 from metastore.client import errors
 from metastore.client.aio.bridge import Bridge
 from metastore.client.cluster.status_client import REFUSED_S, ask_statuses
@@ -33,7 +24,16 @@ from metastore.client.connections.pending_request import PendingRequest
 from metastore.client.connections.sessions import HEADER_BYTES_MAX
 from metastore.client.connections.system_environment import SystemEnvironment
 from metastore.client.watches.watch_state import WatchState
-from metastore.transport import clock
+from metastore.etcd.access.identity import NOBODY, Access, Identity
+from metastore.etcd.calls import ApiError, Caller, Status
+from metastore.etcd.failures import STOPPED as STOPPED
+from metastore.etcd.failures import TIMED_OUT, TOO_LARGE, translated
+from metastore.etcd.failures import AnswerTooLarge as AnswerTooLarge
+from metastore.etcd.failures import WatchCompacted as WatchCompacted
+from metastore.etcd.followed_watch import FollowedWatch
+from metastore.etcd.own_node import LocalReads, OwnNode
+from metastore.etcd.protocol.messages import rpc
+from metastore.etcd.shared_requests import Outcome, SharedRequests
 from metastore.transport.protocol import auth_ops, validation
 from metastore.transport.protocol.envelope import MemberAddresses, ReadLevel
 from metastore.transport.protocol.member_ops import MEMBER_OPERATIONS
@@ -52,7 +52,7 @@ CATCH_UP_S = 1.0  # the time limit of `current_status`
 CATCH_UP_PAUSE_S = 0.02
 SHARED_MAX = 100  # users whose idle SharedRequests are kept
 LOOK_S = 1.0  # between two checks whether the own node is back
-_log = logging.getLogger("metastore.api")
+_log = logging.getLogger("metastore.etcd")
 _PROBE: Operation = range_(b"\0")  # a read of one key, which normally does not exist
 _ANONYMOUS = auth_ops.as_user("", 1 << 62)  # no user was looked up, so no revision is too new
 _OUTDATED = (auth_ops.AUTH_OLD_REVISION, auth_ops.UNKNOWN_TOKEN)

@@ -7,10 +7,10 @@ to one node, and its responses must contain the id of this node.
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 
-from metastore.api.calls import ApiError, Status
-from metastore.api.failures import TIMED_OUT
 from metastore.client.connections.discovery import Discovery
 from metastore.client.connections.pending_request import PendingRequest
+from metastore.etcd.calls import ApiError, Status
+from metastore.etcd.failures import TIMED_OUT
 from metastore.transport.protocol.envelope import MemberAddresses, ReadLevel
 from metastore.transport.protocol.schema import Operation
 

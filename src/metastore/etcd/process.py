@@ -1,8 +1,8 @@
 """Runs the gateway as a process: options, signals and exit codes.
 
-This is the outermost module of api/. `python -m metastore.api` and `metastore gateway` call `main`.
-The gateway stores no lasting data, so it stops quickly. At its end, the gateway accepts no new
-connections, ends its streams, and gives running calls a moment to finish.
+This is the outermost module of api/. `python -m metastore.etcd` and `metastore gateway` call
+`main`. The gateway stores no lasting data, so it stops quickly. At its end, the gateway accepts no
+new connections, ends its streams, and gives running calls a moment to finish.
 """
 
 import asyncio
@@ -17,18 +17,18 @@ from typing import Any
 
 import click
 
-from metastore.api.access.tokens import TokenSpecInvalid
-from metastore.api.calls import ApiError
-from metastore.api.gateway import Gateway
-from metastore.api.settings import GatewaySettings, GatewaySettingsInvalid, options
+from metastore.base import log_lines
+from metastore.base.service_manager import WATCHDOG_SHARE, ServiceManager
 from metastore.client.errors import InvalidRequest
+from metastore.etcd.access.tokens import TokenSpecInvalid
+from metastore.etcd.calls import ApiError
+from metastore.etcd.gateway import Gateway
+from metastore.etcd.settings import GatewaySettings, GatewaySettingsInvalid, options
 from metastore.transport.errors import TlsFilesInvalid
-from metastore.transport.process import log_lines
-from metastore.transport.process.service_manager import WATCHDOG_SHARE, ServiceManager
 
 EXIT_OK, EXIT_CONFIGURATION, EXIT_NETWORK = 0, 2, 5  # the same codes as the node's
 
-_log = logging.getLogger("metastore.api")
+_log = logging.getLogger("metastore.etcd")
 
 
 def main(argv: Sequence[str]) -> int:

@@ -5,18 +5,18 @@ The gRPC server and the JSON gateway get their methods from this list.
 
 from collections.abc import Sequence
 
-from metastore.api.access.authenticator import Authenticator
-from metastore.api.node_client import NodeClient
-from metastore.api.services.auth import Auth
-from metastore.api.services.cluster import Cluster
-from metastore.api.services.election import Election
-from metastore.api.services.kv import Kv
-from metastore.api.services.lease import Lease
-from metastore.api.services.lock import Lock
-from metastore.api.services.maintenance import Maintenance, Snapshots
-from metastore.api.services.watch.subscription import Shared
-from metastore.api.services.watch.watch import Watch
-from metastore.api.settings import GatewaySettings
+from metastore.etcd.access.authenticator import Authenticator
+from metastore.etcd.node_client import NodeClient
+from metastore.etcd.services.auth import Auth
+from metastore.etcd.services.cluster import Cluster
+from metastore.etcd.services.election import Election
+from metastore.etcd.services.kv import Kv
+from metastore.etcd.services.lease import Lease
+from metastore.etcd.services.lock import Lock
+from metastore.etcd.services.maintenance import Maintenance, Snapshots
+from metastore.etcd.services.watch.subscription import Shared
+from metastore.etcd.services.watch.watch import Watch
+from metastore.etcd.settings import GatewaySettings
 
 
 def services_of(

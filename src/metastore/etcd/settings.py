@@ -12,9 +12,9 @@ from urllib.parse import urlsplit
 
 import click
 
+from metastore.base import log_lines
 from metastore.transport.addresses import Address, parse_node_address, socket_path_or_none
 from metastore.transport.errors import BadAddress
-from metastore.transport.process import log_lines
 from metastore.transport.protocol import etcd_options
 from metastore.transport.urls import TLS_SCHEMES
 

@@ -14,9 +14,9 @@ from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple, TypeAlias
 
-from metastore.api.calls import ApiError, Caller, Status
-from metastore.api.failures import TIMED_OUT
-from metastore.transport import clock
+from metastore.base import clock
+from metastore.etcd.calls import ApiError, Caller, Status
+from metastore.etcd.failures import TIMED_OUT
 from metastore.transport.protocol.schema import Operation, Result
 
 TOGETHER_MAX = 128  # operations in one request
@@ -26,7 +26,7 @@ WAIT_S = 7.0  # for an operation to be sent; without a leader, the queue hardly 
 Outcome: TypeAlias = Result | Exception
 """The result of an operation, with the status OK, or the error that ended it."""
 
-_log = logging.getLogger("metastore.api")
+_log = logging.getLogger("metastore.etcd")
 
 
 class Waiting(NamedTuple):

@@ -11,9 +11,9 @@ from datetime import UTC, datetime, timedelta
 from statistics import median
 from typing import TypeAlias
 
-from metastore.transport.health import findings
-from metastore.transport.health.findings import ERROR, NOTE, WARNING, Finding, Severity, duration
-from metastore.transport.health.statuses import Statuses, has_leader
+from metastore.health import findings
+from metastore.health.findings import ERROR, NOTE, WARNING, Finding, Severity, duration
+from metastore.health.statuses import Statuses, has_leader
 from metastore.transport.peers.peer_handshake import Refusal
 
 Findings: TypeAlias = Iterator[Finding]

@@ -7,7 +7,7 @@ from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
 from typing import Any, NamedTuple
 
-from metastore.transport.health.findings import ERROR, WARNING, Severity
+from metastore.health.findings import ERROR, WARNING, Severity
 from metastore.transport.peers.peer_handshake import Founding
 from metastore.transport.protocol.schema import Alarm
 

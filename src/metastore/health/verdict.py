@@ -5,9 +5,9 @@ from datetime import UTC, datetime
 from enum import Enum
 from typing import NamedTuple
 
-from metastore.transport.health import rules
-from metastore.transport.health.findings import ERROR, NOTE, WARNING, Finding, Severity
-from metastore.transport.health.statuses import Status, Statuses, is_on
+from metastore.health import rules
+from metastore.health.findings import ERROR, NOTE, WARNING, Finding, Severity
+from metastore.health.statuses import Status, Statuses, is_on
 from metastore.transport.protocol.schema import Alarm
 
 SHOWN_MAX = 3  # findings in the summary

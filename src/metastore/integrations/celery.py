@@ -5,9 +5,9 @@ thread, which could otherwise come between the record of a run and its message.
 """
 
 from metastore.client.client import Client
-from metastore.client.folder.opening import open as open_folder
 from metastore.client.recipes.contender import TTL_S
 from metastore.client.recipes.leader import Leader
+from metastore.embedded.opening import open as open_folder
 from metastore.integrations.last_runs import LastRuns, lead
 
 try:

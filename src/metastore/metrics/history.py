@@ -28,7 +28,7 @@ class Sample(NamedTuple):
 class Situation(NamedTuple):
     """The cluster as one node saw it, from `uptime_s` until the next record. `silent` contains the
     members from which the node expected messages but received none. `is_stalled` means that
-    entries have waited for too long, as in the rule `stalled` of transport/health/rules.py."""
+    entries have waited for too long, as in the rule `stalled` of health/rules.py."""
 
     uptime_s: float
     term: int

@@ -12,9 +12,9 @@ from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.metrics_core import Metric
 from prometheus_client.process_collector import ProcessCollector
 
-from metastore.transport.health.statuses import has_leader, is_on
-from metastore.transport.health.verdict import Health, judge_node
-from metastore.transport.metrics.descriptions import BY_NAME
+from metastore.health.statuses import has_leader, is_on
+from metastore.health.verdict import Health, judge_node
+from metastore.metrics.descriptions import BY_NAME
 from metastore.transport.protocol.schema import Alarm
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"

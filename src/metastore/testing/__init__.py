@@ -7,6 +7,7 @@
     wiring     links that a test can cut; links.py relays one link
     waiting    waits for conditions
     guardian   a helper process that ends the nodes when the test process ends
+    simulator  whole clusters with faults, from a seed; histories/ checks what their clients saw
 
 node_process.py and node_command.py start one node, and ports.py reserves its ports. This package
 imports a class only when it is first used, because pytest imports the package at every start.

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 import zmq
 
-from metastore.client import Client
+from metastore import Client
 from metastore.client.client import TIMEOUT_S
 from metastore.client.cluster.node_status import StatusReply, decode_status
 from metastore.client.cluster.status_client import ask_statuses
@@ -21,7 +21,7 @@ from metastore.testing.ports import LOOPBACK
 from metastore.testing.waiting import LIMIT_S, eventually
 
 if TYPE_CHECKING:
-    from metastore.client import aio
+    from metastore import aio
 
 ANSWER_S_MAX = 0.5
 _HTTP_S_MAX = 2.0
@@ -86,7 +86,7 @@ class Asking(Nodes):
     ) -> "aio.Client":
         """Returns an asyncio client. Use the client as `async with cluster.aio_client() as
         client`."""
-        from metastore.client import aio
+        from metastore import aio
 
         return aio.Client(
             self._places_of_clients(node_ids),

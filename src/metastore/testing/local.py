@@ -12,7 +12,7 @@ from functools import partial
 from types import TracebackType
 from typing import Self
 
-from metastore.client import ALL_KEYS, Client, ops
+from metastore import ALL_KEYS, Client, ops
 from metastore.client.members import MemberRole
 from metastore.testing.asking import Asking
 from metastore.testing.node_command import ROLES, Engine, checked_settings, new_place
@@ -139,7 +139,7 @@ class LocalCluster(Asking):
         """Prepares the cluster for the next test. Closes the clients, heals the links, resumes
         paused nodes, starts stopped nodes, and deletes all keys and leases. Revisions continue to
         count. Users, roles and alarms are kept. Raises the errors of `start`, and
-        metastore.client.MetastoreError."""
+        metastore.MetastoreError."""
         self.close_clients()
         if self._wiring is not None:
             self._wiring.heal()

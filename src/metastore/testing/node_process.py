@@ -12,8 +12,8 @@ from pathlib import Path
 
 import psutil
 
+from metastore.base.private_files import opener
 from metastore.testing.guardian import GUARDIAN, end_group
-from metastore.transport.files.private_files import opener
 
 LAST_LINES = 8
 _TAIL_BYTES = 16 * 1024

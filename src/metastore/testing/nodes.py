@@ -12,7 +12,8 @@ import tempfile
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from metastore.client import Client
+from metastore import Client
+from metastore.base.private_files import DIRECTORY_MODE
 from metastore.testing.guardian import GUARDIAN
 from metastore.testing.node_command import (
     ENGINES,
@@ -29,7 +30,6 @@ from metastore.testing.node_process import NodeProcess
 from metastore.testing.waiting import eventually
 from metastore.testing.wiring import Wiring
 from metastore.transport.encryption.secret import create_secret_file
-from metastore.transport.files.private_files import DIRECTORY_MODE
 
 NODES_MAX = 9
 STOP_S_MAX = 15.0

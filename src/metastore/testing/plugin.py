@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 if TYPE_CHECKING:
-    from metastore.client import Client, aio
+    from metastore import Client, aio
     from metastore.testing.local import LocalCluster
     from metastore.testing.sharing import SharedClusters
 

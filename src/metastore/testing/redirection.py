@@ -13,9 +13,9 @@ from typing import Any
 
 import pytest
 
-from metastore.client import Client, aio
-from metastore.client.folder.opening import PREFIX
+from metastore import Client, aio
 from metastore.client.target import URL_VARIABLE, parse_endpoints
+from metastore.embedded.opening import PREFIX
 from metastore.testing.local import LocalCluster
 from metastore.transport.encryption.tokens import SCHEME
 

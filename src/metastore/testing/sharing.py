@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from metastore.client import MetastoreError
+from metastore import MetastoreError
 from metastore.testing.local import LocalCluster
 from metastore.testing.node_process import NodeFailed
 

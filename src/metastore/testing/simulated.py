@@ -9,16 +9,16 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from types import TracebackType
 from typing import cast
 
-from metastore.client import Client
+from metastore import Client
 from metastore.client.client import TIMEOUT_S
 from metastore.client.cluster.node_status import StatusReply
-from metastore.simulator.clients.blocking_client import simulated_client
-from metastore.simulator.cluster import SimulatedCluster as Machines
-from metastore.simulator.machine.node import SimulatedNode
-from metastore.simulator.networks.conditions import NetworkConditions
-from metastore.simulator.networks.peer_network import OUTSIDE
-from metastore.simulator.simulation import Simulation
 from metastore.testing.node_command import Engine
+from metastore.testing.simulator.clients.blocking_client import simulated_client
+from metastore.testing.simulator.cluster import SimulatedCluster as Machines
+from metastore.testing.simulator.machine.node import SimulatedNode
+from metastore.testing.simulator.networks.conditions import NetworkConditions
+from metastore.testing.simulator.networks.peer_network import OUTSIDE
+from metastore.testing.simulator.simulation import Simulation
 
 START_S_MAX = 60.0
 
@@ -35,7 +35,7 @@ class SimulatedCluster:
     - `settings` are settings of every node, with the names of docs/guide/settings.md.
 
     The cluster is checked after every step: each term has one leader, no committed entry is lost,
-    and more. If a check fails, metastore.simulator.checkers.Violation ends the test."""
+    and more. If a check fails, metastore.testing.simulator.checkers.Violation ends the test."""
 
     def __init__(
         self,

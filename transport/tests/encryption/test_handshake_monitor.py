@@ -6,7 +6,6 @@ import threading
 from collections.abc import Callable, Iterator
 from typing import Any
 
-import keyed
 import pytest
 import zmq
 
@@ -23,6 +22,7 @@ from metastore.transport.encryption.handshake_monitor import (
 from metastore.transport.encryption.zap import ZapHandler
 from metastore.transport.refusals import Refusals
 from metastore.transport.sockets import close_router
+from metastore.transport.tests import keyed
 
 Eventually = Callable[[Callable[[], Any]], Any]
 

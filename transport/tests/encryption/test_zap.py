@@ -6,7 +6,6 @@ import queue
 from collections.abc import Callable, Iterator
 from typing import Any
 
-import keyed
 import pytest
 import zmq
 
@@ -17,6 +16,7 @@ from metastore.transport.encryption.zap import (
     ZAP_ENDPOINT,
     ZapHandler,
 )
+from metastore.transport.tests import keyed
 
 NOT_KNOWN = "its key is not known"
 Eventually = Callable[[Callable[[], Any]], Any]

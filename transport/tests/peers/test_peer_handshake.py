@@ -1,7 +1,6 @@
 """Headers: which senders are accepted, and why others are refused."""
 
 import pytest
-from headers import of_version
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -17,6 +16,7 @@ from metastore.transport.peers.peer_handshake import (
     decode_verdict,
     encode_header,
 )
+from metastore.transport.tests.headers import of_version
 
 CLUSTER, ME, PEER, GONE = 9, 1, 2, 4
 DIRECTORY, OTHER_DIRECTORY = 77, 78

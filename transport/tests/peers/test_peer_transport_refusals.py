@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 import zmq
-from headers import of_version
 
 from metastore.transport import limits
 from metastore.transport.peers.peer_connection import PeerConnection, PeerEndpoint
 from metastore.transport.peers.peer_handshake import Header, encode_header
 from metastore.transport.peers.peer_transport import UNKNOWN_NODE_PATIENCE_S, PeerTransport
+from metastore.transport.tests.headers import of_version
 
 NOWHERE = "tcp://127.0.0.1:1"
 CLUSTER = 9

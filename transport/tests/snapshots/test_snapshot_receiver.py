@@ -9,8 +9,6 @@ from typing import Any
 
 import pytest
 import zmq
-from hand_sender import CHUNK, CLUSTER, CONTENT, DIGEST, HandSender
-from headers import of_version
 
 from metastore.transport import limits
 from metastore.transport.errors import BindFailed, Malformed
@@ -26,6 +24,8 @@ from metastore.transport.snapshots.snapshot_frames import (
     encode_offer,
 )
 from metastore.transport.snapshots.snapshot_receiver import SnapshotReceiver
+from metastore.transport.tests.hand_sender import CHUNK, CLUSTER, CONTENT, DIGEST, HandSender
+from metastore.transport.tests.headers import of_version
 
 WAIT_S = 20
 

@@ -4,11 +4,11 @@ Comments contain the name of the corresponding test of etcd's Raft library.
 """
 
 import pytest
-from raft_server import Server
-from roles import as_leader
 
 from metastore.node.raft.messages import Heartbeat, RequestPreVoteReply, RequestVoteReply
 from metastore.node.raft.model import HardState, RaftFailed, Role
+from metastore.node.tests.raft.raft_server import Server
+from metastore.node.tests.raft.roles import as_leader
 
 PRE_VOTE = pytest.mark.parametrize("pre_vote", [False, True], ids=["vote", "pre-vote"])
 FOLLOWER, PRE, CANDIDATE, LEADER = Role.FOLLOWER, Role.PRE_CANDIDATE, Role.CANDIDATE, Role.LEADER

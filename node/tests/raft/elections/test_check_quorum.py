@@ -6,8 +6,6 @@ Comments contain the name of the corresponding test of etcd's Raft library.
 from typing import Any
 
 import pytest
-from raft_network import Network
-from raft_server import ELECTION_TIMEOUT_TICKS, Server
 
 from metastore.node.raft.messages import (
     AppendEntriesReply,
@@ -23,6 +21,8 @@ from metastore.node.raft.model import (
     HardState,
     Role,
 )
+from metastore.node.tests.raft.raft_network import Network
+from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server
 
 
 def simple(kind: ChangeType, node_id: int) -> ConfigurationChange:

@@ -7,9 +7,6 @@ import contextlib
 from collections.abc import Sequence
 
 import pytest
-from raft_network import Network
-from raft_server import ELECTION_TIMEOUT_TICKS, Server
-from roles import put_in_role
 
 from metastore.node.raft.errors import ProposalDropped
 from metastore.node.raft.messages import (
@@ -22,6 +19,9 @@ from metastore.node.raft.messages import (
     RequestVoteReply,
 )
 from metastore.node.raft.model import Entry, HardState, Role
+from metastore.node.tests.raft.raft_network import Network
+from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server
+from metastore.node.tests.raft.roles import put_in_role
 
 PRE_VOTE = pytest.mark.parametrize("pre_vote", [False, True], ids=["vote", "pre-vote"])
 LIVE: tuple[int, ...] = ()

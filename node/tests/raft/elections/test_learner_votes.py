@@ -1,13 +1,13 @@
 """Votes of learners never count, and learners can always be promoted (scenario E7)."""
 
 import pytest
-from raft_checks import LOST, Broken
-from raft_network import Network
 
 from metastore.node.raft.configuration import Tracker
 from metastore.node.raft.messages import RequestVoteReply
 from metastore.node.raft.model import Transition
 from metastore.node.raft.quorum import VoteResult
+from metastore.node.tests.raft.raft_checks import LOST, Broken
+from metastore.node.tests.raft.raft_network import Network
 
 
 def two_candidates_and_two_learners() -> Network:

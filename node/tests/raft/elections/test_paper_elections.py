@@ -4,7 +4,6 @@ import random
 from collections.abc import Callable
 
 import pytest
-from raft_server import ELECTION_TIMEOUT_TICKS, Server, grant, refuse
 
 from metastore.node.raft.messages import (
     AppendEntries,
@@ -13,6 +12,7 @@ from metastore.node.raft.messages import (
     RequestVoteReply,
 )
 from metastore.node.raft.model import Entry, HardState, Role
+from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server, grant, refuse
 
 
 def follower() -> Server:

@@ -14,7 +14,9 @@ from collections.abc import Iterable
 from itertools import combinations
 
 import pytest
-from link_graphs import (
+
+from metastore.node.raft.messages import AppendEntries, Message
+from metastore.node.tests.raft.link_graphs import (
     GRAPHS,
     IDS,
     Graph,
@@ -23,13 +25,11 @@ from link_graphs import (
     up_to_renumbering,
     who_reaches_a_quorum,
 )
-from raft_checks import Broken
-from raft_network import Network
-from raft_server import ELECTION_TIMEOUT_TICKS
-from sabotaged.elections import leaders_never_step_down
-from seeds import TIMEOUT_SECONDS, run_seeds
-
-from metastore.node.raft.messages import AppendEntries, Message
+from metastore.node.tests.raft.raft_checks import Broken
+from metastore.node.tests.raft.raft_network import Network
+from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS
+from metastore.node.tests.raft.sabotaged.elections import leaders_never_step_down
+from metastore.node.tests.raft.seeds import TIMEOUT_SECONDS, run_seeds
 
 VARIABLE = "METASTORE_LINK_GRAPHS"
 IS_LONG = VARIABLE in os.environ

@@ -5,11 +5,10 @@ Comments contain the name of the corresponding test of etcd's Raft library.
 
 from dataclasses import replace
 
-from raft_network import Network
-from raft_server import Server
-
 from metastore.node.raft.messages import Heartbeat, RequestPreVote, RequestPreVoteReply
 from metastore.node.raft.model import HardState, Role
+from metastore.node.tests.raft.raft_network import Network
+from metastore.node.tests.raft.raft_server import Server
 
 IN_TERM_1 = HardState(term=1)
 

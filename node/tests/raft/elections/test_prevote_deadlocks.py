@@ -13,12 +13,15 @@ from itertools import combinations_with_replacement, product
 from typing import Any
 
 import pytest
-from raft_checks import Broken
-from raft_network import AS_A_NODE, Network
-from raft_server import ELECTION_TIMEOUT_TICKS, Server
-from sabotaged.elections import pre_votes_with_the_voters_term, silence_on_old_pre_votes
 
 from metastore.node.raft.model import HardState
+from metastore.node.tests.raft.raft_checks import Broken
+from metastore.node.tests.raft.raft_network import AS_A_NODE, Network
+from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server
+from metastore.node.tests.raft.sabotaged.elections import (
+    pre_votes_with_the_voters_term,
+    silence_on_old_pre_votes,
+)
 
 VARIABLE = "METASTORE_PREVOTE_TERMS"
 IS_LONG = VARIABLE in os.environ

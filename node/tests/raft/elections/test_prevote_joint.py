@@ -11,11 +11,6 @@ from itertools import combinations
 from typing import NamedTuple
 
 import pytest
-from change_group import changes
-from raft_checks import Broken
-from raft_network import AS_A_NODE, Network
-from raft_server import ELECTION_TIMEOUT_TICKS, Server, entries_of
-from sabotaged.elections import silence_on_old_pre_votes
 
 from metastore.node.raft.model import (
     ConfigurationChange,
@@ -24,6 +19,11 @@ from metastore.node.raft.model import (
     HardState,
     Transition,
 )
+from metastore.node.tests.raft.change_group import changes
+from metastore.node.tests.raft.raft_checks import Broken
+from metastore.node.tests.raft.raft_network import AS_A_NODE, Network
+from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server, entries_of
+from metastore.node.tests.raft.sabotaged.elections import silence_on_old_pre_votes
 
 TICKS_MAX = 8 * ELECTION_TIMEOUT_TICKS
 SIX = (1, 2, 3, 4, 5, 6)

@@ -6,12 +6,15 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from raft_checks import Broken
-from raft_network import Network
-from raft_server import ELECTION_TIMEOUT_TICKS
-from sabotaged.elections import heartbeats_leave_the_timer, leaders_never_step_down
 
 from metastore.node.raft.model import Role
+from metastore.node.tests.raft.raft_checks import Broken
+from metastore.node.tests.raft.raft_network import Network
+from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS
+from metastore.node.tests.raft.sabotaged.elections import (
+    heartbeats_leave_the_timer,
+    leaders_never_step_down,
+)
 
 AWAY_TICKS = 50 * ELECTION_TIMEOUT_TICKS
 BACK_TICKS = 5 * ELECTION_TIMEOUT_TICKS

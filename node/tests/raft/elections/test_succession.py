@@ -1,11 +1,11 @@
 """Quick failover in the core: followers campaign in the order that their leader has announced."""
 
 import pytest
-from raft_network import Network
-from raft_server import ELECTION_TIMEOUT_TICKS
 
 from metastore.node.raft.messages import RequestPreVoteReply, RequestVote
 from metastore.node.raft.model import Role
+from metastore.node.tests.raft.raft_network import Network
+from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS
 
 
 def led_by_1(*successors: int) -> Network:

@@ -5,8 +5,6 @@ up.
 from typing import Any
 
 import pytest
-from raft_network import Network
-from raft_server import ELECTION_TIMEOUT_TICKS, Server
 
 from metastore.node.raft.errors import ProposalDropped
 from metastore.node.raft.messages import (
@@ -27,6 +25,8 @@ from metastore.node.raft.model import (
     Transition,
 )
 from metastore.node.raft.progress import ProgressState
+from metastore.node.tests.raft.raft_network import Network
+from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server
 
 
 def elected(**settings: Any) -> Network:

@@ -1,17 +1,17 @@
 """Repeated votes, repeated vote requests, and votes in a term that has a leader (B1 to B3)."""
 
 import pytest
-from raft_checks import Broken
-from raft_network import Network
-from raft_server import Server, grant, refuse
-from sabotaged.elections import (
+
+from metastore.node.raft.messages import AppendEntries, Message, RequestVote, RequestVoteReply
+from metastore.node.raft.model import Role
+from metastore.node.tests.raft.raft_checks import Broken
+from metastore.node.tests.raft.raft_network import Network
+from metastore.node.tests.raft.raft_server import Server, grant, refuse
+from metastore.node.tests.raft.sabotaged.elections import (
     every_answer_is_another_vote,
     one_grant_for_each_vote,
     stepping_down_frees_the_vote,
 )
-
-from metastore.node.raft.messages import AppendEntries, Message, RequestVote, RequestVoteReply
-from metastore.node.raft.model import Role
 
 # B1: repeated answers
 

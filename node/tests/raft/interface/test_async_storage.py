@@ -5,7 +5,6 @@ nothing is lost.
 from typing import Any
 
 import pytest
-from raft_server import Server, accept, grant
 
 from metastore.node.raft.events import EventKind
 from metastore.node.raft.invariants import check_invariants
@@ -17,6 +16,7 @@ from metastore.node.raft.messages import (
     RequestVote,
 )
 from metastore.node.raft.model import Change, ChangeType, ConfigurationChange, Entry, Role
+from metastore.node.tests.raft.raft_server import Server, accept, grant
 
 
 def leader(**settings: Any) -> Server:

@@ -4,7 +4,6 @@ The conformance files do not detect faults in this order.
 """
 
 import pytest
-from raft_server import Server
 
 from metastore.node.raft.messages import (
     AppendEntriesReply,
@@ -14,6 +13,7 @@ from metastore.node.raft.messages import (
 )
 from metastore.node.raft.model import ConfigurationState, EntryType, HardState, Role, Snapshot
 from metastore.node.raft.raft import Raft
+from metastore.node.tests.raft.raft_server import Server
 
 
 def test_the_core_handles_its_own_acknowledgement_before_the_write_and_apply_replies(

@@ -1,7 +1,6 @@
 """RaftCore, the interface for drivers: refused input, the content of a Ready, and restarts."""
 
 import pytest
-from raft_server import ELECTION_TIMEOUT_TICKS, Server, accept, entries_of
 
 from metastore.node.raft import messages as m
 from metastore.node.raft.errors import LocalMessageRefused, PeerNotFound
@@ -18,6 +17,7 @@ from metastore.node.raft.model import (
 )
 from metastore.node.raft.node import LOCAL, REPLIES, BasicStatus
 from metastore.node.raft.ready import ReadyMaker
+from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server, accept, entries_of
 
 VOTERS = ConfigurationState(voters=(1, 2))
 

@@ -6,7 +6,6 @@ Comments contain the name of the corresponding test of etcd's Raft library.
 from collections.abc import Sequence
 
 import pytest
-from raft_server import Server
 
 from metastore.node.raft.errors import ProposalDropped
 from metastore.node.raft.messages import (
@@ -17,6 +16,7 @@ from metastore.node.raft.messages import (
 )
 from metastore.node.raft.model import NO_LIMIT, Entry, HardState
 from metastore.node.raft.storage import MemoryStorage
+from metastore.node.tests.raft.raft_server import Server
 
 ENTRY = b"testdata"
 COUNT_MAX = 1024

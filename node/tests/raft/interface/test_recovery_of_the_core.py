@@ -1,7 +1,6 @@
 """Restarts from stored data whose parts were not all written at the same time."""
 
 import pytest
-from raft_server import Server, entries_of
 
 from metastore.node.raft.invariants import check_invariants
 from metastore.node.raft.messages import AppendEntriesReply, InstallSnapshot
@@ -12,6 +11,7 @@ from metastore.node.raft.model import (
     Snapshot,
 )
 from metastore.node.raft.progress import ProgressState
+from metastore.node.tests.raft.raft_server import Server, entries_of
 
 VOTERS = ConfigurationState(voters=(1, 2, 3))
 

@@ -4,12 +4,12 @@ test_log_appending.py tests new entries, and test_log_applying.py tests committe
 """
 
 import pytest
-from log_builder import Log, Terms, entries
 
 from metastore.node.raft.events import EventKind
 from metastore.node.raft.log import RaftLog
 from metastore.node.raft.model import ENTRY_OVERHEAD_BYTES, NO_LIMIT, Entry, RaftFailed, Snapshot
 from metastore.node.raft.storage import Compacted, MemoryStorage, Unavailable
+from metastore.node.tests.raft.log_builder import Log, Terms, entries
 
 # C2
 

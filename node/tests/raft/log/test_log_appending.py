@@ -1,10 +1,10 @@
 """How the log grows, commits and becomes stable (PAPER_TESTS C1, C4-C6; paper 5.3, 5.4)."""
 
 import pytest
-from log_builder import Log, Terms, entries
 
 from metastore.node.raft.events import EventKind
 from metastore.node.raft.model import Entry, RaftFailed
+from metastore.node.tests.raft.log_builder import Log, Terms, entries
 
 # C1
 

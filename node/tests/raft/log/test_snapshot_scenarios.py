@@ -5,21 +5,21 @@ D1 to D3). Also a leader that cannot read the entries it must send (C5).
 from typing import Any
 
 import pytest
-from raft_checks import Broken, check
-from raft_network import Network
-from raft_server import Server
-from sabotaged.log import (
+
+from metastore.node.raft.messages import AppendEntries, InstallSnapshot, Message
+from metastore.node.raft.model import ConfigurationState, Entry, HardState, Snapshot
+from metastore.node.raft.storage import Compacted, MemoryStorage, check_slice
+from metastore.node.tests.raft.raft_checks import Broken, check
+from metastore.node.tests.raft.raft_network import Network
+from metastore.node.tests.raft.raft_server import Server
+from metastore.node.tests.raft.sabotaged.log import (
     a_longer_log_refuses_snapshots,
     an_entry_in_its_place_is_the_snapshot,
     read_errors_are_overlooked,
     snapshots_leave_the_members,
     snapshots_replace_every_log,
 )
-from sabotaged.members import Hasty
-
-from metastore.node.raft.messages import AppendEntries, InstallSnapshot, Message
-from metastore.node.raft.model import ConfigurationState, Entry, HardState, Snapshot
-from metastore.node.raft.storage import Compacted, MemoryStorage, check_slice
+from metastore.node.tests.raft.sabotaged.members import Hasty
 
 # D1
 

@@ -5,9 +5,6 @@ Comments contain the name of the corresponding test of etcd's Raft library.
 """
 
 import pytest
-from raft_network import Network
-from raft_server import ELECTION_TIMEOUT_TICKS, Server
-from roles import appends, as_leader, progress_of, proposed
 
 from metastore.node.raft.messages import (
     AppendEntries,
@@ -27,6 +24,9 @@ from metastore.node.raft.model import (
     Snapshot,
 )
 from metastore.node.raft.progress import ProgressState
+from metastore.node.tests.raft.raft_network import Network
+from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server
+from metastore.node.tests.raft.roles import appends, as_leader, progress_of, proposed
 
 INDEX = TERM = 11
 

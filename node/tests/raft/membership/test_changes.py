@@ -1,12 +1,12 @@
 """Simple and joint membership changes (SPEC 6.7, 9.2; paper 6). See also test_restoring.py."""
 
 import pytest
-from change_group import Group
 
 from metastore.node.raft.changes import ChangeRefused, check_configuration
 from metastore.node.raft.configuration import Configuration
 from metastore.node.raft.model import RaftFailed
 from metastore.node.raft.progress import Inflights, Progress
+from metastore.node.tests.raft.change_group import Group
 
 # simple changes
 

@@ -6,12 +6,12 @@ old configuration has to be restored.
 """
 
 import pytest
-from raft_checks import Broken
-from raft_network import Network
-from raft_server import Server, Stage
-from sabotaged.members import Hasty
 
 from metastore.node.raft.model import EntryType, Transition
+from metastore.node.tests.raft.raft_checks import Broken
+from metastore.node.tests.raft.raft_network import Network
+from metastore.node.tests.raft.raft_server import Server, Stage
+from metastore.node.tests.raft.sabotaged.members import Hasty
 
 BEFORE = "voters=(1 2 3) learners=(4)"
 CHANGES = ["v4", "r3", "l3", "l5", "r4", "v4 r3", "v5 l1 r2"]

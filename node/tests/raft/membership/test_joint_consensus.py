@@ -3,7 +3,6 @@
 from collections.abc import Iterable
 
 import pytest
-from raft_server import Server, accept
 
 from metastore.node.raft.messages import (
     AppendEntries,
@@ -24,6 +23,7 @@ from metastore.node.raft.model import (
     Snapshot,
     Transition,
 )
+from metastore.node.tests.raft.raft_server import Server, accept
 
 AUTO, IMPLICIT, EXPLICIT = Transition.AUTO, Transition.JOINT_IMPLICIT, Transition.JOINT_EXPLICIT
 ADD_2 = Change(ChangeType.ADD_VOTER, 2)

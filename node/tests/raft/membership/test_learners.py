@@ -1,8 +1,5 @@
 """Learners (§4.2.1 of the dissertation) receive the log, but never lead or count for a majority."""
 
-from raft_network import Network
-from raft_server import ELECTION_TIMEOUT_TICKS, Server, accept
-
 from metastore.node.raft.messages import (
     AppendEntries,
     HeartbeatReply,
@@ -11,6 +8,8 @@ from metastore.node.raft.messages import (
     TimeoutNow,
 )
 from metastore.node.raft.model import Change, ChangeType, ConfigurationChange, Role
+from metastore.node.tests.raft.raft_network import Network
+from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server, accept
 
 
 def test_a_learner_starts_no_election() -> None:

@@ -1,8 +1,6 @@
 """Membership changes in the core (§6 of the paper, §4 of the dissertation)."""
 
 import pytest
-from raft_network import Network
-from raft_server import ELECTION_TIMEOUT_TICKS, Server, accept
 
 from metastore.node.raft.changes import ChangeRefused
 from metastore.node.raft.errors import ProposalDropped
@@ -23,6 +21,8 @@ from metastore.node.raft.model import (
     Role,
     Transition,
 )
+from metastore.node.tests.raft.raft_network import Network
+from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server, accept
 
 
 def add(node: int) -> ConfigurationChange:

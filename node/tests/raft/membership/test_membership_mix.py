@@ -1,11 +1,12 @@
 """Random membership changes together with partitions, kills and pauses (scenario E6)."""
 
 import pytest
-from membership_mix import Mix
-from raft_checks import LOST, Broken
-from raft_server import Server
-from sabotaged.members import Forgetful, Hasty, Unsynced
-from seeds import TIMEOUT_SECONDS, run_seeds
+
+from metastore.node.tests.raft.membership_mix import Mix
+from metastore.node.tests.raft.raft_checks import LOST, Broken
+from metastore.node.tests.raft.raft_server import Server
+from metastore.node.tests.raft.sabotaged.members import Forgetful, Hasty, Unsynced
+from metastore.node.tests.raft.seeds import TIMEOUT_SECONDS, run_seeds
 
 pytestmark = pytest.mark.timeout(TIMEOUT_SECONDS)
 

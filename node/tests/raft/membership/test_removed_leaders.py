@@ -3,11 +3,11 @@ nodes have the change (§4.2.2).
 """
 
 import pytest
-from raft_checks import Broken
-from raft_network import Network
 
 from metastore.node.raft.model import ConfigurationChange, EntryType
 from metastore.node.raft.state import RaftState
+from metastore.node.tests.raft.raft_checks import Broken
+from metastore.node.tests.raft.raft_network import Network
 
 
 def the_leader_alone_has_its_removal() -> Network:

@@ -11,9 +11,10 @@ change that it has not applied.
 from typing import Any
 
 import pytest
-from raft_checks import LOST, Broken
-from raft_network import Network
-from sabotaged.members import AtOnce, Forgetful
+
+from metastore.node.tests.raft.raft_checks import LOST, Broken
+from metastore.node.tests.raft.raft_network import Network
+from metastore.node.tests.raft.sabotaged.members import AtOnce, Forgetful
 
 
 def two_leaders_add_a_member_each(**settings: Any) -> Network:

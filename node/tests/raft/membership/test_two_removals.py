@@ -5,11 +5,11 @@
 from collections.abc import Iterable
 
 import pytest
-from raft_checks import LOST, Broken
-from raft_network import Network
 
 from metastore.node.raft.changes import Changer, Outcome
 from metastore.node.raft.model import Change, Transition
+from metastore.node.tests.raft.raft_checks import LOST, Broken
+from metastore.node.tests.raft.raft_network import Network
 
 
 def only_the_leader_has_applied_it() -> Network:

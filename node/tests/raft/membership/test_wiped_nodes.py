@@ -10,11 +10,12 @@ an election.
 from typing import Any
 
 import pytest
-from membership_mix import Mix
-from raft_checks import LOST, Broken
-from raft_network import Network
-from raft_server import Server
-from seeds import TIMEOUT_SECONDS, run_seeds
+
+from metastore.node.tests.raft.membership_mix import Mix
+from metastore.node.tests.raft.raft_checks import LOST, Broken
+from metastore.node.tests.raft.raft_network import Network
+from metastore.node.tests.raft.raft_server import Server
+from metastore.node.tests.raft.seeds import TIMEOUT_SECONDS, run_seeds
 
 pytestmark = pytest.mark.timeout(TIMEOUT_SECONDS)
 

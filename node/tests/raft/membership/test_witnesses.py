@@ -10,11 +10,6 @@ import random
 from typing import Any
 
 import pytest
-from membership_mix import Mix
-from raft_checks import Broken
-from raft_network import Network
-from raft_server import Server
-from seeds import TIMEOUT_SECONDS, run_seeds
 
 from metastore.node.raft.messages import (
     AppendEntries,
@@ -31,6 +26,11 @@ from metastore.node.raft.model import (
     EntryType,
     Role,
 )
+from metastore.node.tests.raft.membership_mix import Mix
+from metastore.node.tests.raft.raft_checks import Broken
+from metastore.node.tests.raft.raft_network import Network
+from metastore.node.tests.raft.raft_server import Server
+from metastore.node.tests.raft.seeds import TIMEOUT_SECONDS, run_seeds
 
 pytestmark = pytest.mark.timeout(TIMEOUT_SECONDS)
 

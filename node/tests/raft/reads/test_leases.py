@@ -3,8 +3,6 @@
 from typing import Any
 
 import pytest
-from raft_network import Network
-from raft_server import Server
 
 from metastore.node.raft.config import ReadOnly
 from metastore.node.raft.messages import (
@@ -20,6 +18,8 @@ from metastore.node.raft.model import (
     ReadState,
     Role,
 )
+from metastore.node.tests.raft.raft_network import Network
+from metastore.node.tests.raft.raft_server import Server
 
 ELECTION_TIMEOUT_TICKS = 10
 

@@ -5,8 +5,6 @@ dissertation).
 from typing import Any
 
 import pytest
-from raft_network import Network
-from raft_server import Server
 
 from metastore.node.raft.config import ReadOnly
 from metastore.node.raft.messages import (
@@ -25,6 +23,8 @@ from metastore.node.raft.model import (
     Role,
     Transition,
 )
+from metastore.node.tests.raft.raft_network import Network
+from metastore.node.tests.raft.raft_server import Server
 
 SAFE: dict[str, Any] = {"read_only": ReadOnly.SAFE}
 LEASE: dict[str, Any] = {"read_only": ReadOnly.LEASE, "check_quorum": True}

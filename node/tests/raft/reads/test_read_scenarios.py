@@ -1,15 +1,15 @@
 """Reads at new and at deposed leaders, whose commit index may be outdated (scenarios F1 and F2)."""
 
 import pytest
-from raft_network import Network
-from raft_server import Server
-from sabotaged.log import (
-    every_answer_confirms_the_newest_read,
-    fresh_leaders_know_what_is_committed,
-)
 
 from metastore.node.raft.messages import AppendEntries, HeartbeatReply, Message
 from metastore.node.raft.model import HardState, ReadState, Role
+from metastore.node.tests.raft.raft_network import Network
+from metastore.node.tests.raft.raft_server import Server
+from metastore.node.tests.raft.sabotaged.log import (
+    every_answer_confirms_the_newest_read,
+    fresh_leaders_know_what_is_committed,
+)
 
 # F1
 

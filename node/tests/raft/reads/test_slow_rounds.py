@@ -5,8 +5,9 @@ The term must not rise again and again (scenario B8).
 from typing import Any
 
 import pytest
-from raft_network import Network
-from raft_server import ELECTION_TIMEOUT_TICKS
+
+from metastore.node.tests.raft.raft_network import Network
+from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS
 
 STEPS = 400
 FIVE = (1, 2, 3, 4, 5)

@@ -6,13 +6,13 @@ Comments contain the name of the corresponding test of etcd's Raft library.
 from collections.abc import Sequence
 
 import pytest
-from raft_network import Network
-from raft_server import Server
-from roles import progress_of
 
 from metastore.node.raft.messages import AppendEntries
 from metastore.node.raft.model import HardState, Role
 from metastore.node.raft.replication import advance_commit
+from metastore.node.tests.raft.raft_network import Network
+from metastore.node.tests.raft.raft_server import Server
+from metastore.node.tests.raft.roles import progress_of
 
 
 @pytest.mark.parametrize("second_leader", [1, 2])

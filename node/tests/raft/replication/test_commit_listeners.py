@@ -3,10 +3,10 @@
 from collections.abc import Collection
 
 import pytest
-from raft_server import Server, accept
 
 from metastore.node.raft.messages import AppendEntries, Message, ReadIndex, TimeoutNow
 from metastore.node.raft.model import Change, ChangeType, ConfigurationChange
+from metastore.node.tests.raft.raft_server import Server, accept
 
 
 def leader(listeners: Collection[int] = ()) -> Server:

@@ -5,19 +5,6 @@ C4, C6).
 from typing import Any
 
 import pytest
-from change_group import changes
-from raft_network import Network
-from raft_server import Server, entries_of
-from roles import progress_of
-from sabotaged.log import (
-    acknowledgements_beyond_the_log,
-    acknowledgements_of_any_term,
-    commits_what_was_not_compared,
-    every_append_ends_the_log,
-    late_writes_count,
-    leaders_count_themselves,
-    the_only_voter_is_oneself,
-)
 
 from metastore.node.raft.messages import AppendEntries, AppendEntriesReply, Heartbeat
 from metastore.node.raft.model import (
@@ -29,6 +16,19 @@ from metastore.node.raft.model import (
     Role,
 )
 from metastore.node.raft.replication import broadcast_append
+from metastore.node.tests.raft.change_group import changes
+from metastore.node.tests.raft.raft_network import Network
+from metastore.node.tests.raft.raft_server import Server, entries_of
+from metastore.node.tests.raft.roles import progress_of
+from metastore.node.tests.raft.sabotaged.log import (
+    acknowledgements_beyond_the_log,
+    acknowledgements_of_any_term,
+    commits_what_was_not_compared,
+    every_append_ends_the_log,
+    late_writes_count,
+    leaders_count_themselves,
+    the_only_voter_is_oneself,
+)
 
 # C2
 

@@ -3,9 +3,10 @@ counting replicas. Entry 2 is the first entry of each leader.
 """
 
 import pytest
-from raft_checks import LOST, Broken
-from raft_network import Network
-from sabotaged.log import old_terms_commit_by_counting
+
+from metastore.node.tests.raft.raft_checks import LOST, Broken
+from metastore.node.tests.raft.raft_network import Network
+from metastore.node.tests.raft.sabotaged.log import old_terms_commit_by_counting
 
 
 def stand_until_elected(network: Network, node_id: int) -> None:

@@ -8,9 +8,6 @@ from collections.abc import Sequence
 from typing import Any
 
 import pytest
-from raft_network import Network
-from raft_server import Server
-from roles import appends, as_leader, progress_of, proposed
 
 from metastore.node.raft.messages import (
     AppendEntries,
@@ -20,6 +17,9 @@ from metastore.node.raft.messages import (
 )
 from metastore.node.raft.model import Entry
 from metastore.node.raft.progress import ProgressState
+from metastore.node.tests.raft.raft_network import Network
+from metastore.node.tests.raft.raft_server import Server
+from metastore.node.tests.raft.roles import appends, as_leader, progress_of, proposed
 
 WINDOW = 8
 FROM_2 = HeartbeatReply(sender=2, to=1, term=1)

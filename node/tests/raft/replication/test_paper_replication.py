@@ -3,8 +3,6 @@
 from collections.abc import Sequence
 
 import pytest
-from raft_network import Network
-from raft_server import Server, accept, entries_of, grant
 
 from metastore.node.raft.messages import (
     AppendEntries,
@@ -14,6 +12,8 @@ from metastore.node.raft.messages import (
     RequestVote,
 )
 from metastore.node.raft.model import Entry, HardState
+from metastore.node.tests.raft.raft_network import Network
+from metastore.node.tests.raft.raft_server import Server, accept, entries_of, grant
 
 
 def proposed(server: Server, data: bytes = b"some data") -> list[AppendEntries]:

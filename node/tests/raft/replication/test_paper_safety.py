@@ -3,8 +3,6 @@
 from collections.abc import Sequence
 
 import pytest
-from raft_network import Network
-from raft_server import ELECTION_TIMEOUT_TICKS, Server
 
 from metastore.node.raft.messages import (
     AppendEntries,
@@ -13,6 +11,8 @@ from metastore.node.raft.messages import (
     RequestVoteReply,
 )
 from metastore.node.raft.model import HardState, Role
+from metastore.node.tests.raft.raft_network import Network
+from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server
 
 
 @pytest.mark.parametrize(("log", "term"), [((1,), 2), ((1, 2), 3)])

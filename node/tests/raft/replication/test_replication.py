@@ -6,9 +6,6 @@ Comments contain the name of the corresponding test of etcd's Raft library.
 from collections.abc import Sequence
 
 import pytest
-from raft_network import Network
-from raft_server import Server, accept, entries_of
-from roles import appends, as_leader, progress_of, proposed
 
 from metastore.node.raft.messages import (
     AppendEntries,
@@ -19,6 +16,9 @@ from metastore.node.raft.messages import (
 )
 from metastore.node.raft.model import Entry, HardState, LeaderLacksEntries, Role
 from metastore.node.raft.progress import ProgressState
+from metastore.node.tests.raft.raft_network import Network
+from metastore.node.tests.raft.raft_server import Server, accept, entries_of
+from metastore.node.tests.raft.roles import appends, as_leader, progress_of, proposed
 
 
 @pytest.mark.parametrize(

@@ -1,9 +1,8 @@
 """Members that each lack one protection, for twin tests. Contains no tests."""
 
-from raft_server import Server
-
 from metastore.node.raft.model import ConfigurationChange, Entry, EntryType
 from metastore.node.raft.ready import Ready
+from metastore.node.tests.raft.raft_server import Server
 
 
 class Hasty(Server):

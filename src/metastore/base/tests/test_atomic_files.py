@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from metastore.transport.files.atomic_files import written_aside
+from metastore.base.atomic_files import written_aside
 
 
 @pytest.fixture

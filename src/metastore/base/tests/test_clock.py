@@ -4,9 +4,9 @@ import time
 
 import pytest
 
+from metastore.base import clock
 from metastore.client.connections.system_environment import SystemEnvironment as ClientMachine
 from metastore.node.runtime.system_environment import SystemEnvironment as NodeMachine
-from metastore.transport import clock
 
 
 @pytest.mark.linux

@@ -5,8 +5,8 @@ from random import Random
 
 import pytest
 
-from metastore.transport.files import external_sort
-from metastore.transport.files.external_sort import ExternalSorter, TooMuchToSort
+from metastore.base import external_sort
+from metastore.base.external_sort import ExternalSorter, TooMuchToSort
 
 
 def rows(count: int) -> list[tuple[bytes, int, tuple[bytes, int]]]:

@@ -4,7 +4,7 @@ from dataclasses import field, replace
 
 import pytest
 
-from metastore.transport.process.quick_dataclass import dataclass
+from metastore.base.quick_dataclass import dataclass
 
 
 def test_a_class_and_its_subclass_each_get_their_own_methods() -> None:

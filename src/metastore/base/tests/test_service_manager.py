@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from metastore.transport.process.service_manager import ServiceManager
+from metastore.base.service_manager import ServiceManager
 
 pytestmark = pytest.mark.linux  # as systemd
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from metastore.transport.process import system
+from metastore.base import system
 
 WAIT_S = 20
 
@@ -37,7 +37,7 @@ def test_a_sync_fails_if_the_cache_of_the_disk_is_not_flushed_although_it_could_
 def test_the_limit_of_open_files_is_raised_as_far_as_wanted_or_possible_and_never_lowered() -> None:
     program = """
 import resource
-from metastore.transport.process import system
+from metastore.base import system
 def allow(*wanted):
     return system.allow_descriptors(*wanted), resource.getrlimit(resource.RLIMIT_NOFILE)[0]
 resource.setrlimit(resource.RLIMIT_NOFILE, (100, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))

@@ -8,9 +8,9 @@ import sys
 
 import click
 
-from metastore.client.command.addresses import open_client
-from metastore.client.command.keys import level_option
-from metastore.client.command.terminal.json_lines import encode_line
+from metastore.cli.addresses import open_client
+from metastore.cli.keys import level_option
+from metastore.cli.terminal.json_lines import encode_line
 from metastore.client.connections.pending_request import Level
 from metastore.client.keys import prefix_range
 

@@ -12,9 +12,9 @@ from typing import IO
 
 import click
 
-from metastore.client.command.addresses import open_client
-from metastore.client.command.bulk.loader import PATIENCE_S, Batch, Loader, read_batches
-from metastore.client.command.terminal.json_lines import encode_line
+from metastore.cli.addresses import open_client
+from metastore.cli.bulk.loader import PATIENCE_S, Batch, Loader, read_batches
+from metastore.cli.terminal.json_lines import encode_line
 
 
 @click.command()

@@ -11,8 +11,8 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 
+from metastore.cli.terminal.json_lines import BadLine, decode_line
 from metastore.client.client import Client
-from metastore.client.command.terminal.json_lines import BadLine, decode_line
 from metastore.client.errors import InvalidRequest, MetastoreError, OutcomeUnknown, Unavailable
 from metastore.client.futures import Future, Pipeline
 from metastore.client.results import BatchResult, Refused

@@ -8,18 +8,18 @@ from pathlib import Path
 import click
 import zmq
 
-from metastore.client import ops
-from metastore.client.cluster.backups import BackupFacts, fetch_backup
-from metastore.client.command.addresses import find_endpoints, find_security, open_client
-from metastore.client.command.exit_codes import ExitCode
-from metastore.client.command.terminal.formats import TABLE, output_option, write_document
-from metastore.client.command.terminal.outputs import (
+from metastore.cli.addresses import find_endpoints, find_security, open_client
+from metastore.cli.exit_codes import ExitCode
+from metastore.cli.terminal.formats import TABLE, output_option, write_document
+from metastore.cli.terminal.outputs import (
     STANDARD_OUTPUT,
     output_argument,
     output_path,
     report,
 )
-from metastore.client.command.terminal.progress import progress_bar
+from metastore.cli.terminal.progress import progress_bar
+from metastore.client import ops
+from metastore.client.cluster.backups import BackupFacts, fetch_backup
 from metastore.client.errors import Unavailable
 from metastore.client.target import parse_endpoints
 

@@ -4,9 +4,9 @@ from dataclasses import asdict
 
 import click
 
-from metastore.client.command.addresses import given_timeout, open_client
-from metastore.client.command.exit_codes import ExitCode
-from metastore.client.command.terminal.formats import TABLE, output_option, write_document
+from metastore.cli.addresses import given_timeout, open_client
+from metastore.cli.exit_codes import ExitCode
+from metastore.cli.terminal.formats import TABLE, output_option, write_document
 from metastore.client.member_results import ReplicaCheck, ReplicaState
 from metastore.transport.protocol.schema import Alarm
 

@@ -11,18 +11,18 @@ from typing import Any
 import click
 import zmq
 
-from metastore.client.cluster.status_client import ANSWER_S, REFUSED_S, ask_statuses
-from metastore.client.command.addresses import (
+from metastore.cli.addresses import (
     find_endpoints,
     find_security,
     given_timeout,
     open_client,
     read_cluster_or_none,
 )
-from metastore.client.command.exit_codes import ExitCode
+from metastore.cli.exit_codes import ExitCode
+from metastore.client.cluster.status_client import ANSWER_S, REFUSED_S, ask_statuses
 from metastore.client.errors import Unavailable
-from metastore.transport.health.findings import ERROR, Finding
-from metastore.transport.health.verdict import Health, Verdict, judge
+from metastore.health.findings import ERROR, Finding
+from metastore.health.verdict import Health, Verdict, judge
 
 EXIT_CODES = {
     Health.HEALTHY: ExitCode.OK,

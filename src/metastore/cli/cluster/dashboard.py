@@ -13,9 +13,9 @@ from pathlib import Path
 import click
 import zmq
 
+from metastore.cli.addresses import find_security, given_timeout, open_client
+from metastore.cli.etcd.gateway import check_installed
 from metastore.client.cluster.status_client import ANSWER_S, ask_statuses
-from metastore.client.command.addresses import find_security, given_timeout, open_client
-from metastore.client.command.etcd.gateway import check_installed
 from metastore.client.errors import Unavailable
 
 
@@ -59,8 +59,8 @@ def _find_node(ctx: click.Context) -> tuple[str, str]:
 
 
 async def _serve(ctx: click.Context, node: tuple[str, str], port: int, opens: bool) -> None:
-    from metastore.api.calls import ApiError
-    from metastore.api.dashboard.standalone import StandaloneDashboard
+    from metastore.dashboard.standalone import StandaloneDashboard
+    from metastore.etcd.calls import ApiError
 
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):

@@ -8,10 +8,10 @@ from typing import Any
 
 import click
 
-from metastore.client.command.addresses import open_client
-from metastore.client.command.exit_codes import ExitCode
-from metastore.client.command.terminal.formats import TABLE, output_option, write_document
-from metastore.client.command.terminal.printing import write_line, write_table
+from metastore.cli.addresses import open_client
+from metastore.cli.exit_codes import ExitCode
+from metastore.cli.terminal.formats import TABLE, output_option, write_document
+from metastore.cli.terminal.printing import write_line, write_table
 from metastore.client.errors import Compacted, RequestRefused, Unavailable
 from metastore.client.results import HashResult
 from metastore.transport.addresses import address_for_client

@@ -8,10 +8,10 @@ from dataclasses import asdict
 
 import click
 
-from metastore.client.command.addresses import given_timeout, open_client, uses_keys
-from metastore.client.command.cluster import member_text
-from metastore.client.command.keys import level_option
-from metastore.client.command.terminal.formats import TABLE, output_option, write_document
+from metastore.cli.addresses import given_timeout, open_client, uses_keys
+from metastore.cli.cluster import member_text
+from metastore.cli.keys import level_option
+from metastore.cli.terminal.formats import TABLE, output_option, write_document
 from metastore.client.connections.pending_request import Level
 from metastore.client.errors import MetastoreError
 from metastore.client.member_results import Member

@@ -6,7 +6,7 @@ All functions except print_table are pure.
 import shlex
 from collections.abc import Iterable, Iterator, Sequence
 
-from metastore.client.command.terminal.printing import write_table
+from metastore.cli.terminal.printing import write_table
 from metastore.client.member_results import Member
 from metastore.transport.protocol.member_ops import MemberState, Role
 

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import click
 
-from metastore.client.command.exit_codes import ExitCode
-from metastore.client.command.terminal.outputs import output_argument, stream_or_none
+from metastore.cli.exit_codes import ExitCode
+from metastore.cli.terminal.outputs import output_argument, stream_or_none
 from metastore.transport.encryption.secret import (
     begin_rotation,
     create_secret_file,

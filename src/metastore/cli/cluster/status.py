@@ -11,16 +11,16 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from metastore.client.command.cluster.cluster_view import EXIT_CODES, ClusterView, view_cluster
-from metastore.client.command.terminal.formats import (
+from metastore.cli.cluster.cluster_view import EXIT_CODES, ClusterView, view_cluster
+from metastore.cli.terminal.formats import (
     TABLE,
     YAML,
     output_option,
     write_document,
     write_item_now,
 )
-from metastore.client.command.terminal.interrupts import until_interrupted, while_read
-from metastore.client.command.terminal.printing import write_table
+from metastore.cli.terminal.interrupts import until_interrupted, while_read
+from metastore.cli.terminal.printing import write_table
 from metastore.transport.addresses import NodeAddress
 
 if TYPE_CHECKING:

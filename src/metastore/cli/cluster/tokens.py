@@ -10,11 +10,11 @@ from typing import Any
 import click
 import zmq
 
+from metastore.cli.addresses import find_endpoints, find_security, open_client
+from metastore.cli.terminal.formats import TABLE, output_option, write_document
+from metastore.cli.terminal.printing import write_table
 from metastore.client.client import Client
 from metastore.client.cluster.status_client import ANSWER_S, ask_statuses
-from metastore.client.command.addresses import find_endpoints, find_security, open_client
-from metastore.client.command.terminal.formats import TABLE, output_option, write_document
-from metastore.client.command.terminal.printing import write_table
 from metastore.client.errors import MetastoreError
 from metastore.client.tokens import TokenInfo
 from metastore.transport.addresses import address_for_client

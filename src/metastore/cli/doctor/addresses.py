@@ -4,12 +4,12 @@ import errno
 import os
 from collections.abc import Iterator
 
+from metastore.health.findings import ERROR, NOTE, WARNING, Finding
 from metastore.node.settings import this_machine
 from metastore.node.settings.checks import is_loopback
 from metastore.node.settings.schema import Settings
 from metastore.transport.addresses import check_listening, parse_bind_address
 from metastore.transport.errors import BindFailed
-from metastore.transport.health.findings import ERROR, NOTE, WARNING, Finding
 
 
 def check_ports(settings: Settings) -> Iterator[Finding]:

@@ -10,20 +10,20 @@ from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 
+from metastore.base import system
+from metastore.base.certificates import end_of_certificate
+from metastore.cli.doctor.addresses import check_ports, check_reachable
+from metastore.cli.doctor.data_directory import check_directory, is_used
+from metastore.cli.doctor.disk import check_disk
+from metastore.health.findings import CERTIFICATE_DAYS_MIN, ERROR, NOTE, WARNING, Finding
 from metastore.node.access.node_keys import read_security
-from metastore.node.diagnosis.addresses import check_ports, check_reachable
-from metastore.node.diagnosis.data_directory import check_directory, is_used
-from metastore.node.diagnosis.disk import check_disk
 from metastore.node.etcd_gateway import check_installed
 from metastore.node.offline.directory import held
 from metastore.node.opening import check_engine
 from metastore.node.settings.schema import PackageMissing, Settings, SettingsInvalid
 from metastore.node.settings.sources import load, unknown_variables
 from metastore.node.storage.identity import DataDirectoryLocked, DataDirectoryUnusable
-from metastore.transport.encryption.certificates import end_of_certificate
 from metastore.transport.errors import SecretFileInvalid
-from metastore.transport.health.findings import CERTIFICATE_DAYS_MIN, ERROR, NOTE, WARNING, Finding
-from metastore.transport.process import system
 
 # Descriptors for other nodes, files, and the threads of the node; RocksDB needs most of them.
 DESCRIPTORS_BESIDE_CLIENTS = 512

@@ -6,18 +6,18 @@ from pathlib import Path
 
 import click
 
-from metastore.client.cluster.certificates import served_ends
-from metastore.client.command.cluster.cluster_view import EXIT_CODES, limit_s, view_cluster
-from metastore.client.command.doctor.machine import (
+from metastore.cli.cluster.cluster_view import EXIT_CODES, limit_s, view_cluster
+from metastore.cli.doctor.machine import (
     check_backups,
     check_data_directory,
     check_settings,
 )
-from metastore.client.command.serve import settings
-from metastore.client.command.terminal.formats import TABLE, output_option, write_document
-from metastore.client.command.terminal.forwarding import ForwardingCommand, forwarded_argument
-from metastore.transport.health.findings import Finding
-from metastore.transport.health.verdict import Verdict, judge
+from metastore.cli.serve import settings
+from metastore.cli.terminal.formats import TABLE, output_option, write_document
+from metastore.cli.terminal.forwarding import ForwardingCommand, forwarded_argument
+from metastore.client.cluster.certificates import served_ends
+from metastore.health.findings import Finding
+from metastore.health.verdict import Verdict, judge
 
 HOUR_S = 3600
 

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import psutil
 
-from metastore.transport.health.findings import ERROR, FREE_BYTES_MIN, SYNC_MS_MAX, WARNING, Finding
-from metastore.transport.process import system
+from metastore.base import system
+from metastore.health.findings import ERROR, FREE_BYTES_MIN, SYNC_MS_MAX, WARNING, Finding
 
 SYNCS_COUNT = 5
 _BLOCK = bytes(4096)

@@ -1,6 +1,6 @@
 """Checks settings, data directories and backups on this machine.
 
-The checks are in node/diagnosis. They are imported only when the command runs.
+The checks are in cli/doctor. They are imported only when the command runs.
 """
 
 import os
@@ -8,25 +8,25 @@ from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 
-from metastore.transport.health.findings import WARNING, Finding, duration
+from metastore.health.findings import WARNING, Finding, duration
 
 
 def check_settings(arguments: Sequence[str]) -> Iterator[Finding]:
     """Checks the settings of a node, which are given as for `metastore serve`."""
-    from metastore.node.diagnosis.before_start import check_start
+    from metastore.cli.doctor.before_start import check_start
 
     return check_start(arguments, os.environ)
 
 
 def check_data_directory(path: Path) -> Iterator[Finding]:
-    from metastore.node.diagnosis.data_directory import check_directory
+    from metastore.cli.doctor.data_directory import check_directory
 
     return check_directory(path)
 
 
 def check_backups(folder: Path, age_s_max: float) -> Iterator[Finding]:
     """Yields a finding if the newest backup in the folder is too old, or if there is none."""
-    from metastore.node.diagnosis.backup_folder import newest_backup_or_none
+    from metastore.cli.doctor.backup_folder import newest_backup_or_none
 
     try:
         newest = newest_backup_or_none(folder)

@@ -10,14 +10,14 @@ from pathlib import Path
 
 import click
 
-from metastore.client.command.exit_codes import ExitCode
-from metastore.client.command.terminal.outputs import (
+from metastore.cli.exit_codes import ExitCode
+from metastore.cli.terminal.outputs import (
     InputPath,
     output_argument,
     output_path,
     report,
 )
-from metastore.client.command.terminal.progress import progress_bar
+from metastore.cli.terminal.progress import progress_bar
 
 
 @click.command(

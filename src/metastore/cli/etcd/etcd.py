@@ -12,21 +12,21 @@ from typing import NamedTuple
 
 import click
 
-from metastore.client.client import Client
-from metastore.client.command.etcd.etcd_flag_table import (
+from metastore.cli.etcd.etcd_flag_table import (
     PEER_CERTIFICATES,
     REFUSED,
     USED,
     USED_SWITCHES,
     WITHOUT_EFFECT,
 )
-from metastore.client.command.etcd.etcd_flags import read_flags
-from metastore.client.command.etcd.etcd_mapping import Plan, data_dir, node_arguments, plan_of
-from metastore.client.command.terminal.forwarding import (
+from metastore.cli.etcd.etcd_flags import read_flags
+from metastore.cli.etcd.etcd_mapping import Plan, data_dir, node_arguments, plan_of
+from metastore.cli.terminal.forwarding import (
     FORWARDED,
     ForwardingCommand,
     forwarded_argument,
 )
+from metastore.client.client import Client
 from metastore.client.errors import Unavailable
 from metastore.transport.protocol.etcd_options import ETCD_VERSION
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import click
 
-from metastore.client.command.etcd.etcd_flag_table import (
+from metastore.cli.etcd.etcd_flag_table import (
     CONFIG_FILE,
     DURATIONS,
     FEATURE_GATES,

@@ -13,8 +13,8 @@ from urllib.parse import urlsplit
 
 import click
 
+from metastore.cli.etcd.etcd_flags import EtcdFlags, read_flags
 from metastore.client.cluster.etcd_endpoints import Place as Place
-from metastore.client.command.etcd.etcd_flags import EtcdFlags, read_flags
 from metastore.transport.addresses import Address
 from metastore.transport.protocol.etcd_options import parse_duration_s
 

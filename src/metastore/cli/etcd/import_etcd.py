@@ -10,10 +10,10 @@ from typing import Any
 
 import click
 
-from metastore.client.command.addresses import open_client
-from metastore.client.command.etcd.gateway import check_installed
-from metastore.client.command.terminal.interrupts import interrupted_by_sigterm
-from metastore.client.command.terminal.progress import progress_bar
+from metastore.cli.addresses import open_client
+from metastore.cli.etcd.gateway import check_installed
+from metastore.cli.terminal.interrupts import interrupted_by_sigterm
+from metastore.cli.terminal.progress import progress_bar
 from metastore.client.errors import InvalidRequest
 
 _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
@@ -88,9 +88,9 @@ def import_etcd(ctx: click.Context, /, endpoint: str, **options: Any) -> None:
 
 def _import(ctx: click.Context, endpoint: str, options: dict[str, Any]) -> Any:
     """Runs the import and returns its report."""
-    from metastore.api.importing.run import Import, Wanted
-    from metastore.api.importing.source import Source, SourceOptions
-    from metastore.api.importing.target import Target
+    from metastore.etcd.importing.run import Import, Wanted
+    from metastore.etcd.importing.source import Source, SourceOptions
+    from metastore.etcd.importing.target import Target
 
     user, password = _user(options["user"], options["password"])
     source_options = SourceOptions(

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import click
 
-from metastore.client.command.exit_codes import ExitCode
-from metastore.client.command.local import folders, processes, status
-from metastore.client.command.local.layout import NODES_MAX, ClusterLayout, LayoutFailed
-from metastore.client.command.local.session import (
+from metastore.cli.exit_codes import ExitCode
+from metastore.cli.local import folders, processes, status
+from metastore.cli.local.layout import NODES_MAX, ClusterLayout, LayoutFailed
+from metastore.cli.local.session import (
     Interrupted,
     LaunchFailed,
     Session,
@@ -19,7 +19,7 @@ from metastore.client.command.local.session import (
     start_command,
     tool,
 )
-from metastore.client.command.local.status import Answer
+from metastore.cli.local.status import Answer
 from metastore.transport.errors import SecretFileInvalid
 
 

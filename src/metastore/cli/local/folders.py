@@ -9,9 +9,9 @@ from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from metastore.client.command.local import layout as layouts
-from metastore.client.command.local.layout import PORTS_PER_NODE, ClusterLayout, LayoutFailed
-from metastore.client.command.local.processes import is_running
+from metastore.cli.local import layout as layouts
+from metastore.cli.local.layout import PORTS_PER_NODE, ClusterLayout, LayoutFailed
+from metastore.cli.local.processes import is_running
 from metastore.transport.encryption.secret import create_secret_file
 
 NODES_DEFAULT = 3

@@ -16,8 +16,8 @@ from contextlib import contextmanager
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
+from metastore.base.private_files import keep_mode
 from metastore.transport.addresses import NodeAddress, parse_node_address
-from metastore.transport.files.private_files import keep_mode
 
 HOST = "127.0.0.1"
 PORTS_PER_NODE = 4

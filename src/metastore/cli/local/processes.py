@@ -15,7 +15,7 @@ from pathlib import Path
 
 import psutil
 
-from metastore.client.command.local.layout import ClusterLayout, NodeLayout
+from metastore.cli.local.layout import ClusterLayout, NodeLayout
 
 STOP_SECONDS = 5.0  # between SIGTERM and SIGKILL; a node should exit within two
 _POLL_SECONDS = 0.05

@@ -18,9 +18,9 @@ from urllib.request import urlopen
 
 import click
 
-from metastore.client.command.local import layout as layouts
-from metastore.client.command.local import processes, status
-from metastore.client.command.local.layout import ClusterLayout, NodeLayout
+from metastore.cli.local import layout as layouts
+from metastore.cli.local import processes, status
+from metastore.cli.local.layout import ClusterLayout, NodeLayout
 from metastore.client.connections.client_keys import ClientSecurity, read_security
 
 LEADER_SECONDS_MAX = 30.0

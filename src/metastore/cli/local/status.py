@@ -15,8 +15,8 @@ import zmq
 
 if TYPE_CHECKING:
     from metastore.client.connections.client_keys import ClientSecurity
+    from metastore.health.verdict import Verdict
     from metastore.transport.encryption.curve_keys import CurveClient
-    from metastore.transport.health.verdict import Verdict
 
 TIMEOUT_SECONDS = 2.0
 COLUMNS = ("node_id", "state", "term", "leader_id", "commit", "applied")
@@ -110,7 +110,7 @@ def raft_status(answer: Answer) -> dict[str, Any]:
 
 def verdict(answers: Sequence[Answer]) -> "Verdict":
     """Returns the same verdict as `metastore status` for these nodes."""
-    from metastore.transport.health.verdict import judge
+    from metastore.health.verdict import judge
 
     ids = {
         str(member["status"]): int(member["node_id"])

@@ -8,8 +8,8 @@ from typing import Any
 
 import click
 
-from metastore.client.command.exit_codes import ExitCode
-from metastore.client.command.terminal.progress import progress_bar
+from metastore.cli.exit_codes import ExitCode
+from metastore.cli.terminal.progress import progress_bar
 
 
 @click.command(

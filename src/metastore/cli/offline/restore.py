@@ -10,10 +10,10 @@ from typing import Any, NamedTuple
 
 import click
 
-from metastore.client.command.exit_codes import ExitCode
-from metastore.client.command.folder import remember
-from metastore.client.command.terminal.outputs import InputPath
-from metastore.client.command.terminal.progress import progress_bar
+from metastore.cli.exit_codes import ExitCode
+from metastore.cli.folder import remember
+from metastore.cli.terminal.outputs import InputPath
+from metastore.cli.terminal.progress import progress_bar
 
 _OF_ETCD = ("name", "initial_cluster", "initial_cluster_token", "initial_advertise_peer_urls")
 _OF_SERVE = ("cluster_id", "node_id", "members")
@@ -182,7 +182,7 @@ def _target(ctx: click.Context, flags: Mapping[str, Any]) -> _Target:
 def _target_for_etcd(
     ctx: click.Context, flags: Mapping[str, Any], data_dir: Path | None, engine: str
 ) -> _Target:
-    from metastore.client.command.etcd.etcd_mapping import founders_of
+    from metastore.cli.etcd.etcd_mapping import founders_of
 
     if flags.keys() & _OF_SERVE:
         ctx.fail("use --name and --initial-cluster, or --cluster-id, --node-id and --members")

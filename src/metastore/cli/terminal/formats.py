@@ -12,7 +12,7 @@ from typing import Any
 
 import click
 
-from metastore.client.command.terminal.json_lines import encode_fields
+from metastore.cli.terminal.json_lines import encode_fields
 
 TABLE, JSON, YAML = "table", "json", "yaml"
 YAML_MISSING = "yaml needs the package PyYAML: run pip install PyYAML, or use -o json"

@@ -7,7 +7,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
-from metastore.client.command.terminal.printing import write_line_now
+from metastore.cli.terminal.printing import write_line_now
 from metastore.client.recipes.lease import Lease
 
 LOOK_S_MAX = 1.0  # seconds between two checks of a lease

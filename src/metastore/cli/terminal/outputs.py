@@ -17,7 +17,7 @@ from typing import Any, BinaryIO
 
 import click
 
-from metastore.transport.process.standard_streams import is_output_closed
+from metastore.base.standard_streams import is_output_closed
 
 STANDARD_OUTPUT = Path("-")
 _COPY_BYTES = 1 << 20

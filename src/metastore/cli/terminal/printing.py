@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from metastore.client.command.terminal.formats import JSON
-from metastore.client.command.terminal.json_lines import encode_field, encode_fields, pair_fields
+from metastore.cli.terminal.formats import JSON
+from metastore.cli.terminal.json_lines import encode_field, encode_fields, pair_fields
 from metastore.client.keys import prefix_range
 from metastore.client.results import (
     BatchResult,

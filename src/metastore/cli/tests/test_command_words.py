@@ -2,13 +2,14 @@
 
 import pytest
 
-from metastore.client import ops, value, version
-from metastore.client.command.txn_syntax import (
+from metastore import value, version
+from metastore.cli.txn_syntax import (
     BadWords,
     parse_condition,
     parse_lines,
     parse_operation,
 )
+from metastore.client import ops
 from metastore.client.comparisons import create_revision, lease_of, mod_revision
 
 

@@ -12,9 +12,9 @@ import pytest
 from click.testing import Result
 
 from metastore import __version__
+from metastore.cli.bulk import loader as loader_module
+from metastore.cli.terminal.json_lines import encode_line
 from metastore.client.cluster.status_client import ANSWER_S
-from metastore.client.command.bulk import loader as loader_module
-from metastore.client.command.terminal.json_lines import encode_line
 from metastore.transport.addresses import NodeAddress
 
 Run = Callable[..., Result]
@@ -88,7 +88,7 @@ def test_a_timeout_of_nan_or_infinity_is_refused(run: Run, seconds: str) -> None
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="there is no full device")
 @pytest.mark.usefixtures("run")  # for the endpoint in the environment
 def test_a_write_error_on_the_standard_output_is_reported_in_one_line() -> None:
-    command = [sys.executable, "-m", "metastore.client.command.main"]
+    command = [sys.executable, "-m", "metastore.cli.main"]
     with open("/dev/full", "w") as full:
         done = subprocess.run([*command, "put", "a", "1"], stdout=full, stderr=subprocess.PIPE)
     assert done.returncode == 74
@@ -300,7 +300,7 @@ def run_python(*arguments: str, **options: Any) -> "subprocess.CompletedProcess[
 def test_help_does_not_import_zmq_rich_msgpack_or_the_node() -> None:
     script = (
         "import sys\n"
-        "from metastore.client.command.main import cli\n"
+        "from metastore.cli.main import cli\n"
         "cli(['--help'], standalone_mode=False)\n"
         "loaded = {'zmq', 'rich', 'msgpack', 'metastore.node'} & set(sys.modules)\n"
         "sys.exit(f'loaded {loaded}' if loaded else 0)\n"
@@ -311,11 +311,11 @@ def test_help_does_not_import_zmq_rich_msgpack_or_the_node() -> None:
 
 def test_the_client_does_not_import_the_node_or_the_engines() -> None:
     script = (
-        "import sys, metastore.client as c\n"
+        "import sys, metastore as c\n"
         "c.Client, c.Pipeline\n"
-        "from metastore.client.command import keys, serve\n"
-        "from metastore.client.command.bulk import dump, load\n"
-        "from metastore.client.command.cluster import status\n"
+        "from metastore.cli import keys, serve\n"
+        "from metastore.cli.bulk import dump, load\n"
+        "from metastore.cli.cluster import status\n"
         "others = ('metastore.node', 'metastore.engines')\n"
         "loaded = [module for module in sys.modules if module.startswith(others)]\n"
         "sys.exit(f'loaded {loaded}' if loaded else 0)\n"
@@ -327,7 +327,7 @@ def test_the_client_does_not_import_the_node_or_the_engines() -> None:
 def test_dump_exits_silently_with_141_if_its_output_pipe_is_closed(run: Run, cluster: Any) -> None:
     value = b"v" * 1000
     run("load", "-", input=lines_of([(b"%04d" % number, value) for number in range(1000)]))
-    command = [sys.executable, "-m", "metastore.client.command.main"]
+    command = [sys.executable, "-m", "metastore.cli.main"]
     command += ["--endpoints", cluster.leader.address, "dump"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
         assert process.stdout is not None

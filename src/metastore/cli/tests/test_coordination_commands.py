@@ -15,12 +15,12 @@ from typing import Any
 
 import pytest
 from click.testing import Result
-from real_state import use_real_state
-from scripted_watches import send_events, watches
 
-from metastore.client.command import lock
-from metastore.client.command.terminal import interrupts
+from metastore.cli import lock
+from metastore.cli.terminal import interrupts
 from metastore.client.recipes.lease import Lease
+from metastore.client.tests.real_state import use_real_state
+from metastore.client.tests.scripted_watches import send_events, watches
 from metastore.transport.protocol import schema, watch_frames
 
 WAIT_S = 20.0
@@ -30,7 +30,7 @@ Run = Callable[..., Result]
 @contextmanager
 def running(cluster: Any, *arguments: str) -> Iterator["subprocess.Popen[bytes]"]:
     """Runs the command in a new process. Kills the process if the block fails or takes too long."""
-    command = [sys.executable, "-m", "metastore.client.command.main"]
+    command = [sys.executable, "-m", "metastore.cli.main"]
     command += ["--endpoints", cluster.leader.address, *arguments]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
         watchdog = threading.Timer(WAIT_S, process.kill)

@@ -15,15 +15,15 @@ import pytest
 from click.testing import CliRunner
 from rich.table import Table
 
-from metastore.client.command.etcd import gateway
-from metastore.client.command.exit_codes import ExitCode
-from metastore.client.command.main import cli
-from metastore.client.command.terminal import manual
-from metastore.client.command.terminal.forwarding import ForwardingCommand
-from metastore.client.command.terminal.printing import write_table
+from metastore.cli.etcd import gateway
+from metastore.cli.exit_codes import ExitCode
+from metastore.cli.main import cli
+from metastore.cli.terminal import manual
+from metastore.cli.terminal.forwarding import ForwardingCommand
+from metastore.cli.terminal.printing import write_table
 from metastore.node.exit_codes import ExitCode as NodeExitCode
 
-ROOT = Path(__file__).resolve().parents[3]
+ROOT = Path(__file__).resolve().parents[4]
 GUIDE = ROOT / "docs" / "guide"
 WIDTHS = (80, 120)
 # Commands without -o. They only confirm what they did, and the exit code says the same.
@@ -85,7 +85,7 @@ def test_the_help_contains_an_example_and_a_text_for_each_option(
 
 @pytest.mark.parametrize("name", ["serve", "gateway", "etcd"])
 def test_the_help_of_forwarding_commands_contains_an_example(name: str) -> None:
-    command = [sys.executable, "-m", "metastore.client.command.main", name, "--help"]
+    command = [sys.executable, "-m", "metastore.cli.main", name, "--help"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=True)
     assert f"\n  metastore {name} --" in done.stdout
 
@@ -191,7 +191,7 @@ def test_shells_complete_commands_and_options(shell: str, script: str, tmp_path:
     if shell == "bash" and subprocess.run([shell, "-c", "((BASH_VERSINFO < 4))"]).returncode == 0:
         pytest.skip("click does not complete in the old bash of macOS")
     program = tmp_path / "metastore"
-    command = f"{sys.executable} -m metastore.client.command.main"
+    command = f"{sys.executable} -m metastore.cli.main"
     program.write_text(f'#!/bin/sh\nexec {command} "$@"\n')
     program.chmod(0o755)
     lines = {
@@ -217,7 +217,7 @@ def test_shells_complete_commands_and_options(shell: str, script: str, tmp_path:
 def test_completing_a_command_name_imports_no_subcommand() -> None:
     code = (
         "import sys, click\n"
-        "from metastore.client.command.main import cli\n"
+        "from metastore.cli.main import cli\n"
         "context = click.Context(cli)\n"
         "assert [item.value for item in cli.shell_complete(context, 'sta')] == ['status']\n"
         "sys.exit(str([name for name in ('zmq', 'rich') if name in sys.modules] or ''))\n"

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner, Result
-from fake_cluster import FakeCluster
 
-from metastore.client.command.main import cli
+from metastore.cli.main import cli
 from metastore.client.connections.client_keys import OTHER_KEY
+from metastore.client.tests.fake_cluster import FakeCluster
 from metastore.transport.encryption.curve_keys import new_keys
 from metastore.transport.encryption.secret import create_secret_file, read_secret_file
 from metastore.transport.encryption.tokens import Token, format_url

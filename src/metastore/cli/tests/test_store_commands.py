@@ -4,8 +4,8 @@ from collections.abc import Callable
 from typing import Any
 
 from click.testing import Result
-from real_state import use_real_state
 
+from metastore.client.tests.real_state import use_real_state
 from metastore.transport.protocol import schema
 
 Run = Callable[..., Result]

@@ -1,56 +1,10 @@
-"""The client for asyncio: `async with aio.Client(endpoints) as client: await client.put("k", "v")`.
+"""The client for asyncio. Programs import its names from `metastore.aio`.
 
-The names, the results and the errors are those of the threaded client.
-
-    client                     the class Client; more of its methods are in key_calls.py
-    leader                     runs a coroutine while this process leads; the others are in recipes/
-    jobs                       `every` and `once` in an event loop
-    opening                    the function `open`
-    watch                      watches
-    bridge                     passes calls from the event loop to the thread, and results back
-    driver_thread              the thread that drives the sockets
-    turns                      limits the writes that are in flight at the same time
+client                     the class Client; more of its methods are in key_calls.py
+leader                     runs a coroutine while this process leads; the others are in recipes/
+jobs                       `every` and `once` in an event loop
+watch                      watches
+bridge                     passes calls from the event loop to the thread, and results back
+driver_thread              the thread that drives the sockets
+turns                      limits the writes that are in flight at the same time
 """
-
-from metastore.client.aio.client import Client
-from metastore.client.aio.jobs import PeriodicJob
-from metastore.client.aio.leader import Leader, Leadership
-from metastore.client.aio.opening import open
-from metastore.client.aio.watch import Watch
-from metastore.client.calls.admin import AsyncAdmin as Admin
-from metastore.client.jobs.function import AsyncTick as Tick
-from metastore.client.machines.replicated import AsyncReplicatedMachine as ReplicatedMachine
-from metastore.client.recipes.barrier import AsyncBarrier as Barrier
-from metastore.client.recipes.counter import AsyncCounter as Counter
-from metastore.client.recipes.election import AsyncElection as Election
-from metastore.client.recipes.job import AsyncJob as Job
-from metastore.client.recipes.lease import AsyncLease as Lease
-from metastore.client.recipes.lock import AsyncLock as Lock
-from metastore.client.recipes.lock import AsyncSemaphore as Semaphore
-from metastore.client.recipes.mirror import AsyncMirror as Mirror
-from metastore.client.recipes.registry import AsyncRegistration as Registration
-from metastore.client.recipes.registry import AsyncRegistry as Registry
-from metastore.client.recipes.work_queue import AsyncQueue as Queue
-
-__all__ = [
-    "Admin",
-    "Barrier",
-    "Client",
-    "Counter",
-    "Election",
-    "Job",
-    "Leader",
-    "Leadership",
-    "Lease",
-    "Lock",
-    "Mirror",
-    "PeriodicJob",
-    "Queue",
-    "Registration",
-    "Registry",
-    "ReplicatedMachine",
-    "Semaphore",
-    "Tick",
-    "Watch",
-    "open",
-]

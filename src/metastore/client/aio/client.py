@@ -16,6 +16,7 @@ from typing import Any, TypeVar
 
 import zmq
 
+from metastore.base import clock
 from metastore.client import ops
 from metastore.client.aio.bridge import Bridge
 from metastore.client.aio.jobs import AsyncOnce, AsyncScheduler, PeriodicJob
@@ -58,7 +59,6 @@ from metastore.client.results import (
 )
 from metastore.client.target import Target, find_target
 from metastore.client.watches.watch import EventKind, Feed, make_stream
-from metastore.transport import clock
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import Operation
 

@@ -7,10 +7,10 @@ for their turn. A program can therefore pass any number of writes to `asyncio.ga
 import asyncio
 from collections import deque
 
+from metastore.base import clock
 from metastore.client.connections.pending_request import PendingRequest
 from metastore.client.connections.sessions import UNANSWERED_MAX
 from metastore.client.errors import Unavailable
-from metastore.transport import clock
 
 BLOCKED_S = 0.1  # by which a timer is late if the program has blocked the event loop
 

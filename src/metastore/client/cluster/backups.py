@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 import zmq
 
+from metastore.base.atomic_files import written_aside
 from metastore.client.connections import error_mapping
 from metastore.client.connections.client_keys import (
     ClientSecurity,
@@ -25,7 +26,6 @@ from metastore.transport.addresses import address_for_client
 from metastore.transport.dialing import connect_socket
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.errors import Malformed
-from metastore.transport.files.atomic_files import written_aside
 from metastore.transport.limits import BACKUP_PIECE_BYTES_MAX
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.backup_frames import (

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
 
-from metastore.transport.encryption.certificates import end_of_certificate
+from metastore.base.certificates import end_of_certificate
 from metastore.transport.urls import parse_url
 
 THREADS_MAX = 16

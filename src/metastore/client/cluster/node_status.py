@@ -7,8 +7,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, NotRequired, TypedDict, cast
 
-from metastore.transport.health.findings import Finding
-from metastore.transport.health.verdict import judge_node
+from metastore.health.findings import Finding
+from metastore.health.verdict import judge_node
 from metastore.transport.protocol.raft_status import RaftStatus as RaftStatus
 
 UNREACHABLE = "unreachable"

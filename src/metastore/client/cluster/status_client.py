@@ -24,8 +24,8 @@ from metastore.client.connections.client_keys import (
 from metastore.client.connections.descriptors import NO_ROOM, has_room
 from metastore.client.connections.greenlets import CooperativePoller
 from metastore.client.connections.sockets import NO_SOCKET
+from metastore.health.rules import ADD_ADDRESS
 from metastore.transport.dialing import Dialing
-from metastore.transport.health.rules import ADD_ADDRESS
 from metastore.transport.poller import PolledSocket
 from metastore.transport.sockets import HANDSHAKE_FAILURES, close_monitor, open_monitor
 

@@ -41,7 +41,7 @@ class Connection:
         curve: CurveClient | None = None,
     ) -> None:
         """`curve` has the keys with which the channel encrypts. `now` returns the seconds of
-        transport/clock.py, or of its replacement in a simulation."""
+        base/clock.py, or of its replacement in a simulation."""
         self.channel = channel
         self.endpoint = endpoint  # the client socket
         self.address = address_for_client(endpoint)  # for messages, as users write it

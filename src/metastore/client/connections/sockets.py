@@ -13,16 +13,16 @@ from typing import cast
 import zmq
 from zmq.utils.monitor import recv_monitor_message
 
+from metastore.base import clock
+from metastore.base.system import WAKE_UP, open_wake_channel
 from metastore.client.connections.client_keys import (
     why_failed,
 )
 from metastore.client.connections.environment import CannotConnect, Channel
 from metastore.client.connections.greenlets import CooperativePoller
-from metastore.transport import clock
 from metastore.transport.dialing import Dialing
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.poller import PolledSocket, Source
-from metastore.transport.process.system import WAKE_UP, open_wake_channel
 from metastore.transport.sockets import (
     HANDSHAKE_FAILURES,
     close_monitor,

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 import zmq
 
+from metastore.base import clock
 from metastore.client.cluster.status_client import ask_statuses
 from metastore.client.connections.client_keys import ClientSecurity
 from metastore.client.connections.descriptors import NO_ROOM, has_room
@@ -24,7 +25,6 @@ from metastore.client.connections.driver import FOREVER_S
 from metastore.client.connections.environment import CannotConnect
 from metastore.client.connections.sockets import SocketChannel, SocketPoll
 from metastore.client.errors import ClientClosed, Unavailable
-from metastore.transport import clock
 from metastore.transport.encryption.curve_keys import CurveClient
 
 if TYPE_CHECKING:

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from metastore.client import aio
+from metastore import aio
 
 WAIT_S = 10.0  # for an event that must happen; a passing test never waits that long
 

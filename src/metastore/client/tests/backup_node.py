@@ -6,8 +6,8 @@ from collections.abc import Callable
 from typing import Any
 
 import zmq
-from fake_cluster import encrypt
 
+from metastore.client.tests.fake_cluster import encrypt
 from metastore.transport.encryption.curve_keys import Keys
 from metastore.transport.protocol import backup_frames, envelope
 from metastore.transport.protocol.backup_frames import BackupRequest, Fetch

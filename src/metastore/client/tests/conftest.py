@@ -1,25 +1,14 @@
-"""Fixtures for the tests of the client: a cluster of scripted nodes, and the `metastore` command.
+"""Fixtures for the tests of the client: a cluster of scripted nodes."""
 
-Also adds this folder to sys.path, so that the tests can import `fake_cluster` and other helpers."""
-
-import sys
 from collections.abc import Callable, Iterator, Sequence
-from pathlib import Path
-from typing import Any
 
 import pytest
 import zmq
-from click.testing import CliRunner, Result
 
-from metastore.client.command.main import cli
+from metastore.client.tests.fake_cluster import FakeCluster
 from metastore.testing import SimulatedCluster
 from metastore.transport.addresses import address_for_client
 from metastore.transport.encryption.curve_keys import Keys
-
-_HERE = str(Path(__file__).resolve().parent)
-if _HERE not in sys.path:
-    sys.path.append(_HERE)
-from fake_cluster import FakeCluster  # noqa: E402  (needs the line above)
 
 
 @pytest.fixture
@@ -65,11 +54,3 @@ def unused_socket() -> str:
 def unused_address(unused_socket: str) -> str:
     """Returns the address of a node whose client socket is `unused_socket`."""
     return address_for_client(unused_socket)
-
-
-@pytest.fixture
-def run(cluster: Any, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Callable[..., Result]:
-    """Runs the command in an empty directory, with the cluster's endpoint in the environment."""
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("METASTORE_ENDPOINTS", cluster.leader.address)
-    return lambda *arguments, **options: CliRunner().invoke(cli, arguments, **options)

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Any
 
-from metastore.client import Client
+from metastore import Client
 
 
 def fail_next(client: Client, error: BaseException, *, is_applied: bool = False) -> None:

@@ -9,8 +9,8 @@ from typing import Any
 
 import msgpack
 import zmq
-from fake_node import FakeNode
 
+from metastore.client.tests.fake_node import FakeNode
 from metastore.transport.encryption.curve_keys import Keys
 from metastore.transport.encryption.zap import ZapHandler
 from metastore.transport.protocol import member_ops, schema

@@ -23,7 +23,7 @@ from metastore.transport.protocol import envelope, schema, watch_frames
 from metastore.transport.protocol.envelope import ErrorCode, ReadLevel
 
 if TYPE_CHECKING:
-    from fake_cluster import FakeCluster
+    from metastore.client.tests.fake_cluster import FakeCluster
 
 WAIT_S = 10.0  # for an event that must happen; a passing test never waits that long
 ARRIVES_S = 2.0  # time limit of a call that must reach the node before it times out

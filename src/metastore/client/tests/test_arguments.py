@@ -10,7 +10,7 @@ import msgpack
 import pytest
 import zmq
 
-from metastore.client import (
+from metastore import (
     Client,
     InvalidRequest,
     OperationalError,

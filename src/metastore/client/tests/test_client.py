@@ -3,9 +3,8 @@
 from typing import Any
 
 import pytest
-from fake_node import ARRIVES_S
 
-from metastore.client import (
+from metastore import (
     Client,
     ClientMisused,
     InvalidRequest,
@@ -19,6 +18,7 @@ from metastore.client import (
     WrongVersion,
     prefix_range,
 )
+from metastore.client.tests.fake_node import ARRIVES_S
 from metastore.transport.protocol import schema
 
 

@@ -4,9 +4,8 @@ import asyncio
 from typing import Any
 
 import pytest
-from fake_node import ARRIVES_S
 
-from metastore.client import (
+from metastore import (
     Client,
     InvalidRequest,
     Member,
@@ -18,6 +17,7 @@ from metastore.client import (
 from metastore.client import members as m
 from metastore.client.calls.admin import CHANGE_S_MIN, CHECK_S_MIN
 from metastore.client.errors import PermissionDenied, WrongVersion
+from metastore.client.tests.fake_node import ARRIVES_S
 from metastore.transport.protocol.member_ops import (
     CHANGES_MAX,
     CHECK_REPLICAS,

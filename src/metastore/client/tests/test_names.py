@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 import zmq
 
-from metastore.client import Client
+from metastore import Client
 from metastore.client.cluster.status_client import ask_statuses
 from metastore.client.connections.connection import CONNECT_S_MAX
 from metastore.client.errors import Unavailable

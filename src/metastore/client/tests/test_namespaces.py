@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from metastore.client import (
+from metastore import (
     ALL_KEYS,
     Client,
     ClientClosed,

@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-import metastore.client
-from metastore.client import (
+import metastore
+from metastore import (
     Client,
     Compacted,
     InvalidRequest,
@@ -217,6 +217,6 @@ def test_a_client_supports_txn_compact_hash_and_alarms(cluster: Any) -> None:
 
 
 def test_every_public_name_of_the_client_can_be_imported() -> None:
-    assert all(getattr(metastore.client, name) is not None for name in metastore.client.__all__)
+    assert all(getattr(metastore, name) is not None for name in metastore.__all__)
     with pytest.raises(AttributeError):
         _ = metastore.client.nothing

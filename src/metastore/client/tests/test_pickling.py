@@ -14,8 +14,8 @@ from typing import Any, get_args
 
 import pytest
 
-import metastore.client
-from metastore.client import Client, LeaseLost, MetastoreError, RequestsFailed, aio
+import metastore
+from metastore import Client, LeaseLost, MetastoreError, RequestsFailed, aio
 from metastore.client.errors import FailedRequest
 from metastore.client.process_bound import ProcessBound
 from metastore.client.results import BatchResult
@@ -29,7 +29,7 @@ WAYS += [
 
 def public_values() -> Iterator[tuple[str, Any]]:
     """Yields every public name with its value, and the result classes without a public name."""
-    for module in (metastore.client, aio):
+    for module in (metastore, aio):
         for name in module.__all__:
             yield f"{module.__name__}.{name}", getattr(module, name)
     for kind in get_args(BatchResult):

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from metastore.client import (
+from metastore import (
     Client,
     ClientMisused,
     FailedRequest,
@@ -16,8 +16,8 @@ from metastore.client import (
     OutcomeUnknown,
     RequestsFailed,
     Unavailable,
-    futures,
 )
+from metastore.client import futures
 from metastore.client.connections import driver
 from metastore.transport.protocol import schema
 

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from metastore.client import AnswerTooLarge, Client, Compacted, Unavailable
+from metastore import AnswerTooLarge, Client, Compacted, Unavailable
 from metastore.client.connections import routing
 from metastore.transport.protocol import envelope, schema
 

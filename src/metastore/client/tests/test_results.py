@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from metastore.client import InvalidRequest, PutResult, RaftStatus, RangeResult, ops, version
+from metastore import InvalidRequest, PutResult, RaftStatus, RangeResult, ops, version
 from metastore.client.cluster.node_status import MemberReply, StatusReply, decode_status
 from metastore.testing import SimulatedCluster
 

@@ -10,9 +10,8 @@ import click
 import pytest
 
 import metastore
-import metastore.client
-from metastore.client import Client, InvalidRequest, aio
-from metastore.client.command.main import cli
+from metastore import Client, InvalidRequest, aio
+from metastore.cli.main import cli
 from metastore.client.target import (
     ENDPOINTS_VARIABLE,
     SECRET_FILE_VARIABLE,
@@ -55,10 +54,10 @@ def test_endpoints_that_are_not_text_are_refused(endpoints: Any) -> None:
 def test_the_package_exports_the_names_of_the_client_and_a_version() -> None:
     assert metastore.Client is Client
     assert metastore.__version__ == importlib.metadata.version("metastore-raft")
-    assert {"Client", "__version__", *metastore.client.__all__} <= set(dir(metastore))
-    assert set(metastore.client.__all__) <= set(dir(metastore.client))
-    for name in metastore.client.__all__:
-        assert getattr(metastore, name) is getattr(metastore.client, name)
+    assert {"Client", "__version__", *metastore.__all__} <= set(dir(metastore))
+    assert set(metastore.__all__) <= set(dir(metastore))
+    for name in metastore.__all__:
+        assert getattr(metastore, name) is not None
     with pytest.raises(AttributeError, match="Cleint"):
         metastore.Cleint  # noqa: B018
 

@@ -4,7 +4,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from metastore.client import Client, Watch
+from metastore import Client, Watch
 
 WAIT_S = 10.0  # for an event that must happen; a passing test never waits that long
 

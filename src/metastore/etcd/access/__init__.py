@@ -7,7 +7,7 @@
     known_users     caches users, and combines requests for the same user
     cluster_tokens  the tokens of `metastore token create`, which the native protocol uses, too
     identity        the identity of a caller, and the interface of the authenticator
-    authenticator   identifies callers; used by api/node_client.py and the Auth service
+    authenticator   identifies callers; used by etcd/node_client.py and the Auth service
     guard           refuses strangers before a call begins, and ends the streams of revoked tokens
 
 The state machine decides what a user is allowed to do.

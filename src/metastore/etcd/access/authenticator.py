@@ -13,14 +13,14 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from metastore.api.access.cluster_tokens import ClusterTokens, KnownToken
-from metastore.api.access.identity import Identity
-from metastore.api.access.known_users import AuthState, Credentials, KnownUser, KnownUsers
-from metastore.api.access.passwords import Passwords
-from metastore.api.access.token_spec import read_spec
-from metastore.api.access.tokens import Claims, Grounds
-from metastore.api.calls import ApiError, Caller, Status
-from metastore.api.node_client import NodeClient
+from metastore.etcd.access.cluster_tokens import ClusterTokens, KnownToken
+from metastore.etcd.access.identity import Identity
+from metastore.etcd.access.known_users import AuthState, Credentials, KnownUser, KnownUsers
+from metastore.etcd.access.passwords import Passwords
+from metastore.etcd.access.token_spec import read_spec
+from metastore.etcd.access.tokens import Claims, Grounds
+from metastore.etcd.calls import ApiError, Caller, Status
+from metastore.etcd.node_client import NodeClient
 from metastore.transport.protocol.auth_ops import (
     AUTH_NOT_ENABLED,
     SECRET_BYTES,

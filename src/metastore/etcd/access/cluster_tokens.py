@@ -13,9 +13,9 @@ import time
 from collections import OrderedDict
 from typing import Any, NamedTuple
 
-from metastore.api.access.identity import Identity
-from metastore.api.access.known_users import KnownUsers
-from metastore.api.node_client import NodeClient
+from metastore.etcd.access.identity import Identity
+from metastore.etcd.access.known_users import KnownUsers
+from metastore.etcd.node_client import NodeClient
 from metastore.transport.encryption.tokens import token_or_none
 from metastore.transport.protocol.auth_ops import ROOT, AuthAction, auth
 from metastore.transport.protocol.envelope import ReadLevel

@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from metastore.api.access.authenticator import Authenticator
-from metastore.api.calls import ApiError, Caller, Method, Status
-from metastore.api.protocol.messages import rpc
+from metastore.etcd.access.authenticator import Authenticator
+from metastore.etcd.calls import ApiError, Caller, Method, Status
+from metastore.etcd.protocol.messages import rpc
 from metastore.transport.protocol.auth_ops import ROOT
 from metastore.transport.protocol.envelope import ReadLevel
 

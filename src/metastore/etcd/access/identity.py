@@ -2,7 +2,7 @@
 
 from typing import NamedTuple, Protocol
 
-from metastore.api.calls import Caller
+from metastore.etcd.calls import Caller
 from metastore.transport.protocol import auth_ops
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import Operation

@@ -8,8 +8,8 @@ import asyncio
 from collections import OrderedDict
 from typing import NamedTuple
 
-from metastore.api.access.identity import Identity
-from metastore.api.node_client import NodeClient
+from metastore.etcd.access.identity import Identity
+from metastore.etcd.node_client import NodeClient
 from metastore.transport.protocol.auth_ops import AuthAction, auth
 from metastore.transport.protocol.envelope import ReadLevel
 

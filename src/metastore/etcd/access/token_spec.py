@@ -1,6 +1,6 @@
 """Reads etcd's `--auth-token`, which selects the kind of tokens."""
 
-from metastore.api.access.tokens import SimpleTokens, Tokens, TokenSpecInvalid
+from metastore.etcd.access.tokens import SimpleTokens, Tokens, TokenSpecInvalid
 from metastore.transport.protocol.etcd_options import TOKEN_TTL_S
 
 _OPTIONS = ("pub-key", "priv-key", "sign-method", "ttl")
@@ -24,6 +24,6 @@ def read_spec(spec: str, simple_ttl_s: float = TOKEN_TTL_S) -> Tokens:
             raise TokenSpecInvalid(f"--auth-token: {name} is given twice")
         options[name] = value
     # Most gateways need no JWTs, and the libraries for them take 11 MB of memory.
-    from metastore.api.access.jwt_tokens import JwtTokens
+    from metastore.etcd.access.jwt_tokens import JwtTokens
 
     return JwtTokens(options)

@@ -1,7 +1,7 @@
 """The gRPC server of the gateway: decodes requests, calls the services and encodes responses.
 
-    server      serves the connections that api/listener accepts
-    connection  the connection of one client, with HTTP/2 from api/http2
+    server      serves the connections that etcd/listener accepts
+    connection  the connection of one client, with HTTP/2 from etcd/http2
     unary_call  a call with one message in each direction
     stream_call a call with a stream of messages
     call        the common beginning and end of both
@@ -14,5 +14,5 @@
     health      grpc.health.v1: SERVING while the node has a leader
     reflection  lists the services, for tools
 
-This package uses the table of methods (metastore.api.calls), but not the services themselves.
+This package uses the table of methods (metastore.etcd.calls), but not the services themselves.
 """

@@ -9,18 +9,18 @@ import logging
 from collections.abc import Callable, Coroutine
 from typing import Any, Protocol
 
-from metastore.api.calls import ApiError, Status
-from metastore.api.grpc import heads
-from metastore.api.grpc.heads import Head
-from metastore.api.grpc.running import Running
-from metastore.api.metrics import Metrics
+from metastore.etcd.calls import ApiError, Status
+from metastore.etcd.grpc import heads
+from metastore.etcd.grpc.heads import Head
+from metastore.etcd.grpc.running import Running
+from metastore.etcd.metrics import Metrics
 
 FAILED = "etcdserver: the gateway failed to answer; its log says why"
 NO_MESSAGE = "EOF"  # the text of etcd for a call that ends before its only message
 TOO_LATE = "context deadline exceeded"
 UNFINISHED = "metastore: the request did not arrive completely in time; send it again"
 
-_log = logging.getLogger("metastore.api.grpc")
+_log = logging.getLogger("metastore.etcd.grpc")
 
 
 class Connection(Protocol):

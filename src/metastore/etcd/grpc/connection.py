@@ -9,24 +9,24 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from metastore.api.calls import ApiError, Status
-from metastore.api.grpc import heads, limits
-from metastore.api.grpc.call import UNFINISHED, Call
-from metastore.api.grpc.heads import Head, Methods, Refusal
-from metastore.api.grpc.running import Running
-from metastore.api.grpc.stream_call import StreamCall
-from metastore.api.grpc.unary_call import UnaryCall
-from metastore.api.grpc.web_request import WebRequest
-from metastore.api.http2.connection import ServerConnection
-from metastore.api.http2.events import Abandoned, Failed, Flushed, Opened, Received
-from metastore.api.http2.frames import ErrorCode
-from metastore.api.http2.requests import Request
-from metastore.api.listener.peers import Peer
-from metastore.api.metrics import Metrics
+from metastore.etcd.calls import ApiError, Status
+from metastore.etcd.grpc import heads, limits
+from metastore.etcd.grpc.call import UNFINISHED, Call
+from metastore.etcd.grpc.heads import Head, Methods, Refusal
+from metastore.etcd.grpc.running import Running
+from metastore.etcd.grpc.stream_call import StreamCall
+from metastore.etcd.grpc.unary_call import UnaryCall
+from metastore.etcd.grpc.web_request import WebRequest
+from metastore.etcd.http2.connection import ServerConnection
+from metastore.etcd.http2.events import Abandoned, Failed, Flushed, Opened, Received
+from metastore.etcd.http2.frames import ErrorCode
+from metastore.etcd.http2.requests import Request
+from metastore.etcd.listener.peers import Peer
+from metastore.etcd.metrics import Metrics
 
 WRITE_BYTES = 64 << 10
 
-_log = logging.getLogger("metastore.api.grpc")
+_log = logging.getLogger("metastore.etcd.grpc")
 
 
 class GrpcConnection(asyncio.Protocol):

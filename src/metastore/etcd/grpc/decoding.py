@@ -7,8 +7,8 @@ from typing import Any
 
 from google.protobuf.message import DecodeError
 
-from metastore.api.calls import ApiError, Method, Status
-from metastore.api.grpc.limits import MESSAGE_BYTES_MAX
+from metastore.etcd.calls import ApiError, Method, Status
+from metastore.etcd.grpc.limits import MESSAGE_BYTES_MAX
 
 TRUNCATED = "unexpected EOF"
 INVALID = "proto: cannot parse invalid wire-format data"

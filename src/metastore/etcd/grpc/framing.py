@@ -7,8 +7,8 @@ import struct
 import zlib
 from collections.abc import Sequence
 
-from metastore.api.calls import ApiError, Status
-from metastore.api.grpc.limits import MESSAGE_BYTES_MAX
+from metastore.etcd.calls import ApiError, Status
+from metastore.etcd.grpc.limits import MESSAGE_BYTES_MAX
 
 IDENTITY = b"identity"
 # The window bits for zlib. "deflate" of gRPC is the zlib format, with a header.

@@ -6,11 +6,11 @@ A request has a method, a caller, a deadline and an encoding. A response has a s
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
-from metastore.api.calls import ApiError, Caller, Method, Status
-from metastore.api.grpc.framing import ENCODINGS, IDENTITY
-from metastore.api.http2.fields import Field, write_fields
-from metastore.api.http2.requests import Request, read_request
-from metastore.api.listener.peers import Peer
+from metastore.etcd.calls import ApiError, Caller, Method, Status
+from metastore.etcd.grpc.framing import ENCODINGS, IDENTITY
+from metastore.etcd.http2.fields import Field, write_fields
+from metastore.etcd.http2.requests import Request, read_request
+from metastore.etcd.listener.peers import Peer
 
 _CONTENT_TYPE = b"application/grpc"
 _TIMEOUT_DIGITS_MAX = 8

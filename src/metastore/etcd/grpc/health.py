@@ -7,8 +7,8 @@ import asyncio
 from collections.abc import AsyncIterator, Iterable
 from typing import Any
 
-from metastore.api.calls import ApiError, Caller, Status
-from metastore.api.protocol.messages import health
+from metastore.etcd.calls import ApiError, Caller, Status
+from metastore.etcd.protocol.messages import health
 
 SERVICE = "grpc.health.v1.Health"
 UNKNOWN_SERVICE = "unknown service"

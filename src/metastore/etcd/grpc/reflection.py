@@ -9,8 +9,8 @@ from typing import Any
 
 from google.protobuf import descriptor_pb2
 
-from metastore.api.calls import Caller, Status
-from metastore.api.protocol.messages import pool, reflection
+from metastore.etcd.calls import Caller, Status
+from metastore.etcd.protocol.messages import pool, reflection
 
 SERVICES = ("grpc.reflection.v1.ServerReflection", "grpc.reflection.v1alpha.ServerReflection")
 NOT_FOUND = "Symbol not found."

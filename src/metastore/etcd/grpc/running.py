@@ -6,9 +6,9 @@ For one event loop.
 import asyncio
 from typing import Protocol
 
-from metastore.api.calls import ApiError, Status
-from metastore.api.grpc.limits import CALLS_MAX, REQUEST_BYTES_FREE, REQUEST_BYTES_MAX
-from metastore.api.node_client import STOPPED
+from metastore.etcd.calls import ApiError, Status
+from metastore.etcd.grpc.limits import CALLS_MAX, REQUEST_BYTES_FREE, REQUEST_BYTES_MAX
+from metastore.etcd.node_client import STOPPED
 
 NO_LEADER = "etcdserver: no leader"
 TOO_MANY = "etcdserver: too many requests"

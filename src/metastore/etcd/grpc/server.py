@@ -7,16 +7,16 @@ server.
 import asyncio
 from collections.abc import Callable, Iterable
 
-from metastore.api.calls import Method
-from metastore.api.calls import methods as methods_of
-from metastore.api.grpc import health, limits
-from metastore.api.grpc.connection import GrpcConnection
-from metastore.api.grpc.heads import Methods
-from metastore.api.grpc.health import Health
-from metastore.api.grpc.reflection import SERVICES, Reflection
-from metastore.api.grpc.running import Running
-from metastore.api.listener.peers import Peer
-from metastore.api.metrics import Metrics
+from metastore.etcd.calls import Method
+from metastore.etcd.calls import methods as methods_of
+from metastore.etcd.grpc import health, limits
+from metastore.etcd.grpc.connection import GrpcConnection
+from metastore.etcd.grpc.heads import Methods
+from metastore.etcd.grpc.health import Health
+from metastore.etcd.grpc.reflection import SERVICES, Reflection
+from metastore.etcd.grpc.running import Running
+from metastore.etcd.listener.peers import Peer
+from metastore.etcd.metrics import Metrics
 
 STOP_S = 2.0  # after the grace, for statuses to reach their clients
 

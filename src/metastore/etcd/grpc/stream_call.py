@@ -6,12 +6,12 @@ from collections.abc import AsyncIterator
 from contextlib import aclosing
 from typing import Any
 
-from metastore.api.calls import ApiError, Status
-from metastore.api.grpc import heads
-from metastore.api.grpc.call import NO_MESSAGE, Call
-from metastore.api.grpc.decoding import decoded
-from metastore.api.grpc.framing import MessageReader, framed
-from metastore.api.http2.frames import WINDOW_DEFAULT
+from metastore.etcd.calls import ApiError, Status
+from metastore.etcd.grpc import heads
+from metastore.etcd.grpc.call import NO_MESSAGE, Call
+from metastore.etcd.grpc.decoding import decoded
+from metastore.etcd.grpc.framing import MessageReader, framed
+from metastore.etcd.http2.frames import WINDOW_DEFAULT
 
 MESSAGES_AT_ONCE = 32  # of one stream, before other calls run
 

@@ -2,11 +2,11 @@
 
 from typing import Any
 
-from metastore.api.calls import ApiError, Status
-from metastore.api.grpc import heads
-from metastore.api.grpc.call import NO_MESSAGE, Call
-from metastore.api.grpc.decoding import decoded
-from metastore.api.grpc.framing import MessageReader, framed, whole_message_or_none
+from metastore.etcd.calls import ApiError, Status
+from metastore.etcd.grpc import heads
+from metastore.etcd.grpc.call import NO_MESSAGE, Call
+from metastore.etcd.grpc.decoding import decoded
+from metastore.etcd.grpc.framing import MessageReader, framed, whole_message_or_none
 
 
 class UnaryCall(Call):

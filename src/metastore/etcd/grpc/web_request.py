@@ -9,14 +9,14 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, Protocol
 
-from metastore.api.calls import ApiError
-from metastore.api.grpc.call import Connection
-from metastore.api.grpc.running import Running
-from metastore.api.http2.fields import Field, write_fields
-from metastore.api.http2.frames import WINDOW_DEFAULT, ErrorCode
-from metastore.api.http2.requests import FORBIDDEN_FIELDS, Request
-from metastore.api.http2.sending import NO_TRAILERS
-from metastore.api.listener.peers import Peer
+from metastore.etcd.calls import ApiError
+from metastore.etcd.grpc.call import Connection
+from metastore.etcd.grpc.running import Running
+from metastore.etcd.http2.fields import Field, write_fields
+from metastore.etcd.http2.frames import WINDOW_DEFAULT, ErrorCode
+from metastore.etcd.http2.requests import FORBIDDEN_FIELDS, Request
+from metastore.etcd.http2.sending import NO_TRAILERS
+from metastore.etcd.listener.peers import Peer
 
 _NOT_PASSED_ON = (b"content-length", b"te")  # the body is passed on in chunks
 _WITHOUT_BODY = (b"204", b"304")

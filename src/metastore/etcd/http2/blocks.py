@@ -6,8 +6,8 @@ Used by connection.py. Clients repeat the same few blocks, so decoded requests a
 from collections.abc import Callable, Sequence
 from typing import Generic, TypeVar
 
-from metastore.api.http2.fields import Field, FieldReader, FieldsInvalid
-from metastore.api.http2.frames import ConnectionFailed, ErrorCode
+from metastore.etcd.http2.fields import Field, FieldReader, FieldsInvalid
+from metastore.etcd.http2.frames import ConnectionFailed, ErrorCode
 
 REQUESTS_KEPT = 64
 KEPT_BLOCK_BYTES_MAX = 1024

@@ -9,10 +9,10 @@ import struct
 from collections.abc import Callable, Sequence
 from typing import Any, Generic, TypeVar
 
-from metastore.api.http2.blocks import Blocks
-from metastore.api.http2.events import Abandoned, Event, Failed, Flushed, Opened, Received
-from metastore.api.http2.fields import EMPTY_TABLE, TABLE_BYTES_DEFAULT, Field
-from metastore.api.http2.frames import (
+from metastore.etcd.http2.blocks import Blocks
+from metastore.etcd.http2.events import Abandoned, Event, Failed, Flushed, Opened, Received
+from metastore.etcd.http2.fields import EMPTY_TABLE, TABLE_BYTES_DEFAULT, Field
+from metastore.etcd.http2.frames import (
     FRAME_BYTES_DEFAULT,
     FRAME_BYTES_MAX,
     HEADER_BYTES,
@@ -29,9 +29,9 @@ from metastore.api.http2.frames import (
     read_header,
     unpadded,
 )
-from metastore.api.http2.requests import RequestMalformed
-from metastore.api.http2.sending import Sending, reset
-from metastore.api.http2.streams import Stream
+from metastore.etcd.http2.requests import RequestMalformed
+from metastore.etcd.http2.sending import Sending, reset
+from metastore.etcd.http2.streams import Stream
 
 # Frames without a request that a client may send in one second. Each frame costs some microseconds,
 # so a flood of them costs a few per cent of a core.

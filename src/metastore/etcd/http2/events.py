@@ -2,7 +2,7 @@
 
 from typing import Generic, NamedTuple, TypeAlias, TypeVar
 
-from metastore.api.http2.frames import ErrorCode
+from metastore.etcd.http2.frames import ErrorCode
 
 T = TypeVar("T")
 

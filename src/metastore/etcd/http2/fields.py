@@ -8,8 +8,8 @@ from collections import deque
 from collections.abc import Iterable, Sequence
 from typing import TypeAlias
 
-from metastore.api.http2.huffman import HuffmanInvalid
-from metastore.api.http2.huffman import decode as decode_huffman
+from metastore.etcd.http2.huffman import HuffmanInvalid
+from metastore.etcd.http2.huffman import decode as decode_huffman
 
 Field: TypeAlias = tuple[bytes, bytes]
 """(name, value)"""

@@ -4,7 +4,7 @@ import re
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from metastore.api.http2.fields import Field
+from metastore.etcd.http2.fields import Field
 
 _PSEUDO = (b":method", b":scheme", b":path", b":authority")
 _REQUIRED = _PSEUDO[:3]

@@ -7,7 +7,7 @@ import struct
 from collections import deque
 from collections.abc import Callable
 
-from metastore.api.http2.frames import (
+from metastore.etcd.http2.frames import (
     FRAME_BYTES_DEFAULT,
     WINDOW_DEFAULT,
     WINDOW_MAX,
@@ -18,7 +18,7 @@ from metastore.api.http2.frames import (
     encode_frame,
     write_header,
 )
-from metastore.api.http2.streams import Stream
+from metastore.etcd.http2.streams import Stream
 
 _DATA, _HEADERS = int(FrameType.DATA), int(FrameType.HEADERS)
 _CONTINUATION = int(FrameType.CONTINUATION)

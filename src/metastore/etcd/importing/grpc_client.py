@@ -1,6 +1,6 @@
 """A small blocking gRPC client for unary calls, many at a time.
 
-Used by source.py to read an etcd: one connection, one thread, no retries. Built on api/http2.
+Used by source.py to read an etcd: one connection, one thread, no retries. Built on etcd/http2.
 """
 
 import socket
@@ -12,9 +12,9 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from urllib.parse import unquote
 
-from metastore.api.calls import Status
-from metastore.api.http2.fields import Field, FieldReader, write_fields
-from metastore.api.http2.frames import (
+from metastore.etcd.calls import Status
+from metastore.etcd.http2.fields import Field, FieldReader, write_fields
+from metastore.etcd.http2.frames import (
     FRAME_BYTES_DEFAULT,
     HEADER_BYTES,
     PREFACE,

@@ -10,9 +10,9 @@ from operator import itemgetter
 from pathlib import Path
 from typing import NamedTuple, Self
 
+from metastore.base.external_sort import ExternalSorter
 from metastore.client.client import REQUEST_BYTES_MAX
 from metastore.client.errors import InvalidRequest
-from metastore.transport.files.external_sort import ExternalSorter
 
 BATCH_KEYS_MAX = 512
 BATCH_BYTES_MAX = 256 << 10  # of keys and values; a single change may be larger

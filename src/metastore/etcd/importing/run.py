@@ -9,11 +9,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from metastore.api.importing.plan import Plan, Put
-from metastore.api.importing.source import Source
-from metastore.api.importing.target import Renewing, Target
 from metastore.client.errors import InvalidRequest, PermissionDenied
 from metastore.client.keys import ALL_KEYS, prefix_range
+from metastore.etcd.importing.plan import Plan, Put
+from metastore.etcd.importing.source import Source
+from metastore.etcd.importing.target import Renewing, Target
 
 Show = Callable[[str, int, int], None]
 """(name of the step, amount done, total amount)"""

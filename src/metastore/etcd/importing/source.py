@@ -11,15 +11,15 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from metastore.api.calls import Status
-from metastore.api.importing.grpc_client import ALPN, CallFailed, GrpcClient
-from metastore.api.protocol.messages import rpc
 from metastore.client.errors import (
     InvalidRequest,
     MetastoreError,
     PermissionDenied,
     Unavailable,
 )
+from metastore.etcd.calls import Status
+from metastore.etcd.importing.grpc_client import ALPN, CallFailed, GrpcClient
+from metastore.etcd.protocol.messages import rpc
 
 PAGE_BYTES = 1 << 20  # the target size
 PAGE_KEYS_FIRST, PAGE_KEYS_MAX = 16, 5000

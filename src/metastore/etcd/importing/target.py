@@ -8,7 +8,6 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple, TypeVar
 
-from metastore.api.importing.plan import Batch, Put
 from metastore.client import ops
 from metastore.client.client import Client
 from metastore.client.errors import InvalidRequest, OutcomeUnknown, Unavailable
@@ -21,6 +20,7 @@ from metastore.client.results import (
     decode_only,
     plain_words,
 )
+from metastore.etcd.importing.plan import Batch, Put
 from metastore.transport.protocol.schema import LEASE_EXISTS, Operation
 
 PATIENCE_S = 60.0  # without a successful request, before the import fails

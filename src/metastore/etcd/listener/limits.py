@@ -1,6 +1,6 @@
 """All limits of the port, and the number of file descriptors for its connections."""
 
-from metastore.transport.process import system
+from metastore.base import system
 
 CONNECTIONS_MAX = 10_000
 BACKLOG = 1024  # connections that wait to be accepted

@@ -15,14 +15,14 @@ from functools import partial
 from typing import Any
 from urllib.parse import urlsplit
 
-from metastore.api.listener import limits
-from metastore.api.listener.peers import Peer
-from metastore.api.listener.protocol_detection import Connection
+from metastore.base.tls import Tls, TlsFiles
+from metastore.etcd.listener import limits
+from metastore.etcd.listener.peers import Peer
+from metastore.etcd.listener.protocol_detection import Connection
 from metastore.transport.addresses import check_socket_path, socket_path_or_none
-from metastore.transport.encryption.tls import Tls, TlsFiles
 from metastore.transport.urls import TLS_SCHEMES
 
-_log = logging.getLogger("metastore.api.listener")
+_log = logging.getLogger("metastore.etcd.listener")
 
 
 class Listener:

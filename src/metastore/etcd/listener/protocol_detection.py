@@ -13,18 +13,18 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Protocol
 
-from metastore.api.http2.frames import PREFACE
-from metastore.api.listener import limits
-from metastore.api.listener.limits import FIRST_BYTES_S, KEEPALIVE_COUNT, KEEPALIVE_IDLE_S
-from metastore.api.listener.peers import Peer
-from metastore.transport.encryption.tls import Tls
-from metastore.transport.process import system
+from metastore.base import system
+from metastore.base.tls import Tls
+from metastore.etcd.http2.frames import PREFACE
+from metastore.etcd.listener import limits
+from metastore.etcd.listener.limits import FIRST_BYTES_S, KEEPALIVE_COUNT, KEEPALIVE_IDLE_S
+from metastore.etcd.listener.peers import Peer
 
 PREFACE_ENOUGH = PREFACE[:16]  # its first line; the gRPC server checks the rest
 REQUEST_LINE_BYTES = 4096  # the HTTP server checks a longer one
 _METHOD_STARTS = {bytes((letter,)) for letter in range(ord("A"), ord("Z") + 1)}
 
-_log = logging.getLogger("metastore.api.listener")
+_log = logging.getLogger("metastore.etcd.listener")
 
 
 class Owner(Protocol):

@@ -9,10 +9,10 @@ import secrets
 from collections.abc import Sequence
 from typing import Any
 
-from metastore.api.access.authenticator import Authenticator
-from metastore.api.calls import ApiError, Caller, Status
-from metastore.api.node_client import NodeClient
-from metastore.api.protocol.messages import rpc
+from metastore.etcd.access.authenticator import Authenticator
+from metastore.etcd.calls import ApiError, Caller, Status
+from metastore.etcd.node_client import NodeClient
+from metastore.etcd.protocol.messages import rpc
 from metastore.transport.protocol.auth_ops import (
     PERMISSION_NOT_GIVEN,
     SECRET_BYTES,

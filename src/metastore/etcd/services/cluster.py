@@ -10,12 +10,12 @@ import random
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
-from metastore.api.calls import ApiError, Caller
-from metastore.api.node_client import NodeClient
-from metastore.api.protocol.messages import rpc
-from metastore.api.services import reconfiguration as rules
 from metastore.client import members
 from metastore.client.cluster.etcd_endpoints import Place, has_distances
+from metastore.etcd.calls import ApiError, Caller
+from metastore.etcd.node_client import NodeClient
+from metastore.etcd.protocol.messages import rpc
+from metastore.etcd.services import reconfiguration as rules
 from metastore.transport.protocol import member_ops
 from metastore.transport.protocol.auth_ops import Need
 from metastore.transport.protocol.envelope import ReadLevel

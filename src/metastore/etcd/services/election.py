@@ -11,15 +11,15 @@ from contextlib import aclosing
 from dataclasses import astuple
 from typing import Any
 
-from metastore.api.calls import ApiError, Caller, Status
-from metastore.api.node_client import NodeClient
-from metastore.api.protocol.messages import election
-from metastore.api.services.queue_waiting import LinkSteps, Waiters, as_concurrency_error
-from metastore.api.services.watch.watch_messages import key_value
 from metastore.client.comparisons import create_revision
 from metastore.client.errors import LeaseLost, RequestRefused
 from metastore.client.recipes.lock_queue import LockQueue, observe
 from metastore.client.results import KeyValue, TxnResult
+from metastore.etcd.calls import ApiError, Caller, Status
+from metastore.etcd.node_client import NodeClient
+from metastore.etcd.protocol.messages import election
+from metastore.etcd.services.queue_waiting import LinkSteps, Waiters, as_concurrency_error
+from metastore.etcd.services.watch.watch_messages import key_value
 from metastore.transport.protocol.schema import KEY_NOT_PROVIDED, Operation, delete_range, put
 
 NO_LEADER = "election: no leader"

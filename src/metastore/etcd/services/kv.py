@@ -7,12 +7,13 @@ operations (ranges.py). Reads are linearizable unless the request accepts old da
 from collections.abc import AsyncIterator
 from typing import Any
 
-from metastore.api.calls import ApiError, Caller, Starting, Status
-from metastore.api.failures import AnswerTooLarge
-from metastore.api.node_client import NodeClient
-from metastore.api.protocol.messages import rpc
-from metastore.api.services import ranges
-from metastore.api.services.translation import (
+from metastore.base import clock
+from metastore.etcd.calls import ApiError, Caller, Starting, Status
+from metastore.etcd.failures import AnswerTooLarge
+from metastore.etcd.node_client import NodeClient
+from metastore.etcd.protocol.messages import rpc
+from metastore.etcd.services import ranges
+from metastore.etcd.services.translation import (
     check_size,
     fill_delete_range,
     fill_put,
@@ -25,8 +26,7 @@ from metastore.api.services.translation import (
     to_range,
     to_txn,
 )
-from metastore.api.shared_requests import Outcome
-from metastore.transport import clock
+from metastore.etcd.shared_requests import Outcome
 from metastore.transport.protocol import validation
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import (

@@ -9,10 +9,10 @@ import secrets
 from collections.abc import AsyncIterator
 from typing import Any
 
-from metastore.api.calls import ApiError, Caller, Status
-from metastore.api.node_client import NodeClient
-from metastore.api.protocol.messages import rpc
-from metastore.api.shared_requests import Outcome, SharedRequests
+from metastore.etcd.calls import ApiError, Caller, Status
+from metastore.etcd.node_client import NodeClient
+from metastore.etcd.protocol.messages import rpc
+from metastore.etcd.shared_requests import Outcome, SharedRequests
 from metastore.transport.encryption.tokens import token_or_none
 from metastore.transport.protocol import validation
 from metastore.transport.protocol.schema import LEASE_EXISTS, Operation, Result

@@ -6,11 +6,11 @@ A lock is held as long as its lease exists, even if the call ends or this gatewa
 
 from typing import Any
 
-from metastore.api.calls import ApiError, Caller, Status
-from metastore.api.node_client import NodeClient
-from metastore.api.protocol.messages import lock
-from metastore.api.services.queue_waiting import Waiters, as_concurrency_error
 from metastore.client.errors import LeaseLost, RequestRefused
+from metastore.etcd.calls import ApiError, Caller, Status
+from metastore.etcd.node_client import NodeClient
+from metastore.etcd.protocol.messages import lock
+from metastore.etcd.services.queue_waiting import Waiters, as_concurrency_error
 from metastore.transport.protocol.schema import KEY_NOT_PROVIDED, delete_range
 
 SESSION_EXPIRED = "mutex: session is expired"

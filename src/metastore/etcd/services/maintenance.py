@@ -8,10 +8,10 @@ import re
 from collections.abc import AsyncIterator, Callable, Iterable
 from typing import Any
 
-from metastore.api.access.authenticator import INVALID_TOKEN
-from metastore.api.calls import ApiError, Caller, Status
-from metastore.api.node_client import NodeClient
-from metastore.api.protocol.messages import rpc
+from metastore.etcd.access.authenticator import INVALID_TOKEN
+from metastore.etcd.calls import ApiError, Caller, Status
+from metastore.etcd.node_client import NodeClient
+from metastore.etcd.protocol.messages import rpc
 from metastore.transport.protocol import member_ops
 from metastore.transport.protocol.auth_ops import PERMISSION_DENIED, USER_EMPTY, Need
 from metastore.transport.protocol.envelope import ReadLevel

@@ -12,9 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from metastore.api.calls import ApiError, Caller, Status
-from metastore.api.failures import AnswerTooLarge, WatchCompacted, translated
-from metastore.api.node_client import NodeClient
+from metastore.base import clock
 from metastore.client import errors, ops
 from metastore.client.comparisons import Comparison, create_revision, mod_revision
 from metastore.client.errors import LeaseLost, RequestRefused, WrongVersion
@@ -28,7 +26,9 @@ from metastore.client.results import (
     decode_result,
 )
 from metastore.client.watches.watch import Event
-from metastore.transport import clock
+from metastore.etcd.calls import ApiError, Caller, Status
+from metastore.etcd.failures import AnswerTooLarge, WatchCompacted, translated
+from metastore.etcd.node_client import NodeClient
 from metastore.transport.protocol import validation
 from metastore.transport.protocol.schema import COMPACTED, Operation
 from metastore.transport.protocol.watch_frames import WatchEvent, WatchFlag

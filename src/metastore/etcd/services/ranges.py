@@ -10,8 +10,8 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from operator import itemgetter
 from typing import Any
 
-from metastore.api.calls import ApiError, Status
-from metastore.api.failures import AnswerTooLarge
+from metastore.etcd.calls import ApiError, Status
+from metastore.etcd.failures import AnswerTooLarge
 from metastore.transport.protocol import validation
 from metastore.transport.protocol.schema import Flag, Operation, Result, SortOrder, SortTarget
 

@@ -7,7 +7,7 @@ first, so that a client gets the same error as from etcd's `strict-reconfig-chec
 
 from collections.abc import Collection, Sequence
 
-from metastore.api.calls import ApiError, Status
+from metastore.etcd.calls import ApiError, Status
 from metastore.transport.errors import BadAddress
 from metastore.transport.protocol.etcd_options import LEARNERS_MAX
 from metastore.transport.protocol.member_ops import (

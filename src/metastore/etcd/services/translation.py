@@ -8,8 +8,8 @@ operation. `fill_x` writes a result into a response. The caller fills the header
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from metastore.api.calls import ApiError, Status
-from metastore.api.failures import TOO_LARGE
+from metastore.etcd.calls import ApiError, Status
+from metastore.etcd.failures import TOO_LARGE
 from metastore.transport.protocol import validation
 from metastore.transport.protocol.schema import (
     INVALID_SORT_OPTION,

@@ -8,7 +8,7 @@ import asyncio
 import sys
 from pathlib import Path
 
-COMMAND = ("-m", "metastore.client.command.main", "convert")
+COMMAND = ("-m", "metastore.cli.main", "convert")
 OUTPUT_BYTES_MAX = 4096  # of the command's error output
 
 

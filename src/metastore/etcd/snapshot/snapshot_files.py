@@ -16,13 +16,13 @@ from typing import Any
 
 import zmq
 
-from metastore.api.calls import ApiError, Caller, Status
-from metastore.api.node_client import NodeClient
-from metastore.api.protocol.messages import rpc
-from metastore.api.snapshot.conversion import ConversionFailed, convert
 from metastore.client import errors
 from metastore.client.cluster.backups import fetch_backup
 from metastore.client.connections.client_keys import ClientSecurity
+from metastore.etcd.calls import ApiError, Caller, Status
+from metastore.etcd.node_client import NodeClient
+from metastore.etcd.protocol.messages import rpc
+from metastore.etcd.snapshot.conversion import ConversionFailed, convert
 from metastore.transport.protocol.schema import range_
 
 VERSION = "3.5.0"  # of the storage format of the file

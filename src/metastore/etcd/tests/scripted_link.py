@@ -6,10 +6,10 @@ from contextlib import contextmanager
 from typing import Any
 
 import zmq
-from fake_cluster import FakeCluster
 
-from metastore.api.calls import Caller
-from metastore.api.node_client import NodeClient
+from metastore.client.tests.fake_cluster import FakeCluster
+from metastore.etcd.calls import Caller
+from metastore.etcd.node_client import NodeClient
 from metastore.transport.protocol import schema
 
 PLAY_S = 20.0

@@ -3,16 +3,16 @@
 from typing import Any
 
 import pytest
-import scripted_watches
-from scripted_link import READ, cluster_of, eventually, play
 
-from metastore.api import failures
-from metastore.api.calls import ApiError, Caller, Status
-from metastore.api.followed_watch import FollowedWatch
-from metastore.api.node_client import NodeClient, WatchCompacted
-from metastore.api.protocol.messages import rpc
-from metastore.api.services.watch.subscription import Held, Subscription, Wanted
+from metastore.client.tests import scripted_watches
 from metastore.client.watches.watch_state import CREDIT_FRAMES
+from metastore.etcd import failures
+from metastore.etcd.calls import ApiError, Caller, Status
+from metastore.etcd.followed_watch import FollowedWatch
+from metastore.etcd.node_client import NodeClient, WatchCompacted
+from metastore.etcd.protocol.messages import rpc
+from metastore.etcd.services.watch.subscription import Held, Subscription, Wanted
+from metastore.etcd.tests.scripted_link import READ, cluster_of, eventually, play
 from metastore.node.services import watch_service
 from metastore.transport.protocol import member_ops, schema, watch_frames
 

@@ -4,13 +4,13 @@ import asyncio
 from typing import Any
 
 import pytest
-from scripted_link import CALLER, PLAY_S, PUT, READ, cluster_of, play
 
-from metastore.api import failures
-from metastore.api import node_client as link_module
-from metastore.api.calls import ApiError, Status
-from metastore.api.node_client import AnswerTooLarge, NodeClient
 from metastore.client.connections import routing
+from metastore.etcd import failures
+from metastore.etcd import node_client as link_module
+from metastore.etcd.calls import ApiError, Status
+from metastore.etcd.node_client import AnswerTooLarge, NodeClient
+from metastore.etcd.tests.scripted_link import CALLER, PLAY_S, PUT, READ, cluster_of, play
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import Op

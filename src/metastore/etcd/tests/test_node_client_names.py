@@ -5,13 +5,13 @@ from typing import Any
 
 import msgpack
 import pytest
-from fake_cluster import FakeCluster
-from scripted_link import CALLER, PUT, READ, cluster_of, eventually, play
 
-from metastore.api import node_client as link_module
-from metastore.api.access.identity import Identity
-from metastore.api.calls import ApiError, Caller
-from metastore.api.node_client import NodeClient
+from metastore.client.tests.fake_cluster import FakeCluster
+from metastore.etcd import node_client as link_module
+from metastore.etcd.access.identity import Identity
+from metastore.etcd.calls import ApiError, Caller
+from metastore.etcd.node_client import NodeClient
+from metastore.etcd.tests.scripted_link import CALLER, PUT, READ, cluster_of, eventually, play
 from metastore.transport.protocol import auth_ops, schema
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import Code, Op

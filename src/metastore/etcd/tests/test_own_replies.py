@@ -5,12 +5,12 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from fake_cluster import FakeCluster
-from scripted_link import CALLER, PUT, READ, cluster_of, eventually, play
 
-from metastore.api import node_client, own_node
-from metastore.api.calls import ApiError
-from metastore.api.node_client import NodeClient
+from metastore.client.tests.fake_cluster import FakeCluster
+from metastore.etcd import node_client, own_node
+from metastore.etcd.calls import ApiError
+from metastore.etcd.node_client import NodeClient
+from metastore.etcd.tests.scripted_link import CALLER, PUT, READ, cluster_of, eventually, play
 from metastore.transport.protocol.envelope import ErrorCode, ReadLevel
 from metastore.transport.protocol.schema import Op
 

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from metastore.api import shared_requests
-from metastore.api.calls import ApiError, Caller, Status
-from metastore.api.shared_requests import Outcome, SharedRequests
+from metastore.etcd import shared_requests
+from metastore.etcd.calls import ApiError, Caller, Status
+from metastore.etcd.shared_requests import Outcome, SharedRequests
 from metastore.transport.protocol.schema import Operation, Result
 
 PLAY_S = 20.0

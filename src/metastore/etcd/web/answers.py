@@ -6,7 +6,7 @@ from typing import Any
 
 from aiohttp import web
 
-from metastore.api.calls import ApiError, Status
+from metastore.etcd.calls import ApiError, Status
 
 JSON = "application/json"
 NOT_FOUND = "404 page not found"

@@ -13,12 +13,12 @@ from typing import Any
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
-from metastore.api.calls import ApiError, Caller, Method
-from metastore.api.grpc.running import Running
-from metastore.api.metrics import Metrics
-from metastore.api.node_client import NodeClient
-from metastore.api.web import limits
-from metastore.api.web.answers import (
+from metastore.etcd.calls import ApiError, Caller, Method
+from metastore.etcd.grpc.running import Running
+from metastore.etcd.metrics import Metrics
+from metastore.etcd.node_client import NodeClient
+from metastore.etcd.web import limits
+from metastore.etcd.web.answers import (
     HEADERS,
     NOT_FOUND,
     NOT_FOUND_OF_CALLS,
@@ -26,15 +26,15 @@ from metastore.api.web.answers import (
     plain,
     refusal,
 )
-from metastore.api.web.browsers import BrowserRules
-from metastore.api.web.call_headers import caller_of
-from metastore.api.web.calls import Handler, handler_of
-from metastore.api.web.health import Health, Page
-from metastore.api.web.paths import PATHS, PREFIXES
+from metastore.etcd.web.browsers import BrowserRules
+from metastore.etcd.web.call_headers import caller_of
+from metastore.etcd.web.calls import Handler, handler_of
+from metastore.etcd.web.health import Health, Page
+from metastore.etcd.web.paths import PATHS, PREFIXES
 
 CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 
-_log = logging.getLogger("metastore.api.web")
+_log = logging.getLogger("metastore.etcd.web")
 
 
 class WebApp:

@@ -13,8 +13,8 @@ from urllib.parse import urlsplit
 
 from aiohttp import web
 
-from metastore.api.calls import ApiError, Status
-from metastore.api.web.call_headers import caller_of
+from metastore.etcd.calls import ApiError, Status
+from metastore.etcd.web.call_headers import caller_of
 
 FOREIGN_PAGE = "metastore: requests of web pages from other origins are refused"
 UNSAFE_NAME = (

@@ -8,8 +8,8 @@ from collections.abc import Mapping
 
 from aiohttp import web
 
-from metastore.api.calls import ApiError, Caller, Status
-from metastore.api.listener.peers import Peer
+from metastore.etcd.calls import ApiError, Caller, Status
+from metastore.etcd.listener.peers import Peer
 
 TIMEOUT = "Grpc-Timeout"
 _METADATA = "Grpc-Metadata-"

@@ -13,17 +13,17 @@ from functools import partial
 
 from aiohttp import web
 
-from metastore.api.calls import ApiError, Caller, Method, Status
-from metastore.api.grpc.call import FAILED, TOO_LATE
-from metastore.api.grpc.running import Running
-from metastore.api.metrics import Metrics
-from metastore.api.web.answers import WRONG_METHOD, plain
-from metastore.api.web.call_headers import caller_of, timeout_s_of
-from metastore.api.web.incoming import Incoming, RequestRefused
-from metastore.api.web.outgoing import Outgoing
-from metastore.api.web.web_socket import WebSocket
+from metastore.etcd.calls import ApiError, Caller, Method, Status
+from metastore.etcd.grpc.call import FAILED, TOO_LATE
+from metastore.etcd.grpc.running import Running
+from metastore.etcd.metrics import Metrics
+from metastore.etcd.web.answers import WRONG_METHOD, plain
+from metastore.etcd.web.call_headers import caller_of, timeout_s_of
+from metastore.etcd.web.incoming import Incoming, RequestRefused
+from metastore.etcd.web.outgoing import Outgoing
+from metastore.etcd.web.web_socket import WebSocket
 
-_log = logging.getLogger("metastore.api.web")
+_log = logging.getLogger("metastore.etcd.web")
 
 Handler = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]
 Serve = Callable[[Method, Incoming, Outgoing, Caller], Awaitable[web.StreamResponse]]

@@ -8,14 +8,14 @@ from typing import Any
 
 from aiohttp import web
 
-from metastore.api.calls import ApiError
-from metastore.api.metrics import Metrics
-from metastore.api.node_client import NodeClient
-from metastore.api.web.answers import HEADERS, answer, json_bytes, plain
-from metastore.api.web.limits import CHECK_S
-from metastore.transport.health.statuses import is_on
-from metastore.transport.health.verdict import ALL_ALARMS, why_not_alive, why_unhealthy
-from metastore.transport.metrics.node_metrics import CONTENT_TYPE
+from metastore.etcd.calls import ApiError
+from metastore.etcd.metrics import Metrics
+from metastore.etcd.node_client import NodeClient
+from metastore.etcd.web.answers import HEADERS, answer, json_bytes, plain
+from metastore.etcd.web.limits import CHECK_S
+from metastore.health.statuses import is_on
+from metastore.health.verdict import ALL_ALARMS, why_not_alive, why_unhealthy
+from metastore.metrics.node_metrics import CONTENT_TYPE
 from metastore.transport.protocol.etcd_options import cluster_version_of
 from metastore.transport.protocol.schema import Alarm, range_
 

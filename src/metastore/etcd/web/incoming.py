@@ -12,18 +12,18 @@ from typing import Any
 from aiohttp import web
 from aiohttp.web_protocol import RequestPayloadError
 
-from metastore.api.calls import ApiError, Method, Status
-from metastore.api.grpc.call import UNFINISHED
-from metastore.api.grpc.limits import MESSAGE_BYTES_MAX
-from metastore.api.metrics import Metrics
-from metastore.api.web import limits
-from metastore.api.web.json_messages import to_message
-from metastore.api.web.json_text import JsonStream, Malformed, first_value, text_of
-from metastore.api.web.limits import BODY_BYTES_MAX
+from metastore.etcd.calls import ApiError, Method, Status
+from metastore.etcd.grpc.call import UNFINISHED
+from metastore.etcd.grpc.limits import MESSAGE_BYTES_MAX
+from metastore.etcd.metrics import Metrics
+from metastore.etcd.web import limits
+from metastore.etcd.web.json_messages import to_message
+from metastore.etcd.web.json_text import JsonStream, Malformed, first_value, text_of
+from metastore.etcd.web.limits import BODY_BYTES_MAX
 
 _NO_MORE = object()
 
-_log = logging.getLogger("metastore.api.web")
+_log = logging.getLogger("metastore.etcd.web")
 
 
 class RequestRefused(ApiError):

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
 
-from metastore.api.web.json_text import Fraction, Malformed
+from metastore.etcd.web.json_text import Fraction, Malformed
 
 DEPTH_MAX = 100  # for messages within messages, as in protobuf itself
 

@@ -1,6 +1,6 @@
 """All limits of the HTTP server."""
 
-from metastore.api.grpc.limits import MESSAGE_BYTES_MAX
+from metastore.etcd.grpc.limits import MESSAGE_BYTES_MAX
 
 # For a body, or for one message in it. Sufficient for the largest gRPC request as base64, with the
 # names of its fields.

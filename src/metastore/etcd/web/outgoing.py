@@ -8,9 +8,9 @@ from typing import Any
 
 from aiohttp import HttpVersion11, web
 
-from metastore.api.calls import ApiError
-from metastore.api.metrics import Metrics
-from metastore.api.web.answers import (
+from metastore.etcd.calls import ApiError
+from metastore.etcd.metrics import Metrics
+from metastore.etcd.web.answers import (
     HEADERS,
     JSON,
     answer,
@@ -19,7 +19,7 @@ from metastore.api.web.answers import (
     refusal,
     refusal_of_stream,
 )
-from metastore.api.web.json_messages import to_json
+from metastore.etcd.web.json_messages import to_json
 
 
 class Outgoing:

@@ -9,12 +9,12 @@ from typing import Any
 
 from aiohttp import WSMsgType, web
 
-from metastore.api.calls import ApiError
-from metastore.api.metrics import Metrics
-from metastore.api.web.answers import last_line_of, line_of, refusal_line
-from metastore.api.web.json_messages import to_json
-from metastore.api.web.limits import BODY_BYTES_MAX
-from metastore.api.web.outgoing import Outgoing
+from metastore.etcd.calls import ApiError
+from metastore.etcd.metrics import Metrics
+from metastore.etcd.web.answers import last_line_of, line_of, refusal_line
+from metastore.etcd.web.json_messages import to_json
+from metastore.etcd.web.limits import BODY_BYTES_MAX
+from metastore.etcd.web.outgoing import Outgoing
 
 
 class WebSocket(Outgoing):

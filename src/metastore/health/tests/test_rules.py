@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from metastore.transport.health.rules import RULES
-from metastore.transport.health.verdict import Health, judge, judge_node, why_not_alive
+from metastore.health.rules import RULES
+from metastore.health.verdict import Health, judge, judge_node, why_not_alive
 
 NOW = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
 NO_ANSWER = {"error": {"code": "no_answer", "message": "no answer within 0.5 s"}}
@@ -253,7 +253,7 @@ def test_only_a_hanging_loop_is_a_reason_for_a_restart() -> None:
 
 
 def test_the_guide_describes_every_rule() -> None:
-    page = (Path(__file__).resolve().parents[2] / "docs/guide/monitoring.md").read_text()
+    page = (Path(__file__).resolve().parents[4] / "docs/guide/monitoring.md").read_text()
     assert [rule.__name__ for rule in RULES if f"| `{rule.__name__}` |" not in page] == []
 
 

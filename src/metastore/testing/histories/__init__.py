@@ -11,11 +11,12 @@ Start with calls.py and history.py, which define the recorded data. checking.py 
 search/ (linearizability), revisions.py, counting.py, watching.py, locks.py and leases.py.
 shrinking.py makes a failing history smaller, and formatting.py describes its operations.
 encoding.py defines the file format of a history.
-`python -m metastore.histories FILE` checks a history that `save` has written. This package imports
-nothing else of the project. The simulator, the tests and the tests of users record histories.
+`python -m metastore.testing.histories FILE` checks a history that `save` has written. This package
+imports nothing else of the project. The simulator, the tests and the tests of users record
+histories.
 """
 
-from metastore.histories.calls import (
+from metastore.testing.histories.calls import (
     Answer,
     Call,
     Compare,
@@ -37,9 +38,9 @@ from metastore.histories.calls import (
     found,
     text,
 )
-from metastore.histories.checking import check
-from metastore.histories.encoding import BadHistory, load, save
-from metastore.histories.history import (
+from metastore.testing.histories.checking import check
+from metastore.testing.histories.encoding import BadHistory, load, save
+from metastore.testing.histories.history import (
     Access,
     Change,
     History,
@@ -51,9 +52,9 @@ from metastore.histories.history import (
     Span,
     Watch,
 )
-from metastore.histories.leases import LeaseBounds
-from metastore.histories.recorder import Recorder, Token
-from metastore.histories.verdict import Finding, Verdict
+from metastore.testing.histories.leases import LeaseBounds
+from metastore.testing.histories.recorder import Recorder, Token
+from metastore.testing.histories.verdict import Finding, Verdict
 
 __all__ = [
     "Access",

@@ -1,4 +1,4 @@
-"""`python -m metastore.histories FILE`: checks a saved history and prints the verdict.
+"""`python -m metastore.testing.histories FILE`: checks a saved history and prints the verdict.
 
 The exit code is 0 if a correct store could have produced the history. The exit code is 1 if not, or
 if this could not be decided. The exit code is 2 if the file is not a history.
@@ -8,10 +8,10 @@ import sys
 
 import click
 
-from metastore.histories.checking import check
-from metastore.histories.encoding import BadHistory, load
-from metastore.histories.leases import LeaseBounds
-from metastore.histories.search.linearizability import STEPS_MAX
+from metastore.testing.histories.checking import check
+from metastore.testing.histories.encoding import BadHistory, load
+from metastore.testing.histories.leases import LeaseBounds
+from metastore.testing.histories.search.linearizability import STEPS_MAX
 
 
 @click.command(context_settings={"help_option_names": ["-h", "--help"]})
@@ -60,4 +60,4 @@ def _show_progress(done: int, parts: int) -> None:
 
 
 if __name__ == "__main__":
-    main(prog_name="python -m metastore.histories")
+    main(prog_name="python -m metastore.testing.histories")

@@ -6,14 +6,14 @@ for it.
 
 from collections.abc import Callable, Iterator
 
-from metastore.histories.counting import check_counting, counters
-from metastore.histories.history import History
-from metastore.histories.leases import LeaseBounds, check_leases
-from metastore.histories.locks import check_locks
-from metastore.histories.revisions import check_revisions
-from metastore.histories.search.linearizability import STEPS_MAX, check_linearizability
-from metastore.histories.verdict import Verdict
-from metastore.histories.watching import check_watches
+from metastore.testing.histories.counting import check_counting, counters
+from metastore.testing.histories.history import History
+from metastore.testing.histories.leases import LeaseBounds, check_leases
+from metastore.testing.histories.locks import check_locks
+from metastore.testing.histories.revisions import check_revisions
+from metastore.testing.histories.search.linearizability import STEPS_MAX, check_linearizability
+from metastore.testing.histories.verdict import Verdict
+from metastore.testing.histories.watching import check_watches
 
 
 def check(

@@ -11,7 +11,7 @@ from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Iterator
 
-from metastore.histories.calls import (
+from metastore.testing.histories.calls import (
     Call,
     Delete,
     Found,
@@ -23,9 +23,9 @@ from metastore.histories.calls import (
     keys_of,
     steps_of,
 )
-from metastore.histories.formatting import row_of
-from metastore.histories.history import History, Operation, Outcome
-from metastore.histories.verdict import Finding, aligned
+from metastore.testing.histories.formatting import row_of
+from metastore.testing.histories.history import History, Operation, Outcome
+from metastore.testing.histories.verdict import Finding, aligned
 
 CHECKER = "counting"
 

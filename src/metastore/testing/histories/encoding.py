@@ -12,7 +12,7 @@ from dataclasses import fields
 from pathlib import Path
 from typing import Any
 
-from metastore.histories.calls import (
+from metastore.testing.histories.calls import (
     Answer,
     Call,
     Compare,
@@ -30,7 +30,7 @@ from metastore.histories.calls import (
     Target,
     Txn,
 )
-from metastore.histories.history import (
+from metastore.testing.histories.history import (
     Access,
     Change,
     Entry,

@@ -5,7 +5,7 @@ findings.
 import math
 from collections.abc import Sequence
 
-from metastore.histories.calls import (
+from metastore.testing.histories.calls import (
     Answer,
     Call,
     Delete,
@@ -20,8 +20,8 @@ from metastore.histories.calls import (
     Txn,
     done_steps,
 )
-from metastore.histories.history import Operation, Outcome
-from metastore.histories.search.model import Action, KeyState, State, outcomes
+from metastore.testing.histories.history import Operation, Outcome
+from metastore.testing.histories.search.model import Action, KeyState, State, outcomes
 
 TEXT_MAX = 40  # the maximum length of a value in the text; the history contains the whole value
 

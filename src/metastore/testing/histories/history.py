@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from itertools import zip_longest
 
-from metastore.histories.calls import (
+from metastore.testing.histories.calls import (
     Call,
     Delete,
     Existed,

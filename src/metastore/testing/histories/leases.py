@@ -9,8 +9,8 @@ import math
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from metastore.histories.history import History, Lease, Look, Span
-from metastore.histories.verdict import Finding, aligned
+from metastore.testing.histories.history import History, Lease, Look, Span
+from metastore.testing.histories.verdict import Finding, aligned
 
 CHECKER = "leases"
 

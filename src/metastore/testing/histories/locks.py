@@ -8,9 +8,9 @@ rejects the late holder. Without tokens, this module checks for the resulting da
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 
-from metastore.histories.formatting import quoted
-from metastore.histories.history import Access, History, Holding
-from metastore.histories.verdict import Finding, aligned
+from metastore.testing.histories.formatting import quoted
+from metastore.testing.histories.history import Access, History, Holding
+from metastore.testing.histories.verdict import Finding, aligned
 
 CHECKER = "locks"
 

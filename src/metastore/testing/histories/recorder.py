@@ -9,8 +9,8 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from metastore.histories.calls import Call, Result
-from metastore.histories.history import Entry, History, Operation, Outcome
+from metastore.testing.histories.calls import Call, Result
+from metastore.testing.histories.history import Entry, History, Operation, Outcome
 
 
 @dataclass(frozen=True, slots=True)

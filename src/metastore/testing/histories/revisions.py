@@ -12,7 +12,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
-from metastore.histories.calls import (
+from metastore.testing.histories.calls import (
     Existed,
     Found,
     Get,
@@ -22,9 +22,9 @@ from metastore.histories.calls import (
     changes_something,
     done_steps,
 )
-from metastore.histories.formatting import quoted, row_of
-from metastore.histories.history import History, Operation, Outcome
-from metastore.histories.verdict import Finding, aligned
+from metastore.testing.histories.formatting import quoted, row_of
+from metastore.testing.histories.history import History, Operation, Outcome
+from metastore.testing.histories.verdict import Finding, aligned
 
 CHECKER = "revisions"
 FINDINGS_MAX = 10  # one defect usually causes many findings

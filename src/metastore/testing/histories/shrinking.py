@@ -11,7 +11,7 @@ import math
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
-from metastore.histories.calls import (
+from metastore.testing.histories.calls import (
     Call,
     Existed,
     Found,
@@ -26,7 +26,7 @@ from metastore.histories.calls import (
     keys_of,
     steps_of,
 )
-from metastore.histories.history import Operation, Outcome
+from metastore.testing.histories.history import Operation, Outcome
 
 # Takes (operations, allowed steps) and returns (whether the operations certainly fail, used steps).
 Fails = Callable[[Sequence[Operation], int], tuple[bool, int]]

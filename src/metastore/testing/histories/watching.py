@@ -8,10 +8,10 @@ from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Iterator
 
-from metastore.histories.formatting import quoted
-from metastore.histories.history import Change, History, Watch
-from metastore.histories.revisions import Version, known_versions
-from metastore.histories.verdict import Finding, aligned
+from metastore.testing.histories.formatting import quoted
+from metastore.testing.histories.history import Change, History, Watch
+from metastore.testing.histories.revisions import Version, known_versions
+from metastore.testing.histories.verdict import Finding, aligned
 
 CHECKER = "watches"
 LINES_MAX = 8

@@ -2,7 +2,7 @@
 
 cluster.py installs these checkers. The checkers read the real nodes from outside, and compare what
 the nodes did before and after restarts. No node could do this itself. The results of clients are
-checked at the end of a run by metastore.histories.
+checked at the end of a run by metastore.testing.histories.
 """
 
 from collections.abc import Sequence
@@ -15,8 +15,8 @@ from metastore.node.raft.messages import StorageAppend
 from metastore.node.raft.model import Entry, LogLost, RaftFailed, Role
 from metastore.node.runtime.disk import Append
 from metastore.node.storage.identity_errors import LostData, RemovedFromCluster
-from metastore.simulator.machine.node import SimulatedNode
-from metastore.simulator.violation import Violation as Violation
+from metastore.testing.simulator.machine.node import SimulatedNode
+from metastore.testing.simulator.violation import Violation as Violation
 
 
 @dataclass(slots=True)

@@ -13,14 +13,14 @@ from metastore.node.raft.model import Role
 from metastore.node.settings.checks import complete
 from metastore.node.settings.schema import Settings
 from metastore.node.settings.values import Member
-from metastore.simulator.checkers import StandingCheckers
-from metastore.simulator.machine.environment import Networks
-from metastore.simulator.machine.node import OpenEngine, SimulatedNode, open_engine
-from metastore.simulator.networks.client_network import ClientNetwork
-from metastore.simulator.networks.conditions import NetworkConditions, ProcessorConditions
-from metastore.simulator.networks.peer_network import PORTS, Links, PeerNetwork, address_of
-from metastore.simulator.networks.snapshot_network import SnapshotNetwork
-from metastore.simulator.simulation import Simulation
+from metastore.testing.simulator.checkers import StandingCheckers
+from metastore.testing.simulator.machine.environment import Networks
+from metastore.testing.simulator.machine.node import OpenEngine, SimulatedNode, open_engine
+from metastore.testing.simulator.networks.client_network import ClientNetwork
+from metastore.testing.simulator.networks.conditions import NetworkConditions, ProcessorConditions
+from metastore.testing.simulator.networks.peer_network import PORTS, Links, PeerNetwork, address_of
+from metastore.testing.simulator.networks.snapshot_network import SnapshotNetwork
+from metastore.testing.simulator.simulation import Simulation
 
 CLUSTER_ID = 0x51A1
 

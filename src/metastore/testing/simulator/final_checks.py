@@ -4,9 +4,9 @@ checkers.py contains the checks after every step. All checks raise Violation.
 """
 
 from metastore.engines.contract import StorageDamaged
-from metastore.simulator.checkers import Violation
-from metastore.simulator.clients.load import Load
-from metastore.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.checkers import Violation
+from metastore.testing.simulator.clients.load import Load
+from metastore.testing.simulator.cluster import SimulatedCluster
 
 
 def check_replicas(cluster: SimulatedCluster) -> None:

@@ -9,8 +9,8 @@ import random
 from dataclasses import dataclass, field
 from typing import Any
 
-from metastore.simulator.networks.conditions import NetworkConditions, ProcessorConditions
-from metastore.simulator.simulation import Simulation
+from metastore.testing.simulator.networks.conditions import NetworkConditions, ProcessorConditions
+from metastore.testing.simulator.simulation import Simulation
 
 KILLS = ("kill", "power", "power at an operation", "kill all", "power of all", "stop")
 CUTS = ("partition", "one-way cut", "isolated leader", "bridge", "lonely node")

@@ -8,15 +8,15 @@ import time
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field, replace
 
-from metastore.simulator.checkers import Violation
-from metastore.simulator.clients.load import Load, LoadOptions
-from metastore.simulator.cluster import SimulatedCluster
-from metastore.simulator.faults.nemesis import Nemesis
-from metastore.simulator.faults.recovery import Recovery
-from metastore.simulator.final_checks import check_clients, check_replicas
-from metastore.simulator.options import CHANGES, FOUNDINGS, Options, draw
-from metastore.simulator.recipes.programs import Programs
-from metastore.simulator.simulation import Simulation
+from metastore.testing.simulator.checkers import Violation
+from metastore.testing.simulator.clients.load import Load, LoadOptions
+from metastore.testing.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.faults.nemesis import Nemesis
+from metastore.testing.simulator.faults.recovery import Recovery
+from metastore.testing.simulator.final_checks import check_clients, check_replicas
+from metastore.testing.simulator.options import CHANGES, FOUNDINGS, Options, draw
+from metastore.testing.simulator.recipes.programs import Programs
+from metastore.testing.simulator.simulation import Simulation
 
 START_S_MAX = 60.0  # simulated seconds until a new cluster without faults must have a leader
 FINISH_S_MAX = 60.0  # simulated seconds for clients to receive their last replies

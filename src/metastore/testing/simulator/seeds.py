@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 
-from metastore.simulator.options import draw
-from metastore.simulator.run import Outcome, Run
+from metastore.testing.simulator.options import draw
+from metastore.testing.simulator.run import Outcome, Run
 
 COMMAND = "scripts/simulate --seed {seed}"
 

@@ -6,8 +6,8 @@ Uses run.py. A small run shows a defect more clearly than a large one.
 from collections.abc import Callable, Collection
 from dataclasses import replace
 
-from metastore.simulator.options import Options, draw
-from metastore.simulator.run import Outcome, Run
+from metastore.testing.simulator.options import Options, draw
+from metastore.testing.simulator.run import Outcome, Run
 
 ATTEMPTS_MAX = 200
 

@@ -12,8 +12,8 @@ for pre-candidate. A lower-case z is a paused node.
 from collections.abc import Callable
 
 from metastore.node.raft.model import Role
-from metastore.simulator.cluster import SimulatedCluster
-from metastore.simulator.machine.node import SimulatedNode
+from metastore.testing.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.machine.node import SimulatedNode
 
 _LETTERS = {
     Role.LEADER: "L",

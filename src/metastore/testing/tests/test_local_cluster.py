@@ -13,7 +13,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from metastore.client import ALL_KEYS, Client, OutcomeUnknown, Unavailable
+from metastore import ALL_KEYS, Client, OutcomeUnknown, Unavailable
 from metastore.testing import LocalCluster, NodeFailed
 from metastore.testing.waiting import eventually
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from metastore.client import Unavailable
+from metastore import Unavailable
 from metastore.testing import sharing
 from metastore.testing.sharing import Shape, SharedClusters
 
@@ -131,7 +131,7 @@ import sys
 import pytest
 
 def test_nothing_of_the_kit_is_imported_before_a_test_uses_it():
-    heavy = {"metastore.client", "zmq", "metastore.testing.local", "metastore.simulator"}
+    heavy = {"metastore.client", "zmq", "metastore.testing.local", "metastore.testing.simulator"}
     assert not heavy & set(sys.modules)
 
 @pytest.mark.metastore(node=3)

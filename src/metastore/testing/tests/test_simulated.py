@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from metastore.client import Unavailable, ops, version
+from metastore import Unavailable, ops, version
 from metastore.testing import SimulatedCluster
 
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from metastore.client import Client
-from metastore.simulator.networks.peer_network import OUTSIDE
+from metastore import Client
 from metastore.testing import SimulatedCluster
+from metastore.testing.simulator.networks.peer_network import OUTSIDE
 
 ELECTION_S_MAX = 2.0  # by the default settings
 

@@ -8,9 +8,8 @@ from typing import Any
 
 import pytest
 from click.testing import Result
-from fake_node import ARRIVES_S, WAIT_S
 
-from metastore.client import (
+from metastore import (
     Client,
     ClusterCorrupt,
     ReplicaCorrupt,
@@ -20,6 +19,7 @@ from metastore.client import (
 from metastore.client.connections.discovery import FENCED_S, Discovery
 from metastore.client.errors import WrongVersion
 from metastore.client.member_results import ReplicaCheck, ReplicaState, decode_check
+from metastore.client.tests.fake_node import ARRIVES_S, WAIT_S
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import MemberAddresses
 from metastore.transport.protocol.member_ops import CHECK_REPLICAS

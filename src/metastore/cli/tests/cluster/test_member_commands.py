@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 from click.testing import Result
 
-from metastore.client.command import addresses
-from metastore.client.command.cluster import member as member_module
+from metastore.cli import addresses
+from metastore.cli.cluster import member as member_module
 from metastore.transport.encryption.secret import create_secret_file
 from metastore.transport.protocol.member_ops import MEMBER_CHANGE, MOVE_LEADER, MemberInfo
 from metastore.transport.protocol.schema import Code

@@ -15,7 +15,7 @@ WAIT_S = 20.0
 
 
 def command(cluster: Any, *arguments: str) -> list[str]:
-    python = [sys.executable, "-m", "metastore.client.command.main"]
+    python = [sys.executable, "-m", "metastore.cli.main"]
     endpoints = ["--endpoints", cluster.leader.address]
     return [*python, *endpoints, "status", "--watch", "--interval", "0.1", *arguments]
 

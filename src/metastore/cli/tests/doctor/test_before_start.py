@@ -12,14 +12,14 @@ import psutil
 import pytest
 from certificates import Authority
 
-from metastore.node.diagnosis import disk
-from metastore.node.diagnosis.addresses import check_reachable
-from metastore.node.diagnosis.before_start import check_start
-from metastore.node.diagnosis.disk import check_disk, filesystem_of
+from metastore.cli.doctor import disk
+from metastore.cli.doctor.addresses import check_reachable
+from metastore.cli.doctor.before_start import check_start
+from metastore.cli.doctor.disk import check_disk, filesystem_of
+from metastore.health.findings import ERROR, NOTE, WARNING, Finding
 from metastore.node.settings.sources import load
 from metastore.node.storage.identity import open_data_directory
 from metastore.transport.encryption.secret import create_secret_file
-from metastore.transport.health.findings import ERROR, NOTE, WARNING, Finding
 
 NOTHING: Mapping[str, str] = {}
 

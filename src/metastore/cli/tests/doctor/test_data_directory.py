@@ -4,11 +4,11 @@ from pathlib import Path
 
 import pytest
 
+from metastore.cli.doctor.data_directory import check_directory
 from metastore.engines.contract import LogRecord
 from metastore.engines.memory.wal import WriteAheadLog
-from metastore.node.diagnosis.data_directory import check_directory
+from metastore.health.findings import ERROR, NOTE
 from metastore.node.storage.identity import open_data_directory
-from metastore.transport.health.findings import ERROR, NOTE
 
 
 @pytest.fixture

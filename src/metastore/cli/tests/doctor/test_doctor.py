@@ -1,4 +1,4 @@
-"""`metastore doctor`: its output and its exit codes. node/diagnosis/tests contains the tests of
+"""`metastore doctor`: its output and its exit codes. cli/tests/doctor contains the tests of
 the checks on this machine."""
 
 import json
@@ -16,7 +16,8 @@ from typing import Any
 import pytest
 from certificates import Authority
 from click.testing import Result
-from stored_backups import write_backup
+
+from metastore.client.tests.stored_backups import write_backup
 
 Run = Callable[..., Result]
 

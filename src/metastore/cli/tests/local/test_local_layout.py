@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from metastore.client.command.local import folders, layout
-from metastore.client.command.local.layout import LayoutFailed
+from metastore.cli.local import folders, layout
+from metastore.cli.local.layout import LayoutFailed
 from metastore.testing.ports import PORT_LOW
 from metastore.transport.encryption.secret import read_secret_file
 

@@ -13,9 +13,9 @@ from pathlib import Path
 import psutil
 import pytest
 
-from metastore.client.command.local import folders, layout, processes, status
-from metastore.client.command.local.layout import ClusterLayout, LayoutFailed, NodeLayout
-from metastore.client.command.local.session import LaunchFailed, Session
+from metastore.cli.local import folders, layout, processes, status
+from metastore.cli.local.layout import ClusterLayout, LayoutFailed, NodeLayout
+from metastore.cli.local.session import LaunchFailed, Session
 
 STUB = Path(__file__).parents[1] / "stub_node.py"
 Make = Callable[[str], Session]

@@ -7,8 +7,8 @@ import msgpack
 import pytest
 import zmq
 
-from metastore.client.command.local import status
-from metastore.client.command.local.status import Answer
+from metastore.cli.local import status
+from metastore.cli.local.status import Answer
 from metastore.client.connections.client_keys import ClientSecurity
 from metastore.transport.encryption.curve_keys import new_keys
 from metastore.transport.encryption.tokens import Token

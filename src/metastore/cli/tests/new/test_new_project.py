@@ -6,8 +6,8 @@ from pathlib import Path
 
 from click.testing import CliRunner
 
-from metastore.client.command.folder import stop_node
-from metastore.client.command.main import cli
+from metastore.cli.folder import stop_node
+from metastore.cli.main import cli
 
 
 def test_the_tests_of_a_new_project_pass(tmp_path: Path) -> None:

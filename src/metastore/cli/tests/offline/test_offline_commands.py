@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner, Result
-from stored_backups import write_backup
 
-from metastore.client.command.main import cli
-from metastore.client.command.offline.inspection import lines_of
+from metastore.cli.main import cli
+from metastore.cli.offline.inspection import lines_of
+from metastore.client.tests.stored_backups import write_backup
 
 
 def run(*arguments: object) -> Result:

@@ -11,7 +11,7 @@ import pytest
 
 def run(cluster: Any, redirection: str, *arguments: str) -> "subprocess.CompletedProcess[str]":
     """Runs the command in a shell that closes streams, for example with `>&-`."""
-    command = [sys.executable, "-m", "metastore.client.command.main"]
+    command = [sys.executable, "-m", "metastore.cli.main"]
     command += ["--endpoints", cluster.leader.address, *arguments]
     return subprocess.run(
         ["sh", "-c", f'exec "$@" {redirection}', "sh", *command],
@@ -50,7 +50,7 @@ def test_a_command_exits_silently_with_141_if_its_output_pipe_is_closed(
 ) -> None:
     reading, writing = os.pipe()
     os.close(reading)
-    command = [sys.executable, "-m", "metastore.client.command.main"]
+    command = [sys.executable, "-m", "metastore.cli.main"]
     command += ["--endpoints", cluster.leader.address, *arguments]
     stderr = writing if arguments == ("no-such-command",) else subprocess.PIPE
     done = subprocess.run(command, stdout=writing, stderr=stderr, timeout=60, check=False)

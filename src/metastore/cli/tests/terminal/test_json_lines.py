@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from metastore.client.command.terminal.json_lines import BadLine, decode_line, encode_line
+from metastore.cli.terminal.json_lines import BadLine, decode_line, encode_line
 from metastore.client.keys import prefix_range
 
 

@@ -10,11 +10,11 @@ from typing import Any
 
 import pytest
 import zmq
-from backup_node import BackupNode
 from click.testing import CliRunner, Result
-from stored_backups import write_backup
 
-from metastore.client.command.main import cli
+from metastore.cli.main import cli
+from metastore.client.tests.backup_node import BackupNode
+from metastore.client.tests.stored_backups import write_backup
 from metastore.transport.addresses import address_for_client
 from metastore.transport.encryption.secret import read_secret_file
 from metastore.transport.protocol.backup_frames import BackupRequest, encode_backup_ready

@@ -7,10 +7,8 @@ import time
 from typing import Any
 
 import pytest
-from aio_running import WAIT_S, run
-from fake_node import ARRIVES_S
 
-from metastore.client import (
+from metastore import (
     Client,
     Election,
     InvalidRequest,
@@ -23,6 +21,8 @@ from metastore.client import (
     value,
 )
 from metastore.client.aio import driver_thread
+from metastore.client.tests.aio_running import WAIT_S, run
+from metastore.client.tests.fake_node import ARRIVES_S
 from metastore.transport.protocol import schema
 
 

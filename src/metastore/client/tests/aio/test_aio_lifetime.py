@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from metastore.client import ClientMisused, OutcomeUnknown, Unavailable, aio
+from metastore import ClientMisused, OutcomeUnknown, Unavailable, aio
 from metastore.client.aio.bridge import Bridge
 from metastore.transport.protocol import schema
 

@@ -6,13 +6,13 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from aio_running import eventually, run
 
-from metastore.client import MetastoreError, OutcomeUnknown, Unavailable, aio, ops
+from metastore import MetastoreError, OutcomeUnknown, Unavailable, aio, ops
+from metastore.base import clock
 from metastore.client.aio import turns
 from metastore.client.aio.turns import Turns
 from metastore.client.connections.pending_request import PendingRequest
-from metastore.transport import clock
+from metastore.client.tests.aio_running import eventually, run
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ReadLevel
 

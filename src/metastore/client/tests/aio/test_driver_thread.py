@@ -4,10 +4,9 @@ import math
 import threading
 from typing import Any
 
-from scripted_watches import put, send_events
-from watching_clients import WAIT_S, client_of
-
 from metastore.client.connections.system_environment import SystemEnvironment
+from metastore.client.tests.scripted_watches import put, send_events
+from metastore.client.tests.watching_clients import WAIT_S, client_of
 
 
 def test_a_thread_that_times_out_passes_the_io_on_to_another_waiting_thread(cluster: Any) -> None:

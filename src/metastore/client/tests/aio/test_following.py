@@ -4,10 +4,10 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from fake_node import FakeNode
 
-from metastore.client import Client, NotRaftLeader
+from metastore import Client, NotRaftLeader
 from metastore.client.connections import connection_pool
+from metastore.client.tests.fake_node import FakeNode
 
 
 def read_until(client: Client, condition: Callable[[], bool]) -> None:

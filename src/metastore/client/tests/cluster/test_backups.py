@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 import zmq
-from backup_node import DATA, WAIT_S, BackupNode
 
 from metastore.client.cluster.backups import BackupFacts, fetch_backup
 from metastore.client.connections.client_keys import CANNOT_CHECK, OTHER_KEY, ClientSecurity
 from metastore.client.errors import PermissionDenied, Unavailable
+from metastore.client.tests.backup_node import DATA, WAIT_S, BackupNode
 from metastore.transport.addresses import address_for_client
 from metastore.transport.encryption.curve_keys import Keys, new_keys
 from metastore.transport.encryption.tokens import Token

@@ -11,10 +11,10 @@ from types import FrameType
 from typing import Any, TypeVar
 
 import pytest
-from watching_clients import client_of
 
-from metastore.client import ClientMisused, MetastoreError, PutResult, Unavailable
+from metastore import ClientMisused, MetastoreError, PutResult, Unavailable
 from metastore.client.connections import driver
+from metastore.client.tests.watching_clients import client_of
 from metastore.transport.protocol import schema
 
 T = TypeVar("T")

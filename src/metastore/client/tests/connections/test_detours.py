@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from metastore.client import Client, Unavailable
+from metastore import Client, Unavailable
 from metastore.client.connections import connection_pool
 from metastore.testing.waiting import eventually
 from metastore.transport.protocol import schema

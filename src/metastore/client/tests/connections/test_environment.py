@@ -9,7 +9,7 @@ from typing import Any, TypeAlias
 import pytest
 import zmq
 
-from metastore.client import Client, MetastoreError, OutcomeUnknown, RequestsFailed, Unavailable
+from metastore import Client, MetastoreError, OutcomeUnknown, RequestsFailed, Unavailable
 from metastore.client.connections import sessions
 from metastore.client.connections.system_environment import SystemEnvironment
 

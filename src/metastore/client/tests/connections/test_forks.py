@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 import zmq
-from scripted_watches import put, send_events, watches
-from watching_clients import WAIT_S, client_of, keys, wait_until
 
-from metastore.client import ClientClosed, ClientMisused, aio
+from metastore import ClientClosed, ClientMisused, aio
+from metastore.client.tests.scripted_watches import put, send_events, watches
+from metastore.client.tests.watching_clients import WAIT_S, client_of, keys, wait_until
 from metastore.transport.protocol.schema import Op
 
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")  # fork() beside threads

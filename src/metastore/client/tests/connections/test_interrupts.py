@@ -6,9 +6,9 @@ import threading
 from typing import Any
 
 import pytest
-from watching_clients import client_of
 
 from metastore.client.connections import sessions
+from metastore.client.tests.watching_clients import client_of
 
 
 @pytest.mark.filterwarnings("ignore::ResourceWarning")

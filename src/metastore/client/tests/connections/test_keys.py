@@ -11,10 +11,8 @@ from typing import Any
 
 import pytest
 import zmq
-from fake_cluster import FakeCluster
-from fake_node import ARRIVES_S
 
-from metastore.client import Client, InvalidRequest, PermissionDenied, Unavailable, aio
+from metastore import Client, InvalidRequest, PermissionDenied, Unavailable, aio
 from metastore.client.cluster.status_client import NOT_LET_IN, ask_statuses
 from metastore.client.connections import client_keys
 from metastore.client.connections.client_keys import (
@@ -26,6 +24,8 @@ from metastore.client.connections.client_keys import (
 from metastore.client.connections.discovery import Discovery
 from metastore.client.connections.driver import Driver
 from metastore.client.connections.system_environment import SystemEnvironment
+from metastore.client.tests.fake_cluster import FakeCluster
+from metastore.client.tests.fake_node import ARRIVES_S
 from metastore.transport.encryption.curve_keys import Keys, new_keys
 from metastore.transport.encryption.secret import create_secret_file, file_content, new_secret
 from metastore.transport.encryption.tokens import Token, format_url

@@ -2,7 +2,7 @@
 
 import pytest
 
-from metastore.client import OutcomeUnknown
+from metastore import OutcomeUnknown
 from metastore.client.connections import sessions
 from metastore.client.connections.pending_request import PendingRequest
 from metastore.client.connections.sessions import Session, add_header

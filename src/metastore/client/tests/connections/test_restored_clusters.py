@@ -3,9 +3,9 @@
 from typing import Any
 
 import pytest
-from scripted_watches import put, send_events, watches
 
-from metastore.client import Client, Compacted, OutcomeUnknown
+from metastore import Client, Compacted, OutcomeUnknown
+from metastore.client.tests.scripted_watches import put, send_events, watches
 from metastore.transport.protocol import schema
 
 

@@ -6,9 +6,8 @@ import threading
 from typing import Any
 
 import pytest
-from fake_node import ARRIVES_S
 
-from metastore.client import (
+from metastore import (
     Client,
     InvalidRequest,
     NotRaftLeader,
@@ -17,6 +16,7 @@ from metastore.client import (
     Unavailable,
 )
 from metastore.client.connections import sessions
+from metastore.client.tests.fake_node import ARRIVES_S
 from metastore.transport.protocol import schema
 
 WAIT_S = 10.0

@@ -6,14 +6,14 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from fake_node import FakeNode
-from scripted_watches import put, send_events, watches
 
-from metastore.client import Client, PutResult
+from metastore import Client, PutResult
 from metastore.client.connections import connection, connection_pool, routing
 from metastore.client.connections.connection import DOUBT_S_MAX, SILENCE_S_MAX, Connection
 from metastore.client.connections.pending_request import PendingRequest
 from metastore.client.connections.system_environment import SystemEnvironment
+from metastore.client.tests.fake_node import FakeNode
+from metastore.client.tests.scripted_watches import put, send_events, watches
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ReadLevel
 

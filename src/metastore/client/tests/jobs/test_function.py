@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from metastore.client import InvalidRequest
+from metastore import InvalidRequest
 from metastore.client.jobs.function import Function
 
 SOURCE = "def send_reports(): ..."

@@ -7,7 +7,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from metastore.client import InvalidRequest
+from metastore import InvalidRequest
 from metastore.client.jobs.schedule import JobClock, to_datetime, to_schedule
 
 YEAR_S = 365 * 86400

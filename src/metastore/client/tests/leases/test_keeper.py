@@ -9,12 +9,12 @@ from functools import lru_cache
 from typing import Any
 
 import pytest
-from failing_requests import fail_next, keys_of
 
-from metastore.client import Client, ClientClosed, Lease, OutcomeUnknown, Unavailable, ops
+from metastore import Client, ClientClosed, Lease, OutcomeUnknown, Unavailable, ops
 from metastore.client.leases import keeper
 from metastore.client.leases.lease_state import Entry, LeaseState
 from metastore.client.results import TimeToLive
+from metastore.client.tests.failing_requests import fail_next, keys_of
 from metastore.testing import SimulatedCluster
 from metastore.transport.protocol.schema import Alarm, Op
 

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from metastore.client import InvalidRequest
+from metastore import InvalidRequest
 from metastore.client.machines.machine import decode, digest_of, encode
 
 SHARED: list[Any] = []

@@ -4,11 +4,11 @@ import threading
 from typing import Any
 
 import pytest
-from failing_requests import fail_next, keys_of
-from real_state import use_real_state
 
-from metastore.client import Client, LeaseLost, Unavailable
+from metastore import Client, LeaseLost, Unavailable
 from metastore.client.leases.lease_state import LeaseState
+from metastore.client.tests.failing_requests import fail_next, keys_of
+from metastore.client.tests.real_state import use_real_state
 from metastore.testing import SimulatedCluster
 
 

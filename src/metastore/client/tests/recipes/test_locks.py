@@ -4,9 +4,8 @@ from functools import partial
 from typing import Any
 
 import pytest
-from failing_requests import count_requests, fail_next, keys_of
 
-from metastore.client import (
+from metastore import (
     Client,
     ClientMisused,
     InvalidRequest,
@@ -15,6 +14,7 @@ from metastore.client import (
     Unavailable,
     ops,
 )
+from metastore.client.tests.failing_requests import count_requests, fail_next, keys_of
 from metastore.testing import SimulatedCluster
 
 

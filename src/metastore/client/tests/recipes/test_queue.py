@@ -4,9 +4,9 @@ from contextlib import suppress
 from typing import Any
 
 import pytest
-from failing_requests import count_requests, fail_next, keys_of
 
-from metastore.client import ClientMisused, InvalidRequest, LeaseLost, Queue, ops
+from metastore import ClientMisused, InvalidRequest, LeaseLost, Queue, ops
+from metastore.client.tests.failing_requests import count_requests, fail_next, keys_of
 from metastore.testing import SimulatedCluster
 
 

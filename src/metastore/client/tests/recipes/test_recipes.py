@@ -5,10 +5,10 @@ import inspect
 from typing import Any
 
 import pytest
-from failing_requests import fail_next
 
-import metastore.client
-from metastore.client import ClientMisused, InvalidRequest, LeaseLost, TimedOut, aio, ops
+import metastore
+from metastore import ClientMisused, InvalidRequest, LeaseLost, TimedOut, aio, ops
+from metastore.client.tests.failing_requests import fail_next
 from metastore.testing import SimulatedCluster
 
 TTL_S = 5
@@ -175,7 +175,7 @@ def test_a_leader_that_loses_its_lease_works_again_after_its_next_election(
                 leadership.check()
         return len(tokens)
 
-    fail_next(client, metastore.client.Unavailable("no node"))  # `lead` tries again
+    fail_next(client, metastore.Unavailable("no node"))  # `lead` tries again
     assert client.lead("scheduler", work) == 2
     assert tokens[1] > tokens[0]
 
@@ -205,7 +205,7 @@ def public(kind: type) -> dict[str, Any]:
 
 @pytest.mark.parametrize("name", sorted(set(aio.__all__) - {"Client", "open"}))
 def test_the_asyncio_recipes_have_the_same_names_and_attributes(name: str) -> None:
-    assert public(getattr(aio, name)) == public(getattr(metastore.client, name))
+    assert public(getattr(aio, name)) == public(getattr(metastore, name))
 
 
 def test_both_clients_are_opened_with_the_same_arguments() -> None:
@@ -213,7 +213,7 @@ def test_both_clients_are_opened_with_the_same_arguments() -> None:
 
 
 def test_both_clients_make_their_recipes_with_the_same_arguments() -> None:
-    threaded, asynchronous = public(metastore.client.Client), public(aio.Client)
+    threaded, asynchronous = public(metastore.Client), public(aio.Client)
     assert {name: threaded[name] for name in asynchronous} == asynchronous
     assert threaded.keys() - asynchronous.keys() == {"pipeline"}
 

@@ -3,10 +3,9 @@ returns credit for the events that the program has read."""
 
 from typing import Any
 
-from scripted_watches import put, send_events, watches
-from watching_clients import client_of, keys, wait_until
-
-from metastore.client import Revision
+from metastore import Revision
+from metastore.client.tests.scripted_watches import put, send_events, watches
+from metastore.client.tests.watching_clients import client_of, keys, wait_until
 from metastore.client.watches import watch_state
 from metastore.transport.protocol import watch_frames
 

@@ -12,14 +12,14 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any
 
-from metastore.api.calls import ApiError
-from metastore.api.failures import WatchCompacted
-from metastore.api.followed_watch import FollowedWatch
-from metastore.api.node_client import NodeClient
-from metastore.api.protocol.messages import rpc
-from metastore.api.services.watch import watch_messages
-from metastore.api.services.watch.watch_messages import FRAGMENT_BYTES_MAX, EventEncoder
 from metastore.client.watches.watch_state import Batch
+from metastore.etcd.calls import ApiError
+from metastore.etcd.failures import WatchCompacted
+from metastore.etcd.followed_watch import FollowedWatch
+from metastore.etcd.node_client import NodeClient
+from metastore.etcd.protocol.messages import rpc
+from metastore.etcd.services.watch import watch_messages
+from metastore.etcd.services.watch.watch_messages import FRAGMENT_BYTES_MAX, EventEncoder
 from metastore.transport.protocol.etcd_options import PROGRESS_MS
 from metastore.transport.protocol.watch_frames import WatchEvent, WatchFlag
 

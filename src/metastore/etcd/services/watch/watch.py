@@ -9,11 +9,11 @@ from collections.abc import AsyncIterator
 from contextlib import suppress
 from typing import Any
 
-from metastore.api.calls import ApiError, Caller
-from metastore.api.node_client import NodeClient
-from metastore.api.services.watch.subscription import Shared
-from metastore.api.services.watch.watch_messages import as_reason
-from metastore.api.services.watch.watch_stream import WatchStream
+from metastore.etcd.calls import ApiError, Caller
+from metastore.etcd.node_client import NodeClient
+from metastore.etcd.services.watch.subscription import Shared
+from metastore.etcd.services.watch.watch_messages import as_reason
+from metastore.etcd.services.watch.watch_stream import WatchStream
 from metastore.transport.protocol.auth_ops import Need
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import range_

@@ -7,9 +7,9 @@ These events are encoded only once.
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from metastore.api.calls import ApiError, Status
-from metastore.api.node_client import NodeClient
-from metastore.api.protocol.messages import mvcc, rpc
+from metastore.etcd.calls import ApiError, Status
+from metastore.etcd.node_client import NodeClient
+from metastore.etcd.protocol.messages import mvcc, rpc
 from metastore.transport.protocol.watch_frames import WatchEvent
 
 # For responses that belong to no watch: refusals, and progress of the whole stream.

@@ -11,8 +11,8 @@ must not lie below the start of any watch, or below an event that was sent.
 import asyncio
 from collections.abc import Callable, Iterable
 
-from metastore.api.node_client import NodeClient
-from metastore.api.services.watch.subscription import Subscription
+from metastore.etcd.node_client import NodeClient
+from metastore.etcd.services.watch.subscription import Subscription
 
 ASKED_MAX = 32  # progress reports that one stream requests at the same time
 ASK_AGAIN_S = 0.1  # pause before the next request to a node that has not reached the revision

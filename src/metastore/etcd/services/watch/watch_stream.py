@@ -13,19 +13,19 @@ from collections.abc import AsyncIterator, Iterable
 from types import AsyncGeneratorType
 from typing import Any
 
-from metastore.api.calls import ApiError
-from metastore.api.failures import WatchCompacted
-from metastore.api.node_client import NodeClient
-from metastore.api.protocol.messages import rpc
-from metastore.api.services.watch.subscription import Held, Shared, Subscription, Wanted
-from metastore.api.services.watch.watch_messages import (
+from metastore.etcd.calls import ApiError
+from metastore.etcd.failures import WatchCompacted
+from metastore.etcd.node_client import NodeClient
+from metastore.etcd.protocol.messages import rpc
+from metastore.etcd.services.watch.subscription import Held, Shared, Subscription, Wanted
+from metastore.etcd.services.watch.watch_messages import (
     DUPLICATE_ID,
     EMPTY_RANGE,
     INVALID_WATCH_ID,
     as_reason,
     refusal,
 )
-from metastore.api.services.watch.watch_progress import Progress, Signs
+from metastore.etcd.services.watch.watch_progress import Progress, Signs
 
 ANSWERS_MAX = 1024  # responses to requests that wait for the reader or for the node
 # Each stream may hold this much, even while all streams together hold too much.

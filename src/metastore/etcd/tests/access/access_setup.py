@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from metastore.api.access.authenticator import Authenticator
-from metastore.api.access.identity import Identity
-from metastore.api.access.passwords import Passwords
-from metastore.api.calls import ApiError, Caller, Status
-from metastore.api.failures import TIMED_OUT
+from metastore.etcd.access.authenticator import Authenticator
+from metastore.etcd.access.identity import Identity
+from metastore.etcd.access.passwords import Passwords
+from metastore.etcd.calls import ApiError, Caller, Status
+from metastore.etcd.failures import TIMED_OUT
 from metastore.transport.protocol.envelope import ReadLevel
 
 SECRET = b"s" * 32

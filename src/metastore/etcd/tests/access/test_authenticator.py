@@ -5,13 +5,13 @@ sufficient.
 import asyncio
 
 import pytest
-from access_setup import SECRET, Setup, refused, run
 
-from metastore.api.access import authenticator
-from metastore.api.access.authenticator import AUTH_FAILED, INVALID_TOKEN, NO_PASSWORD
-from metastore.api.access.identity import Identity
-from metastore.api.access.tokens import Claims, Grounds, SimpleTokens
-from metastore.api.calls import Caller
+from metastore.etcd.access import authenticator
+from metastore.etcd.access.authenticator import AUTH_FAILED, INVALID_TOKEN, NO_PASSWORD
+from metastore.etcd.access.identity import Identity
+from metastore.etcd.access.tokens import Claims, Grounds, SimpleTokens
+from metastore.etcd.calls import Caller
+from metastore.etcd.tests.access.access_setup import SECRET, Setup, refused, run
 from metastore.transport.protocol.auth_ops import AUTH_NOT_ENABLED
 
 

@@ -7,15 +7,15 @@ from typing import Any
 
 import jwt
 import pytest
-from access_setup import Setup, refused, run
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 from cryptography.x509.oid import NameOID
 
-from metastore.api.access.authenticator import INVALID_TOKEN
-from metastore.api.access.token_spec import read_spec
-from metastore.api.access.tokens import Tokens, TokenSpecInvalid
+from metastore.etcd.access.authenticator import INVALID_TOKEN
+from metastore.etcd.access.token_spec import read_spec
+from metastore.etcd.access.tokens import Tokens, TokenSpecInvalid
+from metastore.etcd.tests.access.access_setup import Setup, refused, run
 
 SECRET = "a shared secret of at least 32 bytes"
 FAR_S = 9_999_999_999

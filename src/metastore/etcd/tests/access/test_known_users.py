@@ -4,10 +4,10 @@ import asyncio
 from typing import Any
 
 import pytest
-from access_setup import FakeCluster, run
 
-from metastore.api.access import known_users
-from metastore.api.access.known_users import KnownUsers
+from metastore.etcd.access import known_users
+from metastore.etcd.access.known_users import KnownUsers
+from metastore.etcd.tests.access.access_setup import FakeCluster, run
 
 
 async def turns() -> None:

@@ -6,10 +6,10 @@ from typing import Any
 
 import bcrypt
 import pytest
-from access_setup import CHEAP, refused, run
 
-from metastore.api.access import passwords as module
-from metastore.api.access.passwords import TOO_MANY, Passwords
+from metastore.etcd.access import passwords as module
+from metastore.etcd.access.passwords import TOO_MANY, Passwords
+from metastore.etcd.tests.access.access_setup import CHEAP, refused, run
 
 
 def test_only_the_first_72_bytes_of_a_password_are_compared_as_in_etcd() -> None:

@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
-from metastore.api.access.authenticator import INVALID_TOKEN, NO_SECRET, Authenticator
-from metastore.api.access.passwords import Passwords
-from metastore.api.access.tokens import Grounds, SimpleTokens
-from metastore.api.calls import ApiError, Caller
+from metastore.etcd.access.authenticator import INVALID_TOKEN, NO_SECRET, Authenticator
+from metastore.etcd.access.passwords import Passwords
+from metastore.etcd.access.tokens import Grounds, SimpleTokens
+from metastore.etcd.calls import ApiError, Caller
 from metastore.transport.protocol.auth_ops import SECRET_BYTES, AuthAction
 
 CHEAP = 4  # bcrypt's least cost

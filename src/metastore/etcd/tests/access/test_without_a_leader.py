@@ -1,11 +1,10 @@
 """Identifies callers without a leader: for local reads, the data of the own node suffice."""
 
-from access_setup import Setup, refused, run
-
-from metastore.api.access.authenticator import INVALID_TOKEN
-from metastore.api.access.identity import Identity
-from metastore.api.calls import Caller
-from metastore.api.failures import TIMED_OUT
+from metastore.etcd.access.authenticator import INVALID_TOKEN
+from metastore.etcd.access.identity import Identity
+from metastore.etcd.calls import Caller
+from metastore.etcd.failures import TIMED_OUT
+from metastore.etcd.tests.access.access_setup import Setup, refused, run
 from metastore.transport.protocol.envelope import ReadLevel
 
 

@@ -9,10 +9,10 @@ from typing import Any
 
 import grpc
 
-from metastore.api.calls import ApiError, Caller, Method, Starting, Status
-from metastore.api.grpc.server import GrpcServer
-from metastore.api.listener.peers import Peer
-from metastore.api.protocol.messages import rpc
+from metastore.etcd.calls import ApiError, Caller, Method, Starting, Status
+from metastore.etcd.grpc.server import GrpcServer
+from metastore.etcd.listener.peers import Peer
+from metastore.etcd.protocol.messages import rpc
 
 KV, WATCH = "etcdserverpb.KV", "etcdserverpb.Watch"
 PUT, RANGE, STREAM = f"/{KV}/Put", f"/{KV}/Range", f"/{KV}/RangeStream"

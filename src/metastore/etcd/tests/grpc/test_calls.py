@@ -6,7 +6,10 @@ from typing import Any
 
 import grpc
 import pytest
-from grpc_serving import (
+
+from metastore.etcd.grpc.limits import MESSAGE_BYTES_MAX
+from metastore.etcd.protocol.messages import rpc
+from metastore.etcd.tests.grpc.grpc_serving import (
     LIMIT_S,
     PEER,
     PUT,
@@ -17,9 +20,6 @@ from grpc_serving import (
     status_of,
     status_of_stream,
 )
-
-from metastore.api.grpc.limits import MESSAGE_BYTES_MAX
-from metastore.api.protocol.messages import rpc
 
 
 def put(key: bytes, value: bytes = b"") -> bytes:
@@ -53,10 +53,10 @@ def test_a_service_error_reaches_the_client_with_its_code_and_exact_text() -> No
 def test_a_bug_in_a_service_fails_only_its_own_call_and_logs_one_error(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    with caplog.at_level(logging.ERROR, logger="metastore.api.grpc"):
+    with caplog.at_level(logging.ERROR, logger="metastore.etcd.grpc"):
         found = statuses_of(PUT, put(b"defect"), put(b"no reply"), put(b"k"))
     assert [code for code, _ in found] == ["INTERNAL", "INTERNAL", "OK"]
-    ours = [record for record in caplog.records if record.name == "metastore.api.grpc"]
+    ours = [record for record in caplog.records if record.name == "metastore.etcd.grpc"]
     assert [record.__dict__["method"] for record in ours] == [PUT, PUT]
 
 

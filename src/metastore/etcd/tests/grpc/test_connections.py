@@ -7,15 +7,24 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 import pytest
-from grpc_serving import LIMIT_S, PEER, PUT, RANGE, STREAM, WATCHING, Echo, methods_of
 
-from metastore.api.grpc import connection, limits
-from metastore.api.grpc.framing import framed
-from metastore.api.grpc.server import GrpcServer
-from metastore.api.http2 import connection as http2_connection
-from metastore.api.http2.fields import write_fields
-from metastore.api.http2.frames import PREFACE, FrameType, encode_frame
-from metastore.api.protocol.messages import rpc
+from metastore.etcd.grpc import connection, limits
+from metastore.etcd.grpc.framing import framed
+from metastore.etcd.grpc.server import GrpcServer
+from metastore.etcd.http2 import connection as http2_connection
+from metastore.etcd.http2.fields import write_fields
+from metastore.etcd.http2.frames import PREFACE, FrameType, encode_frame
+from metastore.etcd.protocol.messages import rpc
+from metastore.etcd.tests.grpc.grpc_serving import (
+    LIMIT_S,
+    PEER,
+    PUT,
+    RANGE,
+    STREAM,
+    WATCHING,
+    Echo,
+    methods_of,
+)
 
 END_STREAM, END_HEADERS = 1, 4
 SETTINGS = encode_frame(FrameType.SETTINGS, 0, 0, b"\0\4\x7f\xff\xff\xff")  # unlimited windows

@@ -4,9 +4,9 @@ import asyncio
 
 import grpc
 import pytest
-from grpc_serving import LIMIT_S, PUT, STREAM, WATCHING, served, status_of
 
-from metastore.api.protocol.messages import rpc
+from metastore.etcd.protocol.messages import rpc
+from metastore.etcd.tests.grpc.grpc_serving import LIMIT_S, PUT, STREAM, WATCHING, served, status_of
 
 WAIT = rpc.PutRequest(key=b"wait").SerializeToString()
 QUICK = rpc.PutRequest(key=b"k").SerializeToString()

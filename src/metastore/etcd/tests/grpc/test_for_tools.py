@@ -7,7 +7,8 @@ import pytest
 from google.protobuf import descriptor_pb2
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection_pb2
-from grpc_serving import KV, LIMIT_S, WATCH, served, status_of
+
+from metastore.etcd.tests.grpc.grpc_serving import KV, LIMIT_S, WATCH, served, status_of
 
 SERVING, NOT_SERVING = 1, 2
 REFLECTIONS = ("grpc.reflection.v1.ServerReflection", "grpc.reflection.v1alpha.ServerReflection")

@@ -7,9 +7,9 @@ from collections.abc import Callable
 
 import pytest
 
-from metastore.api.calls import ApiError, Status
-from metastore.api.grpc.framing import MessageReader, framed
-from metastore.api.grpc.limits import MESSAGE_BYTES_MAX
+from metastore.etcd.calls import ApiError, Status
+from metastore.etcd.grpc.framing import MessageReader, framed
+from metastore.etcd.grpc.limits import MESSAGE_BYTES_MAX
 
 
 def packed(message: bytes) -> bytes:

@@ -2,8 +2,8 @@
 
 import pytest
 
-from metastore.api.calls import ApiError, Status
-from metastore.api.grpc.heads import (
+from metastore.etcd.calls import ApiError, Status
+from metastore.etcd.grpc.heads import (
     Head,
     Methods,
     Refusal,
@@ -12,8 +12,8 @@ from metastore.api.grpc.heads import (
     head_reader,
     refusal_block,
 )
-from metastore.api.http2.fields import Field, FieldReader
-from metastore.api.listener.peers import Peer
+from metastore.etcd.http2.fields import Field, FieldReader
+from metastore.etcd.listener.peers import Peer
 
 PUT = "/etcdserverpb.KV/Put"
 

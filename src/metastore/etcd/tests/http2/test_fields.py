@@ -5,8 +5,8 @@ import random
 import pytest
 from hpack import Decoder, Encoder
 
-from metastore.api.http2.fields import FieldReader, FieldsInvalid, write_fields
-from metastore.api.http2.huffman import HuffmanInvalid, decode
+from metastore.etcd.http2.fields import FieldReader, FieldsInvalid, write_fields
+from metastore.etcd.http2.huffman import HuffmanInvalid, decode
 
 PLENTY = 1 << 20
 

@@ -3,12 +3,20 @@
 import struct
 
 import pytest
-from http2_talk import BLOCK, HEADERS, TRAILERS, frames, greeted, opened, server
 
-from metastore.api.http2.connection import CONTROL_FRAMES_PER_S, RESET_COST
-from metastore.api.http2.events import Abandoned, Failed, Flushed, Received
-from metastore.api.http2.fields import write_fields
-from metastore.api.http2.frames import PREFACE, ErrorCode, FrameType, encode_frame
+from metastore.etcd.http2.connection import CONTROL_FRAMES_PER_S, RESET_COST
+from metastore.etcd.http2.events import Abandoned, Failed, Flushed, Received
+from metastore.etcd.http2.fields import write_fields
+from metastore.etcd.http2.frames import PREFACE, ErrorCode, FrameType, encode_frame
+from metastore.etcd.tests.http2.http2_talk import (
+    BLOCK,
+    HEADERS,
+    TRAILERS,
+    frames,
+    greeted,
+    opened,
+    server,
+)
 
 END_STREAM, END_HEADERS, PADDED, PRIORITY = 0x1, 0x4, 0x8, 0x20
 OPEN = encode_frame(FrameType.HEADERS, END_HEADERS, 1, BLOCK)

@@ -5,11 +5,11 @@ import random
 import h2.events
 import h2.settings
 import pytest
-from http2_talk import FIELDS, HEADERS, TRAILERS, Talk
 
-from metastore.api.http2.events import Abandoned, Flushed, Opened
-from metastore.api.http2.fields import write_fields
-from metastore.api.http2.frames import WINDOW_DEFAULT
+from metastore.etcd.http2.events import Abandoned, Flushed, Opened
+from metastore.etcd.http2.fields import write_fields
+from metastore.etcd.http2.frames import WINDOW_DEFAULT
+from metastore.etcd.tests.http2.http2_talk import FIELDS, HEADERS, TRAILERS, Talk
 
 
 def test_a_request_and_its_response_are_transferred_completely() -> None:

@@ -7,8 +7,6 @@ from typing import Any
 
 import grpc
 
-from metastore.api.importing.source import Source, SourceOptions
-from metastore.api.protocol.messages import mvcc, rpc
 from metastore.client.results import (
     BatchResult,
     KeepAlive,
@@ -21,6 +19,8 @@ from metastore.client.results import (
     TxnResult,
     plain_words,
 )
+from metastore.etcd.importing.source import Source, SourceOptions
+from metastore.etcd.protocol.messages import mvcc, rpc
 from metastore.transport.protocol.schema import LEASE_EXISTS, LEASE_NOT_FOUND, Op, Operation
 
 REQUESTS = {

@@ -4,17 +4,17 @@ from pathlib import Path
 
 import pytest
 
-from metastore.api.importing import plan as plan_module
-from metastore.api.importing.plan import (
+from metastore.client.client import REQUEST_BYTES_MAX
+from metastore.client.errors import InvalidRequest
+from metastore.client.ops import put, txn
+from metastore.etcd.importing import plan as plan_module
+from metastore.etcd.importing.plan import (
     BATCH_BYTES_MAX,
     BATCH_KEYS_MAX,
     TRANSACTION_KEYS_MAX,
     Plan,
     Put,
 )
-from metastore.client.client import REQUEST_BYTES_MAX
-from metastore.client.errors import InvalidRequest
-from metastore.client.ops import put, txn
 from metastore.transport.protocol.schema import encode_request
 
 NONE: frozenset[int] = frozenset()

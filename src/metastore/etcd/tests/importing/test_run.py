@@ -6,11 +6,16 @@ from typing import Any
 
 import grpc
 import pytest
-from scripted_etcd import ScriptedCluster, ScriptedEtcd, connected, kv
 
-from metastore.api.importing.run import Import, Report, Wanted
-from metastore.api.importing.target import Granted, Renewing, Target
 from metastore.client.errors import InvalidRequest, OutcomeUnknown, Unavailable
+from metastore.etcd.importing.run import Import, Report, Wanted
+from metastore.etcd.importing.target import Granted, Renewing, Target
+from metastore.etcd.tests.importing.scripted_etcd import (
+    ScriptedCluster,
+    ScriptedEtcd,
+    connected,
+    kv,
+)
 
 KEYS = [
     kv(b"a", 9, b"1"),

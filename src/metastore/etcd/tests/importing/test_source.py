@@ -4,10 +4,10 @@ from pathlib import Path
 
 import grpc
 import pytest
-from scripted_etcd import ScriptedEtcd, connected, kv
 
-from metastore.api.importing.source import PAGE_BYTES, Source, SourceOptions
 from metastore.client.errors import InvalidRequest, MetastoreError, PermissionDenied, Unavailable
+from metastore.etcd.importing.source import PAGE_BYTES, Source, SourceOptions
+from metastore.etcd.tests.importing.scripted_etcd import ScriptedEtcd, connected, kv
 
 ALL = (b"\0", b"\0")
 

@@ -9,12 +9,12 @@ from typing import Any
 
 import grpc
 from aiohttp import web
-from grpc_serving import LIMIT_S, PUT, Echo, served
 
-from metastore.api.grpc.server import GrpcServer
-from metastore.api.listener.listener import Listener
-from metastore.api.protocol.messages import rpc
-from metastore.transport.encryption.tls import TlsFiles
+from metastore.base.tls import TlsFiles
+from metastore.etcd.grpc.server import GrpcServer
+from metastore.etcd.listener.listener import Listener
+from metastore.etcd.protocol.messages import rpc
+from metastore.etcd.tests.grpc.grpc_serving import LIMIT_S, PUT, Echo, served
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 REQUEST = b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n"

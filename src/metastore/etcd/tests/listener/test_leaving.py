@@ -5,11 +5,11 @@ from typing import Any
 
 import pytest
 from aiohttp import web
-from fronting import no_grpc
 
-from metastore.api.listener import limits
-from metastore.api.listener.listener import Listener
-from metastore.transport.process import system
+from metastore.base import system
+from metastore.etcd.listener import limits
+from metastore.etcd.listener.listener import Listener
+from metastore.etcd.tests.listener.fronting import no_grpc
 
 LIMIT_S = 20.0
 REQUEST = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"

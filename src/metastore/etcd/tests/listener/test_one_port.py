@@ -7,12 +7,12 @@ from functools import partial
 import aiohttp
 import grpc
 import pytest
-from fronting import PREFACE, REQUEST, ask_put, fronted
-from grpc_serving import LIMIT_S, STREAM, WATCHING, status_of
 
-from metastore.api.grpc import limits as grpc_limits
-from metastore.api.listener import limits, protocol_detection
-from metastore.api.protocol.messages import rpc
+from metastore.etcd.grpc import limits as grpc_limits
+from metastore.etcd.listener import limits, protocol_detection
+from metastore.etcd.protocol.messages import rpc
+from metastore.etcd.tests.grpc.grpc_serving import LIMIT_S, STREAM, WATCHING, status_of
+from metastore.etcd.tests.listener.fronting import PREFACE, REQUEST, ask_put, fronted
 
 
 async def read_all(reader: asyncio.StreamReader) -> bytes:

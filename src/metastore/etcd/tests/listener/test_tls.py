@@ -13,10 +13,16 @@ import pytest
 from certificates import Authority
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
-from fronting import REQUEST, ask_put, client_context, fronted, secure_channel
-from grpc_serving import LIMIT_S, PUT, status_of
 
-from metastore.transport.encryption.tls import Tls, TlsFiles
+from metastore.base.tls import Tls, TlsFiles
+from metastore.etcd.tests.grpc.grpc_serving import LIMIT_S, PUT, status_of
+from metastore.etcd.tests.listener.fronting import (
+    REQUEST,
+    ask_put,
+    client_context,
+    fronted,
+    secure_channel,
+)
 from metastore.transport.errors import TlsFilesInvalid
 
 

@@ -9,12 +9,12 @@ import grpc
 import pytest
 from aiohttp import web
 from certificates import Authority
-from fronting import ask_put, secure_channel
-from grpc_serving import served
 
-from metastore.api.listener.listener import Listener
+from metastore.base.tls import TlsFiles
+from metastore.etcd.listener.listener import Listener
+from metastore.etcd.tests.grpc.grpc_serving import served
+from metastore.etcd.tests.listener.fronting import ask_put, secure_channel
 from metastore.transport.addresses import check_listening
-from metastore.transport.encryption.tls import TlsFiles
 from metastore.transport.errors import BindFailed
 
 

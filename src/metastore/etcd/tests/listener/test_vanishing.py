@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 from aiohttp import web
-from fronting import no_grpc
 
-from metastore.api.listener import limits
-from metastore.api.listener.listener import Listener
-from metastore.transport.process.system import _TCP_INFO
+from metastore.base.system import _TCP_INFO
+from metastore.etcd.listener import limits
+from metastore.etcd.listener.listener import Listener
+from metastore.etcd.tests.listener.fronting import no_grpc
 
 pytestmark = pytest.mark.linux  # only Linux has filters for sockets
 

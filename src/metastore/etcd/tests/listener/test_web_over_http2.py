@@ -12,14 +12,14 @@ import httpx
 import pytest
 from aiohttp import web
 from certificates import Authority
-from fronting import client_context
-from grpc_serving import LIMIT_S
 
-from metastore.api.grpc.server import GrpcServer
-from metastore.api.grpc.web_request import ResponseReader
-from metastore.api.listener.listener import Listener
-from metastore.api.web.call_headers import caller_of
-from metastore.transport.encryption.tls import TlsFiles
+from metastore.base.tls import TlsFiles
+from metastore.etcd.grpc.server import GrpcServer
+from metastore.etcd.grpc.web_request import ResponseReader
+from metastore.etcd.listener.listener import Listener
+from metastore.etcd.tests.grpc.grpc_serving import LIMIT_S
+from metastore.etcd.tests.listener.fronting import client_context
+from metastore.etcd.web.call_headers import caller_of
 
 LINE = b"x" * 9_999 + b"\n"
 

@@ -5,8 +5,8 @@ from pathlib import Path
 import compile_protocol
 from google.protobuf import descriptor_pool
 
-from metastore.api.calls import methods
-from metastore.api.protocol import messages
+from metastore.etcd.calls import methods
+from metastore.etcd.protocol import messages
 
 
 def test_the_descriptor_file_is_up_to_date_with_the_proto_files(tmp_path: Path) -> None:

@@ -4,14 +4,13 @@ import asyncio
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any
 
-from engine_link import PLAY_S, EngineLink
-
-from metastore.api.access.authenticator import Authenticator
-from metastore.api.access.passwords import Passwords
-from metastore.api.calls import ApiError, Caller
-from metastore.api.node_client import NodeClient
-from metastore.api.protocol.messages import rpc
-from metastore.api.services.auth import Auth
+from metastore.etcd.access.authenticator import Authenticator
+from metastore.etcd.access.passwords import Passwords
+from metastore.etcd.calls import ApiError, Caller
+from metastore.etcd.node_client import NodeClient
+from metastore.etcd.protocol.messages import rpc
+from metastore.etcd.services.auth import Auth
+from metastore.etcd.tests.services.engine_link import PLAY_S, EngineLink
 from metastore.transport.protocol.schema import Operation
 
 CHEAP = 4  # bcrypt's least cost

@@ -8,12 +8,12 @@ import asyncio
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any
 
-from metastore.api.calls import ApiError, Caller, Status
-from metastore.api.failures import AnswerTooLarge
-from metastore.api.protocol.messages import rpc
 from metastore.engines.contract import LogRecord
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.state import State
+from metastore.etcd.calls import ApiError, Caller, Status
+from metastore.etcd.failures import AnswerTooLarge
+from metastore.etcd.protocol.messages import rpc
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import Op, Operation

@@ -4,11 +4,10 @@ import asyncio
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from typing import Any
 
-from engine_link import CALLER, PLAY_S, EngineLink
-from watch_link import LinkedWatch
-
-from metastore.api.calls import Caller
-from metastore.api.protocol.messages import rpc
+from metastore.etcd.calls import Caller
+from metastore.etcd.protocol.messages import rpc
+from metastore.etcd.tests.services.engine_link import CALLER, PLAY_S, EngineLink
+from metastore.etcd.tests.services.watch_link import LinkedWatch
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.schema import Op, Operation
 from metastore.transport.protocol.watch_frames import WatchFlag

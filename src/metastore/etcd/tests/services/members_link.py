@@ -7,9 +7,9 @@ import asyncio
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any
 
-from metastore.api.calls import ApiError, Caller, Status
-from metastore.api.protocol.messages import rpc
-from metastore.api.services.cluster import Cluster
+from metastore.etcd.calls import ApiError, Caller, Status
+from metastore.etcd.protocol.messages import rpc
+from metastore.etcd.services.cluster import Cluster
 from metastore.transport.protocol.auth_ops import PERMISSION_DENIED, Need
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.member_ops import (

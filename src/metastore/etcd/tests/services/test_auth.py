@@ -2,13 +2,13 @@
 integration/."""
 
 import pytest
-from auth_link import AuthLink, Gateway, outcome, play
-from engine_link import header
 
-from metastore.api.access.authenticator import AUTH_FAILED, INVALID_TOKEN, NO_PASSWORD
-from metastore.api.calls import Caller
-from metastore.api.protocol.messages import auth as authpb
-from metastore.api.protocol.messages import rpc
+from metastore.etcd.access.authenticator import AUTH_FAILED, INVALID_TOKEN, NO_PASSWORD
+from metastore.etcd.calls import Caller
+from metastore.etcd.protocol.messages import auth as authpb
+from metastore.etcd.protocol.messages import rpc
+from metastore.etcd.tests.services.auth_link import AuthLink, Gateway, outcome, play
+from metastore.etcd.tests.services.engine_link import header
 from metastore.transport.protocol.auth_ops import PERMISSION_DENIED, USER_EMPTY, AuthAction
 from metastore.transport.protocol.schema import Op, put
 

@@ -2,11 +2,20 @@
 Texts and codes are those of a real etcd."""
 
 import pytest
-from members_link import CALLER, HEADER, NEW_ID, MembersLink, answer, info, play, refusal
 
-from metastore.api.calls import ApiError, Status
-from metastore.api.protocol.messages import rpc
-from metastore.api.services.cluster import NODE_ID_MAX, NODE_ID_MIN, draw_node_id
+from metastore.etcd.calls import ApiError, Status
+from metastore.etcd.protocol.messages import rpc
+from metastore.etcd.services.cluster import NODE_ID_MAX, NODE_ID_MIN, draw_node_id
+from metastore.etcd.tests.services.members_link import (
+    CALLER,
+    HEADER,
+    NEW_ID,
+    MembersLink,
+    answer,
+    info,
+    play,
+    refusal,
+)
 from metastore.transport.protocol.auth_ops import PERMISSION_DENIED
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.member_ops import WOULD_LOSE_QUORUM, ChangeKind, MemberInfo

@@ -4,10 +4,9 @@ import asyncio
 from collections.abc import Sequence
 from typing import Any
 
-from auth_link import AuthLink, Gateway, outcome
-
-from metastore.api.access.authenticator import INVALID_TOKEN
-from metastore.api.calls import Caller
+from metastore.etcd.access.authenticator import INVALID_TOKEN
+from metastore.etcd.calls import Caller
+from metastore.etcd.tests.services.auth_link import AuthLink, Gateway, outcome
 from metastore.transport.encryption.curve_keys import new_keys
 from metastore.transport.encryption.tokens import Token, format_url
 from metastore.transport.protocol.auth_ops import AuthAction, Permission, auth

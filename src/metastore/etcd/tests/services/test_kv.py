@@ -3,13 +3,13 @@
 from typing import Any
 
 import pytest
-from engine_link import CALLER, EngineLink, fill, header, play
 
-from metastore.api.calls import ApiError
-from metastore.api.failures import TOO_LARGE
-from metastore.api.protocol.messages import mvcc, rpc
-from metastore.api.services.kv import SHARED_BYTES_MAX, Kv
-from metastore.api.services.translation import MESSAGE_BYTES_MAX
+from metastore.etcd.calls import ApiError
+from metastore.etcd.failures import TOO_LARGE
+from metastore.etcd.protocol.messages import mvcc, rpc
+from metastore.etcd.services.kv import SHARED_BYTES_MAX, Kv
+from metastore.etcd.services.translation import MESSAGE_BYTES_MAX
+from metastore.etcd.tests.services.engine_link import CALLER, EngineLink, fill, header, play
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import Op

@@ -5,13 +5,13 @@ from collections.abc import AsyncIterator, Callable
 from typing import Any
 
 import pytest
-from engine_link import CALLER, EngineLink, header, play
 
-from metastore.api import shared_requests
-from metastore.api.calls import ApiError, Status
-from metastore.api.protocol.messages import rpc
-from metastore.api.services import lease as lease_module
-from metastore.api.services.lease import CHOSEN_MIN, Lease
+from metastore.etcd import shared_requests
+from metastore.etcd.calls import ApiError, Status
+from metastore.etcd.protocol.messages import rpc
+from metastore.etcd.services import lease as lease_module
+from metastore.etcd.services.lease import CHOSEN_MIN, Lease
+from metastore.etcd.tests.services.engine_link import CALLER, EngineLink, header, play
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.schema import Op
 

@@ -4,12 +4,12 @@ import asyncio
 from typing import Any
 
 import pytest
-from line_link import CALLER, LineLink, cancelled, eventually, play
 
-from metastore.api.calls import ApiError, Status
-from metastore.api.failures import WatchCompacted
-from metastore.api.protocol.messages import lock
-from metastore.api.services.lock import Lock
+from metastore.etcd.calls import ApiError, Status
+from metastore.etcd.failures import WatchCompacted
+from metastore.etcd.protocol.messages import lock
+from metastore.etcd.services.lock import Lock
+from metastore.etcd.tests.services.line_link import CALLER, LineLink, cancelled, eventually, play
 from metastore.transport.protocol import schema
 
 

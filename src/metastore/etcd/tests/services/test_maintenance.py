@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from metastore.api.access.authenticator import INVALID_TOKEN
-from metastore.api.calls import ApiError, Caller, Status
-from metastore.api.failures import TIMED_OUT
-from metastore.api.protocol.messages import rpc
-from metastore.api.services.maintenance import Maintenance
+from metastore.etcd.access.authenticator import INVALID_TOKEN
+from metastore.etcd.calls import ApiError, Caller, Status
+from metastore.etcd.failures import TIMED_OUT
+from metastore.etcd.protocol.messages import rpc
+from metastore.etcd.services.maintenance import Maintenance
 from metastore.transport.protocol import member_ops
 from metastore.transport.protocol.auth_ops import PERMISSION_DENIED, USER_EMPTY, Need
 from metastore.transport.protocol.envelope import ReadLevel

@@ -3,13 +3,13 @@
 from typing import Any
 
 import pytest
-from engine_link import CALLER, EngineLink, fill, header, play
 
-from metastore.api.calls import ApiError, Status
-from metastore.api.failures import AnswerTooLarge
-from metastore.api.protocol.messages import rpc
-from metastore.api.services import kv, ranges
-from metastore.api.services.kv import Kv
+from metastore.etcd.calls import ApiError, Status
+from metastore.etcd.failures import AnswerTooLarge
+from metastore.etcd.protocol.messages import rpc
+from metastore.etcd.services import kv, ranges
+from metastore.etcd.services.kv import Kv
+from metastore.etcd.tests.services.engine_link import CALLER, EngineLink, fill, header, play
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.schema import Op
 

@@ -4,11 +4,11 @@ from typing import Any
 
 import pytest
 
-from metastore.api.calls import ApiError, Status
-from metastore.api.failures import TOO_LARGE
-from metastore.api.protocol.messages import rpc
-from metastore.api.services import translation
-from metastore.api.services.translation import to_delete_range, to_put, to_range, to_txn
+from metastore.etcd.calls import ApiError, Status
+from metastore.etcd.failures import TOO_LARGE
+from metastore.etcd.protocol.messages import rpc
+from metastore.etcd.services import translation
+from metastore.etcd.services.translation import to_delete_range, to_put, to_range, to_txn
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.schema import CompareResult, CompareTarget, SortOrder, SortTarget
 

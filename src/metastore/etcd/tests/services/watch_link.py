@@ -9,13 +9,13 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Sequence
 from typing import Any
 
-from metastore.api.calls import ApiError, Caller, Status
-from metastore.api.failures import TIMED_OUT
-from metastore.api.protocol.messages import rpc
-from metastore.api.services.watch.subscription import Shared
-from metastore.api.services.watch.watch import Watch
-from metastore.api.services.watch.watch_stream import WatchStream
 from metastore.client.watches.watch_state import Batch
+from metastore.etcd.calls import ApiError, Caller, Status
+from metastore.etcd.failures import TIMED_OUT
+from metastore.etcd.protocol.messages import rpc
+from metastore.etcd.services.watch.subscription import Shared
+from metastore.etcd.services.watch.watch import Watch
+from metastore.etcd.services.watch.watch_stream import WatchStream
 from metastore.transport.protocol.envelope import ReadLevel
 
 PLAY_S = 20.0

@@ -9,16 +9,16 @@ from typing import Any
 
 import pytest
 
-from metastore.api.calls import ApiError, Caller, Status
-from metastore.api.snapshot import conversion, snapshot_files
-from metastore.api.snapshot.conversion import ConversionFailed, convert
-from metastore.api.snapshot.snapshot_files import BLOB_BYTES, SnapshotFiles
 from metastore.client.errors import PermissionDenied, Unavailable
 from metastore.engines.contract import SnapshotMeta
 from metastore.engines.files import Files
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.snapshots.snapshot_format import SnapshotHeader, write_snapshot
 from metastore.engines.state import State
+from metastore.etcd.calls import ApiError, Caller, Status
+from metastore.etcd.snapshot import conversion, snapshot_files
+from metastore.etcd.snapshot.conversion import ConversionFailed, convert
+from metastore.etcd.snapshot.snapshot_files import BLOB_BYTES, SnapshotFiles
 from metastore.node.membership.member_record import Membership
 from metastore.node.offline.etcd.bolt_reader import BoltReader
 

@@ -7,9 +7,9 @@ import asyncio
 from typing import Any
 
 import pytest
-from web_serving import Served, served
 
-from metastore.api.web.browsers import BrowserRules
+from metastore.etcd.tests.web.web_serving import Served, served
+from metastore.etcd.web.browsers import BrowserRules
 
 PUT, KEY = "/v3/kv/put", '{"key":"YQ=="}'
 OWN = "http://x"

@@ -5,16 +5,16 @@ from typing import Any
 
 import pytest
 from aiohttp.web_protocol import RequestPayloadError
-from web_serving import LIMIT_S, Fakes, Served, served
 
-from metastore.api.calls import ApiError, Status
-from metastore.api.grpc.call import FAILED
-from metastore.api.grpc.limits import MESSAGE_BYTES_MAX
-from metastore.api.metrics import Metrics
-from metastore.api.node_client import STOPPED
-from metastore.api.protocol.messages import mvcc, rpc
-from metastore.api.web.incoming import Incoming, RequestRefused
-from metastore.api.web.limits import BODY_BYTES_MAX
+from metastore.etcd.calls import ApiError, Status
+from metastore.etcd.grpc.call import FAILED
+from metastore.etcd.grpc.limits import MESSAGE_BYTES_MAX
+from metastore.etcd.metrics import Metrics
+from metastore.etcd.node_client import STOPPED
+from metastore.etcd.protocol.messages import mvcc, rpc
+from metastore.etcd.tests.web.web_serving import LIMIT_S, Fakes, Served, served
+from metastore.etcd.web.incoming import Incoming, RequestRefused
+from metastore.etcd.web.limits import BODY_BYTES_MAX
 
 RANGE, PUT = "/v3/kv/range", "/v3/kv/put"
 KEY = '{"key":"YQ=="}'
@@ -242,7 +242,7 @@ def test_a_stopping_server_finishes_running_calls_and_refuses_new_ones() -> None
 def test_a_call_that_exceeds_the_stop_timeout_fails_with_server_stopped(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("metastore.api.web.limits.STOP_S", 0.01)
+    monkeypatch.setattr("metastore.etcd.web.limits.STOP_S", 0.01)
 
     async def body(one: Served) -> None:
         client = await one.connect()

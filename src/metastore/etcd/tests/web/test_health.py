@@ -4,9 +4,9 @@ import asyncio
 from typing import Any
 
 import pytest
-from web_serving import Served, served
 
-from metastore.api.calls import ApiError, Status
+from metastore.etcd.calls import ApiError, Status
+from metastore.etcd.tests.web.web_serving import Served, served
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.etcd_options import ETCD_VERSION
 

@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
-from metastore.api.protocol.messages import mvcc, rpc
-from metastore.api.web.json_messages import DEPTH_MAX, to_json, to_message
-from metastore.api.web.json_text import Malformed, first_value
+from metastore.etcd.protocol.messages import mvcc, rpc
+from metastore.etcd.web.json_messages import DEPTH_MAX, to_json, to_message
+from metastore.etcd.web.json_text import Malformed, first_value
 
 
 def ranged(text: str) -> Any:

@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from metastore.api.web import json_text
-from metastore.api.web.json_text import (
+from metastore.etcd.web import json_text
+from metastore.etcd.web.json_text import (
     UNFINISHED,
     Fraction,
     JsonStream,

@@ -4,11 +4,11 @@ import asyncio
 from typing import Any
 
 from prometheus_client.parser import text_string_to_metric_families
-from web_serving import Served, served
 
-from metastore.api.calls import ApiError, Method, Status
-from metastore.api.metrics import Metrics
-from metastore.api.protocol.messages import rpc
+from metastore.etcd.calls import ApiError, Method, Status
+from metastore.etcd.metrics import Metrics
+from metastore.etcd.protocol.messages import rpc
+from metastore.etcd.tests.web.web_serving import Served, served
 
 Samples = dict[tuple[str, frozenset[tuple[str, str]]], float]
 

@@ -4,11 +4,11 @@ import asyncio
 from typing import Any
 
 import pytest
-from web_serving import LIMIT_S, Served, served
 
-from metastore.api.calls import methods
-from metastore.api.protocol.messages import SERVICES
-from metastore.api.web.paths import PATHS
+from metastore.etcd.calls import methods
+from metastore.etcd.protocol.messages import SERVICES
+from metastore.etcd.tests.web.web_serving import LIMIT_S, Served, served
+from metastore.etcd.web.paths import PATHS
 
 RANGE, PUT = "/v3/kv/range", "/v3/kv/put"
 KEY = '{"key":"YQ=="}'

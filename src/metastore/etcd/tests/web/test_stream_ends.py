@@ -4,10 +4,10 @@ import asyncio
 from typing import Any
 
 import pytest
-from web_serving import LIMIT_S, Served, served
 
-from metastore.api.calls import ApiError, Status
-from metastore.api.node_client import STOPPED
+from metastore.etcd.calls import ApiError, Status
+from metastore.etcd.node_client import STOPPED
+from metastore.etcd.tests.web.web_serving import LIMIT_S, Served, served
 
 WATCH, KEEP_ALIVE, SNAPSHOT = "/v3/watch", "/v3/lease/keepalive", "/v3/maintenance/snapshot"
 CREATE = '{"create_request":{"key":"YQ=="}}'

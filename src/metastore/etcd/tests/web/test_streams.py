@@ -5,11 +5,11 @@ from typing import Any
 
 import aiohttp
 import pytest
-from web_serving import Served, served
 
-from metastore.api.grpc.limits import MESSAGE_BYTES_MAX
-from metastore.api.protocol.messages import rpc
-from metastore.api.web.limits import BODY_BYTES_MAX
+from metastore.etcd.grpc.limits import MESSAGE_BYTES_MAX
+from metastore.etcd.protocol.messages import rpc
+from metastore.etcd.tests.web.web_serving import Served, served
+from metastore.etcd.web.limits import BODY_BYTES_MAX
 
 WATCH, KEEP_ALIVE, SNAPSHOT = "/v3/watch", "/v3/lease/keepalive", "/v3/maintenance/snapshot"
 CREATE = '{"create_request":{"key":"YQ=="}}'
@@ -176,7 +176,7 @@ def test_a_body_may_be_longer_than_the_limit_of_one_message() -> None:
 def test_an_unfinished_message_is_refused_after_a_time_but_an_idle_stream_stays_open(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("metastore.api.web.limits.MESSAGE_S", 0.02)
+    monkeypatch.setattr("metastore.etcd.web.limits.MESSAGE_S", 0.02)
 
     async def body(one: Served) -> None:
         idle = await one.connect()

@@ -8,10 +8,10 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from typing import Any, NamedTuple
 
-from metastore.api.calls import ApiError, Caller, Method, Status
-from metastore.api.metrics import Metrics
-from metastore.api.protocol.messages import rpc
-from metastore.api.web.app import WebApp
+from metastore.etcd.calls import ApiError, Caller, Method, Status
+from metastore.etcd.metrics import Metrics
+from metastore.etcd.protocol.messages import rpc
+from metastore.etcd.web.app import WebApp
 from metastore.transport.protocol.envelope import ReadLevel
 
 LIMIT_S = 10.0

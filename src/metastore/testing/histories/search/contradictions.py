@@ -17,11 +17,11 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import pairwise
 
-from metastore.histories.calls import Increment, Put, Txn, done_steps, steps_of
-from metastore.histories.formatting import quoted
-from metastore.histories.history import Operation
-from metastore.histories.search.partitioning import Part
-from metastore.histories.search.problem import Problem, Task
+from metastore.testing.histories.calls import Increment, Put, Txn, done_steps, steps_of
+from metastore.testing.histories.formatting import quoted
+from metastore.testing.histories.history import Operation
+from metastore.testing.histories.search.partitioning import Part
+from metastore.testing.histories.search.problem import Problem, Task
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,14 +10,14 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
-from metastore.histories.formatting import entry_words, row_of, why_not
-from metastore.histories.history import Change, History, Operation
-from metastore.histories.search.contradictions import Contradiction, contradiction_or_none
-from metastore.histories.search.order_search import Answer, Search
-from metastore.histories.search.partitioning import Part, parts_of
-from metastore.histories.search.problem import problem_of
-from metastore.histories.shrinking import shrunk
-from metastore.histories.verdict import Finding, aligned
+from metastore.testing.histories.formatting import entry_words, row_of, why_not
+from metastore.testing.histories.history import Change, History, Operation
+from metastore.testing.histories.search.contradictions import Contradiction, contradiction_or_none
+from metastore.testing.histories.search.order_search import Answer, Search
+from metastore.testing.histories.search.partitioning import Part, parts_of
+from metastore.testing.histories.search.problem import problem_of
+from metastore.testing.histories.shrinking import shrunk
+from metastore.testing.histories.verdict import Finding, aligned
 
 STEPS_MAX = 1_000_000  # for each part; a second is enough for about ten thousand steps
 CHECKER = "linearizability"

@@ -16,7 +16,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple, TypeAlias
 
-from metastore.histories.calls import (
+from metastore.testing.histories.calls import (
     Answer,
     Call,
     Compare,

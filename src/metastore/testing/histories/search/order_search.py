@@ -23,9 +23,9 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from metastore.histories.search.model import State, first_state, outcomes
-from metastore.histories.search.problem import Problem, Task
-from metastore.histories.search.pruning import Foresight, Place, Window
+from metastore.testing.histories.search.model import State, first_state, outcomes
+from metastore.testing.histories.search.problem import Problem, Task
+from metastore.testing.histories.search.pruning import Foresight, Place, Window
 
 Chain: TypeAlias = "tuple[Task, Chain] | None"  # the placed operations, the last one first
 

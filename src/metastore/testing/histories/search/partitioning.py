@@ -8,8 +8,8 @@ from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from metastore.histories.calls import keys_of
-from metastore.histories.history import Operation, Outcome
+from metastore.testing.histories.calls import keys_of
+from metastore.testing.histories.history import Operation, Outcome
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from metastore.histories.calls import (
+from metastore.testing.histories.calls import (
     Call,
     Found,
     Get,
@@ -23,10 +23,16 @@ from metastore.histories.calls import (
     done_steps,
     steps_of,
 )
-from metastore.histories.history import Change, Operation, Outcome
-from metastore.histories.search.model import UNSEEN, Action, action_of
-from metastore.histories.search.partitioning import Part
-from metastore.histories.search.reads_from import Origins, Place, Proof, origins_of, shown_to
+from metastore.testing.histories.history import Change, Operation, Outcome
+from metastore.testing.histories.search.model import UNSEEN, Action, action_of
+from metastore.testing.histories.search.partitioning import Part
+from metastore.testing.histories.search.reads_from import (
+    Origins,
+    Place,
+    Proof,
+    origins_of,
+    shown_to,
+)
 
 
 @dataclass(slots=True, kw_only=True)

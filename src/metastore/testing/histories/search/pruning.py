@@ -10,9 +10,9 @@ from collections import defaultdict
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from metastore.histories.calls import Item
-from metastore.histories.search.model import KeyState, State
-from metastore.histories.search.problem import Problem, Task
+from metastore.testing.histories.calls import Item
+from metastore.testing.histories.search.model import KeyState, State
+from metastore.testing.histories.search.problem import Problem, Task
 
 
 class Place(NamedTuple):

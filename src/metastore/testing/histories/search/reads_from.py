@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import TypeAlias
 
-from metastore.histories.calls import (
+from metastore.testing.histories.calls import (
     Delete,
     Existed,
     Found,
@@ -25,7 +25,7 @@ from metastore.histories.calls import (
     done_steps,
     steps_of,
 )
-from metastore.histories.history import Change, Operation, Outcome
+from metastore.testing.histories.history import Change, Operation, Outcome
 
 Place: TypeAlias = tuple[str, str | None]  # a key and its value; None if the key does not exist
 

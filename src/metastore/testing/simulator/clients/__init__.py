@@ -8,5 +8,5 @@ worker           reads and writes keys; operations.py draws the operations
 lease_holder     holds leases
 watcher          watches all keys
 observations     compares what all clients have seen
-records          records the operations for metastore.histories
+records          records the operations for metastore.testing.histories
 """

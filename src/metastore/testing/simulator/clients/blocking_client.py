@@ -7,11 +7,11 @@ call in an event would block the caller that waits below it.
 
 from collections.abc import Sequence
 
-from metastore.client import Client
+from metastore import Client
 from metastore.client.client import TIMEOUT_S
-from metastore.simulator.clients.channels import Network
-from metastore.simulator.clients.environment import ClientEnvironment
-from metastore.simulator.simulation import Simulation
+from metastore.testing.simulator.clients.channels import Network
+from metastore.testing.simulator.clients.environment import ClientEnvironment
+from metastore.testing.simulator.simulation import Simulation
 from metastore.transport.addresses import address_for_client
 
 

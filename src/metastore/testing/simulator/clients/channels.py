@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from typing import Protocol, cast
 
 from metastore.client.connections.environment import Channel
-from metastore.simulator.simulation import Simulation
+from metastore.testing.simulator.simulation import Simulation
 
 
 class Wire(Protocol):

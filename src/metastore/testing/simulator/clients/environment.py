@@ -14,9 +14,9 @@ from typing import Any
 from metastore.client.connections.client_keys import ClientSecurity
 from metastore.client.errors import ClientClosed, ClientMisused
 from metastore.client.leases.background import Background
-from metastore.simulator.clients.channels import Network, SimulatedChannel, SimulatedPoll
-from metastore.simulator.clients.stepping import PAUSE_S_MIN
-from metastore.simulator.simulation import Event, Simulation
+from metastore.testing.simulator.clients.channels import Network, SimulatedChannel, SimulatedPoll
+from metastore.testing.simulator.clients.stepping import PAUSE_S_MIN
+from metastore.testing.simulator.simulation import Event, Simulation
 from metastore.transport.encryption.curve_keys import CurveClient
 
 # The maximum offset in seconds of a client's clock at the start of the simulation.

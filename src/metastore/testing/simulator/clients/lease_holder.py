@@ -12,10 +12,10 @@ from metastore.client import ops
 from metastore.client.keys import prefix_range
 from metastore.client.leases.lease_state import LeaseState
 from metastore.client.results import LeaseGrant, RangeResult, plain_words
-from metastore.simulator.clients.agent import FAILED, OK, Agent, Answer
-from metastore.simulator.clients.channels import Network
-from metastore.simulator.simulation import Simulation
-from metastore.simulator.violation import Violation
+from metastore.testing.simulator.clients.agent import FAILED, OK, Agent, Answer
+from metastore.testing.simulator.clients.channels import Network
+from metastore.testing.simulator.simulation import Simulation
+from metastore.testing.simulator.violation import Violation
 from metastore.transport.protocol.schema import LEASE_NOT_FOUND, Operation
 
 PREFIX = b"lease/"

@@ -13,17 +13,17 @@ from functools import partial
 
 from metastore.client import ops
 from metastore.client.results import RangeResult
-from metastore.histories import Finding, History, check
-from metastore.simulator.clients.agent import Answer
-from metastore.simulator.clients.channels import Network
-from metastore.simulator.clients.lease_holder import LeaseHolder
-from metastore.simulator.clients.observations import Sightings
-from metastore.simulator.clients.operations import COUNTERS, COUNTERS_PREFIX, PREFIX, Drawn
-from metastore.simulator.clients.records import Records, watch_of
-from metastore.simulator.clients.watcher import Watcher, WatchRecord
-from metastore.simulator.clients.worker import Worker
-from metastore.simulator.simulation import Simulation
-from metastore.simulator.violation import Violation
+from metastore.testing.histories import Finding, History, check
+from metastore.testing.simulator.clients.agent import Answer
+from metastore.testing.simulator.clients.channels import Network
+from metastore.testing.simulator.clients.lease_holder import LeaseHolder
+from metastore.testing.simulator.clients.observations import Sightings
+from metastore.testing.simulator.clients.operations import COUNTERS, COUNTERS_PREFIX, PREFIX, Drawn
+from metastore.testing.simulator.clients.records import Records, watch_of
+from metastore.testing.simulator.clients.watcher import Watcher, WatchRecord
+from metastore.testing.simulator.clients.worker import Worker
+from metastore.testing.simulator.simulation import Simulation
+from metastore.testing.simulator.violation import Violation
 
 FINAL_TIMEOUT_S = 5.0
 FINAL_PAUSE_S = 0.5
@@ -129,7 +129,8 @@ class Load:
 
     @property
     def history(self) -> History:
-        """The operations and watch events of all clients until now, for metastore.histories."""
+        """The operations and watch events of all clients until now, for
+        metastore.testing.histories."""
         history = self.records.recorder.history(f"seed {self._simulation.seed}")
         for watcher in self._watchers:
             for record in watcher.records:

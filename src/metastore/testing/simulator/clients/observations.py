@@ -2,13 +2,14 @@
 
 worker.py and watcher.py use this module. The checks are cheap enough for every result and every
 event, at any read level. One version of a key must always look the same to all clients, and every
-value that is read must have been written. metastore.histories checks the order of operations.
+value that is read must have been written. metastore.testing.histories checks the order of
+operations.
 """
 
 from dataclasses import dataclass
 
 from metastore.client.results import KeyValue
-from metastore.simulator.violation import Violation
+from metastore.testing.simulator.violation import Violation
 
 
 @dataclass(slots=True)

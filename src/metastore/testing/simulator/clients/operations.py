@@ -8,7 +8,8 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from metastore.client import ops, value, version
+from metastore import value, version
+from metastore.client import ops
 from metastore.client.comparisons import Comparison, mod_revision
 from metastore.client.results import KeyValue
 from metastore.transport.protocol.envelope import ReadLevel

@@ -1,4 +1,4 @@
-"""Records every operation of a load in the format of metastore.histories: client, times and
+"""Records every operation of a load in the format of metastore.testing.histories: client, times and
 outcome.
 
 worker.py uses this module. Times are simulated seconds. The module only converts from the tuples of
@@ -10,7 +10,7 @@ from typing import Any
 
 from metastore.client.keys import prefix_range
 from metastore.client.results import BatchResult, DeleteResult, KeyValue, RangeResult, TxnResult
-from metastore.histories.calls import (
+from metastore.testing.histories.calls import (
     Answer,
     Call,
     Compare,
@@ -27,12 +27,12 @@ from metastore.histories.calls import (
     Txn,
     text,
 )
-from metastore.histories.history import Change, Watch
-from metastore.histories.recorder import Recorder, Token
-from metastore.simulator.clients import agent
-from metastore.simulator.clients.operations import Drawn
-from metastore.simulator.clients.watcher import WatchRecord
-from metastore.simulator.simulation import Simulation
+from metastore.testing.histories.history import Change, Watch
+from metastore.testing.histories.recorder import Recorder, Token
+from metastore.testing.simulator.clients import agent
+from metastore.testing.simulator.clients.operations import Drawn
+from metastore.testing.simulator.clients.watcher import WatchRecord
+from metastore.testing.simulator.simulation import Simulation
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import CompareResult, CompareTarget, Op, Operation
 

@@ -14,7 +14,7 @@ from metastore.client.connections.driver import Driver
 from metastore.client.connections.pending_request import PendingRequest
 from metastore.client.errors import ClientMisused
 from metastore.client.watches.watch_state import WatchState
-from metastore.simulator.simulation import Event, Simulation
+from metastore.testing.simulator.simulation import Event, Simulation
 
 # Seconds between two turns without messages. A real driver may request more frequent turns. In a
 # simulation without a leader, the useless turns of many clients would dominate the run.

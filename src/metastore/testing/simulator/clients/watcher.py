@@ -12,12 +12,12 @@ from metastore.client.errors import Compacted
 from metastore.client.keys import prefix_range
 from metastore.client.results import KeyValue
 from metastore.client.watches.watch_state import Batch, WatchState
-from metastore.simulator.clients.agent import Agent
-from metastore.simulator.clients.channels import Network
-from metastore.simulator.clients.observations import Sightings
-from metastore.simulator.clients.operations import PREFIX
-from metastore.simulator.simulation import Simulation
-from metastore.simulator.violation import Violation
+from metastore.testing.simulator.clients.agent import Agent
+from metastore.testing.simulator.clients.channels import Network
+from metastore.testing.simulator.clients.observations import Sightings
+from metastore.testing.simulator.clients.operations import PREFIX
+from metastore.testing.simulator.simulation import Simulation
+from metastore.testing.simulator.violation import Violation
 from metastore.transport.protocol.watch_frames import WatchFlag
 
 STAY_S_MAX = 4.0  # seconds with one connection, until the watcher continues as a new client

@@ -1,7 +1,7 @@
 """One of the simulated clients: random operations on the keys, a few at a time.
 
 Uses agent.py, operations.py and observations.py. Each result is compared with the results of all
-clients, and is recorded for metastore.histories.
+clients, and is recorded for metastore.testing.histories.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -14,12 +14,12 @@ from metastore.client.results import (
     RangeResult,
     TxnResult,
 )
-from metastore.simulator.clients.agent import FAILED, OK, Agent, Answer
-from metastore.simulator.clients.channels import Network
-from metastore.simulator.clients.observations import Sightings
-from metastore.simulator.clients.operations import COUNTERS_PREFIX, Drawing, Drawn
-from metastore.simulator.clients.records import Records
-from metastore.simulator.simulation import Simulation
+from metastore.testing.simulator.clients.agent import FAILED, OK, Agent, Answer
+from metastore.testing.simulator.clients.channels import Network
+from metastore.testing.simulator.clients.observations import Sightings
+from metastore.testing.simulator.clients.operations import COUNTERS_PREFIX, Drawing, Drawn
+from metastore.testing.simulator.clients.records import Records
+from metastore.testing.simulator.simulation import Simulation
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import Op, Operation
 

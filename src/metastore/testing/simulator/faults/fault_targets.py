@@ -7,8 +7,8 @@ import random
 from collections.abc import Callable, Sequence
 from typing import TypeAlias
 
-from metastore.simulator.cluster import SimulatedCluster
-from metastore.simulator.machine.node import SimulatedNode
+from metastore.testing.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.machine.node import SimulatedNode
 
 Mend: TypeAlias = Callable[[], None] | None
 

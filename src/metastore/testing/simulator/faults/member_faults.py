@@ -7,8 +7,8 @@ validation.py). The runs test both cases.
 
 from collections.abc import Callable
 
-from metastore.simulator.faults.fault_targets import Harm, Mend
-from metastore.simulator.faults.foundings import MistakenNode
+from metastore.testing.simulator.faults.fault_targets import Harm, Mend
+from metastore.testing.simulator.faults.foundings import MistakenNode
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.member_ops import ChangeKind, Role, member_change, move_leader

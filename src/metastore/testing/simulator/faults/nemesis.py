@@ -8,10 +8,10 @@ number. A run can leave out faults, so that shrinking.py can make a failing run 
 import random
 from collections.abc import Callable, Collection
 
-from metastore.simulator.cluster import SimulatedCluster
-from metastore.simulator.faults.node_faults import HARMS, Harm
-from metastore.simulator.options import Options
-from metastore.simulator.simulation import Simulation
+from metastore.testing.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.faults.node_faults import HARMS, Harm
+from metastore.testing.simulator.options import Options
+from metastore.testing.simulator.simulation import Simulation
 
 MOST_LASTING_S = 4.0
 

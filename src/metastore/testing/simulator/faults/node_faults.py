@@ -8,11 +8,11 @@ fault, or None if no repair is needed.
 import errno
 from collections.abc import Callable
 
-from metastore.simulator.faults.fault_targets import Harm, Mend
-from metastore.simulator.faults.member_faults import MEMBER_HARMS
-from metastore.simulator.machine.node import SimulatedNode
-from metastore.simulator.networks.peer_network import OUTSIDE
-from metastore.simulator.options import ONE_REACHED, RESET
+from metastore.testing.simulator.faults.fault_targets import Harm, Mend
+from metastore.testing.simulator.faults.member_faults import MEMBER_HARMS
+from metastore.testing.simulator.machine.node import SimulatedNode
+from metastore.testing.simulator.networks.peer_network import OUTSIDE
+from metastore.testing.simulator.options import ONE_REACHED, RESET
 
 __all__ = ["HARMS", "Harm"]
 

@@ -12,10 +12,10 @@ from itertools import product
 from metastore.engines.contract import StorageDamaged
 from metastore.node.raft.model import LogLost, Role
 from metastore.node.storage.identity_errors import LostData, RemovedFromCluster
-from metastore.simulator.checkers import Violation
-from metastore.simulator.cluster import SimulatedCluster
-from metastore.simulator.machine.node import SimulatedNode
-from metastore.simulator.simulation import Simulation
+from metastore.testing.simulator.checkers import Violation
+from metastore.testing.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.machine.node import SimulatedNode
+from metastore.testing.simulator.simulation import Simulation
 
 PROGRESS_S_MAX = 60.0
 RETURN_S_MAX = 120.0

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import TypeVar
 
-from metastore.simulator.machine.process import SimulatedProcess
+from metastore.testing.simulator.machine.process import SimulatedProcess
 
 T = TypeVar("T")
 

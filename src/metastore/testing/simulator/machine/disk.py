@@ -9,12 +9,12 @@ import random
 from pathlib import Path
 
 from metastore.engines.contract import StorageFailed
-from metastore.simulator.machine.disk_faults import DiskFaults, PowerLost
-from metastore.simulator.machine.file_content import SimulatedFile
-from metastore.simulator.machine.file_tree import Directory, FileTree, NameChange
-from metastore.simulator.machine.files import SimulatedFiles
-from metastore.simulator.machine.rocks import SimulatedDriver
-from metastore.simulator.machine.rocks_database import RocksDatabase
+from metastore.testing.simulator.machine.disk_faults import DiskFaults, PowerLost
+from metastore.testing.simulator.machine.file_content import SimulatedFile
+from metastore.testing.simulator.machine.file_tree import Directory, FileTree, NameChange
+from metastore.testing.simulator.machine.files import SimulatedFiles
+from metastore.testing.simulator.machine.rocks import SimulatedDriver
+from metastore.testing.simulator.machine.rocks_database import RocksDatabase
 
 __all__ = ["PowerLost", "SimulatedDisk"]
 

@@ -23,12 +23,12 @@ from metastore.node.runtime.sockets import RECEIVED_FOLDER
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.identity import Identity
 from metastore.node.storage.snapshots import Received
-from metastore.simulator.machine.files import SimulatedFiles
-from metastore.simulator.machine.process import SimulatedProcess
-from metastore.simulator.machine.registrar import SimulatedRegistrar
-from metastore.simulator.networks.client_network import ClientNetwork, SimulatedClients
-from metastore.simulator.networks.peer_network import PeerNetwork, SimulatedPeers
-from metastore.simulator.networks.snapshot_network import (
+from metastore.testing.simulator.machine.files import SimulatedFiles
+from metastore.testing.simulator.machine.process import SimulatedProcess
+from metastore.testing.simulator.machine.registrar import SimulatedRegistrar
+from metastore.testing.simulator.networks.client_network import ClientNetwork, SimulatedClients
+from metastore.testing.simulator.networks.peer_network import PeerNetwork, SimulatedPeers
+from metastore.testing.simulator.networks.snapshot_network import (
     FileSpace,
     SimulatedReceiver,
     SimulatedSender,

@@ -10,8 +10,8 @@ import random
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from metastore.simulator.machine.file_content import SimulatedFile
-from metastore.simulator.machine.rocks_database import RocksDatabase
+from metastore.testing.simulator.machine.file_content import SimulatedFile
+from metastore.testing.simulator.machine.rocks_database import RocksDatabase
 
 
 class NameChange:

@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import BinaryIO
 
 from metastore.engines.files import Files
-from metastore.simulator.machine.disk_faults import DiskFaults, disk_full
-from metastore.simulator.machine.file_content import SimulatedFile
-from metastore.simulator.machine.file_tree import Directory, FileTree, NameChange
+from metastore.testing.simulator.machine.disk_faults import DiskFaults, disk_full
+from metastore.testing.simulator.machine.file_content import SimulatedFile
+from metastore.testing.simulator.machine.file_tree import Directory, FileTree, NameChange
 
 
 class SimulatedFiles(Files):

@@ -21,14 +21,14 @@ from metastore.node.runtime.loop import NodeLoop
 from metastore.node.runtime.node import Node
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.identity import Identity
-from metastore.simulator.machine.background_work import SimulatedWork
-from metastore.simulator.machine.disk import SimulatedDisk
-from metastore.simulator.machine.environment import Networks, SimulatedEnvironment
-from metastore.simulator.machine.process import SimulatedProcess
-from metastore.simulator.machine.quiet_logger import QuietLogger
-from metastore.simulator.networks.conditions import ProcessorConditions
-from metastore.simulator.networks.peer_network import machine_of
-from metastore.simulator.simulation import Simulation
+from metastore.testing.simulator.machine.background_work import SimulatedWork
+from metastore.testing.simulator.machine.disk import SimulatedDisk
+from metastore.testing.simulator.machine.environment import Networks, SimulatedEnvironment
+from metastore.testing.simulator.machine.process import SimulatedProcess
+from metastore.testing.simulator.machine.quiet_logger import QuietLogger
+from metastore.testing.simulator.networks.conditions import ProcessorConditions
+from metastore.testing.simulator.networks.peer_network import machine_of
+from metastore.testing.simulator.simulation import Simulation
 from metastore.transport.protocol.member_ops import Role
 
 OpenEngine = Callable[["SimulatedNode", SimulatedProcess], tuple[Store, DurableLog]]

@@ -7,7 +7,7 @@ that has ended never run.
 
 from collections.abc import Callable
 
-from metastore.simulator.simulation import Simulation
+from metastore.testing.simulator.simulation import Simulation
 
 
 class SimulatedProcess:

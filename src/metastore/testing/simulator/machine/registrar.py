@@ -15,8 +15,8 @@ from metastore.node.membership.registration import (
 )
 from metastore.node.membership.registration_frames import Application
 from metastore.node.storage.identity_errors import IdentityRefused, OtherFounding
-from metastore.simulator.machine.process import SimulatedProcess
-from metastore.simulator.networks.client_network import ClientChannel, ClientNetwork
+from metastore.testing.simulator.machine.process import SimulatedProcess
+from metastore.testing.simulator.networks.client_network import ClientChannel, ClientNetwork
 from metastore.transport.errors import Malformed
 from metastore.transport.peers.peer_handshake import Founding
 from metastore.transport.protocol import envelope

@@ -20,9 +20,9 @@ from metastore.engines.rocksdb.binding import (
     read_rows,
     translated,
 )
-from metastore.simulator.machine.disk_faults import DiskFaults, disk_full
-from metastore.simulator.machine.rocks_database import Change, RocksDatabase, change_bytes
-from metastore.simulator.machine.rocks_family import Family
+from metastore.testing.simulator.machine.disk_faults import DiskFaults, disk_full
+from metastore.testing.simulator.machine.rocks_database import Change, RocksDatabase, change_bytes
+from metastore.testing.simulator.machine.rocks_family import Family
 
 T = TypeVar("T")
 

@@ -15,7 +15,7 @@ import random
 from collections.abc import Iterable, Sequence
 
 from metastore.engines.contract import StorageDamaged
-from metastore.simulator.machine.rocks_family import Family
+from metastore.testing.simulator.machine.rocks_family import Family
 
 Change = tuple[Family, bytes, bytes | None]
 """(family, key, value). The value is None if the key is deleted."""

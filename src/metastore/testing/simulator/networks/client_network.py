@@ -10,9 +10,9 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from metastore.simulator.networks.conditions import NetworkConditions
-from metastore.simulator.networks.peer_network import OUTSIDE, Links, machine_of
-from metastore.simulator.simulation import Simulation
+from metastore.testing.simulator.networks.conditions import NetworkConditions
+from metastore.testing.simulator.networks.peer_network import OUTSIDE, Links, machine_of
+from metastore.testing.simulator.simulation import Simulation
 from metastore.transport.client_socket import ClientMessage, Delivery
 from metastore.transport.counters import ANYBODY, Counters
 from metastore.transport.errors import Malformed

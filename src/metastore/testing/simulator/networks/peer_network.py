@@ -1,17 +1,17 @@
 """The simulated network between nodes: delays, losses, duplicates, cuts, stragglers, resets.
 
-Each node uses the transport of transport/peers/memory_transport.py. Therefore the same code as with
-ZeroMQ decides which messages are admitted, refused and counted. Machines have numbers, and their
-addresses are tcp://10.0.0.MACHINE:PORT. client_network.py carries client messages, and
+Each node uses the transport of testing/simulator/networks/memory_transport.py. Therefore the same
+code as with ZeroMQ decides which messages are admitted, refused and counted. Machines have numbers,
+and their addresses are tcp://10.0.0.MACHINE:PORT. client_network.py carries client messages, and
 snapshot_network.py carries snapshots. All three networks share the cuts.
 """
 
 from collections.abc import Iterable
 from functools import cache, partial
 
-from metastore.simulator.networks.conditions import NetworkConditions
-from metastore.simulator.simulation import Simulation
-from metastore.transport.peers.memory_transport import MemoryNetwork, MemoryPeerTransport
+from metastore.testing.simulator.networks.conditions import NetworkConditions
+from metastore.testing.simulator.networks.memory_transport import MemoryNetwork, MemoryPeerTransport
+from metastore.testing.simulator.simulation import Simulation
 
 PORTS = {"peer": 7001, "client": 7002, "status": 7003, "snapshot": 7004}
 OUTSIDE = 0  # the machine number of all clients and other programs that are not nodes

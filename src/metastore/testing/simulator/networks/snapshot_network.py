@@ -9,10 +9,10 @@ from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 from typing import Any, Protocol
 
-from metastore.simulator.machine.process import SimulatedProcess
-from metastore.simulator.networks.conditions import NetworkConditions
-from metastore.simulator.networks.peer_network import Links, machine_of
-from metastore.simulator.simulation import Simulation
+from metastore.testing.simulator.machine.process import SimulatedProcess
+from metastore.testing.simulator.networks.conditions import NetworkConditions
+from metastore.testing.simulator.networks.peer_network import Links, machine_of
+from metastore.testing.simulator.simulation import Simulation
 from metastore.transport.peers.peer_handshake import (
     Founding,
     Header,

@@ -10,7 +10,7 @@ from contextvars import Context
 from functools import partial
 from typing import Any
 
-from metastore.simulator.simulation import Simulation
+from metastore.testing.simulator.simulation import Simulation
 
 
 class SimulatedLoop(asyncio.AbstractEventLoop):

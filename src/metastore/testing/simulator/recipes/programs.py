@@ -4,10 +4,10 @@ import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
-from metastore.simulator.cluster import SimulatedCluster
-from metastore.simulator.recipes.ledger import Ledger
-from metastore.simulator.recipes.user import PROCESSES, RecipeUser
-from metastore.simulator.violation import Violation
+from metastore.testing.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.recipes.ledger import Ledger
+from metastore.testing.simulator.recipes.user import PROCESSES, RecipeUser
+from metastore.testing.simulator.violation import Violation
 
 # With a working majority in reach, each task must complete ROUNDS rounds in this time. The first
 # round may have had its event before.

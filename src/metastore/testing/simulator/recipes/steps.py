@@ -17,7 +17,7 @@ from metastore.client.leases.keeper import Keeper
 from metastore.client.results import BatchResult, RangeResult, TxnResult, decode_call, decode_only
 from metastore.client.watches.watch import Event, Feed, Reader, make_stream
 from metastore.client.watches.watch_state import Batch, WatchState
-from metastore.simulator.clients.stepping import Turning
+from metastore.testing.simulator.clients.stepping import Turning
 from metastore.transport.protocol.schema import Operation
 
 

@@ -28,13 +28,13 @@ from metastore.client.recipes.lock import AsyncLock, AsyncSemaphore
 from metastore.client.recipes.registry import AsyncRegistration, AsyncRegistry
 from metastore.client.recipes.work_queue import AsyncQueue
 from metastore.client.results import TimeToLive, decode_only
-from metastore.simulator.clients.agent import Agent
-from metastore.simulator.cluster import SimulatedCluster
-from metastore.simulator.networks.client_network import ClientChannel
-from metastore.simulator.recipes.event_loop import SimulatedLoop
-from metastore.simulator.recipes.ledger import Attempt, Commands, Ledger
-from metastore.simulator.recipes.steps import SimulatedSteps
-from metastore.simulator.violation import Violation
+from metastore.testing.simulator.clients.agent import Agent
+from metastore.testing.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.networks.client_network import ClientChannel
+from metastore.testing.simulator.recipes.event_loop import SimulatedLoop
+from metastore.testing.simulator.recipes.ledger import Attempt, Commands, Ledger
+from metastore.testing.simulator.recipes.steps import SimulatedSteps
+from metastore.testing.simulator.violation import Violation
 from metastore.transport.protocol.schema import Code
 
 PROCESSES = 3

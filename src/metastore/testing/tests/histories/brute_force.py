@@ -8,9 +8,8 @@ import copy
 import itertools
 from collections.abc import Iterator, Sequence
 
-from sequential_store import SequentialStore
-
-from metastore.histories import Existed, Found, Number, Operation, Outcome, Result
+from metastore.testing.histories import Existed, Found, Number, Operation, Outcome, Result
+from metastore.testing.tests.histories.sequential_store import SequentialStore
 
 
 def has_an_order(operations: Sequence[Operation]) -> bool:

@@ -1,14 +1,14 @@
 """A store that executes one operation at a time, and random valid histories drawn from it.
 
-This code is independent of metastore.histories.search.model, so that the tests can compare the two.
-This store knows every number exactly, while the model has only bounds for some.
+This code is independent of metastore.testing.histories.search.model, so that the tests can compare
+the two. This store knows every number exactly, while the model has only bounds for some.
 """
 
 import random
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from metastore.histories import (
+from metastore.testing.histories import (
     Answer,
     Call,
     Compare,

@@ -2,8 +2,18 @@
 
 import math
 
-from metastore.histories import Call, Get, History, Operation, Outcome, Put, Result, Verdict, check
-from metastore.histories.calls import found
+from metastore.testing.histories import (
+    Call,
+    Get,
+    History,
+    Operation,
+    Outcome,
+    Put,
+    Result,
+    Verdict,
+    check,
+)
+from metastore.testing.histories.calls import found
 
 
 def ok(

@@ -9,13 +9,13 @@ import random
 from dataclasses import replace
 
 import pytest
-from brute_force import has_an_order
-from sequential_store import Shape, drawn_history, reported
 
-from metastore.histories import Found, Item, Operation, Outcome, Result, Txn, check
-from metastore.histories.calls import done_steps
-from metastore.histories.history import History
-from metastore.histories.search.linearizability import check_linearizability
+from metastore.testing.histories import Found, Item, Operation, Outcome, Result, Txn, check
+from metastore.testing.histories.calls import done_steps
+from metastore.testing.histories.history import History
+from metastore.testing.histories.search.linearizability import check_linearizability
+from metastore.testing.tests.histories.brute_force import has_an_order
+from metastore.testing.tests.histories.sequential_store import Shape, drawn_history, reported
 
 COUNT = int(os.environ.get("METASTORE_HISTORIES", "150"))
 SMALL = {"count": 5, "unknown": 0.25, "failed": 0.1, "window": 2.0}

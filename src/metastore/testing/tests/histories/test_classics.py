@@ -1,8 +1,6 @@
 """Short histories that are known to be valid, and similar ones that are known to be invalid."""
 
-from short_histories import failed, is_good, ok, put, read, unknown, verdict_of
-
-from metastore.histories import (
+from metastore.testing.histories import (
     Compare,
     Delete,
     Existed,
@@ -22,6 +20,15 @@ from metastore.histories import (
     compare_and_set,
     compare_revision_and_set,
     found,
+)
+from metastore.testing.tests.histories.short_histories import (
+    failed,
+    is_good,
+    ok,
+    put,
+    read,
+    unknown,
+    verdict_of,
 )
 
 HELD, NOT_HELD = Result((), True), Result((), False)

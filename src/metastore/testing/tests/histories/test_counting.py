@@ -3,9 +3,8 @@ lost.
 """
 
 import pytest
-from short_histories import failed, ok, unknown
 
-from metastore.histories import (
+from metastore.testing.histories import (
     Call,
     Delete,
     Get,
@@ -17,7 +16,8 @@ from metastore.histories import (
     Txn,
     found,
 )
-from metastore.histories.counting import check_counting, counters
+from metastore.testing.histories.counting import check_counting, counters
+from metastore.testing.tests.histories.short_histories import failed, ok, unknown
 
 ADD, PUT = Increment("n"), Put("n", "")
 

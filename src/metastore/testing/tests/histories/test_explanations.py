@@ -4,10 +4,7 @@ history."""
 import random
 from collections.abc import Callable, Sequence
 
-from sequential_store import Shape, drawn_history
-from short_histories import ok, put, read, unknown, verdict_of
-
-from metastore.histories import (
+from metastore.testing.histories import (
     Delete,
     Existed,
     Get,
@@ -20,9 +17,15 @@ from metastore.histories import (
     compare_and_set,
     found,
 )
-from metastore.histories.search.linearizability import check_linearizability, decide, fails_for_sure
-from metastore.histories.search.partitioning import Part
-from metastore.histories.shrinking import shrunk
+from metastore.testing.histories.search.linearizability import (
+    check_linearizability,
+    decide,
+    fails_for_sure,
+)
+from metastore.testing.histories.search.partitioning import Part
+from metastore.testing.histories.shrinking import shrunk
+from metastore.testing.tests.histories.sequential_store import Shape, drawn_history
+from metastore.testing.tests.histories.short_histories import ok, put, read, unknown, verdict_of
 
 HELD = Result((), True)
 

@@ -1,9 +1,7 @@
 """The rules that end hopeless parts of the search, and the facts that are known before the
 search."""
 
-from short_histories import ok, put, read, unknown
-
-from metastore.histories import (
+from metastore.testing.histories import (
     Change,
     Compare,
     Delete,
@@ -21,10 +19,11 @@ from metastore.histories import (
     compare_and_set,
     found,
 )
-from metastore.histories.search.model import UNSEEN, KeyState, State
-from metastore.histories.search.partitioning import parts_of
-from metastore.histories.search.problem import Problem, problem_of
-from metastore.histories.search.pruning import Foresight, Place, Window
+from metastore.testing.histories.search.model import UNSEEN, KeyState, State
+from metastore.testing.histories.search.partitioning import parts_of
+from metastore.testing.histories.search.problem import Problem, problem_of
+from metastore.testing.histories.search.pruning import Foresight, Place, Window
+from metastore.testing.tests.histories.short_histories import ok, put, read, unknown
 
 
 def problem(*operations: Operation, changes: tuple[Change, ...] = ()) -> Problem:

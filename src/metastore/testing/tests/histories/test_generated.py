@@ -8,14 +8,14 @@ import random
 from dataclasses import replace
 
 import pytest
-from sequential_store import Shape, drawn_history
 
-from metastore.histories import Found, Get, History, Operation, check
-from metastore.histories.search.contradictions import contradiction_or_none
-from metastore.histories.search.linearizability import decide
-from metastore.histories.search.order_search import Search
-from metastore.histories.search.partitioning import parts_of
-from metastore.histories.search.problem import problem_of
+from metastore.testing.histories import Found, Get, History, Operation, check
+from metastore.testing.histories.search.contradictions import contradiction_or_none
+from metastore.testing.histories.search.linearizability import decide
+from metastore.testing.histories.search.order_search import Search
+from metastore.testing.histories.search.partitioning import parts_of
+from metastore.testing.histories.search.problem import problem_of
+from metastore.testing.tests.histories.sequential_store import Shape, drawn_history
 
 # (shape, maximum of steps for each operation)
 SHAPES = {

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from metastore.histories import Verdict
+from metastore.testing.histories import Verdict
 
-PAGE = Path(__file__).resolve().parents[3] / "docs" / "guide" / "checking-histories.md"
+PAGE = Path(__file__).resolve().parents[5] / "docs" / "guide" / "checking-histories.md"
 
 
 def test_the_example_of_the_histories_guide_checks_40_operations(

@@ -6,9 +6,8 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
-from short_histories import failed, ok, put, read, unknown
 
-from metastore.histories import (
+from metastore.testing.histories import (
     Access,
     BadHistory,
     Change,
@@ -39,7 +38,8 @@ from metastore.histories import (
     save,
     text,
 )
-from metastore.histories.__main__ import main
+from metastore.testing.histories.__main__ import main
+from metastore.testing.tests.histories.short_histories import failed, ok, put, read, unknown
 
 CALL = Txn(
     (Compare("x", Target.MOD_REVISION, Relation.LESS, 7),),

@@ -4,8 +4,8 @@ their end.
 
 import pytest
 
-from metastore.histories import History, Lease, LeaseBounds, Look, Span
-from metastore.histories.leases import check_leases
+from metastore.testing.histories import History, Lease, LeaseBounds, Look, Span
+from metastore.testing.histories.leases import check_leases
 
 
 def lease(**fields: object) -> Lease:

@@ -1,7 +1,7 @@
 """The check of locks detects simultaneous holders, wrong fencing tokens and lost updates."""
 
-from metastore.histories import Access, History, Holding
-from metastore.histories.locks import check_locks
+from metastore.testing.histories import Access, History, Holding
+from metastore.testing.histories.locks import check_locks
 
 
 def held(

@@ -4,7 +4,7 @@ operation.
 
 import pytest
 
-from metastore.histories import (
+from metastore.testing.histories import (
     Answer,
     Call,
     Compare,
@@ -21,7 +21,13 @@ from metastore.histories import (
     Target,
     Txn,
 )
-from metastore.histories.search.model import KeyState, State, action_of, first_state, outcomes
+from metastore.testing.histories.search.model import (
+    KeyState,
+    State,
+    action_of,
+    first_state,
+    outcomes,
+)
 
 SLOTS = {"x": 0, "y": 1}
 EMPTY: State = (5, (None, None))

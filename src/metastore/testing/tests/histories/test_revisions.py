@@ -1,8 +1,6 @@
 """The check of revisions over all keys detects replies that cannot come from a single store."""
 
-from short_histories import ok
-
-from metastore.histories import (
+from metastore.testing.histories import (
     Change,
     Delete,
     Existed,
@@ -16,7 +14,8 @@ from metastore.histories import (
     Watch,
     found,
 )
-from metastore.histories.revisions import FINDINGS_MAX, check_revisions
+from metastore.testing.histories.revisions import FINDINGS_MAX, check_revisions
+from metastore.testing.tests.histories.short_histories import ok
 
 
 def put(at: float, key: str, value: str, revision: int) -> Operation:

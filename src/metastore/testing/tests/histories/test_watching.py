@@ -2,10 +2,9 @@
 
 from dataclasses import replace
 
-from short_histories import ok
-
-from metastore.histories import Change, History, Operation, Put, Result, Watch, check
-from metastore.histories.watching import check_watches
+from metastore.testing.histories import Change, History, Operation, Put, Result, Watch, check
+from metastore.testing.histories.watching import check_watches
+from metastore.testing.tests.histories.short_histories import ok
 
 
 def put(key: str, value: str, revision: int) -> Operation:

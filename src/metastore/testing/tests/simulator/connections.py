@@ -3,8 +3,8 @@
 from typing import Any
 
 from metastore.client import ops
-from metastore.simulator.cluster import SimulatedCluster
-from metastore.simulator.machine.node import SimulatedNode
+from metastore.testing.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.machine.node import SimulatedNode
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ReadLevel, Results
 

@@ -22,7 +22,7 @@ from metastore.engines.contract import (
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.engines.rocksdb.store import RocksStore
-from metastore.simulator.machine.disk import PowerLost, SimulatedDisk
+from metastore.testing.simulator.machine.disk import PowerLost, SimulatedDisk
 from metastore.transport.protocol.schema import (
     decode_results,
     encode_batch,

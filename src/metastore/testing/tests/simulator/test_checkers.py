@@ -3,10 +3,10 @@
 from metastore.client import ops
 from metastore.node.raft.messages import RequestVoteReply, TimeoutNow
 from metastore.node.raft.model import Role
-from metastore.simulator.cluster import SimulatedCluster
-from metastore.simulator.faults.fault_targets import Harm
-from metastore.simulator.faults.member_faults import ask_leader
-from metastore.simulator.simulation import Simulation
+from metastore.testing.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.faults.fault_targets import Harm
+from metastore.testing.simulator.faults.member_faults import ask_leader
+from metastore.testing.simulator.simulation import Simulation
 
 
 def test_a_leader_elected_late_may_lack_entries_that_a_later_term_committed() -> None:

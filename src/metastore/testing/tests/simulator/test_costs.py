@@ -11,9 +11,9 @@ from types import CodeType, FrameType
 
 import pytest
 
-from metastore.simulator.clients.blocking_client import simulated_client
-from metastore.simulator.cluster import SimulatedCluster
-from metastore.simulator.simulation import Simulation
+from metastore.testing.simulator.clients.blocking_client import simulated_client
+from metastore.testing.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.simulation import Simulation
 
 REQUESTS = 100
 # Calls of all three nodes for one request, without the client and the simulator.

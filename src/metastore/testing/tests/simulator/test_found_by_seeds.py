@@ -2,10 +2,10 @@
 
 from metastore.client import ops
 from metastore.node.storage.identity_errors import RemovedFromCluster
-from metastore.simulator.cluster import SimulatedCluster
-from metastore.simulator.faults.fault_targets import Harm
-from metastore.simulator.faults.member_faults import ask_leader
-from metastore.simulator.simulation import Simulation
+from metastore.testing.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.faults.fault_targets import Harm
+from metastore.testing.simulator.faults.member_faults import ask_leader
+from metastore.testing.simulator.simulation import Simulation
 from metastore.transport.protocol.member_ops import ChangeKind, member_change
 
 

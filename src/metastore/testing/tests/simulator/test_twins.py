@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 
 from metastore.node.runtime import disk as disk_module
-from metastore.simulator.machine.disk import SimulatedDisk
-from metastore.simulator.options import Options, draw
-from metastore.simulator.run import Run
+from metastore.testing.simulator.machine.disk import SimulatedDisk
+from metastore.testing.simulator.options import Options, draw
+from metastore.testing.simulator.run import Run
 
 SEEDS = 40
 

@@ -1,11 +1,11 @@
 """Watch streams: the responses, their order, and what ends a watch or a stream."""
 
 import pytest
-from watch_link import PLAY_S, Reader, play, turns
 
-from metastore.api.calls import ApiError, Status
-from metastore.api.failures import STOPPED, TIMED_OUT, WatchCompacted
-from metastore.api.services.watch import watch_stream
+from metastore.etcd.calls import ApiError, Status
+from metastore.etcd.failures import STOPPED, TIMED_OUT, WatchCompacted
+from metastore.etcd.services.watch import watch_stream
+from metastore.etcd.tests.services.watch_link import PLAY_S, Reader, play, turns
 
 
 def test_a_watch_is_confirmed_before_its_first_events_are_sent() -> None:

@@ -1,10 +1,10 @@
 """The progress of a watch stream: what it guarantees to a client, and when it is reported."""
 
 import pytest
-from watch_link import Reader, play
 
-from metastore.api.failures import WatchCompacted
-from metastore.api.services.watch import watch_progress
+from metastore.etcd.failures import WatchCompacted
+from metastore.etcd.services.watch import watch_progress
+from metastore.etcd.tests.services.watch_link import Reader, play
 
 
 def test_progress_is_reported_only_after_all_earlier_events_were_sent() -> None:

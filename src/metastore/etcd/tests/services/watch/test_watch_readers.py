@@ -5,10 +5,10 @@ released.
 from typing import Any
 
 import pytest
-from watch_link import Reader, play, turns
 
-from metastore.api.services.watch import subscription, watch_progress, watch_stream
-from metastore.api.services.watch.watch_messages import EventEncoder, events_bytes, split
+from metastore.etcd.services.watch import subscription, watch_progress, watch_stream
+from metastore.etcd.services.watch.watch_messages import EventEncoder, events_bytes, split
+from metastore.etcd.tests.services.watch_link import Reader, play, turns
 
 VALUE = b"v" * 1000
 

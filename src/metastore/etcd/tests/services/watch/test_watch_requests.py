@@ -4,13 +4,13 @@ import asyncio
 from typing import Any
 
 import pytest
-from watch_link import Reader, play, turns
 
-from metastore.api.calls import ApiError, Status
-from metastore.api.failures import TIMED_OUT
-from metastore.api.protocol.messages import rpc
-from metastore.api.services.watch import watch as watch_module
-from metastore.api.services.watch import watch_stream
+from metastore.etcd.calls import ApiError, Status
+from metastore.etcd.failures import TIMED_OUT
+from metastore.etcd.protocol.messages import rpc
+from metastore.etcd.services.watch import watch as watch_module
+from metastore.etcd.services.watch import watch_stream
+from metastore.etcd.tests.services.watch_link import Reader, play, turns
 
 
 def test_permissions_are_checked_concurrently_and_a_denied_watch_uses_no_id() -> None:

@@ -1,9 +1,13 @@
 """Simulated client connections deliver complete messages in order until they break."""
 
-from metastore.simulator.networks.client_network import GIVE_UP_S, ClientNetwork, SimulatedClients
-from metastore.simulator.networks.conditions import NetworkConditions
-from metastore.simulator.networks.peer_network import OUTSIDE, Links, address_of, machine_of
-from metastore.simulator.simulation import Simulation
+from metastore.testing.simulator.networks.client_network import (
+    GIVE_UP_S,
+    ClientNetwork,
+    SimulatedClients,
+)
+from metastore.testing.simulator.networks.conditions import NetworkConditions
+from metastore.testing.simulator.networks.peer_network import OUTSIDE, Links, address_of, machine_of
+from metastore.testing.simulator.simulation import Simulation
 from metastore.transport.protocol import envelope
 
 NODE = 3

@@ -4,11 +4,11 @@ from collections.abc import Callable
 
 import pytest
 
-from metastore.client import Client, OutcomeUnknown, mod_revision, ops
-from metastore.simulator.clients.blocking_client import simulated_client
-from metastore.simulator.clients.load import Load, LoadOptions
-from metastore.simulator.cluster import SimulatedCluster
-from metastore.simulator.simulation import Simulation
+from metastore import Client, OutcomeUnknown, mod_revision, ops
+from metastore.testing.simulator.clients.blocking_client import simulated_client
+from metastore.testing.simulator.clients.load import Load, LoadOptions
+from metastore.testing.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.simulation import Simulation
 
 SEEDS = range(1, 4)
 

@@ -5,9 +5,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from single_nodes import SingleNodes
 
-from metastore.client import (
+from metastore import (
     Client,
     ClientMisused,
     LeaseLost,
@@ -19,7 +18,8 @@ from metastore.client import (
     ops,
     value,
 )
-from metastore.simulator.clients.blocking_client import simulated_client
+from metastore.testing.simulator.clients.blocking_client import simulated_client
+from metastore.testing.tests.simulator.single_nodes import SingleNodes
 from metastore.transport.protocol import schema
 
 

@@ -7,11 +7,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from single_nodes import SingleNodes
 
 from metastore.client.connections.routing import Router
-from metastore.simulator.clients.load import Load, LoadOptions
-from metastore.simulator.violation import Violation
+from metastore.testing.simulator.clients.load import Load, LoadOptions
+from metastore.testing.simulator.violation import Violation
+from metastore.testing.tests.simulator.single_nodes import SingleNodes
 from metastore.transport.protocol import schema
 
 SECONDS = 4.0  # of load, in simulated time

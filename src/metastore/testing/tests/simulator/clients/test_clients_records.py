@@ -3,13 +3,13 @@
 from pathlib import Path
 
 import pytest
-from single_nodes import SingleNodes
 
-from metastore.client import create_revision, mod_revision, ops, value, version
+from metastore import create_revision, mod_revision, value, version
+from metastore.client import ops
 from metastore.client.connections.pending_request import PendingRequest as ClientCall
 from metastore.client.errors import OutcomeUnknown, Unavailable
 from metastore.client.results import DeleteResult, KeyValue, PutResult, RangeResult, TxnResult
-from metastore.histories.calls import (
+from metastore.testing.histories.calls import (
     Call,
     Compare,
     Delete,
@@ -23,13 +23,20 @@ from metastore.histories.calls import (
     Target,
     Txn,
 )
-from metastore.histories.history import Change, Outcome
-from metastore.simulator.clients.agent import answer_of
-from metastore.simulator.clients.load import Load, LoadOptions
-from metastore.simulator.clients.operations import Drawn
-from metastore.simulator.clients.records import Records, call_of, change_of, result_of, watch_of
-from metastore.simulator.clients.watcher import WatchRecord
-from metastore.simulator.simulation import Simulation
+from metastore.testing.histories.history import Change, Outcome
+from metastore.testing.simulator.clients.agent import answer_of
+from metastore.testing.simulator.clients.load import Load, LoadOptions
+from metastore.testing.simulator.clients.operations import Drawn
+from metastore.testing.simulator.clients.records import (
+    Records,
+    call_of,
+    change_of,
+    result_of,
+    watch_of,
+)
+from metastore.testing.simulator.clients.watcher import WatchRecord
+from metastore.testing.simulator.simulation import Simulation
+from metastore.testing.tests.simulator.single_nodes import SingleNodes
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import Operation
 

@@ -3,8 +3,8 @@
 import pytest
 
 from metastore.client.results import KeyValue
-from metastore.simulator.clients.observations import Sightings
-from metastore.simulator.violation import Violation
+from metastore.testing.simulator.clients.observations import Sightings
+from metastore.testing.simulator.violation import Violation
 
 
 def item(value: bytes = b"v", key: bytes = b"k", *, created: int = 3, changed: int = 5) -> KeyValue:

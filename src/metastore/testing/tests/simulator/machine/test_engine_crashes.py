@@ -1,6 +1,6 @@
 """Both engines on a disk that is killed, loses power, fails and fills up, by seeds (A3, A5, A13).
 
-    METASTORE_CRASH_SEEDS=5000 pytest integration/simulator/tests/disks/test_engine_crashes.py
+    METASTORE_CRASH_SEEDS=5000 pytest testing/tests/simulator/machine/test_engine_crashes.py
 
 plays more; the message of a failure names the seed, which METASTORE_CRASH_SEED=N plays alone.
 """
@@ -10,12 +10,12 @@ from collections.abc import Sequence
 from typing import Any
 
 import pytest
-from engine_restarts import Machine, first_problem
 
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.engines.rocksdb.binding import Write
-from metastore.simulator.machine.files import SimulatedFiles
-from metastore.simulator.machine.rocks import SimulatedDriver
+from metastore.testing.simulator.machine.files import SimulatedFiles
+from metastore.testing.simulator.machine.rocks import SimulatedDriver
+from metastore.testing.tests.simulator.engine_restarts import Machine, first_problem
 
 ENGINES = ["memory", "rocksdb"]
 ALONE = os.environ.get("METASTORE_CRASH_SEED")

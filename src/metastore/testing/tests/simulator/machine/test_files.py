@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from metastore.simulator.machine.disk import PowerLost, SimulatedDisk
+from metastore.testing.simulator.machine.disk import PowerLost, SimulatedDisk
 
 HERE = Path("/data/here")
 FILE = HERE / "file"

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from metastore.engines.files import Files
-from metastore.simulator.machine.disk import SimulatedDisk
+from metastore.testing.simulator.machine.disk import SimulatedDisk
 
 HERE = Path("/data/here")
 

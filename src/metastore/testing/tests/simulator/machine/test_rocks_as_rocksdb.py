@@ -18,7 +18,7 @@ from hardware.open_directories import copy_open_directory
 from metastore.engines.contract import StorageFailed
 from metastore.engines.rocksdb.binding import Binding, Row
 from metastore.engines.rocksdb.opening import open_database
-from metastore.simulator.machine.disk import SimulatedDisk
+from metastore.testing.simulator.machine.disk import SimulatedDisk
 
 pytest.importorskip("rocksdict")
 

@@ -11,7 +11,7 @@ import pytest
 
 from metastore.engines.contract import StorageDamaged, StorageFailed
 from metastore.engines.rocksdb.binding import Binding
-from metastore.simulator.machine.disk import PowerLost, SimulatedDisk
+from metastore.testing.simulator.machine.disk import PowerLost, SimulatedDisk
 
 PATH = Path("/data/rocksdb/database")
 COUNT = 5

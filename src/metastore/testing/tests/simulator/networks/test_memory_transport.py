@@ -1,12 +1,12 @@
 """The transport in memory: the same contract, and the same seed gives the same deliveries."""
 
+from metastore.testing.simulator.networks.memory_transport import MemoryNetwork, MemoryPeerTransport
 from metastore.transport.limits import (
     PEER_PAYLOAD_BYTES_MAX,
     PEER_RECEIVE_QUEUE_MAX,
     PEER_SEND_QUEUE_MAX,
 )
 from metastore.transport.peers.contract import PeerCarrier
-from metastore.transport.peers.memory_transport import MemoryNetwork, MemoryPeerTransport
 from metastore.transport.peers.peer_transport import PeerTransport
 
 

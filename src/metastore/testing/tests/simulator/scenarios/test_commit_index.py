@@ -6,13 +6,13 @@ from collections.abc import Callable
 
 import pytest
 
-from metastore.client import Client
-from metastore.simulator.clients.blocking_client import simulated_client
-from metastore.simulator.cluster import SimulatedCluster
-from metastore.simulator.machine.node import SimulatedNode
-from metastore.simulator.networks.peer_network import address_of
-from metastore.simulator.simulation import Simulation
+from metastore import Client
 from metastore.testing import simulated
+from metastore.testing.simulator.clients.blocking_client import simulated_client
+from metastore.testing.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.machine.node import SimulatedNode
+from metastore.testing.simulator.networks.peer_network import address_of
+from metastore.testing.simulator.simulation import Simulation
 
 HEARTBEAT_S = 0.2
 

@@ -5,12 +5,12 @@ from unittest.mock import patch
 
 import pytest
 
-from metastore.client import Client
-from metastore.simulator.clients.blocking_client import simulated_client
-from metastore.simulator.cluster import SimulatedCluster
-from metastore.simulator.machine.node import SimulatedNode
-from metastore.simulator.networks.conditions import NetworkConditions
-from metastore.simulator.simulation import Simulation
+from metastore import Client
+from metastore.testing.simulator.clients.blocking_client import simulated_client
+from metastore.testing.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.machine.node import SimulatedNode
+from metastore.testing.simulator.networks.conditions import NetworkConditions
+from metastore.testing.simulator.simulation import Simulation
 
 QUICK_S = 0.05  # half a tick, so nothing may wait for one
 

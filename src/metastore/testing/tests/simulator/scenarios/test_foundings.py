@@ -7,12 +7,12 @@ import pytest
 
 from metastore.client import ops
 from metastore.node.storage.identity_errors import OtherFounding
-from metastore.simulator.cluster import SimulatedCluster
-from metastore.simulator.faults.fault_targets import Harm
-from metastore.simulator.faults.foundings import MistakenNode
-from metastore.simulator.faults.member_faults import ask_leader
-from metastore.simulator.final_checks import check_replicas
-from metastore.simulator.simulation import Simulation
+from metastore.testing.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.faults.fault_targets import Harm
+from metastore.testing.simulator.faults.foundings import MistakenNode
+from metastore.testing.simulator.faults.member_faults import ask_leader
+from metastore.testing.simulator.final_checks import check_replicas
+from metastore.testing.simulator.simulation import Simulation
 
 MISTAKEN = 1
 SEEDS = range(1, 9)

@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
-from metastore.client import Client, RequestRefused
-from metastore.simulator.clients.blocking_client import simulated_client
-from metastore.simulator.cluster import SimulatedCluster
-from metastore.simulator.machine.quiet_logger import QuietLogger
-from metastore.simulator.simulation import Simulation
-from metastore.transport.health.verdict import Health, Verdict, judge
+from metastore import Client, RequestRefused
+from metastore.health.verdict import Health, Verdict, judge
+from metastore.testing.simulator.clients.blocking_client import simulated_client
+from metastore.testing.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.machine.quiet_logger import QuietLogger
+from metastore.testing.simulator.simulation import Simulation
 
 NOW = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
 MISSING = {"error": {"code": "no_answer", "message": "no answer within 0.5 s"}}

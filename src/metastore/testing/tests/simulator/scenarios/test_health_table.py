@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
-from metastore.client import MetastoreError
-from metastore.simulator.clients.blocking_client import simulated_client
-from metastore.simulator.cluster import SimulatedCluster
-from metastore.simulator.simulation import Simulation
-from metastore.transport.health.verdict import Health, judge, why_not_alive, why_unhealthy
-from metastore.transport.metrics.node_metrics import of_status
+from metastore import MetastoreError
+from metastore.health.verdict import Health, judge, why_not_alive, why_unhealthy
+from metastore.metrics.node_metrics import of_status
+from metastore.testing.simulator.clients.blocking_client import simulated_client
+from metastore.testing.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.simulation import Simulation
 from metastore.transport.protocol import schema
 
 NOTICED_S = 20.0  # the idle time before the leader's own write, and the patience of the rules

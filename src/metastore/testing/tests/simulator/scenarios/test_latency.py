@@ -5,10 +5,10 @@ from collections.abc import Callable
 
 import pytest
 
-from metastore.simulator.cluster import SimulatedCluster
-from metastore.simulator.networks.client_network import ClientChannel
-from metastore.simulator.networks.peer_network import address_of
-from metastore.simulator.simulation import Simulation
+from metastore.testing.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.networks.client_network import ClientChannel
+from metastore.testing.simulator.networks.peer_network import address_of
+from metastore.testing.simulator.simulation import Simulation
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import (
     ReadLevel,

@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from metastore.simulator.cluster import SimulatedCluster, member_of
-from metastore.simulator.simulation import Simulation
+from metastore.testing.simulator.cluster import SimulatedCluster, member_of
+from metastore.testing.simulator.simulation import Simulation
 
 MOVED_TO = 102  # another machine
 

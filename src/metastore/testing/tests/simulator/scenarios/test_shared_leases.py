@@ -12,12 +12,12 @@ from metastore.client.recipes.barrier import AsyncBarrier
 from metastore.client.recipes.lock import AsyncLock
 from metastore.client.recipes.registry import AsyncRegistry
 from metastore.client.recipes.work_queue import AsyncQueue
-from metastore.simulator.clients.agent import Agent
-from metastore.simulator.cluster import SimulatedCluster
-from metastore.simulator.networks.peer_network import OUTSIDE
-from metastore.simulator.recipes.event_loop import SimulatedLoop
-from metastore.simulator.recipes.steps import SimulatedSteps
-from metastore.simulator.simulation import Simulation
+from metastore.testing.simulator.clients.agent import Agent
+from metastore.testing.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.networks.peer_network import OUTSIDE
+from metastore.testing.simulator.recipes.event_loop import SimulatedLoop
+from metastore.testing.simulator.recipes.steps import SimulatedSteps
+from metastore.testing.simulator.simulation import Simulation
 from metastore.transport.protocol.schema import Op, delete_range
 
 TTL_S = 3

@@ -5,13 +5,13 @@ seconds before.
 from collections.abc import Callable
 
 import pytest
-from connections import Connection
 
 from metastore.node.raft.model import Role
-from metastore.simulator.cluster import SimulatedCluster
-from metastore.simulator.machine.node import SimulatedNode
-from metastore.simulator.networks.peer_network import machine_of
-from metastore.simulator.simulation import Simulation
+from metastore.testing.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.machine.node import SimulatedNode
+from metastore.testing.simulator.networks.peer_network import machine_of
+from metastore.testing.simulator.simulation import Simulation
+from metastore.testing.tests.simulator.connections import Connection
 from metastore.transport.protocol.envelope import ReadLevel
 
 SEEDS = range(1, 6)

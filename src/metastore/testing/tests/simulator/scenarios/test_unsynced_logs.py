@@ -3,10 +3,10 @@ them again.
 """
 
 import pytest
-from connections import Connection
 
-from metastore.simulator.cluster import SimulatedCluster
-from metastore.simulator.simulation import Simulation
+from metastore.testing.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.simulation import Simulation
+from metastore.testing.tests.simulator.connections import Connection
 
 
 @pytest.mark.long

@@ -1,6 +1,0 @@
-"""Makes access_setup importable in these tests."""
-
-import sys
-from pathlib import Path
-
-sys.path.insert(0, str(Path(__file__).parent))

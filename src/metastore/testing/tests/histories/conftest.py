@@ -1,8 +1,0 @@
-"""Puts this folder on sys.path, for `sequential_store`, `brute_force` and `short_histories`."""
-
-import sys
-from pathlib import Path
-
-_HERE = str(Path(__file__).resolve().parent)
-if _HERE not in sys.path:
-    sys.path.append(_HERE)
