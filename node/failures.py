@@ -14,7 +14,7 @@ from metastore.node.storage.identity_errors import (
     DataDirectoryWiped,
     JoinRefused,
     LostData,
-    OtherFounding,
+    OtherBootstrap,
     RemovedFromCluster,
 )
 from metastore.transport.errors import (
@@ -48,7 +48,7 @@ _EXITS: tuple[tuple[ExitCode, tuple[type[BaseException], ...]], ...] = (
             DataDirectoryForeign,
             DataDirectoryLocked,
             LostData,
-            OtherFounding,
+            OtherBootstrap,
             LogLost,
             LeaderLacksEntries,
         ),

@@ -130,14 +130,14 @@ def open_loops(
     enrolled = alone_or_none(settings, directory.identity)
     while True:
         if enrolled is not None:
-            directory.note_place(enrolled.node_id, joins=not enrolled.founders)
+            directory.note_place(enrolled.node_id, joins=not enrolled.initial_members)
         own_settings = with_node_id(settings, directory.identity.node_id)
-        founders = () if enrolled is None else enrolled.founders
-        loop = _open_loop(own_settings, directory, security, founders)
+        initial_members = () if enrolled is None else enrolled.initial_members
+        loop = _open_loop(own_settings, directory, security, initial_members)
         yield loop
         if (enrolled := loop.enrolled) is None:
             return
-        event = "bootstraps a new cluster" if enrolled.founders else "joins the cluster"
+        event = "bootstraps a new cluster" if enrolled.initial_members else "joins the cluster"
         logs.get_logger(node_id=enrolled.node_id).info(event)
 
 
@@ -145,7 +145,7 @@ def _open_loop(
     settings: Settings,
     directory: DataDirectory,
     security: NodeSecurity | None,
-    founders: Sequence[MemberRecord],
+    initial_members: Sequence[MemberRecord],
 ) -> "NodeLoop":
     gc_tuning.disable_while_loading()
     from metastore.node.runtime.loop import NodeLoop
@@ -159,7 +159,9 @@ def _open_loop(
         undo.callback(raft_log.close)
         environment = SystemEnvironment()
         identity = directory.identity
-        node = Node(settings, identity, store, raft_log, security, logger, environment, founders)
+        node = Node(
+            settings, identity, store, raft_log, security, logger, environment, initial_members
+        )
         loop = NodeLoop(node)
         undo.pop_all()
         undo.callback(loop.end)

@@ -40,7 +40,7 @@ def test_a_cluster_on_ipv6_addresses_accepts_a_new_member_commands_and_etcd_clie
     run("put", "a", "1")
     eventually("both vote", lambda: run("member", "list").count("voter") == 2)
     assert "1" in run("get", "a")
-    cluster.founders = [1, 2]  # `status` reports a list that is too short
+    cluster.initial_members = [1, 2]  # `status` reports a list that is too short
     cluster.start(1)
     cluster.leader()
     eventually("it is ready", lambda: details(cluster, 1).get("waits_for") == "")

@@ -37,7 +37,7 @@ def returned(cluster: NodeProcesses, node_id: int) -> Iterator[PeerTransport]:
     transport = PeerTransport(cluster_id, node_id, node_id, 1, bind, zmq.Context.instance())
     with closing(transport):
         transport.set_members({}, dict.fromkeys(cluster.others(node_id), 0), ())
-        transport.set_founding(None)  # accepts members of any founding
+        transport.set_bootstrap(None)  # accepts members of any bootstrap
         yield transport
 
 

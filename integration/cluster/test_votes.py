@@ -21,7 +21,7 @@ from metastore.node.raft.messages import RequestVote, RequestVoteReply
 from metastore.node.settings.values import parse_cluster_id
 from metastore.node.storage.identity import new_data_directory
 from metastore.node.storage.recovery import recover
-from metastore.transport.peers.peer_handshake import Founding
+from metastore.transport.peers.peer_handshake import BootstrapId
 from metastore.transport.peers.peer_transport import PeerTransport
 
 VOTER = 2
@@ -59,8 +59,8 @@ class Candidate:
         )
 
         def asked() -> list[bool | None]:
-            if founding := details(cluster, VOTER).get("founding"):
-                self._transport.set_founding(Founding(*founding))
+            if bootstrap := details(cluster, VOTER).get("bootstrap"):
+                self._transport.set_bootstrap(BootstrapId(*bootstrap))
             self._transport.send(VOTER, encode_messages([request]))
             replies = [
                 message
@@ -93,12 +93,12 @@ def write_first_log(cluster: NodeProcesses) -> None:
     """Gives the voter the log of a new cluster, because the candidates cannot bootstrap one."""
     data_dir = cluster.data_dir(VOTER)
     identity = new_identity(parse_cluster_id(cluster.folder.name), VOTER, cluster.engine)
-    founders = [
+    initial_members = [
         MemberRecord(node_id, "voter", *(cluster.address(node_id, name) for name in SOCKETS))
         for node_id in cluster.node_ids
     ]
     with new_data_directory(data_dir, identity), opened_engine(data_dir, identity) as (store, log):
-        recover(log, store, founders)
+        recover(log, store, initial_members)
     first = log_files(data_dir, cluster.engine)[-1]
     synced_file(data_dir).write_text(f"{len(first.read_bytes().rstrip(bytes(1)))} {first.name}\n")
 

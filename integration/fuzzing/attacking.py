@@ -24,7 +24,7 @@ from fuzzing.decoding import PACKAGES, Finding, environment
 from fuzzing.hostility import Context, Hostility
 
 from metastore.transport.encryption.curve_keys import CurveClient, Keys
-from metastore.transport.peers.peer_handshake import Founding, Header
+from metastore.transport.peers.peer_handshake import BootstrapId, Header
 
 _ACTS = struct.Struct("<Q")
 _PAUSE_S = 0.002  # between two acts, so that the attack does not overload the machine
@@ -99,8 +99,8 @@ def main() -> int:
     plan, seed = json.load(sys.stdin)
     member, curve = plan["member"], plan["curve"]
     if member is not None:
-        *fields, founding = member
-        member = Header(*fields, Founding(*founding))
+        *fields, bootstrap = member
+        member = Header(*fields, BootstrapId(*bootstrap))
     context: Context = zmq.Context()
     hostility = Hostility(
         context,

@@ -34,7 +34,7 @@ from metastore.node.raft.model import (
 from metastore.transport.errors import Malformed
 from metastore.transport.peers.peer_handshake import (
     UNNAMED,
-    Founding,
+    BootstrapId,
     Header,
     PeerVerifier,
     Refusal,
@@ -109,9 +109,9 @@ FORWARDED = (
     frames.encode(frames.Lost(_INSTANCE_ID, 4, 9)),
 )
 HEADERS = tuple(
-    encode_header(Header(CLUSTER, SENDER, directory, incarnation, to, founding))
+    encode_header(Header(CLUSTER, SENDER, directory, incarnation, to, bootstrap))
     for directory, incarnation, to in ((2, 1, 0), (2, 3, SELF), (9, 1, 0))
-    for founding in (UNNAMED, Founding(7, 8))
+    for bootstrap in (UNNAMED, BootstrapId(7, 8))
 )
 _FACTS = {
     **{"message_term": 3, "index": 9, "term": 2},

@@ -14,7 +14,7 @@ import pytest
 from fuzzing.nodes import access_with_keys
 from fuzzing.siege import NODE_OPTIONS, Target, besiege
 from node_processes import SOCKETS, NodeProcesses, ask_status, eventually
-from replicas import founding_of
+from replicas import bootstrap_of
 
 from metastore.node.settings.values import parse_cluster_id
 from metastore.transport.peers.peer_handshake import Header
@@ -71,8 +71,8 @@ def test_invalid_messages_of_a_member_are_counted_and_the_cluster_still_accepts_
         sender = 2
     identity = json.loads((cluster.data_dir(sender) / "identity").read_text())
     names = ("cluster_id", "node_id", "directory_id", "incarnation")
-    founding = founding_of(cluster, leader)
-    member = Header(*(identity[name] for name in names), founding=founding)
+    bootstrap = bootstrap_of(cluster, leader)
+    member = Header(*(identity[name] for name in names), bootstrap=bootstrap)
     # The descriptors are counted from now on, and the members open their last links a little later.
     eventually("the leader has all its links", lambda: len(snapshot_links(cluster, leader)) == 4)
     # Not a single node: on a busy machine, the cluster may elect another leader.

@@ -11,7 +11,7 @@ from contextlib import closing, contextmanager
 
 import zmq
 from node_processes import NodeProcesses, eventually
-from replicas import details, founding_of
+from replicas import bootstrap_of, details
 
 from metastore.node.codec import encode_messages
 from metastore.node.raft.messages import AppendEntriesReply, Heartbeat, RequestVote
@@ -35,7 +35,7 @@ def speaker(
         running = list(cluster.pids)
         places = {other: [cluster.address(other, "peer")] for other in running if other != node_id}
         transport.set_members(places, dict.fromkeys(places, 0), ())
-        transport.set_founding(founding_of(cluster, next(iter(places))))
+        transport.set_bootstrap(bootstrap_of(cluster, next(iter(places))))
         yield transport
 
 

@@ -132,6 +132,6 @@ def test_two_nodes_with_empty_directories_do_not_replace_the_last_node_with_data
         eventually(
             "it says why it waits", lambda n=node_id: "waiting to register" in cluster.log(n)
         )
-        assert not details(cluster, node_id)["founding"]
+        assert not details(cluster, node_id)["bootstrap"]
         assert "it has no data" in findings_of(cluster, node_id)
     assert not cluster.has_ended(holder)

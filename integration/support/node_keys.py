@@ -109,13 +109,13 @@ def plaintext_member(cluster: NodeProcesses, node_id: int) -> Iterator[None]:
     """
     options, own = cluster.options, cluster.node_options
     cluster.give_ports(node_id)
-    cluster.founders.append(node_id)
+    cluster.initial_members.append(node_id)
     cluster.options, cluster.node_options = (), {}
     try:
         cluster.start(node_id)
         yield
     finally:
         cluster.options, cluster.node_options = options, own
-        cluster.founders.remove(node_id)
+        cluster.initial_members.remove(node_id)
         cluster.kill(node_id)
         del cluster.ports[node_id]

@@ -91,7 +91,7 @@ class NodeProcesses:
         self.folder = folder
         self.options = tuple(options)
         self.engine = engine
-        self.founders = list(range(1, count + 1))
+        self.initial_members = list(range(1, count + 1))
         self.joining: dict[int, Sequence[str]] = {}  # options of each joining node, e.g. a role
         self.node_options: dict[int, Sequence[str]] = {}  # replace `options` for one node
         self.faults: dict[int, Sequence[str]] = {}
@@ -102,7 +102,7 @@ class NodeProcesses:
         self.status_keys: ClientSecurity | None = None
         self.data_dirs: dict[int, Path] = {}  # of nodes with a directory outside `folder`
         self.ports: dict[int, dict[str, int]] = {}
-        self.give_ports(*self.founders)
+        self.give_ports(*self.initial_members)
         self.peer_port_seen_by: dict[tuple[int, int], int] = {}
         self.client_port_shown: dict[int, int] = {}  # by node id: port of the link for clients
         self.pids: dict[int, int] = {}
@@ -126,8 +126,8 @@ class NodeProcesses:
                 return
 
     def join(self, node_id: int, *options: str) -> None:
-        """Starts a node that is not a founder. The node asks the other nodes to add it to the
-        cluster.
+        """Starts a node that is not an initial member. The node asks the other nodes to add it to
+        the cluster.
         """
         if node_id not in self.ports:
             self.give_ports(node_id)
@@ -183,7 +183,7 @@ class NodeProcesses:
         if node_id in self.joining:
             command += ["--join", ",".join(self.shown(n) for n in self.others(node_id))]
             return [*command, *self.joining[node_id], *own]
-        members = ",".join(f"{other}={self.shown(other)}" for other in self.founders)
+        members = ",".join(f"{other}={self.shown(other)}" for other in self.initial_members)
         return [*command, "--members", members, *own]
 
     def start(self, *node_ids: int) -> None:

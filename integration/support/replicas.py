@@ -14,7 +14,7 @@ from node_processes import NodeProcesses, ask_status, eventually
 from metastore import Client, MetastoreError
 from metastore.client.results import HashResult
 from metastore.health.verdict import judge_node
-from metastore.transport.peers.peer_handshake import Founding
+from metastore.transport.peers.peer_handshake import BootstrapId
 
 Hash = tuple[int, int, int]  # revision, checksum, compacted revision
 
@@ -31,13 +31,13 @@ def findings_of(cluster: NodeProcesses, node_id: int) -> str:
     return "\n".join(map(str, judge_node(status).findings)) if status else ""
 
 
-def founding_of(cluster: NodeProcesses, node_id: int) -> Founding:
-    """Returns the founding that messages must contain so that this node accepts them."""
+def bootstrap_of(cluster: NodeProcesses, node_id: int) -> BootstrapId:
+    """Returns the bootstrap that messages must contain so that this node accepts them."""
 
     def named() -> list[int]:
-        return list(details(cluster, node_id).get("founding", ()))
+        return list(details(cluster, node_id).get("bootstrap", ()))
 
-    return Founding(*eventually(f"node {node_id} names its founding", named))
+    return BootstrapId(*eventually(f"node {node_id} names its bootstrap", named))
 
 
 def snapshots_received(cluster: NodeProcesses, node_id: int) -> int:

@@ -29,7 +29,7 @@ def with_members(digest: Digest) -> bytes:
     if the state or the list cannot be read.
 
     The digest contains only those parts of the list that log entries alone determine. The addresses
-    and names of founders come from the settings of each node."""
+    and names of initial members come from the settings of each node."""
     try:
         record = Membership.decode(digest.applied.configuration)
     except RecordDamaged:

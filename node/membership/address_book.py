@@ -13,7 +13,7 @@ from typing import NamedTuple
 from metastore.node.membership.member_record import MemberRecord, Membership
 from metastore.node.settings.schema import Settings
 from metastore.node.settings.values import Member
-from metastore.transport.peers.peer_handshake import Founding
+from metastore.transport.peers.peer_handshake import BootstrapId
 from metastore.transport.protocol import versions
 from metastore.transport.protocol.member_ops import MemberInfo, MemberState, Role
 
@@ -60,15 +60,16 @@ class AddressBook:
         membership: Membership,
         hints: Sequence[MemberRecord],
         dial: Mapping[int, str],
-        founding: Founding | None = None,
+        bootstrap: BootstrapId | None = None,
     ) -> None:
-        """`dial` contains members that this node can reach only at the given address. `founding` is
-        the recovered founding, which is needed while the member list may lack committed entries."""
+        """`dial` contains members that this node can reach only at the given address. `bootstrap`
+        is the recovered bootstrap, which is needed while the member list may lack committed
+        entries."""
         self._own_id = own_id
         self._dial = dial
         self._hints = {hint.node_id: hint for hint in hints}
         self.membership = membership  # see the setter
-        self._recovered_founding = founding
+        self._recovered_bootstrap = bootstrap
         self._moves: dict[int, _Move] = {}
         # Sent by the leader when this node registered.
         self.leader_members: Sequence[MemberInfo] = ()
@@ -103,12 +104,12 @@ class AddressBook:
         return list(by_id.values())
 
     @property
-    def founding(self) -> Founding | None:
-        """Returns the founding of this node's log, or None if the node has no log."""
+    def bootstrap(self) -> BootstrapId | None:
+        """Returns the bootstrap of this node's log, or None if the node has no log."""
         if not self.membership.index:
             return None
-        applied = self.membership.founding
-        return applied if applied.seal else self._recovered_founding or applied
+        applied = self.membership.bootstrap
+        return applied if applied.seal else self._recovered_bootstrap or applied
 
     @property
     def has_unknown_hints(self) -> bool:

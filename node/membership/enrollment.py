@@ -56,24 +56,24 @@ class Applicant(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Enrolled:
-    """The place of this node. `founders` contains the members of the new cluster, with their
+    """The place of this node. `initial_members` contains the members of the new cluster, with their
     directories. It is empty if the node joins a cluster that exists."""
 
     node_id: int
-    founders: tuple[MemberRecord, ...] = ()
+    initial_members: tuple[MemberRecord, ...] = ()
 
 
 def alone_or_none(settings: Settings, identity: Identity) -> Enrolled | None:
     """Returns the place of a node without data that has nobody to ask, and None for other nodes."""
-    if identity.has_place or len(settings.founders) != 1:
+    if identity.has_place or len(settings.initial_members) != 1:
         return None
-    own = replace(to_record(settings.founders[0]), directory_id=identity.directory_id)
+    own = replace(to_record(settings.initial_members[0]), directory_id=identity.directory_id)
     return Enrolled(own.node_id, (own,))
 
 
 def list_digest(listed: Sequence[MemberRecord]) -> int:
     """Returns a number that is equal for equal lists of members, or 0 for an empty list."""
-    return first_membership(listed, BOOTSTRAP_INDEX).founding.origin if listed else 0
+    return first_membership(listed, BOOTSTRAP_INDEX).bootstrap.origin if listed else 0
 
 
 def with_directories(
@@ -88,14 +88,17 @@ def place_or_none(
     """Returns the place of a directory in the cluster with this origin and these directories by
     node id, or None if it has no place there.
 
-    A founder writes the beginning of the log itself. So it can vote even if the node that collected
-    the directories fails before there is a leader."""
+    An initial member writes the beginning of the log itself. So it can vote even if the node that
+    collected the directories fails before there is a leader."""
     node_id = next((n for n, known in directories.items() if known == directory_id), 0)
     if not node_id:
         return None
-    founders = with_directories(listed, directories)
-    is_founder = any(m.node_id == node_id for m in founders) and list_digest(founders) == origin
-    return Enrolled(node_id, founders if is_founder else ())
+    initial_members = with_directories(listed, directories)
+    is_initial_member = (
+        any(m.node_id == node_id for m in initial_members)
+        and list_digest(initial_members) == origin
+    )
+    return Enrolled(node_id, initial_members if is_initial_member else ())
 
 
 def id_for(applicant: Applicant, membership: Membership) -> int:
@@ -111,7 +114,7 @@ def id_for(applicant: Applicant, membership: Membership) -> int:
     return place if place not in used else next(n for n in count(1) if n not in used)
 
 
-class Founders:
+class InitialMembers:
     """Collects the directories of the listed members while this node has no data.
 
     `listed` is empty if this node must only join. `on_complete` is called when this node is the
@@ -146,9 +149,11 @@ class Founders:
             for place, (directory_id, applied_s) in self._applications.items()
             if now - applied_s < APPLICATION_S
         }
-        founders = with_directories(self._listed, directories | {own.node_id: own.directory_id})
-        if missing := [member for member in founders if not member.directory_id]:
+        initial_members = with_directories(
+            self._listed, directories | {own.node_id: own.directory_id}
+        )
+        if missing := [member for member in initial_members if not member.directory_id]:
             addresses = ", ".join(str(NodeAddress(*member.addresses)) for member in missing)
             return f"a new cluster would need {addresses} without data, says the first member"
-        self._on_complete(Enrolled(own.node_id, founders))
+        self._on_complete(Enrolled(own.node_id, initial_members))
         return "the first member bootstraps the cluster"

@@ -13,7 +13,7 @@ from metastore.engines.contract import Store
 from metastore.node.access.node_keys import NodeSecurity
 from metastore.node.codec import MalformedMessage, decode_messages
 from metastore.node.membership.address_book import AddressBook, own_record, to_record
-from metastore.node.membership.enrollment import Founders
+from metastore.node.membership.enrollment import InitialMembers
 from metastore.node.membership.manager import MembershipManager
 from metastore.node.membership.member_record import MemberRecord
 from metastore.node.membership.registration_frames import Application
@@ -23,7 +23,7 @@ from metastore.node.runtime.environment import AllSockets, Environment, Inbox, R
 from metastore.node.runtime.voting_rules import LoneVoter
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.identity import Identity
-from metastore.node.storage.identity_errors import OtherFounding
+from metastore.node.storage.identity_errors import OtherBootstrap
 from metastore.node.storage.recovery import BOOTSTRAP_TERM
 from metastore.transport.addresses import parse_bind_address
 from metastore.transport.peers.contract import PeerCarrier
@@ -52,10 +52,10 @@ def make_registrar(
     # A node that leads or is the only member registers with itself, so this address comes last.
     last = [str(parse_bind_address(sockets.clients.address).seen_from_here)]
     if not identity.joined and not members.membership.index:
-        listed, last = [to_record(member) for member in settings.founders], []
+        listed, last = [to_record(member) for member in settings.initial_members], []
         application = Application(replace(own, node_id=identity.node_id), listed, own.node_id)
-        founders = Founders(own, listed, environment.clock, inbox.put)
-        members.on_applicant = founders.on_applicant
+        initial_members = InitialMembers(own, listed, environment.clock, inbox.put)
+        members.on_applicant = initial_members.on_applicant
 
     def addresses() -> Sequence[str]:
         return [*book.asked_first, *settings.join, *book.client_addresses(), *last]
@@ -86,27 +86,28 @@ class LeaderSearch:
         self._ticks = self._leaderless_ticks = 0
         self._first_election_ticks = 0  # left for the first election of a new cluster
 
-    def on_bootstrapped(self, founders: Sequence[MemberRecord]) -> None:
+    def on_bootstrapped(self, initial_members: Sequence[MemberRecord]) -> None:
         """Lets the first voter of a new cluster start the election without a timeout.
 
         There is no earlier leader to wait for. Only one node does this, so the votes do not
         split. If this node fails, the others start an election after their timeout."""
-        first = next((member.node_id for member in founders if member.role == Role.VOTER), 0)
+        first = next((member.node_id for member in initial_members if member.role == Role.VOTER), 0)
         if first == self._core.id and not self._lone_voter.is_alone:
             self._first_election_ticks = self._timeout_ticks
 
     def on_tick(self) -> None:
-        """Raises OtherFounding if this node must not serve clients."""
+        """Raises OtherBootstrap if this node must not serve clients."""
         if self._peers.foreign_message is not None:
             self._check_foreign_leader(*self._peers.foreign_message)
         if self._first_election_ticks and self._core.term == BOOTSTRAP_TERM:
-            # The pre-vote is repeated, because the other founders open their logs a moment later.
+            # The pre-vote is repeated, because the other initial members open their logs a moment
+            # later.
             self._first_election_ticks -= 1
             self._core.campaign()
         self._leaderless_ticks = 0 if self._core.hears_leader else self._leaderless_ticks + 1
         if self._leaderless_ticks >= LEADERLESS_TIMEOUTS * self._timeout_ticks:
             self._leaderless_ticks = 0
-            self._registrar.ask(self._address_book.founding)
+            self._registrar.ask(self._address_book.bootstrap)
         self._ticks += 1
         if self._ticks % (LEADERLESS_TIMEOUTS * self._timeout_ticks) == 0:
             self._ask_refusing_members()
@@ -118,7 +119,7 @@ class LeaderSearch:
         core = self._core
         is_waiting = not core.last_index and core.hears_leader
         if is_waiting and core.leader_id not in self._peers.counters()["connected"]:
-            self._registrar.ask(self._address_book.founding)
+            self._registrar.ask(self._address_book.bootstrap)
 
     def _ask_refusing_members(self) -> None:
         """Registers with the members that treat this node as removed, even if it has a leader.
@@ -130,10 +131,10 @@ class LeaderSearch:
         members = map(book.membership.get, refusing)
         book.asked_first = [member.client for member in members if member is not None]
         if book.asked_first:
-            self._registrar.ask(book.founding)
+            self._registrar.ask(book.bootstrap)
 
     def _check_foreign_leader(self, sender: int, payload: bytes) -> None:
-        """Raises OtherFounding if this node has bootstrapped a cluster of its own by mistake, and
+        """Raises OtherBootstrap if this node has bootstrapped a cluster of its own by mistake, and
         the leader of another cluster with the same id sends messages to it.
 
         The node has probably lost its disk and was started without the other members. Clients of
@@ -141,7 +142,7 @@ class LeaderSearch:
         is_empty = not self._store.key_count and self._store.revision <= FIRST_REVISION
         is_mistake = is_empty or self._address_book.has_unknown_hints
         if self._lone_voter.is_alone and is_mistake and _is_of_leader(payload, sender):
-            raise OtherFounding(
+            raise OtherBootstrap(
                 f"this node has bootstrapped a cluster of its own, but node {sender} leads another "
                 "cluster with the same cluster_id, and sends messages to it. If this node belongs "
                 "to that cluster, list all its members in the setting `members`, and start this "

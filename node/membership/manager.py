@@ -42,7 +42,7 @@ from metastore.transport.protocol.member_ops import (
     JOINS,
     MEMBERS,
     MOVE_LEADER,
-    OTHER_FOUNDING,
+    OTHER_BOOTSTRAP,
     Change,
     ChangeKind,
     decode_member_request,
@@ -53,7 +53,7 @@ from metastore.transport.protocol.validation import MalformedRequest
 BUSY = "another change of the members is under way, or this leader has only just been elected"
 TOO_EARLY = "this leader has only just been elected and does not know yet who is alive"
 ENROLLING = "the leader is entering this node in the member list"
-_TWO_FOUNDINGS = "one of the two is a mistake; keep the one that has the majority of the members"
+_TWO_BOOTSTRAPS = "one of the two is a mistake; keep the one that has the majority of the members"
 
 
 class Connections(Protocol):
@@ -110,7 +110,8 @@ class MembershipManager:
         self._farewell_ticks = 0
         self._log = logger if logger is not None else logs.get_logger(node_id=core.id)
         self._logged_foreign_nodes: set[int] = set()
-        # Returns why an applicant must wait while this node has no log; see enrollment.Founders.
+        # Returns why an applicant must wait while this node has no log; see enrollment.Initial
+        # members.
         self.on_applicant: Callable[[Applicant], str] = lambda applicant: HAS_NO_DATA
 
     # Interface for the loop
@@ -209,7 +210,7 @@ class MembershipManager:
             case Nothing():
                 self._replies.answer([waiter], [self.list_reply()])
             case Refused() as refused:
-                self._log_other_founding(refused, asker=changes[0][1])
+                self._log_other_bootstrap(refused, asker=changes[0][1])
                 self._answer_refused(waiter, refused)
             case Plan() as planned if self._node_id in planned.leaves:
                 self._transfer_first(waiter, planned.leaves)
@@ -221,7 +222,7 @@ class MembershipManager:
         membership, directory_id = self.membership, applicant.record.directory_id
         directories = [(member.node_id, member.directory_id) for member in membership.members]
         if any(known == directory_id for _, known in directories):
-            result = (int(Code.OK), membership.founding.origin, directories)
+            result = (int(Code.OK), membership.bootstrap.origin, directories)
             self._replies.answer([waiter], [schema.encode_results([result])])
         elif not membership.index:
             self._replies.refuse([waiter], ErrorCode.UNAVAILABLE, self.on_applicant(applicant))
@@ -245,16 +246,16 @@ class MembershipManager:
                     check_addresses(node_id, (peer,))
                     self._connections.on_join(node_id, directory_id, peer)
 
-    def _log_other_founding(self, refused: Refused, *, asker: int) -> None:
-        """Logs each node of another founding once. The text of the refusal is advice for the
+    def _log_other_bootstrap(self, refused: Refused, *, asker: int) -> None:
+        """Logs each node of another bootstrap once. The text of the refusal is advice for the
         operator of that node. On this node, the same advice could make an operator delete the data
         of the majority."""
         logged = self._logged_foreign_nodes
         is_first = asker not in logged and len(logged) < MEMBERS_MAX
-        if is_first and refused.message.startswith(OTHER_FOUNDING):
+        if is_first and refused.message.startswith(OTHER_BOOTSTRAP):
             logged.add(asker)
             self._log.warning(
-                "another founding of this cluster exists", asker=asker, advice=_TWO_FOUNDINGS
+                "another bootstrap of this cluster exists", asker=asker, advice=_TWO_BOOTSTRAPS
             )
 
     def _plan(

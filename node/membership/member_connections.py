@@ -64,11 +64,11 @@ class MemberConnections:
 
     def _set_members(self) -> None:
         book = self._address_book
-        founding = book.founding
-        self._sockets.peers.set_founding(founding)
-        self._sockets.receiver.set_founding(founding)
-        if founding is not None:  # a node without a log has no snapshot to send
-            self._sockets.sender.set_founding(founding)
+        bootstrap = book.bootstrap
+        self._sockets.peers.set_bootstrap(bootstrap)
+        self._sockets.receiver.set_bootstrap(bootstrap)
+        if bootstrap is not None:  # a node without a log has no snapshot to send
+            self._sockets.sender.set_bootstrap(bootstrap)
         directories = book.directories()
         removed = frozenset(book.membership.removed)
         self._sockets.peers.set_members(book.peer_addresses(), directories, removed)

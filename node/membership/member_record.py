@@ -15,11 +15,11 @@ import msgpack
 from metastore.base.quick_dataclass import dataclass
 from metastore.engines.contract import EntryUnreadable
 from metastore.node.raft.model import ConfigurationChange, ConfigurationState, Entry
-from metastore.transport.peers.peer_handshake import UNNAMED, Founding
+from metastore.transport.peers.peer_handshake import UNNAMED, BootstrapId
 from metastore.transport.protocol.member_ops import MemberInfo, MemberState, Role
 from metastore.transport.protocol.versions import FIRST_VERSION
 
-_FORMAT_WITH_FOUNDING = 3  # for the member list only, and only if its founding has an origin
+_FORMAT_WITH_BOOTSTRAP = 3  # for the member list only, and only if its bootstrap has an origin
 _FORMAT = 2
 _ORIGIN_BYTES = 8
 
@@ -71,7 +71,7 @@ class Membership:
     used again. `index` is the index of the entry that produced this list.
 
     `leaving` contains the members that will be removed when the joint configuration ends. Until
-    then, their votes are needed. `founding` gets its seal with the first data directory in the
+    then, their votes are needed. `bootstrap` gets its seal with the first data directory in the
     list, and never changes afterwards. After `metastore recover`, `recovered_from` describes the
     log with which the cluster has continued: its origin, its last index and its last term."""
 
@@ -80,7 +80,7 @@ class Membership:
     removed: tuple[int, ...] = ()
     index: int = 0
     leaving: tuple[int, ...] = ()
-    founding: Founding = UNNAMED
+    bootstrap: BootstrapId = UNNAMED
     recovered_from: tuple[int, ...] = ()
 
     def get(self, node_id: int) -> MemberRecord | None:
@@ -152,8 +152,8 @@ class Membership:
         the joint configuration ends. If a member leaves the configuration without being removed, it
         becomes awaited, with the data directory that `put` reserves its place for."""
         put = tuple(put)
-        founding = _sealed(self.founding, put)
-        after = replace(self, configuration=configuration, founding=founding)
+        bootstrap = _sealed(self.bootstrap, put)
+        after = replace(self, configuration=configuration, bootstrap=bootstrap)
         active = after.active_ids
         to_remove = set(removed).union(self.leaving)
         by_id = {member.node_id: member for member in self.members}
@@ -179,11 +179,11 @@ class Membership:
         )
         members = [astuple(member) for member in self.members]
         fields = (parts, members, self.removed, self.index, self.leaving)
-        if self.founding.origin:
+        if self.bootstrap.origin:
             packed: bytes = msgpack.packb(
-                (_FORMAT_WITH_FOUNDING, *fields, (*self.founding, *self.recovered_from))
+                (_FORMAT_WITH_BOOTSTRAP, *fields, (*self.bootstrap, *self.recovered_from))
             )
-        else:  # readable for the earlier release that founded the cluster
+        else:  # readable for the earlier release that bootstrapped the cluster
             packed = msgpack.packb((_FORMAT, *fields))
         return packed
 
@@ -195,10 +195,10 @@ class Membership:
             return cls()
         try:
             version, *fields = msgpack.unpackb(data, use_list=False)
-            founding, recovered_from = UNNAMED, ()
-            if version == _FORMAT_WITH_FOUNDING:
+            bootstrap, recovered_from = UNNAMED, ()
+            if version == _FORMAT_WITH_BOOTSTRAP:
                 history = fields.pop()
-                version, founding, recovered_from = _FORMAT, _founding(history[:2]), history[2:]
+                version, bootstrap, recovered_from = _FORMAT, _bootstrap(history[:2]), history[2:]
             _check_format(version)
             parts, members, removed, index, leaving = fields
             if type(index) is not int:
@@ -213,7 +213,7 @@ class Membership:
                 _ids(removed),
                 index,
                 _ids(leaving),
-                founding,
+                bootstrap,
                 _ids(recovered_from),
             )
         except RecordDamaged:
@@ -225,35 +225,35 @@ class Membership:
 def first_membership(
     members: Sequence[MemberRecord], index: int, source: bytes = b""
 ) -> Membership:
-    """Returns the member list of a new cluster. Every founder computes the same list. `source`
-    identifies the data with which the cluster starts."""
+    """Returns the member list of a new cluster. Every initial member computes the same list.
+    `source` identifies the data with which the cluster starts."""
     ordered = tuple(sorted(members, key=lambda member: member.node_id))
     voters = tuple(member.node_id for member in ordered if member.votes)
     learners = tuple(member.node_id for member in ordered if not member.votes)
     configuration = ConfigurationState(voters=voters, learners=learners)
-    founding = _sealed(Founding(_origin(ordered, index, source)), ordered)
-    return Membership(configuration, ordered, (), index, founding=founding)
+    bootstrap = _sealed(BootstrapId(_origin(ordered, index, source)), ordered)
+    return Membership(configuration, ordered, (), index, bootstrap=bootstrap)
 
 
 def _origin(members: Iterable[MemberRecord], index: int, source: bytes) -> int:
-    """Returns the origin of a founding, a digest that is the same on every founder. It covers the
-    data directories, so a bootstrap cannot recur. It leaves out the addresses for clients, which
-    the founders may list differently."""
+    """Returns the origin of a bootstrap, a digest that is the same on every initial member. It
+    covers the data directories, so a bootstrap cannot recur. It leaves out the addresses for
+    clients, which the initial members may list differently."""
     listed = [(m.node_id, m.role, m.peer, m.directory_id) for m in members]
     packed = msgpack.packb((listed, index, source))
     digest = hashlib.blake2b(packed, digest_size=_ORIGIN_BYTES).digest()
     return int.from_bytes(digest, "big") or 1
 
 
-def _sealed(founding: Founding, put: Iterable[MemberRecord]) -> Founding:
-    """Returns the founding, with a seal if `put` registers the first data directory.
+def _sealed(bootstrap: BootstrapId, put: Iterable[MemberRecord]) -> BootstrapId:
+    """Returns the bootstrap, with a seal if `put` registers the first data directory.
 
     Two restores of one backup have the same origin, because their directories are not known in
     advance. Without different seals, their logs could be joined by mistake."""
-    if not founding.origin or founding.seal:
-        return founding
+    if not bootstrap.origin or bootstrap.seal:
+        return bootstrap
     directories = (member.directory_id for member in put if member.directory_id)
-    return founding._replace(seal=next(directories, 0))
+    return bootstrap._replace(seal=next(directories, 0))
 
 
 def encode_edits(put: Iterable[MemberRecord] = (), removed: Iterable[int] = ()) -> bytes:
@@ -322,11 +322,11 @@ def _configuration(parts: Any) -> ConfigurationState:
     return ConfigurationState(voters, outgoing, learners, learners_next, auto_leave)
 
 
-def _founding(values: Any) -> Founding:
+def _bootstrap(values: Any) -> BootstrapId:
     origin, seal = _ids(values)
     if not 0 < origin < 1 << 64 or not 0 <= seal < 1 << 64:
-        raise RecordDamaged("a founding is two numbers of 64 bits")
-    return Founding(origin, seal)
+        raise RecordDamaged("a bootstrap is two numbers of 64 bits")
+    return BootstrapId(origin, seal)
 
 
 def _ids(values: Any) -> tuple[int, ...]:

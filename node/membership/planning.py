@@ -21,10 +21,10 @@ from metastore.node.membership.validation import (
 )
 from metastore.node.raft.model import ChangeType
 from metastore.node.settings.values import NODE_ID_MAX
-from metastore.transport.peers.peer_handshake import Founding
+from metastore.transport.peers.peer_handshake import BootstrapId
 from metastore.transport.protocol.member_ops import (
     LOST_DATA,
-    OTHER_FOUNDING,
+    OTHER_BOOTSTRAP,
     RECOVERED_AT,
     REMOVED,
     Change,
@@ -204,16 +204,16 @@ def _check_version(draft: Draft, member: MemberRecord) -> None:
 
 def _join_with_log(draft: Draft, node_id: int, role: str, *values: Any) -> None:
     """Registers a node that already has a log. Refuses the node if its log comes from another
-    founding of the cluster.
+    bootstrap of the cluster.
 
-    The founding is checked before the data directory. If the node belongs to another cluster of the
-    same name, the member list of this cluster says nothing about the node's data. But `recover`
-    gives the cluster a new founding, too. The members that it removes must stop."""
+    The bootstrap is checked before the data directory. If the node belongs to another cluster of
+    the same name, the member list of this cluster says nothing about the node's data. But `recover`
+    gives the cluster a new bootstrap, too. The members that it removes must stop."""
     origin, seal, *version_max = values[_JOIN_VALUES:]
     membership = draft.membership
     is_removed, fits = (
         node_id in membership.removed,
-        membership.founding.fits(Founding(origin, seal)),
+        membership.bootstrap.fits(BootstrapId(origin, seal)),
     )
     if not fits and membership.recovered_from:
         old_origin, *last_entry = membership.recovered_from
@@ -223,7 +223,7 @@ def _join_with_log(draft: Draft, node_id: int, role: str, *values: Any) -> None:
             raise Refusal(RECOVERED_AT.format(0, 0))
     if not is_removed and not fits:
         raise Refusal(
-            f"{OTHER_FOUNDING}: its first start was without the other members, or its settings "
+            f"{OTHER_BOOTSTRAP}: its first start was without the other members, or its settings "
             "listed other ones. The two logs cannot be joined. To keep the data of the cluster "
             f"that answers, start node {node_id} with an empty data_dir. To keep the data of node "
             f"{node_id}, do so with the other nodes. If the nodes were restored with different "

@@ -26,11 +26,11 @@ from metastore.node.membership.enrollment import Enrolled
 from metastore.node.membership.registration_frames import Application, shortened
 from metastore.node.membership.registration_frames import Registered as Registered
 from metastore.node.runtime.wake_queue import WakeQueue
-from metastore.node.storage.identity_errors import IdentityRefused, JoinRefused, OtherFounding
+from metastore.node.storage.identity_errors import IdentityRefused, JoinRefused, OtherBootstrap
 from metastore.transport.addresses import address_for_client
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.errors import BadAddress
-from metastore.transport.peers.peer_handshake import Founding
+from metastore.transport.peers.peer_handshake import BootstrapId
 from metastore.transport.protocol.envelope import Error, ErrorCode, Results, Welcome
 from metastore.transport.request_client import HandshakeEvent, RequestClient, connect_to_node
 from metastore.transport.sockets import Context
@@ -68,7 +68,7 @@ _FOREIGN = (ErrorCode.WRONG_CLUSTER, ErrorCode.WRONG_VERSION)
 
 @dataclass(frozen=True, slots=True)
 class RefusedForGood:
-    """A permanent refusal: RemovedFromCluster, LostData, OtherFounding or JoinRefused."""
+    """A permanent refusal: RemovedFromCluster, LostData, OtherBootstrap or JoinRefused."""
 
     error: Exception
 
@@ -77,8 +77,8 @@ class RefusedForGood:
 class Asked:
     """Reports that every known address was asked once more, without success, for these `reasons`.
 
-    `apart` is the refusal by a leader of another founding, or None. Either of the two foundings may
-    be the mistake. So the refusal stops this node only if the node forms a cluster alone."""
+    `apart` is the refusal by a leader of another bootstrap, or None. Either of the two bootstraps
+    may be the mistake. So the refusal stops this node only if the node forms a cluster alone."""
 
     apart: IdentityRefused | None
     reasons: str = ""
@@ -102,7 +102,7 @@ class _NotAccepted:
 
     reason: str
     is_foreign: bool = False  # whether the answer came from another cluster
-    apart: OtherFounding | None = None  # set if that node leads a cluster of another founding
+    apart: OtherBootstrap | None = None  # set if that node leads a cluster of another bootstrap
 
 
 class _OwnAddress:
@@ -159,17 +159,17 @@ class Registrar:
         self._leader_id = 0
         self._accepted_curve: CurveClient | None = None  # the last one that a node accepted
         self._logged_reasons: set[str] = set()
-        self._other_founding: OtherFounding | None = None  # refusal in this round
+        self._other_bootstrap: OtherBootstrap | None = None  # refusal in this round
         self._log = logs.get_logger(node_id=application.own.node_id or application.place)
         self._inbox: WakeQueue[_Task] = WakeQueue()
         self._thread = threading.Thread(target=self._run, name="registration", daemon=True)
 
-    def ask(self, founding: Founding | None = None) -> None:
-        """Starts a registration. While one runs, the call has no effect. `founding` is the
-        founding of this node's log, or None if the node has no log."""
-        self._request = self._application.encode(founding)
+    def ask(self, bootstrap: BootstrapId | None = None) -> None:
+        """Starts a registration. While one runs, the call has no effect. `bootstrap` is the
+        bootstrap of this node's log, or None if the node has no log."""
+        self._request = self._application.encode(bootstrap)
         # The seal comes with the first registration. Logs of earlier releases have neither.
-        self._was_member = founding is not None and bool(founding.seal or not founding.origin)
+        self._was_member = bootstrap is not None and bool(bootstrap.seal or not bootstrap.origin)
         self._leader_id = 0  # the leader of the last registration is not asked first
         self._inbox.put(_Task.REGISTER)
         if self._thread.ident is None:
@@ -199,10 +199,10 @@ class Registrar:
         pause_s, patience_s, began_s = PAUSE_S, PATIENCE_S, time.monotonic()
         pause_s_max = ENROLLMENT_PAUSE_S_MAX if self._application.is_enrollment else PAUSE_S_MAX
         while True:
-            self._other_founding = None
+            self._other_bootstrap = None
             outcome = self._round(patience_s)
-            if self._other_founding is not None or isinstance(outcome, str):
-                self._report(Asked(self._other_founding, str(outcome)))
+            if self._other_bootstrap is not None or isinstance(outcome, str):
+                self._report(Asked(self._other_bootstrap, str(outcome)))
             if not isinstance(outcome, str):
                 return outcome
             if time.monotonic() - began_s >= QUIET_S or KEY_REFUSED in outcome:
@@ -224,7 +224,7 @@ class Registrar:
             if isinstance(outcome, Final):
                 return outcome
             if isinstance(outcome, _NotAccepted) and outcome.apart is not None:
-                self._other_founding = outcome.apart
+                self._other_bootstrap = outcome.apart
             outcomes[address] = outcome
             if isinstance(outcome, _Redirect) and outcome.address:
                 queue.appendleft(outcome.address)
@@ -233,8 +233,8 @@ class Registrar:
         # A former address of this cluster may belong to another cluster now, so a single foreign
         # answer is ignored.
         if answers and all(_is_foreign(outcome, outcomes) for outcome in answers.values()):
-            if self._other_founding is not None:
-                return RefusedForGood(self._other_founding)
+            if self._other_bootstrap is not None:
+                return RefusedForGood(self._other_bootstrap)
             # The settings of a node that was never registered are wrong. A member continues. Its
             # cluster may have left all addresses that the node knows.
             if not self._was_member:
@@ -306,7 +306,7 @@ class Registrar:
 
     def _on_results(self, results: Results) -> Outcome:
         answer = self._application.understand(results.results)
-        if isinstance(answer, OtherFounding):
+        if isinstance(answer, OtherBootstrap):
             return _NotAccepted(str(answer), is_foreign=True, apart=answer)
         if isinstance(answer, Exception):
             return RefusedForGood(answer)

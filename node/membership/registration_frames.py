@@ -14,15 +14,15 @@ from metastore.node.settings.values import NODE_ID_MAX
 from metastore.node.storage.identity_errors import (
     JoinRefused,
     LostData,
-    OtherFounding,
+    OtherBootstrap,
     RemovedByRecovery,
     RemovedFromCluster,
 )
-from metastore.transport.peers.peer_handshake import Founding
+from metastore.transport.peers.peer_handshake import BootstrapId
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.member_ops import (
     LOST_DATA,
-    OTHER_FOUNDING,
+    OTHER_BOOTSTRAP,
     RECOVERED_AT,
     REMOVED,
     Change,
@@ -66,10 +66,10 @@ class Application:
     def is_enrollment(self) -> bool:
         return self._listed is not None
 
-    def encode(self, founding: Founding | None) -> bytes:
-        """Returns the request. `founding` is that of the node's log, or None without a log."""
+    def encode(self, bootstrap: BootstrapId | None) -> bytes:
+        """Returns the request. `bootstrap` is that of the node's log, or None without a log."""
         if self._listed is None:
-            return encode_join(self.own, founding)
+            return encode_join(self.own, bootstrap)
         applicant = Applicant(self.own, self.place, list_digest(self._listed))
         return schema.encode_request((member_change((applicant.as_change(),)),))
 
@@ -80,7 +80,7 @@ class Application:
         if isinstance(answer, tuple):
             may_pass = self.is_enrollment and not _is_final_for_applicant(*answer)
             error = None if may_pass else final_error_or_none(*answer, self.own.node_id)
-            if isinstance(error, OtherFounding) and self.is_recovered:
+            if isinstance(error, OtherBootstrap) and self.is_recovered:
                 # The operator has chosen this node. The old nodes stop when they reach it.
                 return "a node from before the recovery answers"
             return error or shortened(answer[1].removeprefix(_PREFIX))
@@ -103,9 +103,9 @@ def _is_final_for_applicant(code: int, message: str) -> bool:
     return code == schema.Code.INVALID_ARGUMENT or message.startswith(REMOVED)
 
 
-def encode_join(record: MemberRecord, founding: Founding | None = None) -> bytes:
-    """Returns the registration request of the node with this record. `founding` is the founding of
-    the node's log, or None if the node has no log."""
+def encode_join(record: MemberRecord, bootstrap: BootstrapId | None = None) -> bytes:
+    """Returns the registration request of the node with this record. `bootstrap` is the bootstrap
+    of the node's log, or None if the node has no log."""
     fields = (
         record.node_id,
         record.role,
@@ -115,11 +115,11 @@ def encode_join(record: MemberRecord, founding: Founding | None = None) -> bytes
         record.client_urls,
         record.peer_urls,
     )
-    # Leaders of earlier releases do not support JOIN_WITH_LOG. The founding of their clusters has
+    # Leaders of earlier releases do not support JOIN_WITH_LOG. The bootstrap of their clusters has
     # the origin 0.
     change: Change = (ChangeKind.JOIN, *fields)
-    if founding is not None and founding.origin:
-        change = (ChangeKind.JOIN_WITH_LOG, *fields, *founding)
+    if bootstrap is not None and bootstrap.origin:
+        change = (ChangeKind.JOIN_WITH_LOG, *fields, *bootstrap)
     if record.version_max != FIRST_VERSION:
         change = (*change, record.version_max)
     return schema.encode_request((member_change((change,)),))
@@ -147,8 +147,8 @@ def final_error_or_none(code: int, message: str, node_id: int) -> Exception | No
     """Returns the error for which the node must stop, or None if the same request may succeed
     later.
 
-    OtherFounding is valid only for the node that answered. A single such answer must not stop this
-    node, because either of the two foundings may be the mistake."""
+    OtherBootstrap is valid only for the node that answered. A single such answer must not stop this
+    node, because either of the two bootstraps may be the mistake."""
     text = shortened(message.removeprefix(_PREFIX))
     if found := re.fullmatch(RECOVERED_AT.format(*[r"(\d{1,20})"] * 2), message):
         return RemovedByRecovery(node_id, *map(int, found.groups()))
@@ -156,8 +156,8 @@ def final_error_or_none(code: int, message: str, node_id: int) -> Exception | No
         return RemovedFromCluster(node_id)
     if message.startswith(LOST_DATA):
         return LostData(text)
-    if message.startswith(OTHER_FOUNDING):
-        return OtherFounding(text)
+    if message.startswith(OTHER_BOOTSTRAP):
+        return OtherBootstrap(text)
     return None if code == schema.Code.RESOURCE_EXHAUSTED else JoinRefused(text)
 
 

@@ -130,7 +130,7 @@ def _check_witnesses(
         2 * len(witnesses) - len(voters),
         2 * len(old_witnesses & old_voters) - len(old_voters),
     )
-    # A cluster can be founded with too many witnesses. Changes that do not make this worse are
+    # A cluster can be bootstrapped with too many witnesses. Changes that do not make this worse are
     # allowed.
     if excess > max(0, old_excess) and not is_forced:
         raise Refusal(

@@ -121,7 +121,7 @@ class Details:
     """The facts that change more slowly than the Raft state (see status_publisher.py). Sizes are in
     bytes."""
 
-    founding: Sequence[int] = ()  # origin and seal; empty without a log
+    bootstrap: Sequence[int] = ()  # origin and seal; empty without a log
     cluster_version: int = versions.FIRST_VERSION
     voters: Sequence[int] = ()
     voters_outgoing: Sequence[int] = ()
@@ -279,8 +279,8 @@ class StatusBoard:
         return {
             **published.raft.as_dict(),
             **self._constant_fields,
-            # The seal of a founding is the id of a directory.
-            "founding": [] if self._hides_directories else list(details.founding),
+            # The seal of a bootstrap is the id of a directory.
+            "bootstrap": [] if self._hides_directories else list(details.bootstrap),
             "cluster_version": details.cluster_version,
             "members": self._members,
             "uptime_s": round(self._clock() - self._started_s, 3),

@@ -21,7 +21,7 @@ def details_of(node: Node) -> Details:
     own_id = node.settings.node_id
     configuration = raft.configuration
     return Details(
-        founding=node.address_book.founding or (),
+        bootstrap=node.address_book.bootstrap or (),
         cluster_version=node.members.cluster_version,
         voters=sorted(configuration.voters),
         voters_outgoing=sorted(configuration.voters_outgoing),
@@ -67,7 +67,7 @@ def details_of(node: Node) -> Details:
 
 def _symptoms(node: Node, need_snapshot: Container[int]) -> Symptoms:
     health, peers, membership = node.health, node.sockets.peers, node.members.membership
-    listed_count = len(node.settings.founders)
+    listed_count = len(node.settings.initial_members)
     return Symptoms(
         stalled_s=node.probe.stalled_s,
         sync_running_s=round(node.disk.latencies.running_s(), 1),

@@ -16,7 +16,7 @@ from metastore.node.offline.contents.read_only_files import Progress
 from metastore.node.offline.members import membership_after, membership_of
 from metastore.node.raft.model import ConfigurationState, EntryType
 from metastore.node.storage.identity import Identity
-from metastore.transport.peers.peer_handshake import Founding
+from metastore.transport.peers.peer_handshake import BootstrapId
 from metastore.transport.protocol.member_ops import Role
 
 # The distance between the highest known index and the start of the new log. The lost nodes may have
@@ -182,14 +182,14 @@ def _new_start(
     configuration = ConfigurationState(voters=(node_id,))
     # If two nodes of the same cluster are recovered, they form two clusters. The random number
     # distinguishes these clusters.
-    founding = Founding(1 + secrets.randbelow((1 << 64) - 1), identity.directory_id)
+    bootstrap = BootstrapId(1 + secrets.randbelow((1 << 64) - 1), identity.directory_id)
     removed = tuple(sorted(removed_ids))
     membership = Membership(
         configuration,
         (own_member,),
         removed,
         index,
-        founding=founding,
-        recovered_from=(records[1].founding.origin, *last_entry),
+        bootstrap=bootstrap,
+        recovered_from=(records[1].bootstrap.origin, *last_entry),
     )
     return SnapshotMeta(index, term + 1, membership.encode())

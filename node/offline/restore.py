@@ -66,7 +66,7 @@ def new_identity(cluster_id: int, node_id: int, engine: str) -> Identity:
     return Identity(cluster_id, node_id, engine, has_log=True)
 
 
-def founders_in(value: str | Sequence[str]) -> list[MemberRecord]:
+def initial_members_in(value: str | Sequence[str]) -> list[MemberRecord]:
     """Returns the members of the new cluster. `value` is the setting `members`, in which a member
     can also be only a node id. Raises ValueError."""
     return [

@@ -182,18 +182,18 @@ def _check_together(
 ) -> Findings:
     """Checks log and state together, with the same code as the start of a node."""
     is_empty = not log.snapshot.index and not log.entries and not state.applied.index
-    # The log of a founder is never empty after its first start. A joining node gets its log from
-    # the leader.
+    # The log of an initial member is never empty after its first start. A joining node gets its log
+    # from the leader.
     if is_empty and (identity.joined or not identity.has_log):
         yield Finding(Verdict.SOUND, "together", "nothing was ever written here")
         return
-    founders: tuple[MemberRecord, ...] | None = None if identity.joined else ()
+    initial_members: tuple[MemberRecord, ...] | None = None if identity.joined else ()
     store = _StoreStandIn(state.applied, saved if saved.index else None)
     try:
         result = recover(
             cast(DurableLog, _LogStandIn(log)),
             cast(Store, store),
-            founders,
+            initial_members,
             has_log=identity.has_log,
         )
     except StorageDamaged as error:

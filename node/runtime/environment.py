@@ -20,7 +20,7 @@ from metastore.node.settings.schema import Settings
 from metastore.node.storage.identity import Identity
 from metastore.transport.client_socket import ClientMessage, Delivery
 from metastore.transport.peers.contract import PeerCarrier
-from metastore.transport.peers.peer_handshake import Founding
+from metastore.transport.peers.peer_handshake import BootstrapId
 from metastore.transport.protocol.schema import Stamp
 
 Prepare: TypeAlias = Callable[[int, dict[str, Any], Path], None]
@@ -60,9 +60,9 @@ class Disk(Protocol):
 class Registering(Protocol):
     """Registers this node with the cluster; see membership/registration.py."""
 
-    def ask(self, founding: Founding | None = None) -> None:
-        """Starts a registration. `founding` identifies the bootstrap of the cluster that created
-        this node's log. `founding` is None if the node has no log."""
+    def ask(self, bootstrap: BootstrapId | None = None) -> None:
+        """Starts a registration. `bootstrap` identifies the bootstrap of the cluster that created
+        this node's log. `bootstrap` is None if the node has no log."""
         ...
 
     def close(self) -> None: ...
@@ -97,7 +97,7 @@ class SnapshotSending(Protocol):
         on_done: Callable[[bool, str], None],
     ) -> None: ...
     def keep_connected(self, addresses: Mapping[int, str]) -> Collection[int]: ...
-    def set_founding(self, founding: Founding) -> None: ...
+    def set_bootstrap(self, bootstrap: BootstrapId) -> None: ...
     def close(self) -> None: ...
 
 
@@ -107,7 +107,7 @@ class SnapshotReceiving(Protocol):
     address: str
 
     def set_members(self, directories: Mapping[int, int], removed: Collection[int]) -> None: ...
-    def set_founding(self, founding: Founding | None) -> None: ...
+    def set_bootstrap(self, bootstrap: BootstrapId | None) -> None: ...
     def counters(self) -> dict[str, int]: ...
     def close(self) -> None: ...
 

@@ -127,7 +127,7 @@ class NodeLoop:
         node = self.node
         node.disk.start()
         self._status.publish()
-        node.registrar.ask(node.address_book.founding)
+        node.registrar.ask(node.address_book.bootstrap)
         node.lone_voter.begin()
         node.ticks.begin()
 

@@ -91,9 +91,9 @@ class Node:
         security: NodeSecurity | None,
         logger: Any,
         environment: Environment,
-        founders: Sequence[MemberRecord] = (),
+        initial_members: Sequence[MemberRecord] = (),
     ) -> None:
-        """With `founders`, a node without a log bootstraps a cluster of these members.
+        """With `initial_members`, a node without a log bootstraps a cluster of these members.
 
         Raises BindFailed, NotYetJoined, StorageDamaged or StorageFailed. After an exception,
         nothing that the constructor opened remains open."""
@@ -104,7 +104,7 @@ class Node:
         self.environment = environment
         self.log = logger
 
-        self._recover(identity, founders)
+        self._recover(identity, initial_members)
         self.inbox = environment.make_inbox()
         self.status_board = StatusBoard(settings, identity, environment.clock)
         store.set_raft_node(self.status_board)
@@ -140,18 +140,21 @@ class Node:
         self.connections.follow(self.recovered.membership)
         self._make_monitoring(identity)
         if not identity.has_log:
-            self.leader_search.on_bootstrapped(founders)
+            self.leader_search.on_bootstrapped(initial_members)
 
     # Construction
 
-    def _recover(self, identity: Identity, founders: Sequence[MemberRecord]) -> None:
-        is_founder = founders or (identity.has_log and not identity.joined)
+    def _recover(self, identity: Identity, initial_members: Sequence[MemberRecord]) -> None:
+        is_initial_member = initial_members or (identity.has_log and not identity.joined)
         self.recovered = recover(
-            self.raft_log, self.store, founders if is_founder else None, has_log=identity.has_log
+            self.raft_log,
+            self.store,
+            initial_members if is_initial_member else None,
+            has_log=identity.has_log,
         )
         has_log = bool(self.recovered.membership.index)
         self.is_enrolling = not (has_log or identity.joined)
-        if identity.joined and not has_log and len(self.settings.founders) == 1:
+        if identity.joined and not has_log and len(self.settings.initial_members) == 1:
             raise NotYetJoined(self.settings.data_dir)
         for warning in self.recovered.warnings:
             self.log.warning("recovered", what=warning)
@@ -189,7 +192,7 @@ class Node:
             recovered.membership,
             [to_record(member) for member in settings.members],
             dict(settings.dial),
-            recovered.founding,
+            recovered.bootstrap,
         )
         self.connections = MemberConnections(
             self.address_book,

@@ -81,8 +81,8 @@ class LoneVoter:
     """Delays the election of a sole voter if its settings name other members. This node first asks
     these members whether they have a cluster.
 
-    If a node is started without its member list by mistake, it founds a cluster of its own. After a
-    restart with the correct list, clients can find this node. The writes that the node then
+    If a node is started without its member list by mistake, it bootstraps a cluster of its own.
+    After a restart with the correct list, clients can find this node. The writes that the node then
     acknowledges would later be lost.
 
     `has_unknown_members` is True if the settings name members that are not in this node's member

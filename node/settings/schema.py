@@ -348,7 +348,7 @@ class Settings(CheckingSettings, MetricsSettings, EtcdSettings):
     demanded_id: int = 0
 
     @property
-    def founders(self) -> tuple[Member, ...]:
+    def initial_members(self) -> tuple[Member, ...]:
         """Returns the members that bootstrap a new cluster. Returns an empty tuple if this node
         joins an existing cluster."""
         return () if self.join else self.members

@@ -85,13 +85,13 @@ class LostData(Exception):
     The text comes from the leader and contains the command for the repair."""
 
 
-class OtherFounding(Exception):
-    """Raised if this node's log and the cluster's log begin in two different foundings.
+class OtherBootstrap(Exception):
+    """Raised if this node's log and the cluster's log begin in two different bootstraps.
 
     The text describes the repair."""
 
 
-IdentityRefused: TypeAlias = RemovedFromCluster | LostData | OtherFounding
+IdentityRefused: TypeAlias = RemovedFromCluster | LostData | OtherBootstrap
 
 
 class JoinRefused(Exception):

@@ -27,10 +27,11 @@ from metastore.node.membership.member_record import (
 from metastore.node.offline.members import membership_after
 from metastore.node.raft.model import NO_NODE, Entry, EntryType, HardState, Snapshot
 from metastore.node.raft.storage import MemoryStorage
-from metastore.transport.peers.peer_handshake import Founding
+from metastore.transport.peers.peer_handshake import BootstrapId
 
-# The log of every founder begins at this index and term, so the first entries agree without any
-# communication. A node that joins a cluster begins at index 0 and gets its state from the leader.
+# The log of every initial member begins at this index and term, so the first entries agree without
+# any communication. A node that joins a cluster begins at index 0 and gets its state from the
+# leader.
 BOOTSTRAP_INDEX = 1
 BOOTSTRAP_TERM = 1
 LOG_IS_GONE = (
@@ -72,17 +73,18 @@ class LogMirror(MemoryStorage):
 class Recovered:
     """The recovered state of a node.
 
-    `membership` is the member list after the last applied entry. `founding` is the founding of the
-    cluster after the last committed entry, or None if the node has no log. `committed_once` is the
-    highest commit index that was ever durable on this node. If this index is higher than the last
-    entry, the node has lost entries that it may have acknowledged (LostTail in voting_rules.py)."""
+    `membership` is the member list after the last applied entry. `bootstrap` is the bootstrap of
+    the cluster after the last committed entry, or None if the node has no log. `committed_once` is
+    the highest commit index that was ever durable on this node. If this index is higher than the
+    last entry, the node has lost entries that it may have acknowledged (LostTail in
+    voting_rules.py)."""
 
     mirror: LogMirror
     last_applied: int
     membership: Membership
     warnings: Sequence[str]
     committed_once: int = 0
-    founding: Founding | None = None
+    bootstrap: BootstrapId | None = None
 
 
 def to_snapshot(meta: SnapshotMeta) -> Snapshot:
@@ -101,29 +103,29 @@ def to_meta(snapshot: Snapshot) -> SnapshotMeta:
 def recover(
     raft_log: DurableLog,
     store: Store,
-    founders: Sequence[MemberRecord] | None,
+    initial_members: Sequence[MemberRecord] | None,
     *,
     has_log: bool = False,
 ) -> Recovered:
     """Recovers the log and the store, and resolves the differences between them.
 
-    `founders` contains the members of a cluster that may be new. It is None for a node that joins a
-    cluster or has no place yet. `has_log` is True if an earlier start made the log durable, so the
-    cluster is not new.
+    `initial_members` contains the members of a cluster that may be new. It is None for a node that
+    joins a cluster or has no place yet. `has_log` is True if an earlier start made the log durable,
+    so the cluster is not new.
 
-    Raises StorageDamaged if the log and the store do not belong together, or if a founder has lost
-    its log."""
+    Raises StorageDamaged if the log and the store do not belong together, or if an initial member
+    has lost its log."""
     log = raft_log.recover()
     if not log.snapshot.index and not log.entries:
-        if store.last_applied and not (founders is None and log.hard_state[0]):
+        if store.last_applied and not (initial_members is None and log.hard_state[0]):
             raise StorageDamaged(
                 f"the store holds the state of index {store.last_applied} but the log is gone; "
                 "restore this node from its peers instead of starting it"
             )
-        if founders is not None:
+        if initial_members is not None:
             if has_log:
                 raise StorageDamaged(LOG_IS_GONE)
-            return _bootstrap(raft_log, store, founders)
+            return _write_bootstrap(raft_log, store, initial_members)
         # A joining node stores a term before any leader sends it a snapshot. Therefore, an empty
         # log with a term was not lost, even if the store has a state. The node crashed after the
         # store had installed its first snapshot, before the log recorded the snapshot.
@@ -142,22 +144,24 @@ def recover(
     hard_state, committed_once = _hard_state(log, base, mirror.last_index(), committed_index)
     mirror.set_hard_state(hard_state)
     last_applied, warnings = store.last_applied, log.warnings
-    founding = _founding(membership, entries, range(last_applied + 1, hard_state.commit_index + 1))
-    return Recovered(mirror, last_applied, membership, warnings, committed_once, founding)
+    bootstrap = _bootstrap(
+        membership, entries, range(last_applied + 1, hard_state.commit_index + 1)
+    )
+    return Recovered(mirror, last_applied, membership, warnings, committed_once, bootstrap)
 
 
-def _founding(membership: Membership, entries: Sequence[Entry], unapplied: range) -> Founding:
-    """Returns the founding, with the seal from the log if the store has not applied the seal's
+def _bootstrap(membership: Membership, entries: Sequence[Entry], unapplied: range) -> BootstrapId:
+    """Returns the bootstrap, with the seal from the log if the store has not applied the seal's
     entry yet.
 
     The first message of this node must name the seal. Without a seal, every cluster with the same
-    founders would accept the node."""
+    initial members would accept the node."""
     for entry in entries:
-        if membership.founding.seal:
+        if membership.bootstrap.seal:
             break
         if entry.type is not EntryType.NORMAL and entry.index in unapplied:
             membership = membership_after(membership, entry)
-    return membership.founding
+    return membership.bootstrap
 
 
 def _resolve_start(log: RecoveredLog, store: Store) -> tuple[SnapshotMeta, list[Entry]]:
@@ -243,8 +247,10 @@ def _entries_after(entries: Sequence[Entry], saved: SnapshotMeta) -> list[Entry]
     return [e for e in entries if e.index > saved.index] if _contains(entries, saved) else []
 
 
-def _bootstrap(raft_log: DurableLog, store: Store, founders: Sequence[MemberRecord]) -> Recovered:
-    membership = first_membership(founders, BOOTSTRAP_INDEX)
+def _write_bootstrap(
+    raft_log: DurableLog, store: Store, initial_members: Sequence[MemberRecord]
+) -> Recovered:
+    membership = first_membership(initial_members, BOOTSTRAP_INDEX)
     meta = SnapshotMeta(BOOTSTRAP_INDEX, BOOTSTRAP_TERM, membership.encode())
     raft_log.append((), (BOOTSTRAP_TERM, NO_NODE, BOOTSTRAP_INDEX), meta)
     raft_log.sync()
@@ -253,7 +259,7 @@ def _bootstrap(raft_log: DurableLog, store: Store, founders: Sequence[MemberReco
     mirror = LogMirror(first)
     mirror.apply_snapshot(first)
     mirror.set_hard_state(HardState(BOOTSTRAP_TERM, NO_NODE, BOOTSTRAP_INDEX))
-    return Recovered(mirror, BOOTSTRAP_INDEX, membership, (), founding=membership.founding)
+    return Recovered(mirror, BOOTSTRAP_INDEX, membership, (), bootstrap=membership.bootstrap)
 
 
 def _join(log: RecoveredLog) -> Recovered:

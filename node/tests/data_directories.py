@@ -16,7 +16,7 @@ from metastore.node.offline.restore import opened_engine
 from metastore.node.offline.verify import Finding, Verdict, verify_directory
 from metastore.node.storage.identity import open_data_directory
 from metastore.node.storage.recovery import recover
-from metastore.node.tests.founding import founders
+from metastore.node.tests.bootstrap import initial_members
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.schema import Operation
 
@@ -68,13 +68,13 @@ def make_directory(
     *,
     snapshot_after: int = 0,
     crashed: Path | None = None,
-    members: Sequence[MemberRecord] = tuple(founders([NODE_ID])),
+    members: Sequence[MemberRecord] = tuple(initial_members([NODE_ID])),
 ) -> Path:
     """Makes the data directory of a node that was stopped normally.
 
     The node saves a snapshot after `snapshot_after` entries, or none if this is 0. `crashed` is the
-    path for a copy of the directory as a crash would leave it. `members` are the founders of the
-    cluster."""
+    path for a copy of the directory as a crash would leave it. `members` are the initial members of
+    the cluster."""
     if engine == "rocksdb":
         pytest.importorskip("rocksdict")
     directory = open_data_directory(path, CLUSTER_ID, NODE_ID, engine)

@@ -94,7 +94,7 @@ class Sockets:
     def _ignore(self, *_: object) -> None:
         pass
 
-    send = reply = set_members = set_founding = _ignore
+    send = reply = set_members = set_bootstrap = _ignore
 
 
 class ManualEnvironment:
@@ -164,8 +164,13 @@ class Runtime(Node):
         identity = Identity(settings.cluster_id, settings.node_id, "memory", joined=voters is None)
         store = MemoryStore(folder / "snapshots", node_id=settings.node_id)
         raft_log, logger = WriteAheadLog(folder / "wal"), logs.get_logger()
-        environment, founders = ManualEnvironment(), [to_record(member) for member in members]
-        super().__init__(settings, identity, store, raft_log, None, logger, environment, founders)
+        environment, initial_members = (
+            ManualEnvironment(),
+            [to_record(member) for member in members],
+        )
+        super().__init__(
+            settings, identity, store, raft_log, None, logger, environment, initial_members
+        )
         self.mirror = self.recovered.mirror
         self.ticks.begin()
 

@@ -12,8 +12,8 @@ from metastore.node.offline.etcd import buckets
 from metastore.node.offline.etcd.bolt_writer import BoltWriter
 from metastore.node.offline.etcd.messages import encode, encode_key_value, encode_lease
 from metastore.node.offline.restore import Restored, new_identity, restore
+from metastore.node.tests.bootstrap import initial_members
 from metastore.node.tests.data_directories import CLUSTER_ID, LEASE, NODE_ID, quiet
-from metastore.node.tests.founding import founders
 from metastore.transport.protocol.member_ops import Role
 
 Items = list[tuple[bytes, bytes]]
@@ -88,7 +88,7 @@ def make(
 ) -> Restored:
     if engine == "rocksdb":
         pytest.importorskip("rocksdict")
-    members = founders([1, 2])
+    members = initial_members([1, 2])
     if role is not Role.VOTER:
         members[0] = MemberRecord(1, role.value, "", "", "", "")
     identity = new_identity(CLUSTER_ID, NODE_ID, engine)

@@ -19,6 +19,7 @@ from metastore.node.raft.model import (
 )
 from metastore.node.storage.identity import open_data_directory, read_identity
 from metastore.node.storage.recovery import Recovered, recover
+from metastore.node.tests.bootstrap import initial_members
 from metastore.node.tests.data_directories import (
     CLUSTER_ID,
     LAST_INDEX,
@@ -27,10 +28,9 @@ from metastore.node.tests.data_directories import (
     make_directory,
     quiet,
 )
-from metastore.node.tests.founding import founders
 from metastore.transport.protocol import schema
 
-ALL_OF_THEM = tuple(founders((1, 2, 3)))
+ALL_OF_THEM = tuple(initial_members((1, 2, 3)))
 AFTER_INDEX = LAST_INDEX + 2 + INDEX_MARGIN
 
 

@@ -9,11 +9,11 @@ from metastore.engines.memory.store import MemoryStore
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.node.raft.model import ConfigurationState, Entry
 from metastore.node.storage.recovery import Recovered, recover
-from metastore.node.tests.founding import founded_by, founders
+from metastore.node.tests.bootstrap import bootstrapped_by, initial_members
 from metastore.transport.protocol import schema
 
 THREE = ConfigurationState(voters=(1, 2, 3))
-FOUNDED = founded_by(1, 2, 3)
+BOOTSTRAPPED = bootstrapped_by(1, 2, 3)
 
 
 class Disk:
@@ -27,7 +27,7 @@ class Disk:
     def start(self) -> Recovered:
         self.store = MemoryStore(self.snapshots, node_id=1)
         self.log = WriteAheadLog(self.wal)
-        return recover(self.log, self.store, founders([3, 1, 2]))
+        return recover(self.log, self.store, initial_members([3, 1, 2]))
 
     def write(
         self, entries: Sequence[Entry] = (), hard_state: tuple[int, int, int] | None = None

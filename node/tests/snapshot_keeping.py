@@ -14,11 +14,11 @@ from metastore.node.raft.model import Entry
 from metastore.node.settings.sources import load
 from metastore.node.storage.recovery import LogMirror
 from metastore.node.storage.snapshots import Received, Saved, Sent, SnapshotManager, Unusable
-from metastore.node.tests.founding import founded_by, snapshot_of
+from metastore.node.tests.bootstrap import bootstrapped_by, snapshot_of
 from metastore.transport.protocol import schema
 
-FOUNDED = founded_by(1, 2, 3)
-FIRST = snapshot_of(1, 1, FOUNDED)
+BOOTSTRAPPED = bootstrapped_by(1, 2, 3)
+FIRST = snapshot_of(1, 1, BOOTSTRAPPED)
 ADDRESS = "tcp://127.0.0.1:1"
 
 
@@ -45,7 +45,7 @@ class Node:
         self.reports: Queue[Saved | Sent | Received | Unusable] = Queue()
         self.store = CountingStore(folder, node_id=1)
         self.store.asked = []
-        self.store.skip(1, 1, FOUNDED.encode())
+        self.store.skip(1, 1, BOOTSTRAPPED.encode())
         self.mirror = LogMirror(FIRST)
         self.mirror.apply_snapshot(FIRST)
         sizes = {"entries": 10, "bytes": 1 << 20, "trailing_entries": 3} | limits
@@ -102,7 +102,7 @@ class Sender:
 
 
 def message_for(to: int, meta: SnapshotMeta) -> InstallSnapshot:
-    snapshot = snapshot_of(meta.index, meta.term, FOUNDED)
+    snapshot = snapshot_of(meta.index, meta.term, BOOTSTRAPPED)
     return InstallSnapshot(sender=1, to=to, term=5, snapshot=snapshot)
 
 

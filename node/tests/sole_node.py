@@ -13,7 +13,7 @@ from metastore.node.runtime.node import Node
 from metastore.node.runtime.system_environment import SystemEnvironment
 from metastore.node.settings.sources import load
 from metastore.node.storage.identity import DataDirectory, Identity
-from metastore.node.tests.founding import listed_in
+from metastore.node.tests.bootstrap import listed_in
 from metastore.transport.client_socket import ClientMessage, Delivery
 from metastore.transport.protocol import envelope, schema
 

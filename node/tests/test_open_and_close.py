@@ -22,7 +22,7 @@ from metastore.node.runtime.system_environment import SystemEnvironment
 from metastore.node.settings.schema import Settings
 from metastore.node.settings.sources import load
 from metastore.node.storage.identity import open_data_directory
-from metastore.node.tests.founding import listed_in
+from metastore.node.tests.bootstrap import listed_in
 from metastore.transport.encryption.secret import create_secret_file
 from metastore.transport.errors import BindFailed
 

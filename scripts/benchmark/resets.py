@@ -16,10 +16,10 @@ NEEDS = "it needs Linux with CONFIG_INET_DIAG_DESTROY, the program ss (iproute2)
 
 def reset_in_turn(cluster: LocalCluster, interval_s: float, is_over: Event) -> int:
     """Resets a connection in each interval. Returns the number of resets."""
-    founders = cluster.node_ids  # a node that joins later can end at any moment
+    initial_members = cluster.node_ids  # a node that joins later can end at any moment
     turn = count = 0
     while not is_over.wait(interval_s):
-        if ends := _ends(cluster, founders):
+        if ends := _ends(cluster, initial_members):
             count += _reset(*ends[turn % len(ends)])
         turn += 1
     return count

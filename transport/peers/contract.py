@@ -7,7 +7,7 @@ within one process. One thread owns a transport. No call blocks.
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Protocol
 
-from metastore.transport.peers.peer_handshake import Founding
+from metastore.transport.peers.peer_handshake import BootstrapId
 
 
 class PeerCarrier(Protocol):
@@ -25,7 +25,7 @@ class PeerCarrier(Protocol):
 
     @property
     def foreign_message(self) -> tuple[int, bytes] | None:
-        """The last message that was refused because its sender belongs to another founding of this
+        """The last message that was refused because its sender belongs to another bootstrap of this
         cluster, as (sender's node id, payload). None if there was none."""
         ...
 
@@ -74,8 +74,8 @@ class PeerCarrier(Protocol):
         is malformed; the old member list then stays in use."""
         ...
 
-    def set_founding(self, founding: Founding | None) -> None:
-        """Sets the founding that this node's log comes from, or None if there is no log yet."""
+    def set_bootstrap(self, bootstrap: BootstrapId | None) -> None:
+        """Sets the bootstrap that this node's log comes from, or None if there is no log yet."""
         ...
 
     def tick(self) -> None:

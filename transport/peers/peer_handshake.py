@@ -14,10 +14,10 @@ from metastore.transport.limits import STRANGERS_MAX
 
 MAGIC = b"MSTP"
 PEER_PROTOCOL_VERSION = 3
-# For clusters that an earlier release founded. Their headers do not name a founding.
-VERSION_WITHOUT_FOUNDING = 2
+# For clusters that an earlier release bootstrapped. Their headers do not name a bootstrap.
+VERSION_WITHOUT_BOOTSTRAP = 2
 _HEADERS = {
-    VERSION_WITHOUT_FOUNDING: struct.Struct(">4sBQQQQQ"),
+    VERSION_WITHOUT_BOOTSTRAP: struct.Struct(">4sBQQQQQ"),
     PEER_PROTOCOL_VERSION: struct.Struct(">4sBQQQQQQQ"),
 }
 
@@ -35,7 +35,9 @@ class Refusal(StrEnum):
     REMOVED = "removed"  # from the cluster, permanently
     LOST_DATA = "lost data"  # the sender's data directory is not the one in the member list
     WRONG_NODE = "wrong node"  # the message is for another member, which had this address before
-    OTHER_FOUNDING = "other founding"  # the sender's log begins in another founding of the cluster
+    OTHER_BOOTSTRAP = (
+        "other bootstrap"  # the sender's log begins in another bootstrap of the cluster
+    )
 
 
 # These refusals show that the node at the address is not the one that was dialled.
@@ -44,7 +46,7 @@ MISPLACED = frozenset(
         Refusal.STRANGER_CLUSTER,
         Refusal.DUPLICATE_NODE,
         Refusal.WRONG_NODE,
-        Refusal.OTHER_FOUNDING,
+        Refusal.OTHER_BOOTSTRAP,
     )
 )
 
@@ -52,25 +54,25 @@ ACCEPTED = b""  # the text of a verdict that accepts the sender, also after a re
 _REFUSALS = {refusal.value.encode(): refusal for refusal in Refusal}
 
 
-class Founding(NamedTuple):
-    """Identifies one founding of a cluster. Only logs of the same founding can be joined.
+class BootstrapId(NamedTuple):
+    """Identifies one bootstrap of a cluster. Only logs of the same bootstrap can be joined.
 
-    `origin` is computed from the list of founders, so the founders agree on it without a message.
-    An `origin` of 0 means that an earlier release founded the cluster. `seal` is a random number
-    that comes with the first registration. A `seal` of 0 means that this node has not applied the
-    entry of that registration yet.
+    `origin` is computed from the list of initial members, so the initial members agree on it
+    without a message. An `origin` of 0 means that an earlier release bootstrapped the cluster.
+    `seal` is a random number that comes with the first registration. A `seal` of 0 means that this
+    node has not applied the entry of that registration yet.
     """
 
     origin: int = 0
     seal: int = 0
 
-    def fits(self, other: "Founding") -> bool:
-        """Returns whether two logs can come from the same founding."""
+    def fits(self, other: "BootstrapId") -> bool:
+        """Returns whether two logs can come from the same bootstrap."""
         seals = (self.seal, other.seal)
         return self.origin == other.origin and (self.seal == other.seal or 0 in seals)
 
 
-UNNAMED = Founding()  # for clusters that an earlier release founded
+UNNAMED = BootstrapId()  # for clusters that an earlier release bootstrapped
 
 
 class Header(NamedTuple):
@@ -84,19 +86,19 @@ class Header(NamedTuple):
     directory_id: int  # a random id; a node whose disk was emptied gets a new one
     incarnation: int  # increases at every start of the node's process
     to: int = 0
-    founding: Founding = UNNAMED
+    bootstrap: BootstrapId = UNNAMED
 
 
 def encode_header(header: Header) -> bytes:
     """Returns the header as bytes.
 
-    If an earlier release founded the cluster, nodes of that release can still be members. The
+    If an earlier release bootstrapped the cluster, nodes of that release can still be members. The
     header then has the version that they can read."""
-    *fields, founding = header
-    if founding.origin:
+    *fields, bootstrap = header
+    if bootstrap.origin:
         version = PEER_PROTOCOL_VERSION
-        return _HEADERS[version].pack(MAGIC, version, *fields, *founding)
-    version = VERSION_WITHOUT_FOUNDING
+        return _HEADERS[version].pack(MAGIC, version, *fields, *bootstrap)
+    version = VERSION_WITHOUT_BOOTSTRAP
     return _HEADERS[version].pack(MAGIC, version, *fields)
 
 
@@ -112,10 +114,10 @@ def decode_header(data: bytes) -> Header | Refusal:
     if len(data) != layout.size:
         return Refusal.MALFORMED
     _, _, cluster_id, node_id, directory_id, incarnation, to, *numbers = layout.unpack(data)
-    founding = Founding(*numbers)
-    if numbers and not founding.origin:
+    bootstrap = BootstrapId(*numbers)
+    if numbers and not bootstrap.origin:
         return Refusal.MALFORMED
-    return Header(cluster_id, node_id, directory_id, incarnation, to, founding)
+    return Header(cluster_id, node_id, directory_id, incarnation, to, bootstrap)
 
 
 def decode_verdict(parts: list[bytes]) -> Refusal | None:
@@ -144,15 +146,15 @@ class PeerVerifier:
     peer's newest header to its node id. In the usual case, a check is one dictionary look-up."""
 
     __slots__ = (
+        "_bootstrap",
         "_cluster_id",
         "_directories",
-        "_founding",
         "_newest",
         "_node_id",
         "_refused",
         "_removed",
         "accepted",
-        "knows_founding",
+        "knows_bootstrap",
         "restarted",
         "speaks_for",
     )
@@ -165,9 +167,9 @@ class PeerVerifier:
         self._removed: Collection[int] = ()
         self._newest: dict[int, tuple[Header, bytes]] = {}
         self._refused: dict[bytes, None] = {}
-        self._founding: Founding | None = UNNAMED
-        self.speaks_for = UNNAMED  # the founding that this node's own headers must name
-        self.knows_founding = True  # False without a log, until a member has sent its founding
+        self._bootstrap: BootstrapId | None = UNNAMED
+        self.speaks_for = UNNAMED  # the bootstrap that this node's own headers must name
+        self.knows_bootstrap = True  # False without a log, until a member has sent its bootstrap
         self.accepted: dict[bytes, int] = {}
         self.restarted: set[int] = set()  # peers with a newer process; the user removes them
         self.set_members(directories, ())
@@ -194,16 +196,16 @@ class PeerVerifier:
                 del self._newest[member]
                 self.accepted.pop(data, None)
 
-    def set_founding(self, founding: Founding | None) -> None:
-        """Sets the founding that this node's log comes from, or None if the node has no log yet.
+    def set_bootstrap(self, bootstrap: BootstrapId | None) -> None:
+        """Sets the bootstrap that this node's log comes from, or None if the node has no log yet.
 
-        Without a log, the node adopts the founding of the first member that sends to it."""
-        if founding != self._founding:
-            self._founding = founding
-            self.knows_founding = founding is not None
+        Without a log, the node adopts the bootstrap of the first member that sends to it."""
+        if bootstrap != self._bootstrap:
+            self._bootstrap = bootstrap
+            self.knows_bootstrap = bootstrap is not None
             self.accepted.clear()  # every peer is checked again
-        if founding is not None:
-            self.speaks_for = founding
+        if bootstrap is not None:
+            self.speaks_for = bootstrap
 
     def judge(self, data: bytes) -> int | Refusal:
         """Returns the sender's node id, or the reason to refuse the message.
@@ -225,8 +227,8 @@ class PeerVerifier:
                 self.restarted.add(header.node_id)
         self._newest[header.node_id] = (header, data)
         self.accepted[data] = header.node_id
-        if self._founding is None:
-            self.speaks_for, self.knows_founding = header.founding, True
+        if self._bootstrap is None:
+            self.speaks_for, self.knows_bootstrap = header.bootstrap, True
         return header.node_id
 
     def _refusal_or_none(self, header: Header) -> Refusal | None:
@@ -236,9 +238,9 @@ class PeerVerifier:
             return Refusal.DUPLICATE_NODE
         if header.node_id in self._removed:
             return Refusal.REMOVED  # checked early: a removed node must not just wait and retry
-        # Logs of two foundings can have entries with equal index and term but different contents.
-        if self._founding is not None and not self._founding.fits(header.founding):
-            return Refusal.OTHER_FOUNDING
+        # Logs of two bootstraps can have entries with equal index and term but different contents.
+        if self._bootstrap is not None and not self._bootstrap.fits(header.bootstrap):
+            return Refusal.OTHER_BOOTSTRAP
         if header.to not in (0, self._node_id):
             return Refusal.WRONG_NODE
         directory_id = self._directories.get(header.node_id)

@@ -22,7 +22,7 @@ from metastore.transport.encryption.secret import Secret, curves_of
 from metastore.transport.peers.peer_connection import QUESTION, PeerConnection, PeerEndpoint
 from metastore.transport.peers.peer_handshake import (
     ACCEPTED,
-    Founding,
+    BootstrapId,
     Header,
     PeerVerifier,
     Refusal,
@@ -45,8 +45,8 @@ UNKNOWN_PEER = "unknown peer"
 DUPLICATE_S_MIN, DUPLICATE_GAP_S_MAX = 2.0, 5.0
 UNKNOWN_NODE_PATIENCE_S = 5.0  # a new member can send before this node has applied its entry
 _ADVICE = {
-    Refusal.OTHER_FOUNDING: (
-        "; the logs of the two nodes begin in different foundings of this cluster. Decide whose "
+    Refusal.OTHER_BOOTSTRAP: (
+        "; the logs of the two nodes begin in different bootstraps of this cluster. Decide whose "
         "data to keep, and start the other node with an empty data_dir"
     ),
     Refusal.OLD_INCARNATION: (
@@ -190,13 +190,13 @@ class PeerTransport:
             return None
         identity, header, payload = parts
         verdict = self._verifier.judge(header)
-        if verdict is Refusal.OTHER_FOUNDING and payload != QUESTION:
+        if verdict is Refusal.OTHER_BOOTSTRAP and payload != QUESTION:
             self._foreign_message = (sender_of(header), payload)
         if isinstance(verdict, Refusal):
             self._refuse(identity, header, verdict)
             return None
         self._logged.difference_update([(verdict, refusal) for refusal in Refusal])
-        self._set_own_founding(self._verifier.speaks_for)
+        self._set_own_bootstrap(self._verifier.speaks_for)
         if self._verifier.was_refused(header):
             self._send_verdict(identity, ACCEPTED)
         return verdict
@@ -267,15 +267,15 @@ class PeerTransport:
         }
         self._update_links()
 
-    def set_founding(self, founding: Founding | None) -> None:
-        """Sets the founding of the cluster that this node's log comes from. None means that the
-        node has no log yet (see PeerVerifier.set_founding). Later messages name the founding."""
-        self._verifier.set_founding(founding)
-        self._set_own_founding(self._verifier.speaks_for)
+    def set_bootstrap(self, bootstrap: BootstrapId | None) -> None:
+        """Sets the bootstrap of the cluster that this node's log comes from. None means that the
+        node has no log yet (see PeerVerifier.set_bootstrap). Later messages name the bootstrap."""
+        self._verifier.set_bootstrap(bootstrap)
+        self._set_own_bootstrap(self._verifier.speaks_for)
 
-    def _set_own_founding(self, founding: Founding) -> None:
-        if founding != self._header.founding:
-            self._header = self._header._replace(founding=founding)
+    def _set_own_bootstrap(self, bootstrap: BootstrapId) -> None:
+        if bootstrap != self._header.bootstrap:
+            self._header = self._header._replace(bootstrap=bootstrap)
             for peer, link in self._links.items():
                 link.set_header(encode_header(self._header._replace(to=peer)))
 
@@ -300,8 +300,8 @@ class PeerTransport:
             self._update_links()
         for peer, link in self._links.items():
             try:
-                # Without a founding in its header, this node would look like a stranger.
-                link.tick(now, self._verifier.knows_founding)
+                # Without a bootstrap in its header, this node would look like a stranger.
+                link.tick(now, self._verifier.knows_bootstrap)
             except zmq.ZMQError as error:
                 self._log_lack_of_sockets(error)
             if link.refusal in _ADVICE and self._refused_by.get(peer) is not link.refusal:

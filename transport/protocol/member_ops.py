@@ -14,7 +14,7 @@ strict: if any bytes break the protocol, it raises MalformedRequest and no other
              [JOIN, node_id, role, peer, client, status, snapshot, directory_id, name, client_urls,
               peer_urls]                           registers a node; sent by the node itself
              [JOIN_WITH_LOG, ... as JOIN ..., origin, seal]
-                                                   as JOIN, for a node with a log of this founding
+                                                   as JOIN, for a node with a log of this bootstrap
              [ENROLL, node_id, role, peer, client, status, snapshot, directory_id, place, digest]
                                                    a node without data asks for its place, in a
                                                    request of its own (membership/enrollment.py)
@@ -63,7 +63,7 @@ NO_SUCH_MEMBER = "metastore: there is no such member"
 REMOVED = "metastore: this node was removed from the cluster"
 RECOVERED_AT = REMOVED + " by a recovery, which has kept the log up to index {} of term {}"
 LOST_DATA = "metastore: this node has lost its data"
-OTHER_FOUNDING = "metastore: this node's log comes from another founding of the cluster"
+OTHER_BOOTSTRAP = "metastore: this node's log comes from another bootstrap of the cluster"
 WOULD_LOSE_QUORUM = "metastore: the change would lose the quorum"
 
 

@@ -20,7 +20,7 @@ from metastore.transport.encryption.curve_keys import CurveServer, Keys
 from metastore.transport.errors import Malformed
 from metastore.transport.peers.peer_handshake import (
     UNNAMED,
-    Founding,
+    BootstrapId,
     Header,
     PeerVerifier,
     Refusal,
@@ -88,7 +88,7 @@ class SnapshotReceiver:
         self._header = encode_header(Header(cluster_id, node_id, 0, incarnation))
         self._verifier = PeerVerifier(cluster_id, node_id, {})
         self._members: tuple[Mapping[int, int], Collection[int]] = ({}, ())
-        self._founding: Founding | None = UNNAMED
+        self._bootstrap: BootstrapId | None = UNNAMED
         self._directory = directory
         self._accept = accept
         self._prepare = prepare
@@ -116,11 +116,11 @@ class SnapshotReceiver:
         Can be called from any thread. The new list applies from the next offer on."""
         self._members = (dict(directories), frozenset(removed))
 
-    def set_founding(self, founding: Founding | None) -> None:
-        """Sets the founding, with the argument of PeerVerifier.set_founding.
+    def set_bootstrap(self, bootstrap: BootstrapId | None) -> None:
+        """Sets the bootstrap, with the argument of PeerVerifier.set_bootstrap.
 
-        Can be called from any thread. The new founding applies from the next offer on."""
-        self._founding = founding
+        Can be called from any thread. The new bootstrap applies from the next offer on."""
+        self._bootstrap = bootstrap
 
     def change_key(self, keys: Keys) -> None:
         """Listens with other keys in a moment, and closes all connections."""
@@ -218,7 +218,7 @@ class SnapshotReceiver:
     def _admit(self, header: bytes, offer: Offer) -> int | str:
         """Returns the sender's node id, or the reason why the offer is declined."""
         self._verifier.set_members(*self._members)
-        self._verifier.set_founding(self._founding)
+        self._verifier.set_bootstrap(self._bootstrap)
         verdict = self._verifier.judge(header)
         if isinstance(verdict, Refusal):
             self._count(verdict.value)

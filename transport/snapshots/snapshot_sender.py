@@ -21,7 +21,7 @@ from metastore.transport import limits
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.errors import BadAddress, Malformed
 from metastore.transport.peers.peer_connection import PeerConnection, PeerEndpoint
-from metastore.transport.peers.peer_handshake import Founding, Header, encode_header
+from metastore.transport.peers.peer_handshake import BootstrapId, Header, encode_header
 from metastore.transport.snapshots.partial_file import digest_of
 from metastore.transport.snapshots.snapshot_frames import (
     Declined,
@@ -60,9 +60,9 @@ class SnapshotSender:
         self._active: dict[int, threading.Thread] = {}
         self._idle: dict[int, PeerConnection] = {}
 
-    def set_founding(self, founding: Founding) -> None:
-        """Sets the founding of the cluster that later transfers name in their headers."""
-        self._header = self._header._replace(founding=founding)
+    def set_bootstrap(self, bootstrap: BootstrapId) -> None:
+        """Sets the bootstrap of the cluster that later transfers name in their headers."""
+        self._header = self._header._replace(bootstrap=bootstrap)
 
     def change_key(self, curve: CurveClient) -> None:
         """Uses other keys from now on. Running transfers end with the reason STOPPED."""

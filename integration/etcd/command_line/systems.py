@@ -26,9 +26,9 @@ class NamedNodes(GatewayCluster):
         engine: str = "memory",
     ) -> None:
         super().__init__(folder, 0, options, engine)
-        self.founders = [FIRST_ID + number for number in range(count)]
-        self.give_ports(*self.founders)
-        for number, node_id in enumerate(self.founders):
+        self.initial_members = [FIRST_ID + number for number in range(count)]
+        self.give_ports(*self.initial_members)
+        for number, node_id in enumerate(self.initial_members):
             self.give_gateway(node_id, "--name", f"m{number}")
 
 

@@ -1,6 +1,6 @@
 """A cluster of cores and membership managers in memory. Tests send requests and read the replies.
 
-    cluster = MemberCluster(3)          # founders 1 to 3; node 1 leads
+    cluster = MemberCluster(3)          # initial members 1 to 3; node 1 leads
     cluster.do(add(4)); cluster.start(4); cluster.do(join(4)); cluster.run(5)
 
 The network is that of the core's tests: synchronous, with links that can be cut. Each turn of `run`
@@ -17,7 +17,7 @@ from metastore.node.raft.model import Entry, Snapshot
 from metastore.node.raft.node import RaftCore
 from metastore.node.requests.pending_proposals import Waiter
 from metastore.node.requests.replies import Replies
-from metastore.node.tests.membership.member_records import directory, founded, places, record
+from metastore.node.tests.membership.member_records import bootstrapped, directory, places, record
 from metastore.node.tests.raft.raft_network import PROTECTIONS, Network
 from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server
 from metastore.transport.protocol import schema
@@ -98,13 +98,15 @@ class MemberServer(Server):
 
 
 class MemberCluster(Network):
-    def __init__(self, founders: int | Sequence[MemberRecord] = 3, **settings: Any) -> None:
+    def __init__(self, initial_members: int | Sequence[MemberRecord] = 3, **settings: Any) -> None:
         self.settings = settings
-        if isinstance(founders, int):
-            founders = [record(node_id) for node_id in range(1, founders + 1)]
-        membership = founded(*founders)
+        if isinstance(initial_members, int):
+            initial_members = [record(node_id) for node_id in range(1, initial_members + 1)]
+        membership = bootstrapped(*initial_members)
         self.waiting = 0
-        super().__init__(*(MemberServer(m.node_id, membership, **settings) for m in founders))
+        super().__init__(
+            *(MemberServer(m.node_id, membership, **settings) for m in initial_members)
+        )
         self.campaign(min(membership.configuration.voters))
         self.run(ELECTION_TIMEOUT_TICKS + 1)
 

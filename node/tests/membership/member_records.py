@@ -30,12 +30,12 @@ def record(node_id: int, role: str = "voter", **more: Any) -> MemberRecord:
     return replace(made, **more)
 
 
-def founded(*members: MemberRecord) -> Membership:
+def bootstrapped(*members: MemberRecord) -> Membership:
     return first_membership(members, index=1)
 
 
 def three() -> Membership:
-    return founded(record(1), record(2), record(3))
+    return bootstrapped(record(1), record(2), record(3))
 
 
 def with_learner(membership: Membership, member: MemberRecord) -> Membership:

@@ -7,7 +7,7 @@ from metastore.node.membership.registration_frames import encode_join
 from metastore.node.tests.membership.member_plans import made, refusal
 from metastore.node.tests.membership.member_records import (
     awaiting,
-    founded,
+    bootstrapped,
     join,
     record,
     three,
@@ -16,11 +16,13 @@ from metastore.node.tests.membership.member_records import (
 from metastore.transport.protocol.member_ops import decode_member_request
 from metastore.transport.protocol.schema import Code
 
-UPGRADED = founded(*(record(node_id, version_max=2) for node_id in (1, 2, 3)))
+UPGRADED = bootstrapped(*(record(node_id, version_max=2) for node_id in (1, 2, 3)))
 
 
 def test_the_member_with_the_earliest_release_determines_the_version() -> None:
-    mixed = founded(record(1, version_max=3), record(2, version_max=2), record(3, version_max=3))
+    mixed = bootstrapped(
+        record(1, version_max=3), record(2, version_max=2), record(3, version_max=3)
+    )
     assert (mixed.cluster_version, mixed.ids_below(3), mixed.ids_below(2)) == (2, [2], [])
 
 
@@ -40,7 +42,7 @@ def test_the_versions_survive_a_snapshot() -> None:
 @pytest.mark.parametrize("has_log", [False, True])
 def test_the_registration_of_an_upgraded_member_raises_its_version(has_log: bool) -> None:
     upgraded = record(3, version_max=2)
-    request = encode_join(upgraded, three().founding if has_log else None)
+    request = encode_join(upgraded, three().bootstrap if has_log else None)
     _, put = made(three(), *decode_member_request(request).changes)
     assert put == [upgraded]
 

@@ -11,7 +11,7 @@ from metastore.node.membership.enrollment import (
     OTHER_LIST,
     Applicant,
     Enrolled,
-    Founders,
+    InitialMembers,
     id_for,
     list_digest,
     place_or_none,
@@ -22,15 +22,15 @@ from metastore.node.raft.model import ChangeType, ConfigurationState
 from metastore.node.tests.membership.member_plans import REMOVED_5, made, one, refusal
 from metastore.node.tests.membership.member_records import (
     awaiting,
+    bootstrapped,
     directory,
-    founded,
     join,
     record,
     three,
 )
 
 LISTED = [record(node_id, directory_id=0) for node_id in (1, 2, 3)]
-FOUNDERS = tuple(map(record, (1, 2, 3)))
+INITIAL_MEMBERS = tuple(map(record, (1, 2, 3)))
 DIRECTORIES = {node_id: directory(node_id) for node_id in (1, 2, 3)}
 EMPTY = 77  # a directory that no member has
 
@@ -47,11 +47,13 @@ class Waiting:
     def __init__(self, node_id: int) -> None:
         self.now_s = 0.0
         self.enrolled: list[Enrolled] = []
-        self._founders = Founders(record(node_id), LISTED, lambda: self.now_s, self.enrolled.append)
+        self._initial_members = InitialMembers(
+            record(node_id), LISTED, lambda: self.now_s, self.enrolled.append
+        )
 
     def hears(self, place: int, **changes: int) -> str:
         sender = applicant(place, place, directory_id=directory(place))
-        return self._founders.on_applicant(sender._replace(**changes))
+        return self._initial_members.on_applicant(sender._replace(**changes))
 
 
 def test_the_first_member_bootstraps_when_all_others_have_applied() -> None:
@@ -59,7 +61,7 @@ def test_the_first_member_bootstraps_when_all_others_have_applied() -> None:
     assert first.hears(2).startswith("a new cluster would need here:30 without data")
     assert not first.enrolled
     first.hears(3)
-    assert first.enrolled == [Enrolled(1, FOUNDERS)]
+    assert first.enrolled == [Enrolled(1, INITIAL_MEMBERS)]
 
 
 def test_no_other_member_decides_on_the_bootstrap() -> None:
@@ -68,7 +70,9 @@ def test_no_other_member_decides_on_the_bootstrap() -> None:
 
 
 @pytest.mark.parametrize(("digest", "reason"), [(5, OTHER_LIST), (0, HAS_NO_DATA)])
-def test_a_node_with_another_list_or_with_join_is_no_founder(digest: int, reason: str) -> None:
+def test_a_node_with_another_list_or_with_join_is_no_initial_member(
+    digest: int, reason: str
+) -> None:
     first = Waiting(1)
     first.hears(2)
     assert (first.hears(3, list_digest=digest), first.enrolled) == (reason, [])
@@ -83,12 +87,14 @@ def test_an_old_application_does_not_count() -> None:
 
 
 def test_the_same_members_with_another_directory_are_another_cluster() -> None:
-    assert list_digest(FOUNDERS) != list_digest((*FOUNDERS[:2], record(3, directory_id=EMPTY)))
+    assert list_digest(INITIAL_MEMBERS) != list_digest(
+        (*INITIAL_MEMBERS[:2], record(3, directory_id=EMPTY))
+    )
 
 
 def test_only_a_directory_of_the_bootstrap_writes_the_beginning_of_the_log() -> None:
-    origin = three().founding.origin
-    assert place_or_none(LISTED, directory(3), origin, DIRECTORIES) == Enrolled(3, FOUNDERS)
+    origin = three().bootstrap.origin
+    assert place_or_none(LISTED, directory(3), origin, DIRECTORIES) == Enrolled(3, INITIAL_MEMBERS)
     assert place_or_none(LISTED, EMPTY, origin, DIRECTORIES | {3: EMPTY}) == Enrolled(3)
     assert place_or_none(LISTED, EMPTY, origin, DIRECTORIES | {4: EMPTY}) == Enrolled(4)
     assert place_or_none(LISTED, EMPTY, origin, DIRECTORIES) is None
@@ -139,7 +145,7 @@ def test_no_node_is_replaced_if_the_others_have_no_quorum_without_it() -> None:
 
 
 def test_a_voter_is_replaced_although_witnesses_are_the_majority_meanwhile() -> None:
-    members = founded(record(1), record(2, "witness"), record(3), record(4, "witness"))
+    members = bootstrapped(record(1), record(2, "witness"), record(3), record(4, "witness"))
     changes = [applicant(3).as_change(3)]
     planned = plan(members, changes, own_id=1, alive={2, 4}, is_caught_up=bool, gone={3})
     assert isinstance(planned, Plan)

@@ -28,12 +28,12 @@ from metastore.node.settings.sources import load
 from metastore.node.storage.identity import Identity
 from metastore.node.storage.recovery import recover
 from metastore.node.storage.snapshots import Received
+from metastore.node.tests.bootstrap import bootstrapped_by, initial_members
 from metastore.node.tests.data_directories import ENGINES
 from metastore.node.tests.driven_node import Runtime, ask, put
-from metastore.node.tests.founding import founded_by, founders
 from metastore.node.tests.restarts import entries, entry, indexes
 
-LEADERS = founded_by(1, 2, 3)
+LEADERS = bootstrapped_by(1, 2, 3)
 Opened: TypeAlias = AbstractContextManager[tuple[Store, DurableLog]]
 
 
@@ -138,10 +138,10 @@ def test_a_joined_node_with_a_state_but_an_empty_log_is_refused(
         recover(log, store, None)
 
 
-def test_a_founder_whose_log_contains_only_a_term_and_a_vote_is_refused(
+def test_an_initial_member_whose_log_contains_only_a_term_and_a_vote_is_refused(
     opened: Callable[[], Opened], tmp_path: Path
 ) -> None:
-    """A founder's log has a beginning since its first start."""
+    """An initial member's log has a beginning since its first start."""
     meta, received = leaders_snapshot(tmp_path, 9)
     with opened() as (store, log):
         log.recover()
@@ -149,7 +149,7 @@ def test_a_founder_whose_log_contains_only_a_term_and_a_vote_is_refused(
         store.prepare_snapshot(meta, received)
         store.install_snapshot(meta, received)
     with opened() as (store, log), pytest.raises(StorageDamaged, match="the log is gone"):
-        recover(log, store, founders([4]))
+        recover(log, store, initial_members([4]))
 
 
 # --- with a leader

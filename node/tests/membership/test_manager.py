@@ -12,8 +12,8 @@ from metastore.node.tests.membership.member_cluster import (
 )
 from metastore.node.tests.membership.member_records import (
     add,
+    bootstrapped,
     directory,
-    founded,
     join,
     places,
     promote,
@@ -263,7 +263,7 @@ def test_a_request_that_cannot_be_decoded_is_invalid() -> None:
 def test_the_last_voter_cannot_be_removed() -> None:
     cluster = MemberCluster(1)
     assert "no voter would be left" in cluster.refusal(remove(1), is_forced=True)
-    assert cluster.membership == founded(record(1))
+    assert cluster.membership == bootstrapped(record(1))
 
 
 def test_removing_an_unknown_member_returns_not_found() -> None:
@@ -272,7 +272,7 @@ def test_removing_an_unknown_member_returns_not_found() -> None:
     assert found.code == Code.NOT_FOUND
 
 
-def test_a_join_from_another_founding_is_logged_once_without_the_advice_for_the_sender() -> None:
+def test_a_join_from_another_bootstrap_is_logged_once_without_the_advice_for_the_sender() -> None:
     cluster = MemberCluster(3)
     _, *fields = join(2)
     with capture_logs() as logged:
@@ -280,6 +280,6 @@ def test_a_join_from_another_founding_is_logged_once_without_the_advice_for_the_
             refused = cluster.ask(member_change([(ChangeKind.JOIN_WITH_LOG, *fields, 5, 6)]))
             assert "start node 2 with an empty data_dir" in refused.fields[0]
     (line,) = logged
-    assert (line["event"], line["asker"]) == ("another founding of this cluster exists", 2)
+    assert (line["event"], line["asker"]) == ("another bootstrap of this cluster exists", 2)
     assert "keep the one that has the majority" in line["advice"]
     assert "empty data_dir" not in str(line)

@@ -19,7 +19,14 @@ from metastore.node.tests.membership.member_cluster import (
     MemberCluster,
     MemberServer,
 )
-from metastore.node.tests.membership.member_records import add, founded, join, record, three, update
+from metastore.node.tests.membership.member_records import (
+    add,
+    bootstrapped,
+    join,
+    record,
+    three,
+    update,
+)
 from metastore.transport.protocol.framing import ErrorCode
 from metastore.transport.protocol.member_ops import member_change
 from metastore.transport.protocol.schema import Code
@@ -45,7 +52,7 @@ def test_an_entry_of_a_later_release_raises_an_error_that_advises_an_upgrade(
     server = MemberCluster(1).at(1)
     with pytest.raises(EntryUnreadable, match=r"entry 9 .* upgrade this node"):
         server.manager.on_entry(Entry(1, 9, EntryType.CONFIGURATION, data))
-    assert (server.manager.membership, server.changes) == (founded(record(1)), [])
+    assert (server.manager.membership, server.changes) == (bootstrapped(record(1)), [])
 
 
 def test_an_entry_that_cannot_be_applied_changes_nothing() -> None:
@@ -53,8 +60,8 @@ def test_an_entry_that_cannot_be_applied_changes_nothing() -> None:
     cluster = MemberCluster(1)
     server = cluster.at(1)
     encoded = server.manager.on_entry(Entry(1, 9, EntryType.CONFIGURATION, data))
-    assert encoded == founded(record(1)).encode()
-    assert (server.manager.membership, server.changes) == (founded(record(1)), [])
+    assert encoded == bootstrapped(record(1)).encode()
+    assert (server.manager.membership, server.changes) == (bootstrapped(record(1)), [])
     assert server.core.status().configuration.voters == {1}
 
 

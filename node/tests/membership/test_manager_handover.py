@@ -57,8 +57,8 @@ def test_a_transfer_without_a_target_prefers_the_highest_priority_then_the_longe
 def test_a_transfer_to_a_node_that_cannot_lead_is_refused_with_the_reason(
     node_id: int, code: int, message: str
 ) -> None:
-    founders = [record(1), record(2), record(3, "witness"), record(4, "learner"), record(5)]
-    cluster = MemberCluster(founders)
+    initial_members = [record(1), record(2), record(3, "witness"), record(4, "learner"), record(5)]
+    cluster = MemberCluster(initial_members)
     cluster.isolate(5)
     cluster.run(ELECTION_TIMEOUT_TICKS + 1)
     assert cluster.move(node_id) == (code, (message,))

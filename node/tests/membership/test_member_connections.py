@@ -6,7 +6,7 @@ from typing import Any
 from metastore.node.membership.address_book import AddressBook
 from metastore.node.membership.member_connections import MemberConnections
 from metastore.node.membership.member_record import MemberRecord, first_membership
-from metastore.transport.peers.peer_handshake import Founding
+from metastore.transport.peers.peer_handshake import BootstrapId
 from metastore.transport.protocol.member_ops import MemberInfo
 
 
@@ -20,7 +20,7 @@ class Recorded:
         self.let_in: list[tuple[Mapping[int, int], Collection[int]]] = []
         self.witnesses: list[frozenset[int]] = []
         self.shown: list[Sequence[MemberInfo]] = []
-        self.foundings: list[Founding | None] = []
+        self.bootstraps: list[BootstrapId | None] = []
 
     @property
     def peers(self) -> "Recorded":
@@ -30,8 +30,8 @@ class Recorded:
     def sender(self) -> "Recorded":
         return self
 
-    def set_founding(self, founding: Founding | None) -> None:
-        self.foundings.append(founding)
+    def set_bootstrap(self, bootstrap: BootstrapId | None) -> None:
+        self.bootstraps.append(bootstrap)
 
     @property
     def receiver(self) -> "Recorded":
@@ -70,7 +70,7 @@ def test_a_new_member_list_is_passed_to_all_sockets_and_to_the_status() -> None:
     assert reported.dialled == {2: ["tcp://h2:1"], 3: ["tcp://h3:1"]}
     # The sockets for peers and for snapshots must accept and refuse the same nodes.
     assert reported.let_in == [({2: 77, 3: 0}, frozenset())] * 2
-    assert reported.foundings == [MEMBERS.founding] * 3  # peers, and both directions of snapshots
+    assert reported.bootstraps == [MEMBERS.bootstrap] * 3  # peers, and both directions of snapshots
     assert reported.witnesses == [{3}] * 3  # outbox, snapshots and core
     assert reported.shown == [MEMBERS.infos()]
 
@@ -91,7 +91,7 @@ def test_a_joining_node_uses_the_members_from_the_leader_until_its_own_list_is_n
     joiner = following(4, reported)
     joiner.on_leader_members(MEMBERS.infos(), 1)
     assert set(reported.dialled) == {1, 2, 3}
-    assert reported.foundings == [None, None], "it has no log, and no snapshot to send"
+    assert reported.bootstraps == [None, None], "it has no log, and no snapshot to send"
     assert reported.let_in == [({1: 0, 2: 77, 3: 0}, frozenset())] * 2
     assert reported.shown == [], "the status tells of the record"
     later = first_membership([record(1), record(4)], 12)

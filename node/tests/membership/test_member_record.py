@@ -13,8 +13,8 @@ from metastore.node.membership.member_record import (
 from metastore.node.raft.model import ConfigurationState
 from metastore.node.tests.membership.member_records import (
     awaiting,
+    bootstrapped,
     directory,
-    founded,
     record,
     three,
     with_learner,
@@ -28,9 +28,9 @@ DEEP_AND_MORE = b"\x91" * 1000 + b"\xc0" + b"more"
 JOINT = ConfigurationState(voters=(1,), voters_outgoing=(1, 2, 3), auto_leave=True)
 
 
-def test_all_founders_but_learners_vote_and_the_order_of_the_list_does_not_matter() -> None:
-    made = founded(record(3, "witness"), record(2, "learner"), record(1))
-    assert made == founded(record(1), record(2, "learner"), record(3, "witness"))
+def test_all_initial_members_but_learners_vote_and_the_order_of_the_list_does_not_matter() -> None:
+    made = bootstrapped(record(3, "witness"), record(2, "learner"), record(1))
+    assert made == bootstrapped(record(1), record(2, "learner"), record(3, "witness"))
     assert made.configuration == ConfigurationState(voters=(1, 3), learners=(2,))
 
 
@@ -162,6 +162,6 @@ def test_a_learner_with_the_role_of_a_voter_or_witness_counts_as_joining(
 
 
 def test_a_member_info_contains_the_recorded_fields_and_the_state() -> None:
-    info = founded(record(1, priority=5)).infos()[0]
+    info = bootstrapped(record(1, priority=5)).infos()[0]
     assert (info.node_id, info.role, info.state) == (1, "voter", "member")
     assert (info.directory_id, info.priority, info.client) == (directory(1), 5, "tcp://here:11")

@@ -21,8 +21,8 @@ from metastore.node.tests.membership.member_plans import (
 from metastore.node.tests.membership.member_records import (
     add,
     awaiting,
+    bootstrapped,
     directory,
-    founded,
     join,
     places,
     promote,
@@ -81,8 +81,8 @@ def test_an_expected_node_joins_with_the_role_and_priority_that_the_operator_gav
     assert found == (one(ChangeType.ADD_LEARNER, 4), [joined])
 
 
-def test_the_first_registration_of_a_founder_records_its_data_directory() -> None:
-    membership = founded(record(1), record(2, directory_id=0))
+def test_the_first_registration_of_an_initial_member_records_its_data_directory() -> None:
+    membership = bootstrapped(record(1), record(2, directory_id=0))
     assert made(membership, join(2)) == (one(ChangeType.UPDATE, 2), [record(2)])
 
 
@@ -100,7 +100,7 @@ def test_a_new_name_or_client_url_of_a_registering_member_is_recorded() -> None:
     named = record(3, name="c", client_urls="http://here:2379")
     changes, put = made(three(), join(3, name="c", client_urls="http://here:2379"))
     assert (changes, put) == (one(ChangeType.UPDATE, 3), [named])
-    membership = founded(record(1), record(2), named)
+    membership = bootstrapped(record(1), record(2), named)
     same = join(3, name="c", client_urls="http://here:2379")
     assert isinstance(planned(membership, same), Nothing)
     _, put = made(membership, join(3, name="c"))
@@ -227,7 +227,9 @@ def test_an_update_to_the_current_values_changes_nothing(change: Change) -> None
 
 
 def test_a_priority_can_be_reset_to_zero() -> None:
-    assert made(founded(record(1), record(2, priority=5)), update(2, priority=0))[1] == [record(2)]
+    assert made(bootstrapped(record(1), record(2, priority=5)), update(2, priority=0))[1] == [
+        record(2)
+    ]
 
 
 @pytest.mark.parametrize("change", [promote(9), remove(9), update(9)], ids=str)

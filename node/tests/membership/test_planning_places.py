@@ -10,8 +10,8 @@ from metastore.node.settings.values import MEMBERS_MAX, NODE_ID_MAX
 from metastore.node.tests.membership.member_plans import LEARNER_4, made, one, planned, refusal
 from metastore.node.tests.membership.member_records import (
     add,
+    bootstrapped,
     directory,
-    founded,
     join,
     places,
     promote,
@@ -80,8 +80,10 @@ def test_an_address_of_another_member_is_refused(change: Change) -> None:
     )
 
 
-def test_an_unregistered_founder_cannot_register_with_the_address_of_another_member() -> None:
-    membership = founded(record(1), record(2), record(3, directory_id=0))
+def test_an_unregistered_initial_member_cannot_register_with_the_address_of_another_member() -> (
+    None
+):
+    membership = bootstrapped(record(1), record(2), record(3, directory_id=0))
     assert "is an address of node 2" in refusal(
         membership, (2, 3, "voter", *places(2), 5, "", "", "")
     )
@@ -106,7 +108,7 @@ def test_one_address_for_two_sockets_is_refused(change: Change) -> None:
 
 def test_adding_a_member_to_a_full_cluster_is_refused() -> None:
     learners = [record(node_id, "learner") for node_id in range(2, MEMBERS_MAX + 1)]
-    full = founded(record(1), *learners)
+    full = bootstrapped(record(1), *learners)
     message = refusal(full, add(MEMBERS_MAX + 1), code=Code.RESOURCE_EXHAUSTED)
     assert message == f"metastore: a cluster has at most {MEMBERS_MAX} members; remove one first"
     assert isinstance(planned(full, remove(9), add(MEMBERS_MAX + 1)), Plan)

@@ -9,7 +9,7 @@ from metastore.node.membership.member_record import Membership
 from metastore.node.membership.planning import plan
 from metastore.node.tests.membership.member_records import (
     add,
-    founded,
+    bootstrapped,
     join,
     promote,
     record,
@@ -21,7 +21,7 @@ from metastore.transport.protocol.schema import Code
 
 
 def of(*roles: str) -> Membership:
-    return founded(*(record(node_id, role) for node_id, role in enumerate(roles, 1)))
+    return bootstrapped(*(record(node_id, role) for node_id, role in enumerate(roles, 1)))
 
 
 def planned(
@@ -136,8 +136,8 @@ def test_half_of_the_voters_may_be_witnesses() -> None:
 
 
 def test_a_cluster_with_a_witness_majority_accepts_another_voter_but_no_more_witnesses() -> None:
-    founded_so = of("voter", "witness", "witness", "witness")
-    better = with_learner(founded_so, record(5))
+    bootstrapped_so = of("voter", "witness", "witness", "witness")
+    better = with_learner(bootstrapped_so, record(5))
     assert isinstance(planned(better, promote(5), alive=(2, 3, 4, 5)), Plan)
-    worse = with_learner(founded_so, record(5, "witness"))
+    worse = with_learner(bootstrapped_so, record(5, "witness"))
     assert "would be the majority" in refusal(worse, promote(5), alive=(2, 3, 4, 5))

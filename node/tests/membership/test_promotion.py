@@ -188,8 +188,8 @@ def test_the_leadership_does_not_move_to_a_node_of_equal_priority(priority: int)
 
 
 def test_the_leadership_never_moves_to_a_witness_a_learner_or_a_silent_node() -> None:
-    founders = [record(1), record(2), record(3, "witness"), record(4, "learner"), record(5)]
-    cluster = MemberCluster(founders)
+    initial_members = [record(1), record(2), record(3, "witness"), record(4, "learner"), record(5)]
+    cluster = MemberCluster(initial_members)
     cluster.isolate(5)
     cluster.do(update(3, priority=9), update(4, priority=9), update(5, priority=9))
     cluster.run(3 * ELECTION_TIMEOUT_TICKS)

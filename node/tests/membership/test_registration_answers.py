@@ -9,7 +9,7 @@ from metastore.node.membership.registration import RefusedForGood, Registered
 from metastore.node.storage.identity_errors import (
     JoinRefused,
     LostData,
-    OtherFounding,
+    OtherBootstrap,
     RemovedFromCluster,
 )
 from metastore.node.tests.membership.scripted_nodes import (
@@ -22,10 +22,10 @@ from metastore.node.tests.membership.scripted_nodes import (
     refused,
 )
 from metastore.transport.addresses import address_for_client as shown
-from metastore.transport.peers.peer_handshake import Founding
+from metastore.transport.peers.peer_handshake import BootstrapId
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ErrorCode
-from metastore.transport.protocol.member_ops import LOST_DATA, OTHER_FOUNDING, REMOVED
+from metastore.transport.protocol.member_ops import LOST_DATA, OTHER_BOOTSTRAP, REMOVED
 
 
 def error_of(report: object) -> Exception:
@@ -99,7 +99,7 @@ def test_a_node_with_a_log_keeps_trying_if_all_other_nodes_belong_to_another_clu
     stranger.greeting = failed(ErrorCode.WRONG_CLUSTER, "this is cluster 8")
     itself.leader_id = 0
     asked = asking([stranger.address, itself.address])
-    asked.registrar.ask(Founding(5, 6))
+    asked.registrar.ask(BootstrapId(5, 6))
     assert asked.rounds.get(timeout=REPORT_S).apart is None  # the node may now lead alone
     assert log.reasons.get(timeout=REPORT_S) == f"this is cluster 8 at {shown(stranger.address)}"
     itself.leader_id = 4
@@ -123,24 +123,24 @@ def test_a_node_that_leads_registers_with_itself(node: Any, asking: Any) -> None
     assert isinstance(asking([itself.address]).answer(), Registered)
 
 
-APART = refused(9, OTHER_FOUNDING + ": empty its data_dir")
+APART = refused(9, OTHER_BOOTSTRAP + ": empty its data_dir")
 
 
-def test_another_founding_at_all_addresses_ends_the_registration(node: Any, asking: Any) -> None:
+def test_another_bootstrap_at_all_addresses_ends_the_registration(node: Any, asking: Any) -> None:
     leader, follower = node(1), node(2)
     leader.answers = [APART]
     follower.shown, follower.leader_id = [(1, leader.address, "")], 1
     error = error_of(asking([follower.address, leader.address]).answer())
-    assert isinstance(error, OtherFounding)
+    assert isinstance(error, OtherBootstrap)
     assert "empty its data_dir" in str(error)
 
 
-def test_another_founding_at_one_address_is_reported_and_skipped(node: Any, asking: Any) -> None:
+def test_another_bootstrap_at_one_address_is_reported_and_skipped(node: Any, asking: Any) -> None:
     mistaken, leader = node(1), node(2)
     mistaken.answers = [APART]
     asked = asking([mistaken.address, leader.address])
     assert isinstance(asked.answer(), Registered)
-    assert isinstance(asked.rounds.get_nowait().apart, OtherFounding)
+    assert isinstance(asked.rounds.get_nowait().apart, OtherBootstrap)
 
 
 def test_an_address_of_another_cluster_is_skipped(node: Any, asking: Any) -> None:

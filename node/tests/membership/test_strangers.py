@@ -14,8 +14,8 @@ from metastore.node.membership.member_record import Membership
 from metastore.node.tests.membership.member_records import (
     add,
     awaiting,
+    bootstrapped,
     directory,
-    founded,
     join,
     places,
     promote,
@@ -92,17 +92,19 @@ def test_a_stranger_makes_no_other_change(changes: list[Change]) -> None:
 def test_only_a_sole_member_moves_by_its_registration() -> None:
     moved = join(1, host="elsewhere")
     assert outcome(three(), moved) == join(1)
-    assert outcome(founded(record(1)), moved) == moved
+    assert outcome(bootstrapped(record(1)), moved) == moved
 
 
 def test_a_restored_member_registers_at_its_address() -> None:
-    restored = founded(record(1), record(2, directory_id=0))
+    restored = bootstrapped(record(1), record(2, directory_id=0))
     assert outcome(restored, join(2)) == join(2)
     assert outcome(restored, join(2, host="elsewhere")) == NOT_ADDED
 
 
 def test_a_sole_restored_member_moves_and_no_stranger_takes_its_place() -> None:
-    restored = with_own_directory(founded(record(1, directory_id=0)), 1, record(1).directory_id)
+    restored = with_own_directory(
+        bootstrapped(record(1, directory_id=0)), 1, record(1).directory_id
+    )
     assert outcome(restored, join(1, host="elsewhere")) == join(1, host="elsewhere")
     assert outcome(restored, join(1, directory_id=OTHER)) == NOT_ADDED
 

@@ -26,6 +26,7 @@ from metastore.node.raft.model import (
 from metastore.node.storage.identity import DataDirectoryLocked, open_data_directory, read_identity
 from metastore.node.storage.identity_errors import RemovedByRecovery
 from metastore.node.storage.recovery import recover
+from metastore.node.tests.bootstrap import initial_members
 from metastore.node.tests.data_directories import (
     CLUSTER_ID,
     CONTENTS,
@@ -38,7 +39,6 @@ from metastore.node.tests.data_directories import (
     make_directory,
     quiet,
 )
-from metastore.node.tests.founding import founders
 from metastore.node.tests.recovering import (
     AFTER_INDEX,
     ALL_OF_THEM,
@@ -90,20 +90,20 @@ def test_recover_makes_the_node_the_only_member_and_removes_all_others_permanent
         expected = Membership(
             ConfigurationState(voters=(1,)), (own,), removed=(2, 3, 9), index=AFTER_INDEX
         )
-        founding, kept = found.membership.founding, found.membership.recovered_from
-        assert found.membership == replace(expected, founding=founding, recovered_from=kept)
+        bootstrap, kept = found.membership.bootstrap, found.membership.recovered_from
+        assert found.membership == replace(expected, bootstrap=bootstrap, recovered_from=kept)
         assert kept[1] == AFTER_INDEX - 1_000_000
 
 
 def test_two_recoveries_of_the_same_data_create_two_different_clusters(tmp_path: Path) -> None:
-    original, foundings = make(tmp_path / "original", "memory"), []
+    original, bootstraps = make(tmp_path / "original", "memory"), []
     for name in ("one", "two"):
         path = shutil.copytree(original, tmp_path / name)
         run(path)
         with started(path, "memory") as (_, found):
-            foundings.append(found.membership.founding)
-    assert not foundings[0].fits(foundings[1])
-    assert all(founding.origin and founding.seal for founding in foundings)
+            bootstraps.append(found.membership.bootstrap)
+    assert not bootstraps[0].fits(bootstraps[1])
+    assert all(bootstrap.origin and bootstrap.seal for bootstrap in bootstraps)
 
 
 @engines
@@ -181,7 +181,7 @@ def test_a_recovered_cluster_that_loses_its_quorum_can_be_recovered_again(tmp_pa
     path = make(tmp_path / "data", "memory")
     first, _ = run(path)
     voter = ConfigurationChange(
-        (Change(ChangeType.ADD_VOTER, 4),), context=encode_edits(founders((4,)))
+        (Change(ChangeType.ADD_VOTER, 4),), context=encode_edits(initial_members((4,)))
     )
     index = first.after.index + 1
     with opened_engine(path, read_identity(path / "identity")) as (_, log):

@@ -26,6 +26,7 @@ from metastore.node.offline.restore import (
 from metastore.node.offline.verify import Verdict, verify_directory
 from metastore.node.storage.identity import DataDirectoryForeign, open_data_directory, read_identity
 from metastore.node.storage.recovery import recover
+from metastore.node.tests.bootstrap import initial_members
 from metastore.node.tests.data_directories import (
     CONTENTS,
     ENGINES,
@@ -40,7 +41,6 @@ from metastore.node.tests.data_directories import (
     make_directory,
     quiet,
 )
-from metastore.node.tests.founding import founders
 from metastore.transport.protocol import schema
 
 NEW_CLUSTER = 99
@@ -59,7 +59,7 @@ def make(
     backup: Path, path: Path, engine: str = "memory", node_id: int = 1, **options: int
 ) -> Restored:
     identity = new_identity(NEW_CLUSTER, node_id, engine)
-    return restore(backup, path, identity, founders(MEMBERS), quiet, **options)
+    return restore(backup, path, identity, initial_members(MEMBERS), quiet, **options)
 
 
 @contextmanager
@@ -69,7 +69,7 @@ def started(path: Path, engine: str, node_id: int = 1) -> Iterator[tuple[Store, 
     with opened_engine(path, directory.identity) as (store, log):
         found = log.recover()
         log.recover = lambda: found  # type: ignore[method-assign]
-        recover(log, store, founders(MEMBERS))
+        recover(log, store, initial_members(MEMBERS))
         yield store, found
     directory.close()
 

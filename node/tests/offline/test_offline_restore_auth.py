@@ -8,8 +8,8 @@ from metastore.engines.files import Files
 from metastore.engines.snapshots.snapshot_format import SnapshotReader, write_snapshot
 from metastore.node.offline.restore import new_identity, opened_engine, restore
 from metastore.node.storage.identity import open_data_directory
+from metastore.node.tests.bootstrap import initial_members
 from metastore.node.tests.data_directories import make_backup, quiet
-from metastore.node.tests.founding import founders
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import AuthAction, as_token, as_user, auth
 
@@ -34,7 +34,7 @@ def with_users(backup: Path, path: Path) -> Path:
 def test_users_and_roles_come_from_the_backup(tmp_path: Path) -> None:
     backup = with_users(make_backup(tmp_path / "plain", tmp_path / "old"), tmp_path / "backup")
     identity = new_identity(NEW_CLUSTER, 1, "memory")
-    restore(backup, tmp_path / "new", identity, founders((1, 2, 3)), quiet)
+    restore(backup, tmp_path / "new", identity, initial_members((1, 2, 3)), quiet)
     directory = open_data_directory(tmp_path / "new", NEW_CLUSTER, 1, "memory")
     with opened_engine(tmp_path / "new", directory.identity) as (store, _):
         for operations, expected in (

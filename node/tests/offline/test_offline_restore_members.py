@@ -21,8 +21,8 @@ from metastore.node.offline.verify import Verdict, verify_directory
 from metastore.node.raft.model import ConfigurationState
 from metastore.node.storage.identity import open_data_directory
 from metastore.node.storage.recovery import recover
+from metastore.node.tests.bootstrap import bootstrapped_by, initial_members
 from metastore.node.tests.data_directories import make_backup, quiet
-from metastore.node.tests.founding import founded_by, founders
 from metastore.transport.protocol.member_ops import Role
 
 NEW_CLUSTER = 99
@@ -54,7 +54,7 @@ def restored(path: Path) -> Membership:
     """Returns the membership that the first start finds, whatever its settings contain."""
     directory = open_data_directory(path, NEW_CLUSTER, 1, "memory")
     with opened_engine(path, directory.identity) as (store, log):
-        membership = recover(log, store, founders((1, 7))).membership
+        membership = recover(log, store, initial_members((1, 7))).membership
     directory.close()
     return membership
 
@@ -65,30 +65,30 @@ def test_the_new_cluster_has_the_members_that_were_given_and_their_roles(
     made = restore(backup, tmp_path / "new", new_identity(NEW_CLUSTER, 1, "memory"), MEMBERS, quiet)
     membership = restored(tmp_path / "new")
     expected = first_membership(MEMBERS, made.meta.index)
-    assert membership == replace(expected, founding=membership.founding)
+    assert membership == replace(expected, bootstrap=membership.bootstrap)
     assert membership.configuration == ConfigurationState(voters=(1, 2), learners=(3,))
 
 
 def test_only_members_restored_from_the_same_file_belong_together(
     backup: Path, tmp_path: Path
 ) -> None:
-    other = with_members(backup, tmp_path / "other", founded_by(1, 9))
-    foundings = []
+    other = with_members(backup, tmp_path / "other", bootstrapped_by(1, 9))
+    bootstraps = []
     for number, file in enumerate((backup, backup, other)):
         path = tmp_path / f"new{number}"
         restore(file, path, new_identity(NEW_CLUSTER, 1, "memory"), MEMBERS, quiet)
-        foundings.append(restored(path).founding)
-    assert foundings[0] == foundings[1]
-    assert foundings[0].origin
-    assert not foundings[0].fits(foundings[2])
-    assert not foundings[0].fits(founded_by(1, 2, 3).founding)
+        bootstraps.append(restored(path).bootstrap)
+    assert bootstraps[0] == bootstraps[1]
+    assert bootstraps[0].origin
+    assert not bootstraps[0].fits(bootstraps[2])
+    assert not bootstraps[0].fits(bootstrapped_by(1, 2, 3).bootstrap)
 
 
 def test_a_removed_member_stays_removed_after_repeated_restores(
     backup: Path, tmp_path: Path
 ) -> None:
     """Scenario E5."""
-    old = replace(founded_by(1, 2), removed=(3, 9))
+    old = replace(bootstrapped_by(1, 2), removed=(3, 9))
     for number in (1, 2):
         used = with_members(backup, tmp_path / f"used{number}", old)
         path = tmp_path / f"new{number}"
@@ -100,7 +100,7 @@ def test_a_removed_member_stays_removed_after_repeated_restores(
 def test_a_member_of_the_restored_cluster_cannot_use_the_id_of_a_removed_member(
     backup: Path, tmp_path: Path
 ) -> None:
-    old = replace(founded_by(1, 2), removed=(3,))
+    old = replace(bootstrapped_by(1, 2), removed=(3,))
     used = with_members(backup, tmp_path / "used", old)
     with pytest.raises(Refused, match=r"node 3 was removed .* use another id"):
         restore(used, tmp_path / "new", new_identity(NEW_CLUSTER, 1, "memory"), MEMBERS, quiet)
@@ -110,7 +110,7 @@ def test_a_member_of_the_restored_cluster_cannot_use_the_id_of_a_removed_member(
 def test_a_member_that_was_leaving_at_the_time_of_the_backup_is_removed_by_the_restore(
     backup: Path, tmp_path: Path
 ) -> None:
-    used = with_members(backup, tmp_path / "used", replace(founded_by(1, 2, 9), leaving=(9,)))
+    used = with_members(backup, tmp_path / "used", replace(bootstrapped_by(1, 2, 9), leaving=(9,)))
     restore(used, tmp_path / "new", new_identity(NEW_CLUSTER, 1, "memory"), MEMBERS[:2], quiet)
     assert restored(tmp_path / "new").removed == (9,)
 

@@ -16,6 +16,7 @@ from metastore.node.storage.identity import (
     DataDirectoryUnusable,
     open_data_directory,
 )
+from metastore.node.tests.bootstrap import bootstrapped_by
 from metastore.node.tests.data_directories import (
     CLUSTER_ID,
     ENGINES,
@@ -33,7 +34,6 @@ from metastore.node.tests.data_directories import (
     make_unreadable,
     quiet,
 )
-from metastore.node.tests.founding import founded_by
 
 engines = pytest.mark.parametrize("engine", ENGINES)
 
@@ -304,7 +304,7 @@ def test_a_missing_snapshot_is_reported_if_the_log_begins_after_it(tmp_path: Pat
     path = make_directory(tmp_path / "data", "memory", snapshot_after=4)
     log = WriteAheadLog(path / "wal")
     log.recover()
-    log.compact(SnapshotMeta(5, 2, founded_by(1).encode()))
+    log.compact(SnapshotMeta(5, 2, bootstrapped_by(1).encode()))
     log.close()
     assert not damages(path)
     for snapshot in (path / "snapshots").iterdir():

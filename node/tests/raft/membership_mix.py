@@ -24,8 +24,8 @@ class Mix:
     """A random test run. Tests can replace `actions` to focus on certain events."""
 
     def __init__(self, seed: int, **settings: Any) -> None:
-        """`settings` are passed to Network.founded."""
-        self.network = network = Network.founded(seed, **settings)
+        """`settings` are passed to Network.bootstrapped."""
+        self.network = network = Network.bootstrapped(seed, **settings)
         self.random = network.random
         self.acknowledged: dict[str, int] = {}  # data -> index at which its leader applied it
         self._proposed: dict[tuple[int, int], list[tuple[int, str]]] = {}

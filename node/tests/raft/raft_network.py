@@ -3,7 +3,7 @@
     network = Network.of(3)             # messages arrive at once; no PreVote, no CheckQuorum
     network.campaign(1); network.propose(1, b"x"); network.isolate(3); network.heal()
 
-    network = Network.founded(seed=1)   # messages take a tick; all properties of Raft are checked
+    network = Network.bootstrapped(seed=1)  # messages take a tick; Raft's properties are checked
     network.elect(1); network.try_change(1, "l4"); network.kill(2); network.catch_up()
 
 Time passes only in `pass_ticks` and in the functions that wait. Messages can be lost, duplicated or
@@ -59,7 +59,7 @@ class Network:
         self.delivered: list[Message] = []
         self.copies = 1  # how often each message is delivered, one copy directly after another
         self.is_admission_checked = self.are_members_requested = True
-        self._is_founded = False
+        self._is_bootstrapped = False
         self._make_server: Callable[..., Server] = Server
         self._settings: dict[str, Any] = {}
         self._in_flight: list[tuple[int, int, Link, Message]] = []
@@ -97,7 +97,7 @@ class Network:
         )
 
     @classmethod
-    def founded(
+    def bootstrapped(
         cls,
         seed: int = 0,
         voters: Sequence[int] = (1, 2, 3),
@@ -118,7 +118,7 @@ class Network:
         network.checks, network.witnesses = Checks(witnesses), frozenset(witnesses)
         network.is_admission_checked = is_admission_checked
         network.are_members_requested = are_members_requested
-        network._is_founded, network._make_server = True, server
+        network._is_bootstrapped, network._make_server = True, server
         network._settings = PROTECTIONS | settings
         directories = {node: place for place, node in enumerate((*voters, *learners), 1)}
         configuration = ConfigurationState(voters=tuple(voters), learners=tuple(learners))
@@ -262,14 +262,14 @@ class Network:
             self._send(message)
             if self.random.random() < self.doubling:
                 self._send(message)
-        if self._is_founded and server.is_running:
+        if self._is_bootstrapped and server.is_running:
             self.checks.observe(server)
 
     def _send(self, message: Message) -> None:
         if message.to not in self.servers or not self._knows(message.sender, message.to):
             return
         late = self.random.randrange(self.delay_max + 1) if self.delay_max else 0
-        self._queue(int(self._is_founded) + late, self._link(message), message)
+        self._queue(int(self._is_bootstrapped) + late, self._link(message), message)
 
     def _queue(self, ticks: int, link: Link, message: Message) -> None:
         heapq.heappush(self._in_flight, (self.now + ticks, next(self._numbers), link, message))
@@ -284,7 +284,7 @@ class Network:
                 self._queue(1, link, message)  # it waits in the socket, as for a real process
                 continue
             arrived = server.is_running and self._arrives(link, message) and self._deliver(message)
-            if self._is_founded and isinstance(message, InstallSnapshot):
+            if self._is_bootstrapped and isinstance(message, InstallSnapshot):
                 self._report_snapshot(message, arrived)
         raise AssertionError(f"the network is not quiet after {DELIVERIES_MAX} deliveries")
 
@@ -364,7 +364,7 @@ class Network:
             self._deliver_due()
             for server in self.running:
                 self.checks.check_one_leader(server)
-            if self._is_founded:
+            if self._is_bootstrapped:
                 self.checks.compare(one for one in self.servers.values() if one.is_running)
 
     def wait(self, until: Callable[[], bool], what: str, ticks_max: int = TICKS_MAX) -> int:

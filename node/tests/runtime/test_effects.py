@@ -29,8 +29,8 @@ from metastore.node.runtime import effects
 from metastore.node.runtime.disk import Append, Compact
 from metastore.node.storage.recovery import to_meta
 from metastore.node.storage.snapshots import Received, Saved
+from metastore.node.tests.bootstrap import record_of
 from metastore.node.tests.driven_node import CLIENT, Runtime
-from metastore.node.tests.founding import record_of
 from metastore.node.tests.leader_messages import append, normal, put
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ErrorCode

@@ -6,11 +6,11 @@ import pytest
 
 from metastore.node.raft.model import Role
 from metastore.node.runtime.voting_rules import LoneVoter
-from metastore.node.storage.identity_errors import OtherFounding
+from metastore.node.storage.identity_errors import OtherBootstrap
 from metastore.node.tests.driven_node import Runtime
 
 MakeRuntime = Callable[..., Runtime]
-APART = OtherFounding("another founding")
+APART = OtherBootstrap("another bootstrap")
 
 
 def test_a_single_node_starts_an_election_immediately(make_runtime: MakeRuntime) -> None:
@@ -36,7 +36,7 @@ def test_a_sole_voter_stops_if_another_cluster_with_the_same_name_has_a_leader(
     make_runtime: MakeRuntime,
 ) -> None:
     lone = LoneVoter(make_runtime((1,)).core, True)
-    with pytest.raises(OtherFounding):
+    with pytest.raises(OtherBootstrap):
         lone.on_asked(APART)
 
 

@@ -36,7 +36,7 @@ from metastore.node.runtime.ticks import AT_ONCE_MAX
 from metastore.node.settings.sources import load
 from metastore.node.storage.identity import open_data_directory
 from metastore.node.storage.snapshots import Received, Saved, Sent, Unusable
-from metastore.node.tests.founding import listed_in
+from metastore.node.tests.bootstrap import listed_in
 from metastore.transport.protocol import schema
 
 TICK_S = 0.1  # the default

@@ -1,4 +1,4 @@
-"""Settings for founding or joining a cluster, advertised addresses, and keys.
+"""Settings for bootstrap or joining a cluster, advertised addresses, and keys.
 
 test_settings.py tests single values and the sources of settings.
 """
@@ -48,17 +48,17 @@ def test_the_addresses_to_join_are_the_same_from_every_source(tmp_path: Path) ->
     assert flags("--join", "").join == ()
 
 
-def test_a_joining_node_has_no_founders_and_needs_no_member_list() -> None:
+def test_a_joining_node_has_no_initial_members_and_needs_no_member_list() -> None:
     joining = flags(*JOIN, "--role", "learner")
-    assert joining.founders == ()
+    assert joining.initial_members == ()
     assert [(member.node_id, member.role) for member in joining.members] == [(1, "learner")]
     hints = flags(*JOIN, *listed(*MEMBERS))
     assert [member.node_id for member in hints.members] == [1, 2, 3]
-    assert hints.founders == ()
+    assert hints.initial_members == ()
 
 
 def test_a_node_that_joins_may_have_a_list_without_itself(tmp_path: Path) -> None:
-    """The list of the founders, for example. It shows where other members may be."""
+    """The list of the initial members, for example. It shows where other members may be."""
     joining = [*JOIN, *listed(*MEMBERS[1:]), "--data-dir", str(tmp_path)]
     assert [member.node_id for member in flags(*joining).members] == [1, 2, 3]
 
@@ -68,9 +68,9 @@ def test_the_id_in_the_data_directory_counts_more_than_the_place_in_the_list() -
     assert (settings.node_id, [m.node_id for m in settings.members]) == (3, [3, 2, 1])
 
 
-def test_a_node_that_does_not_join_founds_a_cluster_of_the_listed_members() -> None:
-    assert [m.node_id for m in flags(*listed(*MEMBERS)).founders] == [1, 2, 3]
-    assert [m.node_id for m in flags().founders] == [1]
+def test_a_node_that_does_not_join_bootstraps_a_cluster_of_the_listed_members() -> None:
+    assert [m.node_id for m in flags(*listed(*MEMBERS)).initial_members] == [1, 2, 3]
+    assert [m.node_id for m in flags().initial_members] == [1]
 
 
 def test_the_member_list_contains_the_role_of_each_member() -> None:
@@ -132,9 +132,9 @@ def test_the_address_of_a_node_is_its_own_or_else_its_listed_or_else_its_bound_o
     assert flags(*JOIN, *listen).address == flags(*listen).address == "127.0.0.1:9"
 
 
-def test_another_address_does_not_change_the_shared_list_of_founders() -> None:
+def test_another_address_does_not_change_the_shared_list_of_initial_members() -> None:
     settings = flags(*listed(*MEMBERS), "--address", "127.0.0.1:9")
-    assert [str(member) for member in settings.founders] == MEMBERS
+    assert [str(member) for member in settings.initial_members] == MEMBERS
 
 
 def test_a_single_node_that_listens_on_all_interfaces_needs_an_address() -> None:

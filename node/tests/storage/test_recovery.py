@@ -21,8 +21,8 @@ from metastore.node.raft.model import (
     HardState,
 )
 from metastore.node.storage.recovery import BOOTSTRAP_INDEX, BOOTSTRAP_TERM, recover
-from metastore.node.tests.founding import founders, snapshot_of
-from metastore.node.tests.restarts import FOUNDED, THREE, Disk, entries, entry, indexes
+from metastore.node.tests.bootstrap import initial_members, snapshot_of
+from metastore.node.tests.restarts import BOOTSTRAPPED, THREE, Disk, entries, entry, indexes
 
 
 @pytest.fixture
@@ -39,12 +39,14 @@ def snapshot_ahead_of_the_log(disk: Disk, log: Sequence[Entry], applied: Sequenc
     disk.crash()
 
 
-def test_a_new_node_starts_from_the_initial_state_that_all_founders_share(disk: Disk) -> None:
+def test_a_new_node_starts_from_the_initial_state_that_all_initial_members_share(
+    disk: Disk,
+) -> None:
     found = disk.start()
-    assert found.mirror.newest == snapshot_of(BOOTSTRAP_INDEX, BOOTSTRAP_TERM, FOUNDED)
+    assert found.mirror.newest == snapshot_of(BOOTSTRAP_INDEX, BOOTSTRAP_TERM, BOOTSTRAPPED)
     assert found.mirror.initial_state() == (HardState(1, 0, 1), THREE)
     assert found.last_applied == disk.store.last_applied == 1
-    assert found.membership == FOUNDED
+    assert found.membership == BOOTSTRAPPED
     assert indexes(found) == []
     assert found.mirror.term(1) == 1
     assert not found.warnings
@@ -73,20 +75,21 @@ def test_a_membership_change_that_precedes_another_one_in_the_log_counts_as_comm
     assert disk.start().mirror.initial_state()[0] == HardState(1, 0, 5)
 
 
-def test_a_founding_seal_that_is_committed_but_not_applied_is_found_at_the_start(
+def test_a_bootstrap_seal_that_is_committed_but_not_applied_is_found_at_the_start(
     disk: Disk,
 ) -> None:
-    founder = disk.start().membership.members[0]
+    initial_member = disk.start().membership.members[0]
     change = ConfigurationChange(
-        (Change(ChangeType.UPDATE, 1),), context=encode_edits([replace(founder, directory_id=77)])
+        (Change(ChangeType.UPDATE, 1),),
+        context=encode_edits([replace(initial_member, directory_id=77)]),
     )
     sealing = Entry(1, 2, EntryType.CONFIGURATION, change.encode())
     for commit_index, seal in ((1, 0), (2, 77)):
         disk.write([sealing], (1, 0, commit_index))
         disk.crash()
         found = disk.start()
-        assert found.membership.founding == FOUNDED.founding
-        assert found.founding == FOUNDED.founding._replace(seal=seal)
+        assert found.membership.bootstrap == BOOTSTRAPPED.bootstrap
+        assert found.bootstrap == BOOTSTRAPPED.bootstrap._replace(seal=seal)
 
 
 def test_an_entry_type_of_a_later_release_is_refused_with_advice_to_upgrade(
@@ -103,7 +106,7 @@ def test_the_first_start_syncs_the_log(disk: Disk) -> None:
     store = MemoryStore(disk.snapshots, node_id=1)
     synced: list[int] = []
     log = WriteAheadLog(disk.wal, sync=synced.append)
-    recover(log, store, founders([1]))
+    recover(log, store, initial_members([1]))
     assert len(synced) == 1
 
 
@@ -121,7 +124,7 @@ def test_the_members_of_the_settings_never_override_those_of_the_log(disk: Disk)
     disk.start()
     disk.crash()
     store, log = MemoryStore(disk.snapshots, node_id=1), WriteAheadLog(disk.wal)
-    assert recover(log, store, founders([1])).membership == FOUNDED
+    assert recover(log, store, initial_members([1])).membership == BOOTSTRAPPED
 
 
 def test_a_snapshot_newer_than_the_beginning_of_the_log_becomes_its_new_beginning(

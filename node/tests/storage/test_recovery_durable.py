@@ -10,8 +10,8 @@ from metastore.engines.memory.store import MemoryStore
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.node.raft.model import ConfigurationState
 from metastore.node.storage.recovery import Recovered, recover, to_meta
-from metastore.node.tests.founding import founders, record_of, snapshot_of
-from metastore.node.tests.restarts import FOUNDED, THREE, Disk, entries, entry, indexes
+from metastore.node.tests.bootstrap import initial_members, record_of, snapshot_of
+from metastore.node.tests.restarts import BOOTSTRAPPED, THREE, Disk, entries, entry, indexes
 
 
 class DurableStore(MemoryStore):
@@ -28,7 +28,7 @@ class DurableDisk(Disk):
         if not hasattr(self, "store"):
             self.store = DurableStore(self.snapshots, node_id=1)
         self.log = WriteAheadLog(self.wal)
-        return recover(self.log, self.store, founders([3, 1, 2]))
+        return recover(self.log, self.store, initial_members([3, 1, 2]))
 
     def crash(self) -> None:
         self.log.close()
@@ -102,13 +102,13 @@ def test_a_crash_between_the_first_writes_to_the_log_and_the_store_is_repaired(
     durable.store = DurableStore(durable.snapshots / "empty", node_id=1)
     found = durable.start()
     assert (found.last_applied, found.membership) == (1, first.membership)
-    assert durable.store.applied == to_meta(snapshot_of(1, 1, FOUNDED))
+    assert durable.store.applied == to_meta(snapshot_of(1, 1, BOOTSTRAPPED))
 
 
 def test_a_store_that_is_behind_the_beginning_of_the_log_is_refused(durable: DurableDisk) -> None:
     durable.start()
     durable.write(entries(2, 6), (1, 0, 6))
-    durable.log.append((), None, to_meta(snapshot_of(4, 1, FOUNDED)))
+    durable.log.append((), None, to_meta(snapshot_of(4, 1, BOOTSTRAPPED)))
     durable.store.apply(entries(2, 3))
     durable.crash()
     with pytest.raises(StorageDamaged, match="a snapshot file is missing"):

@@ -18,6 +18,7 @@ from metastore.node.runtime.system_environment import SystemEnvironment
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.identity import DataDirectoryWiped, open_data_directory, read_identity
 from metastore.node.storage.recovery import recover
+from metastore.node.tests.bootstrap import initial_members
 from metastore.node.tests.data_directories import (
     CLUSTER_ID,
     ENGINES,
@@ -27,7 +28,6 @@ from metastore.node.tests.data_directories import (
     findings,
     make_directory,
 )
-from metastore.node.tests.founding import founders
 
 engines = pytest.mark.parametrize("engine", ENGINES)
 
@@ -62,7 +62,7 @@ def make_with_data_in_files(path: Path) -> tuple[Path, int]:
     pytest.importorskip("rocksdict")
     directory = open_data_directory(path / "first", CLUSTER_ID, NODE_ID, "rocksdb")
     with opened_engine(directory.path, directory.identity) as (store, log):
-        recover(log, store, founders([NODE_ID]))
+        recover(log, store, initial_members([NODE_ID]))
         directory.note_log()
         log.append(entries(), (2, NODE_ID, 1), None)
         store.apply(entries())
@@ -76,7 +76,7 @@ def make_with_data_in_files(path: Path) -> tuple[Path, int]:
 
 
 @engines
-def test_a_founder_with_an_empty_log_is_refused(
+def test_an_initial_member_with_an_empty_log_is_refused(
     settings: Settings, tmp_path: Path, engine: str
 ) -> None:
     path = make_directory(tmp_path / "data", engine)

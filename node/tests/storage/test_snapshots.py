@@ -7,8 +7,15 @@ import pytest
 from metastore.engines.contract import SnapshotMeta, StorageDamaged
 from metastore.node.storage.recovery import to_meta
 from metastore.node.storage.snapshots import Saved, Sent, Unusable
-from metastore.node.tests.founding import snapshot_of
-from metastore.node.tests.snapshot_keeping import ADDRESS, FIRST, FOUNDED, Node, Sender, message_for
+from metastore.node.tests.bootstrap import snapshot_of
+from metastore.node.tests.snapshot_keeping import (
+    ADDRESS,
+    BOOTSTRAPPED,
+    FIRST,
+    Node,
+    Sender,
+    message_for,
+)
 
 
 @pytest.fixture
@@ -24,14 +31,14 @@ def test_a_save_starts_when_the_log_has_grown_by_enough_entries(node: Node) -> N
     assert node.store.asked == []
     node.apply(1)
     assert node.saved() == Saved(None)
-    assert node.store.latest_snapshot() == to_meta(snapshot_of(11, 1, FOUNDED))
+    assert node.store.latest_snapshot() == to_meta(snapshot_of(11, 1, BOOTSTRAPPED))
 
 
 def test_a_save_starts_when_the_log_has_grown_by_enough_bytes(tmp_path: Path) -> None:
     node = Node(tmp_path, bytes=1000)
     node.apply(2, b"x" * 600)
     meta = node.manager.on_saved(node.saved())
-    assert meta == to_meta(snapshot_of(3, 1, FOUNDED))
+    assert meta == to_meta(snapshot_of(3, 1, BOOTSTRAPPED))
     node.apply(1, b"x" * 600)
     assert node.store.asked == [3], "the bytes count from the last snapshot on"
 
@@ -67,7 +74,7 @@ def test_a_save_is_not_slow_while_a_backup_waits(node: Node) -> None:
 def test_a_saved_snapshot_compacts_the_log_down_to_the_trailing_entries(node: Node) -> None:
     meta = node.save_now()
     assert meta.index == 11
-    assert node.mirror.newest == snapshot_of(11, 1, FOUNDED)
+    assert node.mirror.newest == snapshot_of(11, 1, BOOTSTRAPPED)
     assert (node.mirror.first_index(), node.mirror.last_index()) == (9, 11)
 
 
@@ -100,7 +107,7 @@ def test_entries_that_follow_a_snapshot_under_way_to_a_peer_are_kept(node: Node)
 def test_a_save_that_ends_after_a_newer_snapshot_was_installed_changes_nothing(node: Node) -> None:
     node.apply(10)
     saved = node.saved()
-    installed = snapshot_of(50, 2, FOUNDED)
+    installed = snapshot_of(50, 2, BOOTSTRAPPED)
     node.mirror.apply_snapshot(installed)
     node.mirror.newest = installed
     assert node.manager.on_saved(saved) is None
@@ -129,7 +136,7 @@ def test_a_snapshot_is_sent_with_its_facts_and_its_outcome_reported(node: Node) 
     node.manager.send(message_for(2, meta), ADDRESS, sender)
     [(to, address, facts, find_path, on_done)] = sender.started
     assert (to, address, find_path()) == (2, ADDRESS, node.store.export_snapshot(meta))
-    configuration = FOUNDED.encode()
+    configuration = BOOTSTRAPPED.encode()
     assert facts == {
         "message_term": 5,
         "index": meta.index,
@@ -279,8 +286,10 @@ def test_each_peer_gets_one_transfer_at_a_time(node: Node) -> None:
 def test_a_snapshot_for_a_backup_contains_all_applied_entries(node: Node) -> None:
     node.apply(2)
     assert node.manager.save_now() is None
-    assert node.manager.on_saved(node.saved()) == to_meta(snapshot_of(3, 1, FOUNDED))
-    assert node.manager.save_now() == to_meta(snapshot_of(3, 1, FOUNDED)), "the one that is there"
+    assert node.manager.on_saved(node.saved()) == to_meta(snapshot_of(3, 1, BOOTSTRAPPED))
+    assert node.manager.save_now() == to_meta(snapshot_of(3, 1, BOOTSTRAPPED)), (
+        "the one that is there"
+    )
     assert node.store.asked == [3]
 
 

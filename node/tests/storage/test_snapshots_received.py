@@ -12,8 +12,8 @@ from metastore.node.membership.member_record import Membership
 from metastore.node.raft.messages import InstallSnapshot
 from metastore.node.storage.recovery import to_meta
 from metastore.node.storage.snapshots import NotNow, Received, Unusable
-from metastore.node.tests.founding import snapshot_of
-from metastore.node.tests.snapshot_keeping import FOUNDED, Node, received_from
+from metastore.node.tests.bootstrap import snapshot_of
+from metastore.node.tests.snapshot_keeping import BOOTSTRAPPED, Node, received_from
 
 
 @pytest.fixture
@@ -36,7 +36,9 @@ def test_a_received_snapshot_is_passed_to_the_core_and_then_installed(
     received = received_from(node, tmp_path / "received")
     prepare(follower, received)
     message = follower.manager.to_message(received)
-    assert message == InstallSnapshot(sender=1, to=2, term=5, snapshot=snapshot_of(11, 1, FOUNDED))
+    assert message == InstallSnapshot(
+        sender=1, to=2, term=5, snapshot=snapshot_of(11, 1, BOOTSTRAPPED)
+    )
     meta = follower.manager.install(message.snapshot)
     assert meta == to_meta(message.snapshot)
     assert follower.store.last_applied == 11

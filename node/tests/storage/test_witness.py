@@ -16,11 +16,11 @@ from metastore.node.runtime import effects
 from metastore.node.runtime.outbox import Outbox
 from metastore.node.storage.identity import Identity
 from metastore.node.storage.witness import write_empty_snapshot
+from metastore.node.tests.bootstrap import bootstrapped_by
 from metastore.node.tests.data_directories import ENGINES
 from metastore.node.tests.driven_node import Runtime
-from metastore.node.tests.founding import founded_by
 from metastore.node.tests.leader_messages import append, normal, put
-from metastore.node.tests.snapshot_keeping import ADDRESS, FOUNDED, Node, Sender, message_for
+from metastore.node.tests.snapshot_keeping import ADDRESS, BOOTSTRAPPED, Node, Sender, message_for
 
 MakeRuntime = Callable[..., Runtime]
 THREE = (1, 2, 3)
@@ -92,7 +92,7 @@ def test_a_witness_receives_a_snapshot_without_data(tmp_path: Path) -> None:
     assert sender.started[0].facts == sender.started[1].facts
     header = verify(empty, Files())
     assert header.meta == meta
-    assert header.meta.configuration == FOUNDED.encode()
+    assert header.meta.configuration == BOOTSTRAPPED.encode()
     assert empty.stat().st_size < whole.stat().st_size
 
 
@@ -105,7 +105,7 @@ def test_a_witness_can_receive_a_snapshot_before_the_leader_has_saved_one(tmp_pa
 
 
 def test_only_the_newest_snapshot_for_witnesses_is_kept(tmp_path: Path) -> None:
-    metas = [SnapshotMeta(index, 1, FOUNDED.encode()) for index in (4, 4, 5)]
+    metas = [SnapshotMeta(index, 1, BOOTSTRAPPED.encode()) for index in (4, 4, 5)]
     paths = [write_empty_snapshot(tmp_path / "empty", meta, Files()) for meta in metas]
     assert paths[0] == paths[1]
     assert list((tmp_path / "empty").iterdir()) == [paths[2]]
@@ -120,7 +120,7 @@ def test_a_witness_installs_a_snapshot_without_data_and_applies_later_entries(
 ) -> None:
     if engine == "rocksdb":
         pytest.importorskip("rocksdict")
-    meta = SnapshotMeta(20, 3, founded_by(*THREE).encode())
+    meta = SnapshotMeta(20, 3, bootstrapped_by(*THREE).encode())
     received = write_empty_snapshot(tmp_path / "received", meta, Files())
     (tmp_path / "own").mkdir()
     with opened_engine(tmp_path / "own", Identity(7, 3, engine)) as (store, _):

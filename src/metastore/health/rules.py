@@ -282,7 +282,7 @@ def snapshot_failed(cluster: Statuses) -> Findings:
 @_rule
 def several_clusters(cluster: Statuses) -> Findings:
     for n, common in cluster.foreign.items():
-        text = f"node {n} belongs to another founding of this cluster than node {common}"
+        text = f"node {n} belongs to another bootstrap of this cluster than node {common}"
         advice = (
             f"to continue with the data of node {common}, start node {n} with a new data_dir; keep "
             "the old one, which can have other writes"

@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import Any, NamedTuple
 
 from metastore.health.findings import ERROR, WARNING, Severity
-from metastore.transport.peers.peer_handshake import Founding
+from metastore.transport.peers.peer_handshake import BootstrapId
 from metastore.transport.protocol.schema import Alarm
 
 Status = Mapping[str, Any]
@@ -72,7 +72,7 @@ class Statuses:
         self.errors = {n: reply["error"] for n, reply in replies.items() if "error" in reply}
         self.running = {n: replies[n] for n in sorted(replies) if n not in self.errors}
         self.symptoms = {n: _symptoms(status) for n, status in self.running.items()}
-        self.foreign = self._other_foundings()
+        self.foreign = self._other_bootstraps()
         self.leading = [
             n
             for n, status in self.running.items()
@@ -121,18 +121,20 @@ class Statuses:
             >= self.patience_s
         ]
 
-    def _other_foundings(self) -> dict[int, int]:
-        """Returns the nodes whose log comes from another founding (bootstrap) than the logs of most
-        nodes. Each value is the lowest id of a node with the common founding."""
-        foundings = {
-            n: Founding(*one["founding"]) for n, one in self.running.items() if one.get("founding")
+    def _other_bootstraps(self) -> dict[int, int]:
+        """Returns the nodes whose log comes from another bootstrap (bootstrap) than the logs of
+        most nodes. Each value is the lowest id of a node with the common bootstrap."""
+        bootstraps = {
+            n: BootstrapId(*one["bootstrap"])
+            for n, one in self.running.items()
+            if one.get("bootstrap")
         }
-        # A founding without a seal can match several foundings that exclude each other.
-        candidates = [n for n, founding in foundings.items() if founding.seal] or [*foundings]
+        # A bootstrap without a seal can match several bootstraps that exclude each other.
+        candidates = [n for n, bootstrap in bootstraps.items() if bootstrap.seal] or [*bootstraps]
         common = max(
-            candidates, key=lambda n: sum(map(foundings[n].fits, foundings.values())), default=0
+            candidates, key=lambda n: sum(map(bootstraps[n].fits, bootstraps.values())), default=0
         )
-        return {n: common for n, one in foundings.items() if not one.fits(foundings[common])}
+        return {n: common for n, one in bootstraps.items() if not one.fits(bootstraps[common])}
 
 
 def _symptoms(status: Status) -> Symptoms:

@@ -172,7 +172,7 @@ class LocalCluster(Asking):
         settings = checked_settings(settings or {})
         self._id_max += 1
         node_id = self._id_max  # ids of removed nodes are never used again
-        self._take(new_place(node_id, role, founds=False, settings=settings))
+        self._take(new_place(node_id, role, bootstraps=False, settings=settings))
         try:
             self.start(node_id)
             self.wait_for(f"node {node_id} is a {role}", lambda: self.has_role(node_id, role))

@@ -43,7 +43,7 @@ class Place:
     node_id: int
     held: HeldPorts
     role: str = "voter"
-    founds: bool = True  # False if the node joins an existing cluster
+    bootstraps: bool = True  # False if the node joins an existing cluster
     settings: Mapping[str, object] = field(default_factory=dict)  # additional settings of this node
 
     @property
@@ -68,11 +68,11 @@ def new_place(
     node_id: int,
     role: str = "voter",
     *,
-    founds: bool = True,
+    bootstraps: bool = True,
     settings: Mapping[str, object] | None = None,
 ) -> Place:
     """Reserves ports for a node. Raises NoFreePorts if there are not enough free ports."""
-    return Place(node_id, HeldPorts(len(SOCKETS) + 1), role, founds, dict(settings or {}))
+    return Place(node_id, HeldPorts(len(SOCKETS) + 1), role, bootstraps, dict(settings or {}))
 
 
 def address_of(port: int) -> str:
@@ -94,9 +94,11 @@ def command_of(
 
     addresses = {node_id: places[node_id].node_address(shown.get(node_id)) for node_id in places}
     command += ["--address", addresses[place.node_id], "--listen", place.node_address()]
-    if place.founds:
-        founders = (f"{n}={address}" for n, address in addresses.items() if places[n].founds)
-        command += ["--members", ",".join(founders)]
+    if place.bootstraps:
+        initial_members = (
+            f"{n}={address}" for n, address in addresses.items() if places[n].bootstraps
+        )
+        command += ["--members", ",".join(initial_members)]
     else:
         others = (address for n, address in addresses.items() if n != place.node_id)
         command += ["--join", ",".join(others), "--role", place.role]

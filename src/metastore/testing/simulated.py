@@ -24,8 +24,8 @@ START_S_MAX = 60.0
 
 
 class SimulatedCluster:
-    """A cluster of `nodes` founders with the ids 1, 2, 3 and so on. The constructor returns when
-    there is a leader.
+    """A cluster of `nodes` initial members with the ids 1, 2, 3 and so on. The constructor returns
+    when there is a leader.
 
     - `seed`: the same seed gives the same run.
     - `engine` is "memory" or "rocksdb".

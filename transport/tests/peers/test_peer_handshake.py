@@ -8,7 +8,7 @@ from metastore.transport.limits import STRANGERS_MAX
 from metastore.transport.peers.peer_handshake import (
     MAGIC,
     UNNAMED,
-    Founding,
+    BootstrapId,
     Header,
     PeerVerifier,
     Refusal,
@@ -20,7 +20,7 @@ from metastore.transport.tests.headers import of_version
 
 CLUSTER, ME, PEER, GONE = 9, 1, 2, 4
 DIRECTORY, OTHER_DIRECTORY = 77, 78
-FOUNDING = Founding(1 << 63, 5)
+BOOTSTRAP = BootstrapId(1 << 63, 5)
 
 
 def header(
@@ -30,9 +30,9 @@ def header(
     *,
     directory: int = DIRECTORY,
     to: int = 0,
-    founding: Founding = UNNAMED,
+    bootstrap: BootstrapId = UNNAMED,
 ) -> bytes:
-    return encode_header(Header(cluster, node, directory, incarnation, to, founding))
+    return encode_header(Header(cluster, node, directory, incarnation, to, bootstrap))
 
 
 @pytest.fixture
@@ -60,12 +60,12 @@ def test_a_member_is_accepted(admission: PeerVerifier) -> None:
         (b"x" * len(header()), Refusal.MALFORMED),
         (header() + b"x", Refusal.MALFORMED),
         (header()[:-1], Refusal.MALFORMED),
-        (header(founding=FOUNDING)[:-1], Refusal.MALFORMED),
+        (header(bootstrap=BOOTSTRAP)[:-1], Refusal.MALFORMED),
         (of_version(header(), 3) + bytes(16), Refusal.MALFORMED),  # no origin
         (of_version(header(), 3), Refusal.MALFORMED),
         (of_version(header(), 1), Refusal.OTHER_VERSION),
         (of_version(header(), 4) + b"and longer", Refusal.OTHER_VERSION),
-        (header(founding=FOUNDING), Refusal.OTHER_FOUNDING),
+        (header(bootstrap=BOOTSTRAP), Refusal.OTHER_BOOTSTRAP),
         (header(cluster=8), Refusal.STRANGER_CLUSTER),
         (header(node=3), Refusal.UNKNOWN_NODE),
         (header(node=ME), Refusal.DUPLICATE_NODE),
@@ -99,40 +99,40 @@ def test_a_cluster_of_an_earlier_release_keeps_the_header_format_of_that_release
 
 
 @pytest.mark.parametrize(
-    ("founding", "is_let_in"),
+    ("bootstrap", "is_let_in"),
     [
-        (FOUNDING, True),
-        (FOUNDING._replace(seal=0), True),  # a founder that starts for the first time
-        (FOUNDING._replace(seal=6), False),  # the same list, founded a second time
-        (FOUNDING._replace(origin=1), False),
-        (Founding(1, 0), False),
+        (BOOTSTRAP, True),
+        (BOOTSTRAP._replace(seal=0), True),  # an initial member that starts for the first time
+        (BOOTSTRAP._replace(seal=6), False),  # the same list, bootstrapped a second time
+        (BOOTSTRAP._replace(origin=1), False),
+        (BootstrapId(1, 0), False),
         (UNNAMED, False),
     ],
 )
-def test_only_a_node_with_a_log_of_the_same_founding_is_accepted(
-    admission: PeerVerifier, founding: Founding, is_let_in: bool
+def test_only_a_node_with_a_log_of_the_same_bootstrap_is_accepted(
+    admission: PeerVerifier, bootstrap: BootstrapId, is_let_in: bool
 ) -> None:
-    admission.set_founding(FOUNDING)
-    verdict = admission.judge(header(founding=founding))
-    assert verdict == (PEER if is_let_in else Refusal.OTHER_FOUNDING)
+    admission.set_bootstrap(BOOTSTRAP)
+    verdict = admission.judge(header(bootstrap=bootstrap))
+    assert verdict == (PEER if is_let_in else Refusal.OTHER_BOOTSTRAP)
 
 
-def test_all_peers_are_checked_again_when_the_founding_is_sealed(admission: PeerVerifier) -> None:
-    other = header(founding=FOUNDING._replace(seal=6))
-    admission.set_founding(FOUNDING._replace(seal=0))
+def test_all_peers_are_checked_again_when_the_bootstrap_is_sealed(admission: PeerVerifier) -> None:
+    other = header(bootstrap=BOOTSTRAP._replace(seal=6))
+    admission.set_bootstrap(BOOTSTRAP._replace(seal=0))
     assert admission.judge(other) == PEER
-    admission.set_founding(FOUNDING)
-    assert admission.judge(other) is Refusal.OTHER_FOUNDING
+    admission.set_bootstrap(BOOTSTRAP)
+    assert admission.judge(other) is Refusal.OTHER_BOOTSTRAP
 
 
-def test_a_node_without_a_log_uses_the_founding_of_the_sender_in_its_replies(
+def test_a_node_without_a_log_uses_the_bootstrap_of_the_sender_in_its_replies(
     admission: PeerVerifier,
 ) -> None:
-    admission.set_founding(None)
-    assert admission.judge(header(founding=FOUNDING)) == PEER
-    assert admission.speaks_for == FOUNDING
-    admission.set_founding(FOUNDING)
-    assert admission.judge(header()) is Refusal.OTHER_FOUNDING
+    admission.set_bootstrap(None)
+    assert admission.judge(header(bootstrap=BOOTSTRAP)) == PEER
+    assert admission.speaks_for == BOOTSTRAP
+    admission.set_bootstrap(BOOTSTRAP)
+    assert admission.judge(header()) is Refusal.OTHER_BOOTSTRAP
 
 
 def test_messages_to_this_node_id_or_to_any_node_are_accepted(

@@ -14,7 +14,7 @@ def two_candidates_and_two_learners() -> Network:
     """The voters are 1 to 3. Node 1 reaches only the learners 4 and 5, which would both grant their
     votes.
     """
-    network = Network.founded(learners=(4, 5), pre_vote=False, check_quorum=False)
+    network = Network.bootstrapped(learners=(4, 5), pre_vote=False, check_quorum=False)
     network.elect(2)
     network.catch_up()
     network.partition((1, 4, 5), (2, 3))
@@ -53,7 +53,7 @@ def test_twin_counting_votes_of_learners_elects_two_leaders(
 def test_a_learner_stays_a_learner_after_restarts_and_isolation_until_it_is_promoted(
     power: bool,
 ) -> None:
-    network = Network.founded(learners=(4,))
+    network = Network.bootstrapped(learners=(4,))
     network.elect(1)
     network.try_change(1, "u4", directories={4: 4})  # an update changes only records
     network.catch_up()
@@ -79,7 +79,7 @@ def test_a_learner_stays_a_learner_after_restarts_and_isolation_until_it_is_prom
     "way", [["l4"], ["l4", "r4", "l4"], ["l4", "v4", "l4"], ["l4 r3"], ["l4", "v4", "l4 v3", "l4"]]
 )
 def test_a_learner_can_be_promoted_however_it_became_a_learner(way: list[str]) -> None:
-    network = Network.founded()
+    network = Network.bootstrapped()
     network.add(4)
     network.elect(1)
     network.catch_up()
@@ -100,7 +100,7 @@ def test_a_learner_can_be_promoted_however_it_became_a_learner(way: list[str]) -
 
 
 def test_a_voter_demoted_by_a_joint_change_counts_until_the_joint_configuration_is_left() -> None:
-    network = Network.founded(voters=(1, 2, 3, 4))
+    network = Network.bootstrapped(voters=(1, 2, 3, 4))
     network.elect(1)
     network.catch_up()
     network.try_change(1, "l4 r3", transition=Transition.JOINT_EXPLICIT)

@@ -75,7 +75,7 @@ def a_follower_went_another_way(text: str = "", **settings: Any) -> Network:
     3 commit fewer entries of their own and keep only a snapshot of them. Then the links of node 1
     are healed.
     """
-    network = CountingNetwork.founded(**settings)
+    network = CountingNetwork.bootstrapped(**settings)
     network.elect(1)
     network.catch_up()
     network.partition((2, 3))
@@ -154,7 +154,7 @@ def a_snapshot_right_after_a_change(**settings: Any) -> Network:
     """Node 5 is new and needs a snapshot. Node 1 takes the snapshot directly after it has applied
     the addition of 4.
     """
-    network = Network.founded(**settings)
+    network = Network.bootstrapped(**settings)
     network.add(4)
     network.add(5)
     network.elect(1)

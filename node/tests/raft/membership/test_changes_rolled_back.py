@@ -21,7 +21,7 @@ def a_change_is_overwritten(text: str, *, restarts: bool, server: type[Server] =
     """Node 1 appends a change that no other node receives. Another leader commits a different
     entry. Then the links of 1 are healed.
     """
-    network = Network.founded(learners=(4,), server=server)
+    network = Network.bootstrapped(learners=(4,), server=server)
     network.elect(1)
     network.catch_up()
     network.partition((2, 3, 4))
@@ -67,7 +67,7 @@ def test_twin_a_change_applied_before_its_commit_remains_after_its_entry_is_over
 def test_a_membership_change_is_completed_or_discarded_after_its_leader_is_killed(
     stage: Stage, power: bool
 ) -> None:
-    network = Network.founded(learners=(4,))
+    network = Network.bootstrapped(learners=(4,))
     network.elect(1)
     network.catch_up()
     network[1].dies_at = stage
@@ -86,7 +86,7 @@ def test_a_membership_change_is_completed_or_discarded_after_its_leader_is_kille
 def test_a_follower_that_was_killed_starts_with_the_configuration_of_its_last_snapshot(
     text: str,
 ) -> None:
-    network = Network.founded(learners=(4,))
+    network = Network.bootstrapped(learners=(4,))
     network.elect(1)
     network.catch_up()
     for server in network.servers.values():
@@ -106,7 +106,7 @@ def test_twin_a_snapshot_with_an_outdated_configuration_is_detected() -> None:
     """A member loses a change in a restart: its snapshot index includes the change, but its
     configuration does not.
     """
-    network = Network.founded()
+    network = Network.bootstrapped()
     network.add(4)
     network.add(5)
     network.elect(1)

@@ -13,7 +13,7 @@ from metastore.node.tests.raft.raft_network import Network
 def the_leader_alone_has_its_removal() -> Network:
     """Node 1 appends its own removal and restarts before any other node has received it. Node 2 is
     down, and 3 lacks an earlier entry. Therefore only node 1 can be elected."""
-    network = Network.founded()
+    network = Network.bootstrapped()
     network.elect(1)
     network.catch_up()
     network.partition((1, 2))
@@ -58,7 +58,7 @@ def test_twin_no_leader_is_elected_if_an_uncommitted_removal_prevents_a_campaign
 
 
 def test_the_last_voter_is_never_removed() -> None:
-    network = Network.founded(voters=(1,))
+    network = Network.bootstrapped(voters=(1,))
     network.elect(1)
     network.try_change(1, "r1")
     network.pass_ticks(3)

@@ -24,7 +24,9 @@ def two_leaders_add_a_member_each(**settings: Any) -> Network:
     receives nothing afterwards. Node 2 adds 6 before it has committed an entry of its term. Then 5
     starts elections with 1 and 4.
     """
-    network = Network.founded(voters=(1, 2, 3, 4), check_quorum=False, pre_vote=False, **settings)
+    network = Network.bootstrapped(
+        voters=(1, 2, 3, 4), check_quorum=False, pre_vote=False, **settings
+    )
     network.checks.are_configurations_compared = False
     network.add(5)
     network.add(6)
@@ -68,7 +70,7 @@ def a_leader_that_does_not_wait(**settings: Any) -> Network:
     Node 2 has both changes in its log but no information about their commit. Nodes 1, 4 and 5
     commit an entry. Then 2 starts an election with 3.
     """
-    network = Network.founded(check_quorum=False, **settings)
+    network = Network.bootstrapped(check_quorum=False, **settings)
     network.add(4)
     network.add(5)
     network.elect(1)
@@ -106,7 +108,7 @@ def a_restart_with_a_change_to_apply(**settings: Any) -> Network:
 
     Node 4 leads and commits an entry with 3 and 5. Then 1 starts elections with 2.
     """
-    network = Network.founded(check_quorum=False, **settings)
+    network = Network.bootstrapped(check_quorum=False, **settings)
     network.add(4)
     network.add(5)
     network.elect(1)

@@ -16,7 +16,7 @@ def only_the_leader_has_applied_it() -> Network:
     """Node 1 of 1 to 5 removes 4 and 5. Node 3 has the change but no information about its commit.
     Then 1 and 2 are separated from the other nodes, which start elections.
     """
-    network = Network.founded(voters=(1, 2, 3, 4, 5))
+    network = Network.bootstrapped(voters=(1, 2, 3, 4, 5))
     network.elect(1)
     network.catch_up()
     network.partition((1, 2, 3), (4, 5))

@@ -24,7 +24,7 @@ SEEDS = 40
 
 def what_only_the_wiped_node_had(**settings: Any) -> Network:
     """Nodes 1 and 3 commit an entry without 2. Then 3 is wiped and returns while 1 is isolated."""
-    network = Network.founded(**settings)
+    network = Network.bootstrapped(**settings)
     network.elect(1)
     network.catch_up()
     network.partition((1, 3))
@@ -52,7 +52,7 @@ def test_twin_the_vote_of_an_accepted_wiped_node_loses_an_acknowledged_entry() -
 
 def a_vote_given_twice(**settings: Any) -> Network:
     """Node 3 votes for 1, is wiped, and receives a vote request from 2 in the same term."""
-    network = Network.founded(pre_vote=False, check_quorum=False, **settings)
+    network = Network.bootstrapped(pre_vote=False, check_quorum=False, **settings)
     network.partition((1, 3))
     network[1].core.campaign()
     network.wait(lambda: network[1].leads, "an election")
@@ -90,7 +90,7 @@ def test_replacing_a_wiped_node_brings_it_back_with_all_the_data() -> None:
 
 def a_replaced_leader_and_one_that_was_down(**settings: Any) -> Network:
     """While 2 is down, 3 is wiped, replaced, and made leader."""
-    network = Network.founded(**settings)
+    network = Network.bootstrapped(**settings)
     network.elect(1)
     network.catch_up()
     network.kill(2)

@@ -39,7 +39,7 @@ A, B, WITNESS = 1, 2, 3
 
 
 def three(seed: int = 0, **settings: Any) -> Network:
-    return Network.founded(seed, voters=(A, B, WITNESS), witnesses=(WITNESS,), **settings)
+    return Network.bootstrapped(seed, voters=(A, B, WITNESS), witnesses=(WITNESS,), **settings)
 
 
 # The effect of `never_campaigns` on one core

@@ -18,7 +18,7 @@ DELAY_MAX = 4 * ELECTION_TIMEOUT_TICKS
 
 def terms_gone_through(seed: int, **settings: Any) -> int:
     """Returns by how much the term rises while messages take up to four election timeouts."""
-    network = Network.founded(seed, voters=FIVE, **settings)
+    network = Network.bootstrapped(seed, voters=FIVE, **settings)
     network.elect(1)
     network.catch_up()
     term = network[1].core.term
@@ -42,7 +42,7 @@ def test_twin_without_pre_vote_slow_messages_raise_the_term_repeatedly() -> None
 
 @pytest.mark.parametrize("count", [3, 5])
 def test_a_cluster_continues_in_the_same_term_after_a_pause_of_all_nodes(count: int) -> None:
-    network = Network.founded(voters=FIVE[:count])
+    network = Network.bootstrapped(voters=FIVE[:count])
     network.elect(1)
     network.try_propose(1, "before")
     network.catch_up()

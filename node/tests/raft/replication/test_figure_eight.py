@@ -29,7 +29,7 @@ def five_servers_until_c() -> Network:
     and 4 and has an entry that no other node receives. (c) Node 5 is killed. Node 1 leads again and
     replicates its old entry to 3 as well.
     """
-    network = Network.founded(
+    network = Network.bootstrapped(
         voters=(1, 2, 3, 4, 5),
         pre_vote=False,
         check_quorum=False,

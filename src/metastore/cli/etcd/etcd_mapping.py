@@ -56,8 +56,8 @@ class Plan:
         return [place for name, place in self.members.items() if name != self.name]
 
     def node_id(self, name: str) -> int:
-        """Returns the id of a founder. The id is between 2^53 and 2^63, and as random as the ids of
-        etcd."""
+        """Returns the id of an initial member. The id is between 2^53 and 2^63, and as random as
+        the ids of etcd."""
         place = self.members[name]
         text = f"{self.token}/{name}/{place.host}:{place.port}"
         number = int.from_bytes(hashlib.blake2b(text.encode(), digest_size=8).digest(), "big")
@@ -68,7 +68,7 @@ class Plan:
         ids = sorted(self.node_id(name) for name in self.members)
         return f"{self.token}/{'/'.join(map(str, ids))}"
 
-    def founders(self, own_id: int) -> tuple[str, ...]:
+    def initial_members(self, own_id: int) -> tuple[str, ...]:
         """Returns the items of `--members`. A member keeps its id when its peer URL changes."""
         ids = {name: self.node_id(name) for name in self.members} | {self.name: own_id}
         return tuple(f"{ids[name]}={place.addresses}" for name, place in self.members.items())
@@ -121,7 +121,7 @@ def _check_peer_tls(flags: EtcdFlags, has_https: bool) -> None:
         flags.remarks.append("--peer-auto-tls has no effect: the peer URLs are http, not https")
 
 
-def founders_of(given: Mapping[str, str]) -> tuple[int, str, tuple[str, ...]]:
+def initial_members_of(given: Mapping[str, str]) -> tuple[int, str, tuple[str, ...]]:
     """Returns the node id, the cluster id and the `--members` that `metastore etcd` uses for these
     values of flags. Raises click.UsageError if the flags are inconsistent."""
     flags = read_flags([f"--{name}={value}" for name, value in given.items()], {})
@@ -132,7 +132,7 @@ def founders_of(given: Mapping[str, str]) -> tuple[int, str, tuple[str, ...]]:
         flags.values["initial-advertise-peer-urls"] = ",".join(own) or flags["listen-peer-urls"]
     plan = plan_of(flags)
     node_id = plan.node_id(plan.name)
-    return node_id, plan.cluster_name, plan.founders(node_id)
+    return node_id, plan.cluster_name, plan.initial_members(node_id)
 
 
 def _advertised_peer_urls(flags: EtcdFlags) -> str:
@@ -185,7 +185,7 @@ def node_arguments(
     if plan.own.port:  # otherwise the node advertises the ports that the system assigns
         arguments += ["--address", str(plan.own.addresses), "--etcd-peer-urls", plan.peer_urls]
     if plan.is_new and plan.own.port:
-        arguments += ["--members", ",".join(plan.founders(node_id))]
+        arguments += ["--members", ",".join(plan.initial_members(node_id))]
     elif not plan.is_new:
         arguments += ["--join", ",".join(str(place.addresses) for place in plan.others)]
     return [*arguments, *_gateway_arguments(flags), *_limits(flags), *_intervals(flags)]

@@ -125,13 +125,13 @@ def restore(
     (`etcdctl snapshot save`). Then revision and history are kept.
     """
     from metastore.node.offline.failures import BAD, NOT_READ, is_damage, text_of
-    from metastore.node.offline.restore import Refused, founders_in, new_identity, restore
+    from metastore.node.offline.restore import Refused, initial_members_in, new_identity, restore
     from metastore.node.settings.schema import parse_cluster_id
 
     target = _target(ctx, {name: value for name, value in flags.items() if value})
     try:
         identity = new_identity(parse_cluster_id(target.cluster_id), target.node_id, target.engine)
-        founders = founders_in(target.members or str(target.node_id))
+        initial_members = initial_members_in(target.members or str(target.node_id))
     except ValueError as error:
         raise click.UsageError(f"expected {error}", ctx) from None
     _check_bump(ctx, file, bump_revision, flags["mark_compacted"])
@@ -140,14 +140,14 @@ def restore(
     options: Any = {"bump_revision": bump_revision, "skip_hash_check": skip_hash_check}
     try:
         with progress_bar() as show:
-            result = restore(file, target.data_dir, identity, founders, show, **options)
+            result = restore(file, target.data_dir, identity, initial_members, show, **options)
     except (*NOT_READ, *BAD, Refused) as error:
         click.echo(f"metastore: nothing was restored: {text_of(error)}", err=True)
         is_refused = isinstance(error, Refused) or is_damage(error)
         ctx.exit(ExitCode.FAILED if is_refused else ExitCode.UNAVAILABLE)
     member = f"node {target.node_id} of cluster {target.cluster_id}"
     click.echo(f"{target.data_dir}: {member}, {_summary(result)}; {_prepare_start(ctx, target)}")
-    click.echo(_members_line([member.node_id for member in founders]))
+    click.echo(_members_line([member.node_id for member in initial_members]))
     _report_leases(file, result.keys_without_lease)
 
 
@@ -182,12 +182,12 @@ def _target(ctx: click.Context, flags: Mapping[str, Any]) -> _Target:
 def _target_for_etcd(
     ctx: click.Context, flags: Mapping[str, Any], data_dir: Path | None, engine: str
 ) -> _Target:
-    from metastore.cli.etcd.etcd_mapping import founders_of
+    from metastore.cli.etcd.etcd_mapping import initial_members_of
 
     if flags.keys() & _OF_SERVE:
         ctx.fail("use --name and --initial-cluster, or --cluster-id, --node-id and --members")
     given = {name.replace("_", "-"): flags[name] for name in _OF_ETCD if name in flags}
-    node_id, cluster_id, members = founders_of(given)
+    node_id, cluster_id, members = initial_members_of(given)
     name = flags.get("name", "default")
     return _Target(data_dir or Path(f"{name}.etcd"), engine, cluster_id, node_id, members, name)
 

@@ -50,7 +50,7 @@ class StatusReply(TypedDict):
     election_timeout_ms: int
     encrypted: bool
     open_gateway: bool
-    founding: list[int]
+    bootstrap: list[int]
     members: list[MemberReply]
     uptime_s: float
     age_s: float

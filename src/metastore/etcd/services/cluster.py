@@ -160,7 +160,8 @@ def _listed(request: Any) -> str:
 
 def _messages(infos: Sequence[MemberInfo]) -> Sequence[Any]:
     """Returns the members as messages, ordered by id as in etcd."""
-    # A founder reports its URLs only when it registers. Until then, the scheme is that of the rest.
+    # An initial member reports its URLs only when it registers. Until then, the scheme is that of
+    # the rest.
     scheme = "https" if any("https:" in member.peer_urls for member in infos) else "http"
     return [_member(member, scheme) for member in sorted(infos, key=lambda one: one.node_id)]
 

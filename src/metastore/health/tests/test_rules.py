@@ -91,12 +91,16 @@ def test_the_verdict_needs_only_the_six_basic_status_fields() -> None:
         ),
         (
             {
-                "n1": {"founding": [7, 71], "term": 9, "silent": [{"node_id": 2, "silent_s": 4.0}]},
-                "n2": {"founding": [8, 81], "state": "leader", "leader_id": 2},
-                "n3": {"founding": [8, 0], "leader_id": 2},
+                "n1": {
+                    "bootstrap": [7, 71],
+                    "term": 9,
+                    "silent": [{"node_id": 2, "silent_s": 4.0}],
+                },
+                "n2": {"bootstrap": [8, 81], "state": "leader", "leader_id": 2},
+                "n3": {"bootstrap": [8, 0], "leader_id": 2},
             },
             Health.DEGRADED,
-            "node 1 belongs to another founding of this cluster than node 2",
+            "node 1 belongs to another bootstrap of this cluster than node 2",
         ),
         (
             {"n2": {"state": "leader", "term": 5, "leader_id": 2}},
@@ -311,8 +315,8 @@ def test_a_silent_node_that_refuses_this_client_runs_and_must_not_be_replaced() 
     assert problem.advice == "it refused our key"
 
 
-def test_compatible_founding_ids_are_not_reported_as_a_problem() -> None:
-    unsealed = cluster(n1={"founding": [7, 71]}, n2={"founding": [7, 0]}, n3={"founding": []})
+def test_compatible_bootstrap_ids_are_not_reported_as_a_problem() -> None:
+    unsealed = cluster(n1={"bootstrap": [7, 71]}, n2={"bootstrap": [7, 0]}, n3={"bootstrap": []})
     assert judge(unsealed, NOW).health is Health.HEALTHY
 
 

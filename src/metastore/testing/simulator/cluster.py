@@ -31,7 +31,7 @@ def member_of(node_id: int, role: str = "voter") -> Member:
 
 
 class SimulatedCluster:
-    """`nodes` contains the nodes by id. `start` starts all founders."""
+    """`nodes` contains the nodes by id. `start` starts all initial members."""
 
     def __init__(
         self,
@@ -56,7 +56,7 @@ class SimulatedCluster:
             SnapshotNetwork(simulation, self.network, self.links),
         )
         self.checkers = StandingCheckers()
-        self.founders = list(range(1, size + 1))
+        self.initial_members = list(range(1, size + 1))
         self.nodes: dict[int, SimulatedNode] = {}
         self._options = {
             "engine": engine,
@@ -70,8 +70,8 @@ class SimulatedCluster:
         self.lost_directory = 0
         self._open_engine = open_engine
         self._logger_of = logger_of
-        for node_id in self.founders:
-            self._add(self._settings(node_id, tuple(map(member_of, self.founders)), ()))
+        for node_id in self.initial_members:
+            self._add(self._settings(node_id, tuple(map(member_of, self.initial_members)), ()))
 
     def _settings(
         self, node_id: int, members: Sequence[Member], join: Sequence[str], role: str = "voter"
@@ -112,7 +112,8 @@ class SimulatedCluster:
                 self.simulation.run_for(chance.uniform(0.0, node.settings.tick_ms / 1000))
 
     def join(self, node_id: int, role: str = "voter") -> SimulatedNode:
-        """Starts a node that is not a founder. The node asks the existing members to admit it."""
+        """Starts a node that is not an initial member. The node asks the existing members to admit
+        it."""
         places = [address_of(other, "client") for other in self.nodes]
         node = self._add(self._settings(node_id, (), places, role))
         node.start()
@@ -171,7 +172,7 @@ class SimulatedCluster:
         """Replaces the disk of a machine with an empty one. Its settings change only if they
         do not name the present members."""
         node = self.nodes[node_id]
-        if list(self.nodes) != self.founders:
+        if list(self.nodes) != self.initial_members:
             places = [address_of(other, "client") for other in self.nodes if other != node_id]
             node.settings = self._settings(node_id, (), places, node.settings.role)
         node.wipe()

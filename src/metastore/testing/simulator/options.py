@@ -18,14 +18,14 @@ SLEEPS = ("sleep", "sleeping leader", "clock jump")
 DISKS = ("slow disk", "failing sync", "full disk", "bit rot")
 CHANGES = ("transfer", "new member", "removed member", "emptied disk", "learner", "witness")
 # Drawn separately, so that the other faults of a seed stay the same.
-FOUNDINGS = ("other founding",)
+BOOTSTRAPS = ("other bootstrap",)
 # Drawn from their own random numbers, so that runs of other seeds stay the same.
 ONE_REACHED, RESET = "one reached node", "reset"
 KINDS = (*KILLS, *CUTS, *SLEEPS, *DISKS, *CHANGES)
 RECIPES = ("lock", "semaphore", "lead", "queue", "counter", "barrier", "registry", "replica")
 
 RECIPES_SHARE = 0.25  # the share of runs with recipes, which take twice as long
-FOUNDINGS_SHARE = 0.3  # the share of runs with these faults
+BOOTSTRAPS_SHARE = 0.3  # the share of runs with these faults
 
 
 @dataclass(slots=True)
@@ -61,7 +61,9 @@ def draw(seed: int | str, *, engine: str | None = None) -> Options:
     chance = simulation.chance("options")
     drawn_engine = simulation.chance("engine").choice(("memory", "memory", "rocksdb"))
     size = chance.choice((3, 3, 3, 3, 3, 5, 5, 4, 2, 1))
-    founding_kinds = FOUNDINGS if simulation.chance("foundings").random() < FOUNDINGS_SHARE else ()
+    bootstrap_kinds = (
+        BOOTSTRAPS if simulation.chance("bootstraps").random() < BOOTSTRAPS_SHARE else ()
+    )
     recipes = _recipes(simulation.chance("recipes"))
     return Options(
         size=size,
@@ -72,7 +74,7 @@ def draw(seed: int | str, *, engine: str | None = None) -> Options:
             drift_max=chance.choice((0.0, 0.0, 0.01, 0.05)),
         ),
         settings=_settings(chance),
-        kinds=_kinds(chance) + founding_kinds + _reach(simulation.chance("reach")),
+        kinds=_kinds(chance) + bootstrap_kinds + _reach(simulation.chance("reach")),
         fault_s=chance.uniform(1.0, 6.0),
         pause_s=chance.choice((0.3, 0.6, 1.2, 2.5)),
         clients=1 if recipes else chance.choice((1, 1, 2, 3, 5)),

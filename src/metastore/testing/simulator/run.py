@@ -14,7 +14,7 @@ from metastore.testing.simulator.cluster import SimulatedCluster
 from metastore.testing.simulator.faults.nemesis import Nemesis
 from metastore.testing.simulator.faults.recovery import Recovery
 from metastore.testing.simulator.final_checks import check_clients, check_replicas
-from metastore.testing.simulator.options import CHANGES, FOUNDINGS, Options, draw
+from metastore.testing.simulator.options import BOOTSTRAPS, CHANGES, Options, draw
 from metastore.testing.simulator.recipes.programs import Programs
 from metastore.testing.simulator.simulation import Simulation
 
@@ -122,7 +122,7 @@ class Run:
         self.phase = "recovery"
         self.nemesis.stop()
         self._calm()
-        kinds_that_change_voters = {*CHANGES, *FOUNDINGS, "bit rot"}
+        kinds_that_change_voters = {*CHANGES, *BOOTSTRAPS, "bit rot"}
         if not kinds_that_change_voters.intersection(self.options.kinds):
             self.recovery.demand_progress_of_a_majority()
         self.recovery.demand_that_all_come_back()

@@ -20,7 +20,7 @@ from metastore.testing.node_command import (
 def places() -> Iterator[dict[int, Place]]:
     with ExitStack() as stack:
         made = {n: new_place(n) for n in (1, 2)}
-        made[3] = new_place(3, "learner", founds=False)
+        made[3] = new_place(3, "learner", bootstraps=False)
         for place in made.values():
             stack.callback(place.held.close)
         yield made
@@ -30,7 +30,7 @@ def values_of(command: list[str], flag: str) -> list[str]:
     return [command[at + 1] for at, word in enumerate(command) if word == flag]
 
 
-def test_the_command_of_a_founder_contains_the_addresses_of_all_founders(
+def test_the_command_of_an_initial_member_contains_the_addresses_of_all_initial_members(
     places: dict[int, Place],
 ) -> None:
     command = command_of(places[1], places, {}, {})

@@ -85,7 +85,9 @@ def test_the_addresses_of_a_new_member_are_derived_from_its_peer_url() -> None:
     assert answer(three(), "add", peerURLs=[NEW]).member.isLearner is False
 
 
-def test_a_founder_that_has_not_registered_is_listed_with_the_scheme_of_the_others() -> None:
+def test_an_initial_member_that_has_not_registered_is_listed_with_the_scheme_of_the_others() -> (
+    None
+):
     link = MembersLink(
         [info(1, peer="tcp://h1:1", peer_urls="https://H1:1"), info(2, peer="tcp://h2:1")]
     )

@@ -7,8 +7,8 @@ validation.py). The runs test both cases.
 
 from collections.abc import Callable
 
+from metastore.testing.simulator.faults.bootstraps import MistakenNode
 from metastore.testing.simulator.faults.fault_targets import Harm, Mend
-from metastore.testing.simulator.faults.foundings import MistakenNode
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.member_ops import ChangeKind, Role, member_change, move_leader
@@ -70,16 +70,16 @@ def _emptied_disk(harm: Harm) -> Mend:
     return lambda: harm.start_again(node)
 
 
-def _other_founding(harm: Harm) -> Mend:
-    """Replaces a disk, but first starts the node with a wrong member list. The node then founds its
-    own cluster."""
+def _other_bootstrap(harm: Harm) -> Mend:
+    """Replaces a disk, but first starts the node with a wrong member list. The node then bootstraps
+    its own cluster."""
     restart_node = _emptied_disk(harm)
     if restart_node is None:
         return None
     node_id = harm.cluster.lost_disk
     mistaken = MistakenNode(harm.cluster, node_id, harm.chance)
     mistaken.found()
-    harm.what = f"node {node_id} gets a new disk and founds a cluster of its own"
+    harm.what = f"node {node_id} gets a new disk and bootstraps a cluster of its own"
     simulation = harm.cluster.simulation
     simulation.after(WRITES_AFTER_S, mistaken.write, "writes to a mistaken node")
     simulation.after(MEETS_AFTER_S, mistaken.meet, "a mistaken node meets the others")
@@ -116,6 +116,6 @@ MEMBER_HARMS: dict[str, Callable[[Harm], Mend]] = {
     "witness": _joins(Role.WITNESS),
     "removed member": _removed_member,
     "emptied disk": _emptied_disk,
-    "other founding": _other_founding,
+    "other bootstrap": _other_bootstrap,
     "bit rot": _bit_rot,
 }

@@ -31,10 +31,10 @@ class Recovery:
         self._chance = simulation.chance("recovery")
 
     def demand_progress_of_a_majority(self) -> None:
-        """Requires that a majority of the founders commits new entries. The founders must still be
-        the voters. The other nodes stay as they are and are cut off."""
+        """Requires that a majority of the initial members commits new entries. The initial members
+        must still be the voters. The other nodes stay as they are and are cut off."""
         cluster = self._cluster
-        voters = list(cluster.founders)
+        voters = list(cluster.initial_members)
         self._chance.shuffle(voters)
         chosen = voters[: len(voters) // 2 + 1]
         cluster.links.heal()

@@ -174,9 +174,9 @@ class SimulatedNode:
         if process is None:
             return
         enrolled = enrolled or alone_or_none(self.settings, self._identity)
-        founders = () if enrolled is None else enrolled.founders
+        initial_members = () if enrolled is None else enrolled.initial_members
         if enrolled is not None:
-            self._identity = replace(self._identity, joined=not founders)
+            self._identity = replace(self._identity, joined=not initial_members)
         store, raft_log = self._open_engine(self, process)
         environment = SimulatedEnvironment(
             self.node_id,
@@ -191,7 +191,7 @@ class SimulatedNode:
         )
         settings, identity, logger = self.settings, self._identity, self._logger
         loop = NodeLoop(
-            Node(settings, identity, store, raft_log, None, logger, environment, founders)
+            Node(settings, identity, store, raft_log, None, logger, environment, initial_members)
         )
         chance = self.simulation.chance(f"slow store {self.node_id}/{self.starts}")
         if chance.random() < SLOW_STORES:

@@ -14,11 +14,11 @@ from metastore.node.membership.registration import (
     Report,
 )
 from metastore.node.membership.registration_frames import Application
-from metastore.node.storage.identity_errors import IdentityRefused, OtherFounding
+from metastore.node.storage.identity_errors import IdentityRefused, OtherBootstrap
 from metastore.testing.simulator.machine.process import SimulatedProcess
 from metastore.testing.simulator.networks.client_network import ClientChannel, ClientNetwork
 from metastore.transport.errors import Malformed
-from metastore.transport.peers.peer_handshake import Founding
+from metastore.transport.peers.peer_handshake import BootstrapId
 from metastore.transport.protocol import envelope
 from metastore.transport.protocol.envelope import ReadLevel
 
@@ -56,8 +56,8 @@ class SimulatedRegistrar:
         self._identity_error: IdentityRefused | None = None
         self._reason = NOBODY_ANSWERS  # of the last refusal
 
-    def ask(self, founding: Founding | None = None) -> None:
-        self._request = self._application.encode(founding)
+    def ask(self, bootstrap: BootstrapId | None = None) -> None:
+        self._request = self._application.encode(bootstrap)
         if not self._is_asking:
             self._is_asking = True
             self._process.after(0.0, self._next, "registers")
@@ -143,7 +143,7 @@ class SimulatedRegistrar:
             return False
         understand = self._application.understand
         answer = frame.message if isinstance(frame, envelope.Error) else understand(frame.results)
-        if isinstance(answer, OtherFounding):
+        if isinstance(answer, OtherBootstrap):
             self._identity_error = answer
             self._next()
         elif isinstance(answer, str):

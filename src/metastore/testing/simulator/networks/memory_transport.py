@@ -14,7 +14,7 @@ from metastore.transport.counters import ANYBODY, Counters
 from metastore.transport.peers.peer_connection import NOT_CONNECTED, QUEUE_FULL
 from metastore.transport.peers.peer_handshake import (
     MISPLACED,
-    Founding,
+    BootstrapId,
     Header,
     PeerVerifier,
     Refusal,
@@ -142,8 +142,8 @@ class MemoryPeerTransport:
             return False
         self._sent[node_id] = self._sent.get(node_id, 0) + 1
         receiver = self._network.receiver_or_none(address)
-        founding = self._verifier.speaks_for
-        header = encode_header(self._header._replace(to=node_id, founding=founding))
+        bootstrap = self._verifier.speaks_for
+        header = encode_header(self._header._replace(to=node_id, bootstrap=bootstrap))
         for _ in range(self._network.copies(self.address, address)):
             if receiver is not None:
                 self._network.carry(self, receiver, header, payload)
@@ -170,7 +170,7 @@ class MemoryPeerTransport:
             budget -= 1
             source, header, payload = self._inbox.popleft()
             verdict = self._verifier.judge(header)
-            if verdict is Refusal.OTHER_FOUNDING:
+            if verdict is Refusal.OTHER_BOOTSTRAP:
                 self._foreign_message = (sender_of(header), payload)
             if isinstance(verdict, Refusal):
                 self._refused.count(self._verifier.counted_as(header), verdict.value)
@@ -207,8 +207,8 @@ class MemoryPeerTransport:
                     current = deque(dict.fromkeys(candidates))
                 self._addresses[peer] = current
 
-    def set_founding(self, founding: Founding | None) -> None:
-        self._verifier.set_founding(founding)
+    def set_bootstrap(self, bootstrap: BootstrapId | None) -> None:
+        self._verifier.set_bootstrap(bootstrap)
 
     def tick(self) -> None:
         for candidates in self._addresses.values():

@@ -14,7 +14,7 @@ from metastore.testing.simulator.networks.conditions import NetworkConditions
 from metastore.testing.simulator.networks.peer_network import Links, machine_of
 from metastore.testing.simulator.simulation import Simulation
 from metastore.transport.peers.peer_handshake import (
-    Founding,
+    BootstrapId,
     Header,
     PeerVerifier,
     Refusal,
@@ -81,8 +81,8 @@ class SimulatedReceiver:
     def set_members(self, known: Mapping[int, int], removed: Collection[int]) -> None:
         self._admission.set_members(known, removed)
 
-    def set_founding(self, founding: Founding | None) -> None:
-        self._admission.set_founding(founding)
+    def set_bootstrap(self, bootstrap: BootstrapId | None) -> None:
+        self._admission.set_bootstrap(bootstrap)
 
     def counters(self) -> dict[str, int]:
         return dict(self._counts)
@@ -161,8 +161,8 @@ class SimulatedSender:
         self._network = network
         self._is_open = True
 
-    def set_founding(self, founding: Founding) -> None:
-        self._header = self._header._replace(founding=founding)
+    def set_bootstrap(self, bootstrap: BootstrapId) -> None:
+        self._header = self._header._replace(bootstrap=bootstrap)
 
     def keep_connected(self, addresses: Mapping[int, str]) -> Collection[int]:
         network = self._network

@@ -54,8 +54,8 @@ def partition_at_random(cluster: SimulatedCluster, chance: random.Random) -> Non
     cluster.links.partition(side, [other for other in cluster.nodes if other not in side])
 
 
-def foundings(cluster: SimulatedCluster) -> set[object]:
-    return {node.real.address_book.founding for node in cluster.running()} - {None}
+def bootstraps(cluster: SimulatedCluster) -> set[object]:
+    return {node.real.address_book.bootstrap for node in cluster.running()} - {None}
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -63,7 +63,7 @@ def test_no_acknowledged_write_is_lost_while_a_majority_keeps_its_disks(seed: in
     cluster, chance = new_cluster(seed)
     simulation = cluster.simulation
     wait_until_whole(cluster)
-    first = foundings(cluster)
+    first = bootstraps(cluster)
     options = LoadOptions(clients=1, watchers=0, trusts_clocks=False)
     load = Load(simulation, cluster.networks.clients, cluster.endpoints, options)
     load.start()
@@ -79,7 +79,7 @@ def test_no_acknowledged_write_is_lost_while_a_majority_keeps_its_disks(seed: in
     load.stop()
     assert simulation.run_until(lambda: not load.unfinished(), 120.0)
     wait_until_whole(cluster)
-    assert foundings(cluster) == first
+    assert bootstraps(cluster) == first
     assert cluster.checkers.emptied
     check_replicas(cluster)
     check_clients(load)
@@ -89,7 +89,7 @@ def test_no_acknowledged_write_is_lost_while_a_majority_keeps_its_disks(seed: in
 def test_without_a_majority_of_the_disks_the_cluster_waits_and_says_why(seed: int) -> None:
     cluster, chance = new_cluster(seed)
     wait_until_whole(cluster)
-    first, size = foundings(cluster), len(cluster.nodes)
+    first, size = bootstraps(cluster), len(cluster.nodes)
     victims = chance.sample(list(cluster.nodes), chance.randint(size // 2 + 1, size - 1))
     empty(cluster, *victims)
     for _ in range(5):
@@ -98,7 +98,7 @@ def test_without_a_majority_of_the_disks_the_cluster_waits_and_says_why(seed: in
     cluster.links.heal()
     cluster.simulation.run_for(15.0)
     assert cluster.leader_or_none() is None
-    assert foundings(cluster) == first
+    assert bootstraps(cluster) == first
     for node_id in victims:
         verdict = judge_node(cluster.nodes[node_id].real.status_board.answer("status"))
         assert "it has no data, and waits for its place in a cluster" in verdict.summary
@@ -110,7 +110,7 @@ def test_a_disk_that_is_lost_during_the_bootstrap_makes_no_second_cluster(seed: 
     cluster.simulation.run_for(chance.uniform(0.0, 0.8))
     empty(cluster, chance.choice((1, *cluster.nodes)))
     wait_until_whole(cluster)
-    assert len(foundings(cluster)) == 1
+    assert len(bootstraps(cluster)) == 1
 
 
 def test_a_majority_of_the_listed_members_does_not_bootstrap() -> None:
@@ -118,12 +118,12 @@ def test_a_majority_of_the_listed_members_does_not_bootstrap() -> None:
     for node_id in (1, 2):
         cluster.nodes[node_id].start()
     cluster.simulation.run_for(30.0)
-    assert not foundings(cluster)
+    assert not bootstraps(cluster)
     cluster.nodes[3].start()
     wait_until_whole(cluster)
 
 
-def test_founders_elect_a_leader_without_the_node_that_has_collected_them() -> None:
+def test_initial_members_elect_a_leader_without_the_node_that_has_collected_them() -> None:
     cluster, _ = new_cluster(1, size=3)
     second = cluster.nodes[2]
     assert cluster.simulation.run_until(lambda: second.loop and not second.real.is_enrolling, 9.0)

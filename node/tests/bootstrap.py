@@ -11,7 +11,7 @@ from metastore.node.storage.recovery import to_snapshot
 from metastore.transport.protocol.member_ops import Role
 
 
-def founders(voters: Iterable[int]) -> list[MemberRecord]:
+def initial_members(voters: Iterable[int]) -> list[MemberRecord]:
     return [MemberRecord(node_id, Role.VOTER.value, "", "", "", "") for node_id in voters]
 
 
@@ -19,9 +19,9 @@ def listed_in(settings: Settings) -> list[MemberRecord]:
     return [to_record(member) for member in settings.members]
 
 
-def founded_by(*voters: int) -> Membership:
-    """Returns the member list with which all founders start."""
-    return first_membership(founders(voters), 1)
+def bootstrapped_by(*voters: int) -> Membership:
+    """Returns the member list with which all initial members start."""
+    return first_membership(initial_members(voters), 1)
 
 
 def record_of(configuration: ConfigurationState, index: int = 1) -> Membership:

@@ -1,4 +1,4 @@
-"""Nodes of two foundings, and old copies of a node, are refused, and the log contains advice."""
+"""Nodes of two bootstraps, and old copies of a node, are refused, and the log contains advice."""
 
 import logging
 from collections.abc import Callable
@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 
 from metastore.transport.peers.peer_connection import QUESTION
-from metastore.transport.peers.peer_handshake import UNNAMED, Founding
+from metastore.transport.peers.peer_handshake import UNNAMED, BootstrapId
 from metastore.transport.peers.peer_transport import PeerTransport
 
-FOUNDED = Founding(11, 0)
-SEALED, SEALED_ANEW = Founding(11, 5), Founding(11, 6)
+BOOTSTRAPPED = BootstrapId(11, 0)
+SEALED, SEALED_ANEW = BootstrapId(11, 5), BootstrapId(11, 6)
 
 Opener = Callable[..., PeerTransport]
 Eventually = Callable[[Callable[[], Any]], Any]
@@ -19,10 +19,10 @@ Eventually = Callable[[Callable[[], Any]], Any]
 
 @pytest.fixture
 def pair(node: Opener, meet: Any, eventually: Eventually) -> tuple[PeerTransport, PeerTransport]:
-    """Both founders, before the first registration."""
+    """Both initial members, before the first registration."""
     one, two = node(1, {}), node(2, {})
     for transport in (one, two):
-        transport.set_founding(FOUNDED)
+        transport.set_bootstrap(BOOTSTRAPPED)
     meet(one, {2: two.address})
     meet(two, {1: one.address})
     eventually(lambda: arrives(two, one))
@@ -36,44 +36,44 @@ def arrives(sender: PeerTransport, receiver: PeerTransport) -> bool:
     return bool(receiver.drain(100))
 
 
-def test_a_peer_whose_founding_has_diverged_is_refused_on_the_open_connection(
+def test_a_peer_whose_bootstrap_has_diverged_is_refused_on_the_open_connection(
     pair: tuple[PeerTransport, PeerTransport],
     eventually: Eventually,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     one, two = pair
-    one.set_founding(SEALED)
+    one.set_bootstrap(SEALED)
     eventually(lambda: arrives(one, two))  # node 2 has not applied the entry yet
-    two.set_founding(SEALED_ANEW)
+    two.set_bootstrap(SEALED_ANEW)
     with caplog.at_level(logging.WARNING):
         # An earlier message may still be on its way.
         eventually(lambda: (arrives(two, one), two.refusals)[1])
         two.tick()
-    assert two.refusals == {1: "other founding"}
+    assert two.refusals == {1: "other bootstrap"}
     refused, reported = [record.getMessage() for record in caplog.records]
-    assert refused.startswith("refused a message of node 2: other founding; ")
-    assert reported.startswith("node 1 refuses this node: other founding; ")
+    assert refused.startswith("refused a message of node 2: other bootstrap; ")
+    assert reported.startswith("node 1 refuses this node: other bootstrap; ")
     assert "with an empty data_dir" in refused
     assert "with an empty data_dir" in reported
 
 
-def test_a_node_without_a_log_answers_a_leader_of_any_founding(
+def test_a_node_without_a_log_answers_a_leader_of_any_bootstrap(
     pair: tuple[PeerTransport, PeerTransport], eventually: Eventually
 ) -> None:
     leader, joining = pair
-    leader.set_founding(SEALED)
-    joining.set_founding(None)
+    leader.set_bootstrap(SEALED)
+    joining.set_bootstrap(None)
     eventually(lambda: arrives(leader, joining))
     eventually(lambda: arrives(joining, leader))
     assert not joining.refusals
 
 
-def test_a_node_without_a_log_sends_nothing_before_it_knows_the_founding(
+def test_a_node_without_a_log_sends_nothing_before_it_knows_the_bootstrap(
     pair: tuple[PeerTransport, PeerTransport], eventually: Eventually
 ) -> None:
     leader, joining = pair
-    joining.set_founding(UNNAMED)  # as at its start
-    joining.set_founding(None)
+    joining.set_bootstrap(UNNAMED)  # as at its start
+    joining.set_bootstrap(None)
     joining.tick()
     eventually(lambda: arrives(leader, joining))
     eventually(lambda: arrives(joining, leader))

@@ -6,10 +6,10 @@ from collections.abc import Callable
 import pytest
 
 from metastore.client import ops
-from metastore.node.storage.identity_errors import OtherFounding
+from metastore.node.storage.identity_errors import OtherBootstrap
 from metastore.testing.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.faults.bootstraps import MistakenNode
 from metastore.testing.simulator.faults.fault_targets import Harm
-from metastore.testing.simulator.faults.foundings import MistakenNode
 from metastore.testing.simulator.faults.member_faults import ask_leader
 from metastore.testing.simulator.final_checks import check_replicas
 from metastore.testing.simulator.simulation import Simulation
@@ -65,7 +65,7 @@ def test_a_node_that_once_bootstrapped_its_own_cluster_is_refused_and_no_data_is
     started_alone(mistaken, simulation.run_until)
     mistaken.meet()
     assert simulation.run_until(lambda: not mistaken.node.is_running, 60.0)
-    assert isinstance(mistaken.node.ended_by, OtherFounding)
+    assert isinstance(mistaken.node.ended_by, OtherBootstrap)
     write(cluster, "real/after")
 
     cluster.nodes[MISTAKEN].start()
@@ -94,7 +94,7 @@ def test_a_node_that_bootstrapped_its_own_cluster_stops_when_the_other_members_s
     for node_id in (2, 3):
         cluster.nodes[node_id].start()
     assert simulation.run_until(lambda: not node.is_running, 60.0)
-    assert isinstance(node.ended_by, OtherFounding)
+    assert isinstance(node.ended_by, OtherBootstrap)
     write(cluster, "real/after")
 
 
@@ -108,4 +108,4 @@ def test_an_empty_single_node_cluster_stops_if_members_of_the_real_cluster_reach
     mistaken.node.move_to(cluster.networks)
     mistaken.found()
     assert cluster.simulation.run_until(lambda: not mistaken.node.is_running, 5.0)
-    assert isinstance(mistaken.node.ended_by, OtherFounding)
+    assert isinstance(mistaken.node.ended_by, OtherBootstrap)

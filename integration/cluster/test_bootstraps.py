@@ -46,13 +46,13 @@ def test_a_node_that_was_started_alone_by_mistake_stops_and_joins_with_an_empty_
         client.put("acknowledged", "before")
     cluster.kill(1, 2, 3)
     shutil.rmtree(cluster.data_dir(1))
-    cluster.founders = [1]
+    cluster.initial_members = [1]
     cluster.start(1)
     cluster.leader([1])
     cluster.signal(1, signal.SIGTERM)
     assert cluster.wait_gone(1) == ExitCode.OK
 
-    cluster.founders = [1, 2, 3]
+    cluster.initial_members = [1, 2, 3]
     cluster.start(2, 3)
     cluster.launch(1)
     assert cluster.wait_gone(1) == ExitCode.IDENTITY
@@ -81,7 +81,7 @@ def test_the_cluster_numbers_new_nodes_and_no_healthy_join_logs_a_failure(
         identity = read_identity(programs.root / str(node_id) / "node" / IDENTITY_FILE)
         assert identity.node_id == node_id
     logs = "".join(path.read_text() for path in programs.root.glob("*/node.log"))
-    assert not re.findall(r"\[(?:warning|error).*(?:founding|refuse|failed|data_dir).*", logs)
+    assert not re.findall(r"\[(?:warning|error).*(?:bootstrap|refuse|failed|data_dir).*", logs)
 
 
 def test_a_node_with_an_empty_disk_and_another_address_comes_back_by_its_id(
@@ -108,7 +108,7 @@ def test_a_node_that_began_alone_reports_its_list_until_it_names_the_others(
     cluster.join(2)
     alarm = "the setting `members` of node 1 names 1 of the 2 voters"
     eventually("it is reported", lambda: alarm in findings_of(cluster, 1))
-    cluster.founders = [1, 2]
+    cluster.initial_members = [1, 2]
     cluster.start(1)
     cluster.leader()
     assert "the setting `members`" not in findings_of(cluster, 1)

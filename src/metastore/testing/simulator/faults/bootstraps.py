@@ -1,4 +1,4 @@
-"""A node whose log comes from another founding of the cluster, because of mistakes at its first
+"""A node whose log comes from another bootstrap of the cluster, because of mistakes at its first
 start.
 
 Uses cluster.py. member_faults.py uses this module as a fault. The node has the id and the peer
@@ -14,7 +14,7 @@ from typing import Any
 from metastore.client import ops
 from metastore.node.raft.model import Role
 from metastore.node.settings.values import Member
-from metastore.node.storage.identity_errors import LostData, OtherFounding, RemovedFromCluster
+from metastore.node.storage.identity_errors import LostData, OtherBootstrap, RemovedFromCluster
 from metastore.testing.simulator.cluster import SimulatedCluster, member_of
 from metastore.testing.simulator.machine.environment import Networks
 from metastore.testing.simulator.machine.node import SimulatedNode
@@ -96,16 +96,16 @@ class MistakenNodeWatcher:
         self._origin = 0
 
     def on_start(self, node: SimulatedNode) -> None:
-        founding = node.real.address_book.founding
-        self._origin = founding.origin if founding is not None else 0
+        bootstrap = node.real.address_book.bootstrap
+        self._origin = bootstrap.origin if bootstrap is not None else 0
 
     def on_turn(self, node: SimulatedNode) -> None:
-        core, founding = node.real.core, node.real.address_book.founding
-        if founding is None or founding.origin != self._origin:
-            raise Violation(f"node {node.node_id} took the log of another founding")
+        core, bootstrap = node.real.core, node.real.address_book.bootstrap
+        if bootstrap is None or bootstrap.origin != self._origin:
+            raise Violation(f"node {node.node_id} took the log of another bootstrap")
         voters = core.status().configuration.all_voters
         if core.role is Role.LEADER and voters != {node.node_id}:
-            raise Violation(f"node {node.node_id} of another founding leads {sorted(voters)}")
+            raise Violation(f"node {node.node_id} of another bootstrap leads {sorted(voters)}")
 
     def on_appending(self, node: SimulatedNode, job: Any) -> None:
         """Does nothing, because the log belongs only to this node."""
@@ -114,6 +114,6 @@ class MistakenNodeWatcher:
         """Does nothing, because the log belongs only to this node."""
 
     def on_end(self, node: SimulatedNode, error: BaseException | None) -> None:
-        refusals = (OtherFounding, LostData, RemovedFromCluster)
+        refusals = (OtherBootstrap, LostData, RemovedFromCluster)
         if error is not None and not isinstance(error, refusals):
-            raise Violation(f"node {node.node_id} of another founding ended: {error!r}") from error
+            raise Violation(f"node {node.node_id} of another bootstrap ended: {error!r}") from error
