@@ -28,6 +28,7 @@ class Copy:
         """Copies the tree at `source` to `folder`, which must not exist."""
         self.folder = folder
         shutil.copytree(source, folder, symlinks=True, ignore=shutil.ignore_patterns(*_LEFT_OUT))
+        (folder / "build").mkdir()  # for the reports of the tests
 
     @property
     def environment(self) -> Mapping[str, str]:
@@ -39,6 +40,7 @@ class Copy:
             if not name.startswith(_OF_ANOTHER_RUN)
         }
         packages = str(self.folder / "src")
+        inherited.pop("PYTHONDONTWRITEBYTECODE", None)  # or each fault compiles everything
         return {**inherited, "PYTHONPATH": os.pathsep.join([packages, *others])}
 
     def check_imports(self, faults: Sequence[Fault]) -> None:
