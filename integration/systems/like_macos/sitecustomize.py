@@ -114,7 +114,7 @@ class ProcessQueue:
     def control(self, changes: list[tuple[int, int, int]], _: int) -> None:
         ((process_id, *wanted),) = changes
         assert wanted == [select.KQ_FILTER_PROC, select.KQ_NOTE_EXIT]
-        self._descriptor = LINUX["pidfd_open"](process_id)
+        self._descriptor = sys.modules["metastore.base.system"]._open_pidfd(process_id)
 
     def fileno(self) -> int:
         return self._descriptor
@@ -128,6 +128,7 @@ def install() -> None:
     for module, names in HIDDEN.items():
         for name in names.split():
             vars(module).pop(name, None)
+    os.process_cpu_count = os.cpu_count  # on Linux, it needs sched_getaffinity
     sys.addaudithook(refuse_paths)
     fcntl.F_FULLFSYNC, fcntl.fcntl = 51, control_file
     resource.RLIM_INFINITY, resource.getrlimit, resource.setrlimit = 2**63 - 1, get_limit, set_limit

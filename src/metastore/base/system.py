@@ -33,6 +33,7 @@ _fdatasync: Callable[[int], None] = getattr(os, "fdatasync", os.fsync)
 _UNSUPPORTED = (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL)
 # The fields tcpi_unacked and tcpi_last_ack_recv (in milliseconds) of Linux's struct tcp_info.
 _TCP_INFO = struct.Struct("=24xI28xI")
+_SYS_PIDFD_OPEN = 434  # Linux has the same number on x86, Arm, PowerPC, RISC-V and s390
 # Numbers of macOS that Python does not name.
 _F_FULLFSYNC = 51  # <fcntl.h>
 _OPEN_MAX = 10_240  # <sys/syslimits.h>
@@ -174,15 +175,22 @@ def watch_process_end(process_id: int) -> int | None:
     """Returns a new descriptor that becomes readable when the process has ended, or None if this
     system cannot report that. Raises ProcessLookupError if the process has ended already."""
     try:
-        if hasattr(os, "pidfd_open"):
-            return int(os.pidfd_open(process_id))
         if hasattr(select, "kqueue"):
             return _watch_with_kqueue(select, process_id)
+        return _open_pidfd(process_id)
     except ProcessLookupError:
         raise
     except OSError:  # an old kernel, or a sandbox
-        pass
-    return None
+        return None
+
+
+def _open_pidfd(process_id: int) -> int:
+    """Replaces os.pidfd_open, which is missing from portable builds of Python such as conda's."""
+    arguments = map(ctypes.c_long, (_SYS_PIDFD_OPEN, process_id, 0))
+    descriptor: int = ctypes.CDLL(None, use_errno=True).syscall(*arguments)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), "pidfd_open failed")
+    return descriptor
 
 
 def _watch_with_kqueue(calls: Any, process_id: int) -> int:
