@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Kills the leader of a real cluster, and saves pictures of the dashboard. Needs Chromium.
 
-python3 scripts/dashboard_pictures.py               writes the pictures that docs/guide shows
+python3 scripts/dashboard_pictures.py               writes the pictures of docs/operations
 python3 scripts/dashboard_pictures.py --all DIR     writes every screen at two widths, for a review
 """
 
@@ -20,7 +20,7 @@ from typing import Any
 
 import environment
 
-GUIDE = environment.ROOT / "docs" / "guide"
+GUIDE = environment.ROOT / "docs" / "operations"
 # Width and height in pixels, and the colour scheme.
 DEVICES = {"desktop": (1100, 760, "light"), "phone": (390, 760, "dark")}
 # The screens that the guide shows, with their height in pixels.

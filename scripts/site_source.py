@@ -1,8 +1,8 @@
 """Prepares the Markdown files of the repository for the site generator Zensical.
 
 The files have the links that work on a code host, so the site keeps their folders: the README is
-the home page, and docs/guide/tutorial.md becomes docs/guide/tutorial/. Two things are added. A link
-to a source file becomes plain text, because the site contains only pages and pictures. The
+the home page, and docs/python/tutorial.md becomes docs/guide/tutorial/. Two things are added. A
+link to a source file becomes plain text, because the site contains only pages and pictures. The
 navigation follows the lists in docs/README.md, so a new page needs an entry only there.
 """
 

@@ -1,4 +1,4 @@
-# Alert rules for Prometheus. docs/guide/metrics.md describes how to load them.
+# Alert rules for Prometheus. docs/operations/metrics.md describes how to load them.
 # The rules expect that the nodes of a cluster have one job, and that its name begins with "metastore".
 groups:
   - name: metastore
@@ -26,7 +26,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} needs attention: {{ $labels.rule }}, nodes {{ $labels.nodes }}"
-          description: "Clients are served, but the next failure can end that. docs/guide/monitoring.md describes the rules."
+          description: "Clients are served, but the next failure can end that. docs/operations/monitoring.md describes the rules."
           action: "Run `metastore status`. It shows each finding and what to do."
 
       # The remaining alerts need what a node cannot know: that it is gone, or its history.
@@ -39,7 +39,7 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: no majority of the nodes runs"
           description: "Only {{ $value }} nodes answer. Without a majority, no client can write."
-          action: "Start the missing nodes. Only if their disks are lost for good, see docs/guide/recover.md."
+          action: "Start the missing nodes. Only if their disks are lost for good, see docs/operations/recover.md."
 
       - alert: MetaStoreJobVanished
         expr: >

@@ -21,7 +21,7 @@ from metastore.testing.ports import free_ports
 
 ROOT = Path(__file__).resolve().parents[2]
 MONITORING = ROOT / "deploy" / "monitoring"
-PAGE = ROOT / "docs" / "guide" / "metrics.md"
+PAGE = ROOT / "docs/operations/metrics.md"
 SUFFIXES = ("_bucket", "_count", "_sum")  # of the samples of a histogram
 Samples = Mapping[tuple[str, frozenset[tuple[str, str]]], float]
 

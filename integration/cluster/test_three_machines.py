@@ -1,4 +1,4 @@
-"""Runs docs/guide/three-machines.md on machines with their own network, files and users.
+"""Runs docs/operations/three-machines.md on machines with their own network, files and users.
 
 A program writes all the time, and must see no error. The test replaces only the installation, scp
 and systemd.

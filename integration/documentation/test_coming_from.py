@@ -16,7 +16,7 @@ import pytest
 from gateways import GatewayCluster
 from shared_cluster import SharedCluster
 
-FOLDER = Path(__file__).resolve().parents[2] / "docs" / "coming-from"
+FOLDER = Path(__file__).resolve().parents[2] / "docs" / "python" / "coming-from"
 SYSTEMS = sorted(page.stem for page in FOLDER.glob("*.md") if page.stem != "README")
 # etcd3 creates its client in a function without types, so a type checker finds nothing there.
 COMPARED = [system for system in SYSTEMS if system != "etcd"]

@@ -17,7 +17,7 @@ from operator_tools.opened_folders import Programs, next_line
 from shared_cluster import SharedCluster
 
 ROOT = Path(__file__).resolve().parents[2]
-GUIDE = ROOT / "docs" / "guide"
+GUIDE = ROOT / "docs" / "python"
 ENDPOINTS = 'endpoints = ["127.0.0.1:7001"]'
 
 
@@ -118,7 +118,7 @@ def test_the_example_of_the_guide_to_open_prints_its_greeting(programs: Programs
     assert (program.communicate()[0], program.returncode) == ("hello\n", 0)
 
 
-@pytest.mark.parametrize("page", ["python-client.md", "recipes.md", "jobs.md", "state-machines.md"])
+@pytest.mark.parametrize("page", ["client.md", "recipes.md", "jobs.md", "state-machines.md"])
 def test_the_examples_of_the_python_guides_run_without_an_error(
     page: str, shared_cluster: SharedCluster
 ) -> None:
@@ -139,7 +139,7 @@ def test_the_examples_of_the_commands_guide_print_the_documented_output(
     cluster: NodeProcesses, tmp_path: Path
 ) -> None:
     environment = command_environment(cluster, tmp_path)
-    for number, text in blocks("commands.md", "console"):
+    for number, text in blocks("../operations/commands.md", "console"):
         for command, wanted in transcript(text):
             lines = run(command, environment)
             assert fits(lines, wanted), f"line {number}: {command}: {lines}, not {wanted}"
@@ -152,7 +152,7 @@ def test_the_doctor_finds_what_the_monitoring_guide_shows(
     environment = command_environment(cluster, tmp_path)
     cluster.kill(2)
     cluster.leader([1, 3])
-    ((_, text),) = blocks("monitoring.md", "console")
+    ((_, text),) = blocks("../operations/monitoring.md", "console")
     ((command, wanted),) = transcript(text)
 
     def is_as_shown() -> bool:

@@ -18,7 +18,7 @@ from operator_tools.terminals import Terminals, blocks
 from metastore.testing.ports import LOOPBACK
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGE = (ROOT / "docs" / "guide" / "tutorial.md").read_text("utf-8")
+PAGE = (ROOT / "docs/python/tutorial.md").read_text("utf-8")
 PORTS = 12  # of three nodes
 
 

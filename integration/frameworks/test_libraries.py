@@ -20,7 +20,7 @@ from operator_tools.opened_folders import Programs, next_line
 from metastore import Client, Leadership, LeaseLost, ops
 from metastore.integrations import last_runs
 
-PAGES = Path(__file__).resolve().parents[2] / "docs" / "integrations"
+PAGES = Path(__file__).resolve().parents[2] / "docs" / "python" / "integrations"
 WAIT_S = 30
 
 

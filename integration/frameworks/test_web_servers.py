@@ -25,7 +25,7 @@ from operator_tools.opened_folders import Programs
 from metastore import Client
 from metastore.testing.waiting import eventually
 
-PAGES = Path(__file__).resolve().parents[2] / "docs" / "integrations"
+PAGES = Path(__file__).resolve().parents[2] / "docs" / "python" / "integrations"
 # No test waits for this time to live, so the node must see the end of a killed worker.
 FAST_JOB = "every(0.05, report, ttl_s=600)"
 UVICORN = "-m uvicorn shop:app --workers 3 --port 0 --timeout-worker-healthcheck 30"

@@ -1,4 +1,5 @@
-"""A control plane of Kubernetes on three external members, as in docs/guide/kubernetes.md."""
+"""A control plane of Kubernetes on three external members, as in
+docs/operations/etcd/kubernetes.md."""
 
 import json
 import re

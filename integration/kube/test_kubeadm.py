@@ -1,4 +1,4 @@
-"""kubeadm with MetaStore as its stacked etcd, set up as in docs/guide/kubernetes.md."""
+"""kubeadm with MetaStore as its stacked etcd, set up as in docs/operations/etcd/kubernetes.md."""
 
 import json
 import shutil

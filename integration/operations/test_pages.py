@@ -14,7 +14,7 @@ from node_processes import FAULTY_NODE
 from operator_tools.operated_cluster import OperatedCluster, steps_of
 from operator_tools.systemctl import UNITS, installed
 
-PAGES = ROOT / "docs" / "operations"
+PAGES = ROOT / "docs" / "operations" / "runbooks"
 ANY_LINES = "…"
 LOSE_DISK = "systemctl stop metastore; rm -r /var/lib/metastore"
 # Writes until its input ends.
@@ -106,7 +106,7 @@ def test_one_remaining_node_continues_after_a_majority_was_lost(cluster: Operate
 
 def test_backups_are_made_by_the_service_and_by_cron(cluster: OperatedCluster) -> None:
     cluster.check("a", "mkdir /etc/cron.d")
-    play("backups.md", cluster)
+    play("../backups.md", cluster)
     cluster.check("a", "rm /var/lib/metastore-backups/*")
     entries = cluster.check("a", "cat /etc/cron.d/metastore-backup")
     ((user, line),) = re.findall(r"^0 2 \* \* \* +(\w+) +(.*)", entries, re.MULTILINE)
@@ -119,7 +119,7 @@ def test_a_backup_is_tested_and_restored_with_its_tokens(cluster: OperatedCluste
     cluster.check("ops", "metastore put config/a saved; metastore backup ../a/monday.backup")
     cluster.check("ops", "metastore del config/a")
     try:
-        play("../guide/backup-and-restore.md", cluster)
+        play("../backup-and-restore.md", cluster)
     except BaseException:
         cluster.run("a", "kill $(cat rehearsal.pid)")
         raise

@@ -56,7 +56,8 @@ _ADVICE = {
 }
 NEW_DIRECTORY = (
     "this data_dir is empty or restored. A new cluster waits for all members. If a majority has "
-    "lost its data, see docs/operations/lost-quorum.md. If the data is elsewhere, correct data_dir"
+    "lost its data, see docs/operations/runbooks/lost-quorum.md. If the data is elsewhere, "
+    "correct data_dir"
 )
 ONLY_FOREIGN = (
     "no node of this cluster answers; correct join, or cluster_id and take an empty data_dir"

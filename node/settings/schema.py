@@ -1,7 +1,7 @@
 """The schema of all settings of a node: name, type, default, help, and the effect of wrong values.
 
 The help of the command line, the names of the environment variables, the keys of the file and
-docs/guide/settings.md are generated from this schema. sources.py reads the sources of the
+docs/operations/settings.md are generated from this schema. sources.py reads the sources of the
 values. This module opens no files.
 """
 
@@ -392,8 +392,8 @@ class Settings(CheckingSettings, MetricsSettings, EtcdSettings):
 
 
 def schema() -> tuple[Field[Any], ...]:
-    """Returns all settings in the order of docs/guide/settings.md: first the general settings, then
-    those of the replica check, of the metrics and of the gateway."""
+    """Returns all settings in the order of docs/operations/settings.md: first the general settings,
+    then those of the replica check, of the metrics and of the gateway."""
     groups = {
         entry.name: number
         for number, group in enumerate((CheckingSettings, MetricsSettings, EtcdSettings), 1)

@@ -1,8 +1,8 @@
 """Reads settings from a TOML file, METASTORE_* variables and flags. Later sources take precedence.
 
 This module uses schema.py and checks.py. The flags, the help, the variables and the page
-docs/guide/settings.md are generated from the schema. So there is almost no code for single settings
-here.
+docs/operations/settings.md are generated from the schema. So there is almost no code for single
+settings here.
 """
 
 import argparse
@@ -202,13 +202,13 @@ def _help(entry: Field[Any]) -> str:
 
 
 def settings_page() -> str:
-    """Returns the content of docs/guide/settings.md. A test checks that the committed page is the
-    same."""
+    """Returns the content of docs/operations/settings.md. A test checks that the committed page is
+    the same."""
     lines = [
         "# Settings of a node",
         "",
         "Generated from the schema in `node/settings/schema.py`: "
-        "`python -m metastore.node.settings.sources > docs/guide/settings.md`.",
+        "`python -m metastore.node.settings.sources > docs/operations/settings.md`.",
         "",
         "You can give a setting in the TOML file (`--config FILE`), in the environment as "
         f"`{PREFIX}NAME`, or as a flag. A flag takes precedence over the environment, and the "

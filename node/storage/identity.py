@@ -340,7 +340,7 @@ def _refuse_etcd(path: Path, names: Collection[str]) -> None:
     if "member" in names:
         raise DataDirectoryForeign(
             f"data directory {path} contains the data of an etcd; use another directory, and copy "
-            "the data as docs/guide/moving-from-etcd.md describes"
+            "the data as docs/operations/etcd/moving-from-etcd.md describes"
         )
 
 

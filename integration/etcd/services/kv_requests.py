@@ -2,8 +2,8 @@
 hand.
 
 The requests use few keys, so that they often affect each other. Intended differences from etcd are
-excluded (docs/guide/differences-from-etcd.md). A request is (method, message). The methods have the
-names of the services' methods in snake_case.
+excluded (docs/operations/etcd/differences-from-etcd.md). A request is (method, message). The
+methods have the names of the services' methods in snake_case.
 """
 
 import random

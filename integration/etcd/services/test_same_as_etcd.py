@@ -2,8 +2,8 @@
 engine.
 
 METASTORE_COMPARED_STEPS sets the number of operations (default: 5,000). A failed run prints a short
-list of operations that shows the difference, and the seed. docs/guide/differences-from-etcd.md
-lists the intended differences.
+list of operations that shows the difference, and the seed.
+docs/operations/etcd/differences-from-etcd.md lists the intended differences.
 """
 
 import os

@@ -1,4 +1,4 @@
-"""The cluster of docs/guide/three-machines.md, for the commands of the pages for operators.
+"""The cluster of docs/operations/three-machines.md, for the commands of the pages for operators.
 
 Each machine has its own name, network, users, /etc and /var/lib, so the commands run unchanged.
 Only scp and the programs of systemd are replaced. In the console examples of a page, `b#` is the
@@ -22,7 +22,7 @@ from hardware.network import Network
 from node_processes import eventually
 from operator_tools import systemctl
 
-GUIDE = ROOT / "docs" / "guide" / "three-machines.md"
+GUIDE = ROOT / "docs/operations/three-machines.md"
 HOSTS = {"a": 1, "b": 2, "c": 3, "d": 4, "ops": 5}
 COMMAND_S_MAX = 120
 _PROMPT = re.compile(r"^(ops\$|[a-d]#) (.*)$")

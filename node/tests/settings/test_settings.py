@@ -264,9 +264,9 @@ def test_every_setting_has_a_description_and_the_effect_of_wrong_values() -> Non
 
 
 def test_the_settings_page_of_the_documentation_is_current() -> None:
-    page = Path(__file__).parents[3] / "docs" / "guide" / "settings.md"
+    page = Path(__file__).parents[3] / "docs/operations/settings.md"
     assert page.read_text() == settings_page(), (
-        "run: python -m metastore.node.settings.sources > docs/guide/settings.md"
+        "run: python -m metastore.node.settings.sources > docs/operations/settings.md"
     )
 
 

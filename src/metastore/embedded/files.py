@@ -36,7 +36,8 @@ Message = dict[str, Any]
 class Start(NamedTuple):
     """Describes how a user would start the node.
 
-    settings: values by their names in docs/guide/settings.md, written as in variables. They replace
+    settings: values by their names in docs/operations/settings.md, written as in variables. They
+    replace
         those of the last start. An empty text restores the default.
     python, import_path: the interpreter and `sys.path`, which lead to this version.
     """

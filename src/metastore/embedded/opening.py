@@ -48,7 +48,7 @@ def open(
 
     Any number of processes can open the same folder. The first one starts a node in a process of
     its own, and the others use this node. It is started again if it ends. When a process dies, the
-    node releases its locks and jobs at once. docs/guide/open.md has the details.
+    node releases its locks and jobs at once. docs/python/open.md has the details.
 
     members: the addresses (HOST or HOST:PORT) of all machines that keep the data. A machine that is
         not among them starts no node, and is only a client.

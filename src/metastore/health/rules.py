@@ -3,7 +3,7 @@ failure.
 
 Each rule reads the statuses of the nodes and yields its findings. An error means that no client can
 write through the nodes that were asked. So the same rules judge a whole cluster and a single node.
-The name of a function is the name of its rule in metrics and in docs/guide/monitoring.md.
+The name of a function is the name of its rule in metrics and in docs/operations/monitoring.md.
 """
 
 from collections.abc import Callable, Iterable, Iterator

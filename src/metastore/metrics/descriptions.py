@@ -2,7 +2,7 @@
 
 A metric of etcd has etcd's name if its meaning is the same, so that etcd's dashboards and alert
 rules work. All other names begin with `metastore_`. As a command, this module prints the table of
-docs/guide/metrics.md: `python -m metastore.metrics.descriptions`.
+docs/operations/metrics.md: `python -m metastore.metrics.descriptions`.
 """
 
 from collections.abc import Iterator, Sequence

@@ -37,7 +37,8 @@ class LocalCluster(Asking):
       `etcd`.
     - `secret` states whether the cluster has a secret. Its path is `secret_file`, and the clients
       of `client` are administrators.
-    - `settings` are settings of every node, with the names of docs/guide/settings.md. Two defaults
+    - `settings` are settings of every node, with the names of docs/operations/settings.md. Two
+    defaults
       differ: `heartbeat_ms` is 30 instead of 100, and `election_timeout_ms` is 300 instead of 1000.
 
     Raises ValueError for invalid arguments. Raises NodeFailed, with the last log lines, if a node

@@ -89,8 +89,8 @@ def _metastore_checked_cluster(metastore_cluster: "LocalCluster") -> "LocalClust
         pytest.fail(
             f"{', '.join(names)} was opened before this test, so it does not use the cluster of "
             "the test. Import its module in a fixture that depends on `store` "
-            "(docs/guide/testing.md). If you intend this, use `metastore_cluster.client()` instead "
-            "of `store`.",
+            "(docs/python/testing.md). If you intend this, use `metastore_cluster.client()` "
+            "instead of `store`.",
             pytrace=False,
         )
     return metastore_cluster

@@ -32,7 +32,7 @@ class SimulatedCluster:
     - `delay_s` is the shortest and the longest delay of a message in seconds.
     - `loss` and `duplication` are the probabilities that a message between nodes is lost or arrives
       twice.
-    - `settings` are settings of every node, with the names of docs/guide/settings.md.
+    - `settings` are settings of every node, with the names of docs/operations/settings.md.
 
     The cluster is checked after every step: each term has one leader, no committed entry is lost,
     and more. If a check fails, metastore.testing.simulator.checkers.Violation ends the test."""

@@ -58,7 +58,7 @@ def _print(found: ReplicaCheck) -> None:
         click.echo(
             "metastore: the replicas differ and no majority says which are right; writes are "
             "refused until you have decided, replaced the wrong ones and run `metastore check "
-            "--disarm`, see docs/guide/members.md",
+            "--disarm`, see docs/operations/members.md",
             err=True,
         )
     elif not differing:

@@ -33,7 +33,7 @@ def member() -> None:
     metastore member list
     metastore member remove 4 5
 
-    See docs/guide/members.md.
+    See docs/operations/members.md.
     """
 
 

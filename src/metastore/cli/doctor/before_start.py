@@ -39,7 +39,7 @@ def check_start(arguments: Sequence[str], environment: Mapping[str, str]) -> Ite
         yield Finding(ERROR, "a package is not installed", str(error))
         return
     except SettingsInvalid as error:
-        yield Finding(ERROR, str(error), "correct the setting; see docs/guide/settings.md")
+        yield Finding(ERROR, str(error), "correct the setting; see docs/operations/settings.md")
         return
     if ignored := unknown_variables(environment):
         text = f"no setting has the name of these variables: {', '.join(ignored)}"
@@ -70,7 +70,7 @@ def _check_keys(settings: Settings) -> Iterator[Finding]:
     try:
         read_security(settings)
     except SecretFileInvalid as error:
-        yield Finding(ERROR, str(error), "correct the file; see docs/guide/keys.md")
+        yield Finding(ERROR, str(error), "correct the file; see docs/operations/keys.md")
     if settings.insecure and settings.secret_file is None:
         text = "insecure is true, so everybody who reaches this node can read, write and vote"
         yield Finding(NOTE, text, "set secret_file, unless the network is closed")

@@ -24,7 +24,7 @@ from metastore.cli.terminal.printing import write_table
 from metastore.node.exit_codes import ExitCode as NodeExitCode
 
 ROOT = Path(__file__).resolve().parents[4]
-GUIDE = ROOT / "docs" / "guide"
+GUIDE = ROOT / "docs" / "operations"
 WIDTHS = (80, 120)
 # Commands without -o. They only confirm what they did, and the exit code says the same.
 CONFIRMING = {

@@ -172,7 +172,7 @@ class Queue(BaseQueue[Job]):
             with job:
                 send(job.text)
 
-    Any thread can use a queue. docs/guide/recipes.md describes when a job is done twice.
+    Any thread can use a queue. docs/python/recipes.md describes when a job is done twice.
     """
 
     _job_class = Job

@@ -257,7 +257,7 @@ def test_only_a_hanging_loop_is_a_reason_for_a_restart() -> None:
 
 
 def test_the_guide_describes_every_rule() -> None:
-    page = (Path(__file__).resolve().parents[4] / "docs/guide/monitoring.md").read_text()
+    page = (Path(__file__).resolve().parents[4] / "docs/operations/monitoring.md").read_text()
     assert [rule.__name__ for rule in RULES if f"| `{rule.__name__}` |" not in page] == []
 
 
