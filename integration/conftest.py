@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from gateways import GatewayCluster
 from node_processes import NodeProcesses
-from operator_tools.opened_folders import Programs
+from opened_folders import Programs
 from shared_cluster import SharedCluster, taken
 from xprocess import XProcess
 

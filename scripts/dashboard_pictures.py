@@ -51,7 +51,7 @@ def main() -> int:
     folder = parser.parse_args().all
     environment.enter(extras=("dev",))
     sys.path.append(str(environment.ROOT / "integration" / "support"))
-    from operator_tools.browser import CHROMIUM, running_browser
+    from browser import CHROMIUM, running_browser
 
     from metastore.testing import LocalCluster
 

@@ -8,7 +8,7 @@ from collections.abc import Callable
 import pytest
 from click.testing import CliRunner
 from node_processes import NodeProcesses, eventually
-from operator_tools.opened_folders import Programs
+from opened_folders import Programs
 from replicas import details, findings_of
 
 from metastore import Client

@@ -4,8 +4,7 @@ import shutil
 from collections.abc import Callable
 
 import pytest
-from member_states import wait_for_state, wait_registered
-from node_processes import BOTH_ENGINES, NodeProcesses, eventually
+from node_processes import BOTH_ENGINES, NodeProcesses, eventually, wait_for_state, wait_registered
 from replicas import details, wait_for_same_hash
 from workloads.load import Written, start_writers
 

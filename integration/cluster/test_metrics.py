@@ -10,9 +10,8 @@ from collections.abc import Callable, Iterator, Mapping, Set
 from pathlib import Path
 
 import pytest
-from failed_starts import last_line
 from gateways import GatewayCluster
-from node_processes import NodeProcesses, eventually
+from node_processes import NodeProcesses, eventually, last_line
 from prometheus_client.parser import text_string_to_metric_families
 
 from metastore.metrics.descriptions import OF_GATEWAYS, OF_NODES, OF_PROCESSES, table

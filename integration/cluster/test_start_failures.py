@@ -3,9 +3,8 @@
 from collections.abc import Callable
 
 import pytest
-from failed_starts import last_line
 from hardware.lost_power import log_files
-from node_processes import BOTH_ENGINES, NodeProcesses
+from node_processes import BOTH_ENGINES, NodeProcesses, last_line
 
 from metastore.node.exit_codes import ExitCode
 

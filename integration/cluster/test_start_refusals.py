@@ -7,8 +7,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from failed_starts import last_line
-from node_processes import NodeProcesses
+from node_processes import NodeProcesses, last_line
 
 from metastore.node.exit_codes import ExitCode
 from metastore.transport.addresses import address_for_client, parse_listen_address

@@ -14,12 +14,12 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+import systemctl
 from hardware import machines, network
 from hardware.machines import ROOT, USER, Machine
 from node_processes import eventually
-from operator_tools import systemctl
-from operator_tools.operated_cluster import guide_block as block
-from operator_tools.service_notifications import notifications
+from operated_cluster import guide_block as block
+from service_notifications import notifications
 
 pytestmark = pytest.mark.skipif(bool(machines.why_not()), reason=machines.why_not())
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from operator_tools.browser import CHROMIUM, running_browser
+from browser import CHROMIUM, running_browser
 from tenants import add_token, url_of
 
 from metastore.testing import LocalCluster

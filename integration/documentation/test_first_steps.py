@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from operator_tools.browser import CHROMIUM, running_browser
+from browser import CHROMIUM, running_browser
 
 ROOT = Path(__file__).resolve().parents[2]
 LIMIT_S = 180

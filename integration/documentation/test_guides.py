@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 from node_processes import NodeProcesses, eventually
-from operator_tools.opened_folders import Programs, next_line
+from opened_folders import Programs, next_line
 from shared_cluster import SharedCluster
 
 ROOT = Path(__file__).resolve().parents[2]

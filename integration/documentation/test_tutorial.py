@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 from node_processes import eventually
-from operator_tools.opened_folders import Programs
-from operator_tools.terminals import Terminals, blocks
+from opened_folders import Programs
+from terminals import Terminals, blocks
 
 from metastore.testing.ports import LOOPBACK
 

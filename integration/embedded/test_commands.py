@@ -5,7 +5,7 @@ import urllib.error
 import urllib.request
 
 import pytest
-from operator_tools.opened_folders import Programs, next_line, nodes_below
+from opened_folders import Programs, next_line, nodes_below
 
 import metastore
 

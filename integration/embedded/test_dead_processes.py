@@ -8,7 +8,7 @@ import signal
 
 import pytest
 from node_processes import eventually
-from operator_tools.opened_folders import Programs, next_line, node_of
+from opened_folders import Programs, next_line, node_of
 
 from metastore import Client
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 from node_processes import eventually
-from operator_tools.opened_folders import Programs, node_of, nodes_below
+from opened_folders import Programs, node_of, nodes_below
 
 import metastore
 from metastore.cli.folder import stop_node

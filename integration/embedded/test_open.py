@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 from node_processes import eventually
-from operator_tools.opened_folders import Programs, next_line, node_of, nodes_below
+from opened_folders import Programs, next_line, node_of, nodes_below
 from shared_cluster import SharedCluster
 
 import metastore

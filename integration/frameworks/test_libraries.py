@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 from node_processes import eventually
-from operator_tools.opened_folders import Programs, next_line
+from opened_folders import Programs, next_line
 
 from metastore import Client, Leadership, LeaseLost, ops
 from metastore.integrations import last_runs

@@ -20,7 +20,7 @@ from typing import NamedTuple
 import psutil
 import pytest
 from job_runs import WAIT_S, job_of
-from operator_tools.opened_folders import Programs
+from opened_folders import Programs
 
 from metastore import Client
 from metastore.testing.waiting import eventually

@@ -22,7 +22,7 @@ from hardware import machines
 from hardware.machines import Machine
 from hardware.network import Network
 from job_history import TTL_S, History, Outage, Run
-from operator_tools.opened_folders import kill_nodes_below, node_of, nodes_below
+from opened_folders import kill_nodes_below, node_of, nodes_below
 
 from metastore.testing.waiting import eventually
 from metastore.transport.encryption.secret import file_content, new_secret

@@ -17,11 +17,11 @@ from typing import Any
 import kubernetes_validate
 import pytest
 import yaml
+from containers import ROOT, Container, Image, build, instructions
 from hardware import machines
 from hardware.machines import Machine
 from hardware.network import Network
 from node_processes import eventually
-from operator_tools.containers import ROOT, Container, Image, build, instructions
 
 from metastore.node.settings.schema import schema
 

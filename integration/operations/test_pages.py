@@ -11,8 +11,8 @@ import pytest
 from hardware import machines
 from hardware.machines import ROOT, USER
 from node_processes import FAULTY_NODE
-from operator_tools.operated_cluster import OperatedCluster, steps_of
-from operator_tools.systemctl import UNITS, installed
+from operated_cluster import OperatedCluster, steps_of
+from systemctl import UNITS, installed
 
 PAGES = ROOT / "docs" / "operations" / "runbooks"
 ANY_LINES = "…"

@@ -12,7 +12,7 @@ import msgpack
 import pytest
 import zmq
 from node_processes import NodeProcesses, eventually
-from operator_tools.service_notifications import notifications
+from service_notifications import notifications
 
 from metastore.testing.links import links
 

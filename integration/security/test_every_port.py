@@ -23,7 +23,7 @@ from etcd_tools import done
 from gateway_calls import Calls, b64
 from gateways import START_S, is_healthy
 from node_processes import LOOPBACK, eventually
-from operator_tools.opened_folders import Programs, node_of
+from opened_folders import Programs, node_of
 from tenants import add_token
 
 from metastore import Client

@@ -12,8 +12,7 @@ from typing import Any
 import pytest
 from gateways import GatewayCluster, is_healthy
 from hardware.altered_replicas import alter
-from member_states import wait_registered
-from node_processes import BOTH_ENGINES, NodeProcesses, eventually
+from node_processes import BOTH_ENGINES, NodeProcesses, eventually, wait_registered
 from replicas import at_node, details, findings_of, wait_applied
 
 from metastore import Client, ClusterCorrupt, ReplicaCorrupt

@@ -7,10 +7,9 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from failed_starts import last_line
 from hardware.small_disks import DiskRefused, SmallDisk
 from lagging_followers import all_hold_the_same
-from node_processes import BOTH_ENGINES, NodeProcesses, eventually
+from node_processes import BOTH_ENGINES, NodeProcesses, eventually, last_line
 
 from metastore import Client
 from metastore.client.errors import MetastoreError

@@ -8,9 +8,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from failed_starts import last_line
 from lagging_followers import a_follower, log_of, write
-from node_processes import BOTH_ENGINES, NodeProcesses, eventually
+from node_processes import BOTH_ENGINES, NodeProcesses, eventually, last_line
 from replicas import details, findings_of
 
 from metastore.node.exit_codes import ExitCode

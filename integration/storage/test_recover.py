@@ -7,8 +7,7 @@ import subprocess
 import sys
 from functools import partial
 
-from member_states import wait_registered
-from node_processes import NodeProcesses, eventually
+from node_processes import NodeProcesses, eventually, wait_registered
 from replicas import details, wait_applied
 
 from metastore import Client

@@ -7,6 +7,7 @@ ports. Tests wait for conditions with a deadline, never for a fixed time.
 
 import os
 import signal
+import subprocess
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -22,6 +23,7 @@ from metastore import Client, RequestRefused
 from metastore.cli.local.status import ask_all
 from metastore.client.cluster.etcd_endpoints import DISTANCES
 from metastore.client.connections.client_keys import ClientSecurity
+from metastore.node.exit_codes import ExitCode
 from metastore.testing.node_process import NodeFailed, NodeProcess
 from metastore.testing.ports import LOOPBACK, free_ports
 from metastore.testing.waiting import eventually as eventually_or_late
@@ -319,3 +321,26 @@ class NodeProcesses:
             return False
 
         eventually(f"node {node_id} leads", has_moved)
+
+
+def last_line(command: list[str], code: ExitCode) -> str:
+    ended = subprocess.run(command, capture_output=True, timeout=30, check=False)
+    text = ended.stderr.decode()
+    assert ended.returncode == code, text
+    assert "Traceback" not in text
+    return text.splitlines()[-1]
+
+
+def wait_for_state(client: Client, node_id: int, state: str) -> None:
+    def has_it() -> bool:
+        return any(m.node_id == node_id and m.state == state for m in client.admin.members())
+
+    eventually(f"node {node_id} is {state}", has_it)
+
+
+def wait_registered(client: Client, *node_ids: int) -> None:
+    def has_directories() -> bool:
+        known = {m.node_id for m in client.admin.members() if m.directory_id}
+        return known >= set(node_ids)
+
+    eventually(f"nodes {node_ids} are registered", has_directories)

@@ -17,10 +17,10 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 
+import systemctl
 from hardware.machines import ROOT, Machine
 from hardware.network import Network
 from node_processes import eventually
-from operator_tools import systemctl
 
 GUIDE = ROOT / "docs/operations/three-machines.md"
 HOSTS = {"a": 1, "b": 2, "c": 3, "d": 4, "ops": 5}
@@ -133,7 +133,7 @@ def _show(log: Path) -> None:
 
 def _write_stand_ins(programs: Path) -> None:
     """The folder of each machine is beside `programs`, and is the working directory of root."""
-    python = ["env", f"PYTHONPATH={Path(__file__).parents[1]}", sys.executable]
+    python = ["env", f"PYTHONPATH={Path(__file__).parent}", sys.executable]
     scripts = {
         "systemctl": f'exec {shlex.join(python)} -m {systemctl.__name__} "$PWD" "$@"',
         "journalctl": "tail -n 1 log",

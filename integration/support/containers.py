@@ -18,7 +18,7 @@ from pathlib import Path
 import zmq
 from hardware.machines import Machine
 
-ROOT = Path(__file__).resolve().parents[3]
+ROOT = Path(__file__).resolve().parents[2]
 CONTAINERFILE = ROOT / "deploy" / "Containerfile"
 
 

@@ -17,7 +17,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import psutil
-from operator_tools.service_notifications import notifications
+from service_notifications import notifications
 
 START_S_MAX = 60.0
 STOP_S_MAX = 30.0
