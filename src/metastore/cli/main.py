@@ -70,7 +70,6 @@ SUBCOMMANDS = {
         "offline.restore", "restore", "Create a member of a new cluster from a backup."
     ),
     "convert": Entry("etcd.convert", "convert", "Convert a backup to an etcd snapshot."),
-    "import": Entry("etcd.import_etcd", "import_etcd", "Copy the keys of a running etcd."),
     "recover": Entry(
         "offline.recover", "recover", "Continue with one node after a majority is lost."
     ),

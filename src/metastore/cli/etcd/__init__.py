@@ -5,6 +5,5 @@ etcd_flag_table  lists the flags of etcd, and how each is treated
 etcd_flags       parses the flags and variables of etcd
 etcd_mapping     converts them to the settings of a node and its gateway
 gateway          `metastore gateway` serves the etcd API for a node in another process
-import_etcd      `metastore import` copies the keys of a running etcd
 convert          `metastore convert` converts a backup to an etcd snapshot
 """

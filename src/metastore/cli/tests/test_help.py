@@ -32,7 +32,6 @@ CONFIRMING = {
     "transfer",
     "lease revoke",
     "convert",
-    "import",
     "restore",
     "recover",
     "load",
