@@ -9,5 +9,6 @@ log_lines          writes the log of a node or a gateway
 service_manager    reports the state of the process to its service manager, usually systemd
 standard_streams   replaces standard streams that the caller has closed
 tls, certificates  the certificates of servers for HTTP and gRPC, and when they expire
+decoding           decodes msgpack, and checks it against type annotations
 quick_dataclass    a decorator that keeps the start of a process short
 """
