@@ -6,7 +6,7 @@ import tempfile
 import pytest
 from hypothesis import settings
 
-from metastore.base import system
+from metastore.base import quick_dataclass, system
 
 collect_ignore = [
     "src/metastore/cli/new/project",  # test_new_project.py runs its tests in a copy
@@ -18,6 +18,7 @@ collect_ignore = [
 # hangs.
 settings.register_profile("metastore", deadline=None)
 settings.load_profile("metastore")
+quick_dataclass.enforces_frozen = True
 system.allow_descriptors(1024)  # as on Linux; macOS starts with 256
 if len(tempfile.gettempdir()) > 20:  # as on macOS; tests put Unix sockets into tmp_path
     os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", "/tmp")

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Protocol, TypeAlias, runtime_checkable
 
-from metastore.base.quick_dataclass import dataclass
+from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.reading.response_budget import ResponseBudget
 from metastore.engines.records import KeyValue, Sliced
 from metastore.transport.protocol.raft_status import RaftStatus as RaftStatus
@@ -40,7 +40,7 @@ class LogEntry(Protocol):
     def data(self) -> bytes: ...
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class LogRecord:
     """A log entry that DurableLog.recover returns."""
 
@@ -50,7 +50,7 @@ class LogRecord:
     data: bytes
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class SnapshotMeta:
     """Identifies a snapshot of the state after the entry at `index`.
 
@@ -62,7 +62,7 @@ class SnapshotMeta:
     configuration: bytes = b""
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class RecoveredLog:
     """The durable content of a Raft log.
 
@@ -137,7 +137,7 @@ class DurableLog(Protocol):
     def close(self) -> None: ...
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class Applied:
     """The replies to the requests of one applied entry, in the order of the requests.
 
@@ -154,7 +154,7 @@ KeySpan: TypeAlias = tuple[bytes, bytes]
 """The keys from the first to the last one, both included."""
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class LeaseChange:
     """A change that the lease clock of the node must process, in the order of application.
 

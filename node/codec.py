@@ -16,7 +16,7 @@ from typing import Any
 
 import msgpack
 
-from metastore.base.quick_dataclass import dataclass
+from metastore.base.quick_dataclass import quick_dataclass
 from metastore.node.membership.member_record import Membership
 from metastore.node.raft import messages as m
 from metastore.node.raft.model import ConfigurationState, Entry, EntryType, RaftFailed, Snapshot
@@ -237,7 +237,7 @@ _Field = tuple[str, Callable[[Any], Any] | None, Callable[[Any], Any] | None]
 _ENTRY_TYPES = tuple(EntryType)
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class _Shape:
     tag: int
     fields: tuple[_Field, ...] = ()

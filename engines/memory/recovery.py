@@ -9,7 +9,7 @@ import struct
 from itertools import pairwise
 from pathlib import Path
 
-from metastore.base.quick_dataclass import dataclass
+from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.contract import RecoveredLog, StorageDamaged
 from metastore.engines.files import Files
 from metastore.engines.memory.replay import Impossible, Replay
@@ -26,7 +26,7 @@ _NAME = re.compile(r"log-([0-9]{16})\.segment")
 _UNFINISHED = ".unfinished"
 
 
-@dataclass(slots=True)
+@quick_dataclass(slots=True)
 class Segment:
     """One segment file. `highest_index` is that of all its entries, overwritten ones included."""
 
@@ -55,7 +55,7 @@ def create_segment(directory: Path, files: Files, start: SegmentStart) -> Segmen
     return Segment(path, start.sequence, len(record))
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class Found:
     """A recovered log and its segments. `hard_state` is the last one in the segments. The commit
     index in `hard_state` can be past the end of the log; the one in `log` is corrected."""

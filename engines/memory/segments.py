@@ -22,7 +22,7 @@ from collections.abc import Iterator
 from enum import IntEnum
 from typing import NamedTuple
 
-from metastore.base.quick_dataclass import dataclass
+from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.contract import SnapshotMeta
 
 FORMAT_VERSION = 1
@@ -61,7 +61,7 @@ class Record(NamedTuple):
     payload: bytes
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class SegmentStart:
     """The state of the log before the first record of a segment. Earlier segments can be removed
     because this state is stored in the segment."""

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Iterator
 
 import msgpack
 
-from metastore.base.quick_dataclass import dataclass
+from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.contract import SnapshotMeta, StorageDamaged, StorageFailed
 from metastore.engines.records import KeyValue
 from metastore.engines.scalars import SCALARS_FACT, Scalars, decode_scalars
@@ -31,7 +31,7 @@ BYTES_AT_ONCE = 1 << 20
 Fact = tuple[bytes, bytes]
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class Digest:
     """The digest of the state after the entry `applied`.
 
@@ -41,7 +41,7 @@ class Digest:
     value: bytes
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class FrozenState:
     """The input of a digest. Only the thread that computes the digest may read the iterables."""
 

@@ -22,7 +22,7 @@ from operator import itemgetter
 from pathlib import Path
 from typing import Any, Self, TypeAlias
 
-from metastore.base.quick_dataclass import dataclass
+from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.contract import SnapshotMeta
 from metastore.engines.files import Files
 from metastore.engines.records import KEY, MOD, KeyValue, record_bytes
@@ -47,7 +47,7 @@ Order: TypeAlias = tuple[int, Sequence[bytes]]
 Fact: TypeAlias = tuple[bytes, bytes]
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class SnapshotHeader:
     """The log position, the configuration and the revisions of the state in the file."""
 
@@ -56,7 +56,7 @@ class SnapshotHeader:
     compacted_revision: int
 
 
-@dataclass(slots=True)
+@quick_dataclass(slots=True)
 class SnapshotFooter:
     """The totals of the file. `version_bytes` is the sum of record_bytes over all versions. This is
     the size of a store that contains only this snapshot."""

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from itertools import islice
 from typing import Any, Final, TypeVar
 
-from metastore.base.quick_dataclass import dataclass
+from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.contract import Store
 from metastore.node.access import strangers, token_frames
 from metastore.node.access.held_frames import HeldFrames
@@ -50,7 +50,7 @@ _WATCH_FRAMES = frozenset((Watch, Credit, Cancel, ProgressRequest))
 T = TypeVar("T")
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_dataclass(frozen=True, slots=True, kw_only=True)
 class AdmissionLimits:
     """`requests_in_flight_max` is the limit for one connection. `tick_ms` is the time between two
     calls of tick()."""
@@ -60,7 +60,7 @@ class AdmissionLimits:
     tick_ms: int
 
 
-@dataclass(slots=True)
+@quick_dataclass(slots=True)
 class _Connection:
     """A connection in use. `key` is the public key of the client, or "" without a secret."""
 

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Collection, Mapping
 from enum import StrEnum
 
-from metastore.base.quick_dataclass import dataclass
+from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.snapshots.digests import UNREADABLE
 
 
@@ -22,7 +22,7 @@ class Verdict(StrEnum):
     OTHER_FORMAT = "other format"  # another release computed the digest
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class Answer:
     """The digest that one replica sent."""
 

@@ -10,7 +10,7 @@ MalformedMessage and no other exception.
 
 import struct
 
-from metastore.base.quick_dataclass import dataclass
+from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.snapshots.digests import DIGEST_BYTES
 from metastore.node.codec import MalformedMessage
 
@@ -21,7 +21,7 @@ _LAYOUT = struct.Struct(f">4sBBHQQ{DIGEST_BYTES}s")
 _INTEGER_MAX = (1 << 63) - 1
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class Report:
     """The digest of the sender's state as of the CHECK at (`index`, `term`)."""
 
@@ -31,7 +31,7 @@ class Report:
     value: bytes
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class Wish:
     """The sender has just started and requests a comparison."""
 

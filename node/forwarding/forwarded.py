@@ -7,7 +7,7 @@ message then passes the same gate and the same request handler as any other mess
 import struct
 from collections.abc import Callable, Sequence
 
-from metastore.base.quick_dataclass import dataclass
+from metastore.base.quick_dataclass import quick_dataclass
 from metastore.node.forwarding import frames
 from metastore.node.raft.model import Role
 from metastore.node.raft.node import RaftCore
@@ -28,7 +28,7 @@ def is_forwarded(identity: bytes) -> bool:
     return identity.startswith(_MARK)
 
 
-@dataclass(slots=True)
+@quick_dataclass(slots=True)
 class _Sender:
     """The requests from one process of another node. All numbers up to `last` are settled: their
     requests were accepted, or are permanently lost. `is_open` is True if no request from `start` to

@@ -8,7 +8,7 @@ Otherwise, the outcome is reported as unknown.
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 
-from metastore.base.quick_dataclass import dataclass
+from metastore.base.quick_dataclass import quick_dataclass
 from metastore.node.codec import MalformedMessage
 from metastore.node.forwarding import frames
 from metastore.node.forwarding.frames import ForwardedRequest
@@ -30,7 +30,7 @@ ANSWER_TICKS_MAX = 50  # same as READ_TIMEOUT_TICKS in pending_reads.py
 FAREWELL_TICKS = 5  # time for the answers of a former leader
 
 
-@dataclass(slots=True)
+@quick_dataclass(slots=True)
 class _PendingRequest:
     waiter: Waiter
     size_bytes: int

@@ -5,14 +5,14 @@ planning.py fills in a draft, and validation.py checks it. This module has no si
 
 from collections.abc import Callable, Collection
 
-from metastore.base.quick_dataclass import dataclass
+from metastore.base.quick_dataclass import quick_dataclass
 from metastore.node.membership.member_record import MemberRecord, Membership, encode_edits
 from metastore.node.raft.model import Change, ChangeType, ConfigurationChange, Transition
 from metastore.transport.protocol.member_ops import NO_SUCH_MEMBER
 from metastore.transport.protocol.schema import Code
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class Plan:
     """A change to propose. `leaves` contains the members that the change removes from the
     configuration. If the leader is one of them, it must first transfer its leadership."""
@@ -21,7 +21,7 @@ class Plan:
     leaves: frozenset[int] = frozenset()
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class Refused:
     """The request changes nothing. `code` and `message` are its result.
 
@@ -34,7 +34,7 @@ class Refused:
     may_pass: bool = False
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class Nothing:
     """There is nothing to change, because the change is already in effect."""
 

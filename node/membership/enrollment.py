@@ -16,7 +16,7 @@ from dataclasses import replace
 from itertools import count
 from typing import NamedTuple
 
-from metastore.base.quick_dataclass import dataclass
+from metastore.base.quick_dataclass import quick_dataclass
 from metastore.node.membership.address_book import to_record
 from metastore.node.membership.member_record import MemberRecord, Membership, first_membership
 from metastore.node.settings.schema import Settings
@@ -54,7 +54,7 @@ class Applicant(NamedTuple):
         return (ChangeKind.ENROLL, record.node_id if node_id is None else node_id, *fields)
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class Enrolled:
     """The place of this node. `initial_members` contains the members of the new cluster, with their
     directories. It is empty if the node joins a cluster that exists."""

@@ -12,7 +12,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Protocol
 
-from metastore.base.quick_dataclass import dataclass
+from metastore.base.quick_dataclass import quick_dataclass
 from metastore.node import logs
 from metastore.node.membership.drafts import Refusal
 from metastore.node.membership.enrollment import HAS_NO_DATA, Applicant, id_for
@@ -63,7 +63,7 @@ class Connections(Protocol):
     def on_join(self, node_id: int, directory_id: int, peer: str) -> None: ...
 
 
-@dataclass(slots=True)
+@quick_dataclass(slots=True)
 class _Pending:
     """The change that this leader proposed, and the clients that wait for it."""
 

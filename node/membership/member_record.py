@@ -12,7 +12,7 @@ from typing import Any
 
 import msgpack
 
-from metastore.base.quick_dataclass import dataclass
+from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.contract import EntryUnreadable
 from metastore.node.raft.model import ConfigurationChange, ConfigurationState, Entry
 from metastore.transport.peers.peer_handshake import UNNAMED, BootstrapId
@@ -28,7 +28,7 @@ class RecordDamaged(Exception):
     """The bytes are not a member list that this version can decode."""
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class MemberRecord:
     """One member.
 
@@ -62,7 +62,7 @@ class MemberRecord:
         return self.role != Role.LEARNER
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class Membership:
     """The member list after one log entry.
 

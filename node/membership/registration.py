@@ -20,7 +20,7 @@ from typing import TypeAlias
 
 import zmq
 
-from metastore.base.quick_dataclass import dataclass
+from metastore.base.quick_dataclass import quick_dataclass
 from metastore.node import logs
 from metastore.node.membership.enrollment import Enrolled
 from metastore.node.membership.registration_frames import Application, shortened
@@ -67,14 +67,14 @@ ONLY_FOREIGN = (
 _FOREIGN = (ErrorCode.WRONG_CLUSTER, ErrorCode.WRONG_VERSION)
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class RefusedForGood:
     """A permanent refusal: RemovedFromCluster, LostData, OtherBootstrap or JoinRefused."""
 
     error: Exception
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class Asked:
     """Reports that every known address was asked once more, without success, for these `reasons`.
 
@@ -89,7 +89,7 @@ Final: TypeAlias = Registered | Enrolled | RefusedForGood
 Report: TypeAlias = Final | Asked
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class _Redirect:
     """A redirect to the leader. `address` is "" if the address of the leader is not known."""
 
@@ -97,7 +97,7 @@ class _Redirect:
     reason: str
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class _NotAccepted:
     """This address did not accept the registration. A later attempt may succeed."""
 

@@ -7,7 +7,7 @@ listen at a former address of the cluster, so the answers are not trusted.
 import re
 from collections.abc import Sequence
 
-from metastore.base.quick_dataclass import dataclass
+from metastore.base.quick_dataclass import quick_dataclass
 from metastore.node.membership.enrollment import Applicant, Enrolled, list_digest, place_or_none
 from metastore.node.membership.member_record import MemberRecord
 from metastore.node.settings.values import NODE_ID_MAX
@@ -37,7 +37,7 @@ TEXT_CHARACTERS_MAX = 1000  # limit for texts from other nodes, in the log and i
 _FIELD_TYPES = tuple(MemberInfo.__annotations__.values())
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class Registered:
     """The leader's member list contains this node with its current addresses. `members` are all
     members."""

@@ -9,12 +9,12 @@ from collections.abc import Callable
 from dataclasses import field
 from typing import Any
 
-from metastore.base.quick_dataclass import dataclass
+from metastore.base.quick_dataclass import quick_dataclass
 
 PERIOD_S = 60.0
 
 
-@dataclass(slots=True)
+@quick_dataclass(slots=True)
 class _Event:
     """The occurrences of one event since its last log line.
 

@@ -18,7 +18,7 @@ from typing import Any
 
 from metastore import __version__
 from metastore.base.certificates import end_of_certificate
-from metastore.base.quick_dataclass import dataclass
+from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.contract import RaftStatus
 from metastore.health.statuses import Symptoms
 from metastore.metrics.histogram import DURATION_BOUNDS_S, Histogram
@@ -34,7 +34,7 @@ FRESH_WAIT_S = 0.25  # for new details; a hanging loop publishes none
 METHOD_SHOWN_MAX = 64  # characters of an unknown method that are repeated in the error
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class PeerStatus:
     """The replication progress of a peer, as stored by the leader."""
 
@@ -50,7 +50,7 @@ class PeerStatus:
         return asdict(self)
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class SyncLatency:
     """Statistics of the last syncs of the log, at most LATENCIES_KEPT. `p50`, `p99` and `max` are
     in milliseconds. The percentiles use the nearest-rank method."""
@@ -116,7 +116,7 @@ class SyncLatencies:
         return SyncLatency.of(self._samples_ms.copy())
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_dataclass(frozen=True, slots=True, kw_only=True)
 class Details:
     """The facts that change more slowly than the Raft state (see status_publisher.py). Sizes are in
     bytes."""
@@ -152,7 +152,7 @@ class Details:
     counters: Mapping[str, int] = field(default_factory=dict)  # must not change after publication
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class _Published:
     raft: RaftStatus
     details: Details

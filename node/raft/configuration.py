@@ -6,7 +6,7 @@ keeps one Tracker. The code here does not decide when a configuration changes.
 
 from collections.abc import Iterable
 
-from metastore.base.quick_dataclass import dataclass
+from metastore.base.quick_dataclass import quick_dataclass
 from metastore.node.raft.model import ConfigurationState
 from metastore.node.raft.progress import Inflights, Progress
 from metastore.node.raft.quorum import VoteResult, joint_commit, joint_vote
@@ -18,7 +18,7 @@ def _hex(ids: Iterable[int]) -> str:
     return "(" + " ".join(f"{node_id:x}" for node_id in sorted(ids)) + ")"
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class Configuration:
     """The voters and learners of a cluster. A joint configuration has two halves, `voters` and
     `voters_outgoing`; otherwise, `voters_outgoing` is empty. No node is both a voter and a learner.

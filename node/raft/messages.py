@@ -6,13 +6,13 @@ logs. Local messages are never sent over the network.
 
 from typing import ClassVar, TypeAlias
 
-from metastore.base.quick_dataclass import dataclass
+from metastore.base.quick_dataclass import quick_dataclass
 from metastore.node.raft.model import NO_NODE, Entry, HardState, Snapshot
 
 _NO_SNAPSHOT = Snapshot()
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_dataclass(frozen=True, slots=True, kw_only=True)
 class _Message:
     name: ClassVar[str] = ""
     sender: int = NO_NODE
@@ -20,21 +20,21 @@ class _Message:
     term: int = 0
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_dataclass(frozen=True, slots=True, kw_only=True)
 class Campaign(_Message):
     """A local message that starts an election immediately."""
 
     name: ClassVar[str] = "MsgHup"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_dataclass(frozen=True, slots=True, kw_only=True)
 class SendHeartbeats(_Message):
     """A local message that makes the leader send its heartbeats."""
 
     name: ClassVar[str] = "MsgBeat"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_dataclass(frozen=True, slots=True, kw_only=True)
 class CheckQuorum(_Message):
     """A local message that makes the leader check whether a quorum has replied since the last
     check."""
@@ -42,7 +42,7 @@ class CheckQuorum(_Message):
     name: ClassVar[str] = "MsgCheckQuorum"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_dataclass(frozen=True, slots=True, kw_only=True)
 class Propose(_Message):
     """Entries that the leader must append. The `index` and `term` of the entries are not set yet.
     The `term` of this message stays 0. `sender` is 0 if this node made the proposal."""
@@ -51,7 +51,7 @@ class Propose(_Message):
     entries: tuple[Entry, ...] = ()
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_dataclass(frozen=True, slots=True, kw_only=True)
 class AppendEntries(_Message):
     name: ClassVar[str] = "MsgApp"
     prev_log_index: int = 0
@@ -60,7 +60,7 @@ class AppendEntries(_Message):
     commit_index: int = 0
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_dataclass(frozen=True, slots=True, kw_only=True)
 class AppendEntriesReply(_Message):
     """The reply to AppendEntries or InstallSnapshot. If `rejected` is false, the follower's log
     matches the leader's log up to `index`. If `rejected` is true, `index` is the rejected
@@ -74,7 +74,7 @@ class AppendEntriesReply(_Message):
     hint_term: int = 0
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_dataclass(frozen=True, slots=True, kw_only=True)
 class RequestVote(_Message):
     name: ClassVar[str] = "MsgVote"
     last_log_index: int = 0
@@ -82,7 +82,7 @@ class RequestVote(_Message):
     forced: bool = False  # true in a leadership transfer; voters then ignore the leader lease
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_dataclass(frozen=True, slots=True, kw_only=True)
 class RequestPreVote(_Message):
     name: ClassVar[str] = "MsgPreVote"
     last_log_index: int = 0
@@ -90,25 +90,25 @@ class RequestPreVote(_Message):
     forced: bool = False
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_dataclass(frozen=True, slots=True, kw_only=True)
 class RequestVoteReply(_Message):
     name: ClassVar[str] = "MsgVoteResp"
     rejected: bool = False
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_dataclass(frozen=True, slots=True, kw_only=True)
 class RequestPreVoteReply(_Message):
     name: ClassVar[str] = "MsgPreVoteResp"
     rejected: bool = False
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_dataclass(frozen=True, slots=True, kw_only=True)
 class InstallSnapshot(_Message):
     name: ClassVar[str] = "MsgSnap"
     snapshot: Snapshot = _NO_SNAPSHOT
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_dataclass(frozen=True, slots=True, kw_only=True)
 class Heartbeat(_Message):
     """A heartbeat of the leader. `read_sequence` is the newest number in the leader's ReadQueue, or
     0 if no read or lease needs a confirmation. The follower returns this number in its reply, which
@@ -124,20 +124,20 @@ class Heartbeat(_Message):
     successors: tuple[int, ...] = ()
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_dataclass(frozen=True, slots=True, kw_only=True)
 class HeartbeatReply(_Message):
     name: ClassVar[str] = "MsgHeartbeatResp"
     read_sequence: int = 0
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_dataclass(frozen=True, slots=True, kw_only=True)
 class ReportUnreachable(_Message):
     """A local report that the last message to the node `sender` was not delivered."""
 
     name: ClassVar[str] = "MsgUnreachable"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_dataclass(frozen=True, slots=True, kw_only=True)
 class ReportSnapshot(_Message):
     """A local report that the snapshot transfer to the node `sender` has ended. `rejected` is true
     if the transfer failed."""
@@ -146,24 +146,24 @@ class ReportSnapshot(_Message):
     rejected: bool = False
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_dataclass(frozen=True, slots=True, kw_only=True)
 class TransferLeadership(_Message):
     """A request to transfer leadership. `sender` is the id of the intended new leader."""
 
     name: ClassVar[str] = "MsgTransferLeader"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_dataclass(frozen=True, slots=True, kw_only=True)
 class TimeoutNow(_Message):
     name: ClassVar[str] = "MsgTimeoutNow"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_dataclass(frozen=True, slots=True, kw_only=True)
 class ForgetLeader(_Message):
     name: ClassVar[str] = "MsgForgetLeader"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_dataclass(frozen=True, slots=True, kw_only=True)
 class ReadIndex(_Message):
     """A request for the read index of a linearizable read. `term` stays 0. `context` is chosen by
     the caller and identifies the read."""
@@ -172,14 +172,14 @@ class ReadIndex(_Message):
     context: bytes = b""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_dataclass(frozen=True, slots=True, kw_only=True)
 class ReadIndexReply(_Message):
     name: ClassVar[str] = "MsgReadIndexResp"
     read_index: int = 0
     context: bytes = b""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_dataclass(frozen=True, slots=True, kw_only=True)
 class StorageAppend(_Message):
     """An instruction to the append thread. The thread first makes the snapshot and the entries
     durable, then the hard state. After that, the thread sends `responses`. `hard_state` is None if
@@ -192,7 +192,7 @@ class StorageAppend(_Message):
     responses: tuple["Message", ...] = ()
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_dataclass(frozen=True, slots=True, kw_only=True)
 class StorageAppendReply(_Message):
     """The append thread's reply to StorageAppend. If the log still contains the entry (`index`,
     `log_term`), all entries up to `index` are durable. `index` is 0 if the reply covers no
@@ -204,14 +204,14 @@ class StorageAppendReply(_Message):
     snapshot: Snapshot | None = None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_dataclass(frozen=True, slots=True, kw_only=True)
 class StorageApply(_Message):
     name: ClassVar[str] = "MsgStorageApply"
     entries: tuple[Entry, ...] = ()
     responses: tuple["Message", ...] = ()
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_dataclass(frozen=True, slots=True, kw_only=True)
 class StorageApplyReply(_Message):
     name: ClassVar[str] = "MsgStorageApplyResp"
     entries: tuple[Entry, ...] = ()

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import field
 from enum import Enum, IntEnum
 
-from metastore.base.quick_dataclass import dataclass
+from metastore.base.quick_dataclass import quick_dataclass
 
 NO_NODE = 0
 # Reserved ids of the two storage threads in asynchronous mode; no node may use them.
@@ -71,7 +71,7 @@ class EntryType(IntEnum):
     CONFIGURATION = 2
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class Entry:
     """One log entry. `data` is opaque for NORMAL entries. For the other types, `data` is an encoded
     ConfigurationChange."""
@@ -98,7 +98,7 @@ def total_bytes(entries: Sequence[Entry]) -> int:
     return payload_bytes(entries) + len(entries) * ENTRY_OVERHEAD_BYTES
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class HardState:
     """State that must be durable before the node sends any reply that depends on it (see `PROMISES`
     in state.py)."""
@@ -112,13 +112,13 @@ class HardState:
         return not (self.term or self.voted_for or self.commit_index)
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class SoftState:
     leader_id: int = NO_NODE
     role: Role = Role.FOLLOWER
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class ConfigurationState:
     """A configuration in the form that snapshots contain. All node ids are in ascending order."""
 
@@ -129,7 +129,7 @@ class ConfigurationState:
     auto_leave: bool = False
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class Snapshot:
     """A snapshot of the state up to and including `index`. Index 0 means that there is no snapshot.
     `data` may be empty if the runtime transfers the state separately, as files or chunks."""
@@ -153,13 +153,13 @@ class Transition(IntEnum):
     JOINT_EXPLICIT = 2  # joint configuration that is left by an empty change
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class Change:
     type: ChangeType
     node_id: int
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class ConfigurationChange:
     """A proposal to change the configuration. An empty proposal with the transition AUTO means
     "leave the joint configuration"."""
@@ -198,7 +198,7 @@ class ConfigurationChange:
         return cls(changes, Transition(data[0]), data[end:])
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class ReadState:
     """The read index of a linearizable read. The node may serve the read when last_applied >=
     read_index. `context` is the value that the caller passed with the read."""

@@ -8,7 +8,7 @@ reading order; read it last.
 from collections.abc import Sequence
 from copy import deepcopy
 
-from metastore.base.quick_dataclass import dataclass
+from metastore.base.quick_dataclass import quick_dataclass
 from metastore.node.raft import messages as m
 from metastore.node.raft import reads, replication, succession
 from metastore.node.raft.config import RaftConfig
@@ -54,7 +54,7 @@ REPLIES = frozenset(
 )
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class BasicStatus:
     """The main state of one node. Creating this object is cheap."""
 
@@ -67,7 +67,7 @@ class BasicStatus:
     role: Role
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class CoreStatus(BasicStatus):
     """The basic status plus the configuration and the replication progress of each node id.
 

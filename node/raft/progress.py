@@ -8,7 +8,7 @@ the log nor other peers are accessed.
 from collections import deque
 from enum import Enum
 
-from metastore.base.quick_dataclass import dataclass
+from metastore.base.quick_dataclass import quick_dataclass
 from metastore.node.raft.model import RaftFailed
 
 
@@ -70,7 +70,7 @@ class Inflights:
         return twin
 
 
-@dataclass(slots=True)
+@quick_dataclass(slots=True)
 class Progress:
     """The replication progress of one peer. The peer's log matches the leader's log up to
     `match_index`. The next message starts at `next_index`, which is always higher than

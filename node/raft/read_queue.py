@@ -6,7 +6,7 @@ This module only stores data for one term of a leader and sends no messages.
 
 from collections import deque
 
-from metastore.base.quick_dataclass import dataclass
+from metastore.base.quick_dataclass import quick_dataclass
 from metastore.node.raft.messages import ReadIndex
 from metastore.node.raft.model import NO_LIMIT
 
@@ -15,7 +15,7 @@ from metastore.node.raft.model import NO_LIMIT
 ROUNDS_MAX = 64
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class PendingRead:
     sequence: int
     read_index: int  # the commit index when the leader received the read

@@ -4,7 +4,7 @@ Not part of the reading order; read it after raft.py. Some messages may be sent 
 data is on disk. This module only describes the work and does no input or output.
 """
 
-from metastore.base.quick_dataclass import dataclass
+from metastore.base.quick_dataclass import quick_dataclass
 from metastore.node.raft.messages import (
     Message,
     StorageAppend,
@@ -25,7 +25,7 @@ from metastore.node.raft.model import (
 from metastore.node.raft.raft import Raft
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class Ready:
     """The work that the core currently has for the driver.
 

@@ -12,7 +12,7 @@ from dataclasses import field
 from functools import partial
 from typing import TypeAlias
 
-from metastore.base.quick_dataclass import dataclass
+from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.contract import SnapshotMeta, Store
 from metastore.engines.files import Files
 from metastore.engines.snapshots.background import BackgroundWork
@@ -40,7 +40,7 @@ class _Stopped(Exception):
     """Raised on a thread of a backup if the node is stopping."""
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class Exported:
     """An open, complete snapshot file and the description of its content."""
 
@@ -51,7 +51,7 @@ class Exported:
     sha256: bytes
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class Done:
     """A report to the loop that a thread has finished a piece of work for the backup `name`."""
 
@@ -60,7 +60,7 @@ class Done:
     request_id: int  # of the request that started the work
 
 
-@dataclass(slots=True)
+@quick_dataclass(slots=True)
 class _Backup:
     """A backup in progress. The backup first waits for a snapshot and its export. Then the client
     fetches the file.

@@ -7,7 +7,7 @@ already being computed, all its clients get the same reply.
 
 from collections.abc import Callable, Sequence
 
-from metastore.base.quick_dataclass import dataclass
+from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.contract import Store
 from metastore.node.requests.pending_proposals import Waiter, single_operation
 from metastore.transport.protocol import schema
@@ -22,7 +22,7 @@ _CHECK = auth(AuthAction.CHECK, int(Need.ADMIN), b"", b"")  # a hash depends on 
 Question = tuple[int, int]
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class Hashed:
     """A report to the loop with the reply to all HASH requests that have this question."""
 

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from dataclasses import field
 from typing import NamedTuple
 
-from metastore.base.quick_dataclass import dataclass
+from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.reading.response_budget import Kept
 from metastore.node.requests.pending_proposals import Request
 
@@ -19,7 +19,7 @@ READ_TIMEOUT_TICKS = 50  # then refuse the read, because no quorum replied
 READS_BYTES_MAX = 64 << 20  # of all waiting reads, which can wait long without a quorum
 
 
-@dataclass(slots=True)
+@quick_dataclass(slots=True)
 class ReadBatch:
     contexts: list[bytes]  # of all requests to the core for this batch
     requests: list[Request]
@@ -36,7 +36,7 @@ class LongRead(NamedTuple):
     kept: Kept
 
 
-@dataclass(slots=True)
+@quick_dataclass(slots=True)
 class PendingReads:
     """The waiting reads of one node.
 

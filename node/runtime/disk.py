@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from queue import Empty, SimpleQueue
 from typing import Literal, TypeAlias
 
-from metastore.base.quick_dataclass import dataclass
+from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.contract import DurableLog, SnapshotMeta
 from metastore.node.monitoring.status_board import SyncLatencies
 from metastore.node.raft.messages import StorageAppend
@@ -19,7 +19,7 @@ from metastore.node.raft.messages import StorageAppend
 SyncMode: TypeAlias = Literal["always", "interval", "never"]
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class Append:
     """A job that writes the entries, the hard state and the snapshot metadata of `message` to the
     log.
@@ -33,12 +33,12 @@ class Append:
     must_last: bool = False
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class Compact:
     snapshot: SnapshotMeta
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class Durable:
     """A report to the loop that these appends are on disk, in this order. Their responses may now
     be sent."""
@@ -46,7 +46,7 @@ class Durable:
     messages: Sequence[StorageAppend]
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class DiskFailed:
     """A report to the loop that the disk thread has ended because of `error`.
 

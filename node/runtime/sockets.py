@@ -11,7 +11,7 @@ from typing import Any
 
 import zmq
 
-from metastore.base.quick_dataclass import dataclass
+from metastore.base.quick_dataclass import quick_dataclass
 from metastore.node.access.handshakes import HandshakeAuthenticator
 from metastore.node.access.node_keys import NodeSecurity
 from metastore.node.monitoring.status_board import StatusBoard
@@ -33,7 +33,7 @@ from metastore.transport.snapshots.snapshot_receiver import SnapshotReceiver, Sn
 from metastore.transport.status_socket import StatusServer, anybody
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class ThreadDied:
     """Reports to the loop that the thread of a socket has ended unexpectedly. The node must then
     stop."""
@@ -52,7 +52,7 @@ class ThreadDied:
 RECEIVED_FOLDER = "received"  # below the data directory; for snapshots that are being received
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class Sockets:
     peers: PeerTransport
     clients: ClientSocket

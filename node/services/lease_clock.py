@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable, Sequence
 from heapq import heapify, heappop, heappush
 
-from metastore.base.quick_dataclass import dataclass
+from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.contract import Store
 
 CHECKPOINT_INTERVAL_S = 10.0
@@ -25,7 +25,7 @@ LEASES_EXAMINED_MAX = 5_000  # in one call of `checkpoints`
 _QUEUE_SLACK = 1_024
 
 
-@dataclass(slots=True)
+@quick_dataclass(slots=True)
 class _LeaseTimes:
     """The times of one lease.
 

@@ -20,7 +20,7 @@ from typing import Any
 
 from metastore.base import system
 from metastore.base.private_files import keep_mode
-from metastore.base.quick_dataclass import dataclass
+from metastore.base.quick_dataclass import quick_dataclass
 from metastore.node.settings.values import DEFAULT_CLUSTER, parse_cluster_id
 from metastore.node.storage.identity_errors import DataDirectoryForeign as DataDirectoryForeign
 from metastore.node.storage.identity_errors import DataDirectoryLocked as DataDirectoryLocked
@@ -44,7 +44,7 @@ _IGNORED_NAMES = {LOCK_FILE, "lost+found", ".DS_Store"}  # the Finder of macOS l
 _FIELD_TYPES = {"engine": str, "has_log": bool, "joined": bool}  # all other fields: int
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class Identity:
     """The identity of a node, as stored in its data directory.
 

@@ -8,7 +8,7 @@ This module handles all these cases before the core is created.
 
 from collections.abc import Sequence
 
-from metastore.base.quick_dataclass import dataclass
+from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.contract import (
     DurableLog,
     EntryUnreadable,
@@ -69,7 +69,7 @@ class LogMirror(MemoryStorage):
         return lowest
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class Recovered:
     """The recovered state of a node.
 

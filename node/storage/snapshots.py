@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Protocol
 
-from metastore.base.quick_dataclass import dataclass
+from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.contract import SnapshotMeta, StorageDamaged, StorageFailed, Store
 from metastore.engines.files import Files
 from metastore.node.codec import MalformedMessage, unpack_snapshot_facts
@@ -24,7 +24,7 @@ WITNESS_FOLDER = "for-witnesses"  # below the data directory; for snapshots with
 TRAILING_BYTES_SHARE = 4  # entries kept before a snapshot use at most this part of bytes_max
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class Saved:
     """A report to the loop that the store has written the requested snapshot. After a failure,
     `error` is set."""
@@ -32,7 +32,7 @@ class Saved:
     error: Exception | None
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class Sent:
     """A report to the loop that the transfer of a snapshot to a peer has ended. A failure without a
     `reason` is part of normal operation."""
@@ -42,7 +42,7 @@ class Sent:
     reason: str
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class Unusable:
     """A report to the loop that the store cannot read its own data or write a received snapshot.
 
@@ -52,7 +52,7 @@ class Unusable:
     error: StorageDamaged | StorageFailed
 
 
-@dataclass(frozen=True, slots=True)
+@quick_dataclass(frozen=True, slots=True)
 class Received:
     """A report to the loop that a complete snapshot file has arrived and that the store has
     prepared it."""

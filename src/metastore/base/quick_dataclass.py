@@ -3,14 +3,17 @@
 The standard decorator compiles up to six methods for each class, which took a third of the start of
 a node. Most of these methods are never called. This decorator compiles each one at its first use.
 
-Only mypy checks `frozen`. If an object is frozen at run time, Python needs more than twice the time
-to create it. Classes that users get must therefore use the standard decorator.
+Python needs more than twice the time to create a frozen object. So only mypy and the tests enforce
+`frozen`, and a running node does not. Classes that users get must use the standard decorator.
 """
 
 import dataclasses
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any, TypeVar, dataclass_transform
 
+enforces_frozen = False  # the tests set this before they import a node
+
+_T = TypeVar("_T")
 _NO_METHODS = {"init": False, "repr": False, "eq": False}
 # For each method, the option with which the standard decorator creates it.
 _OPTIONS = {"__init__": "init", "__repr__": "repr", "__eq__": "eq", "__hash__": "unsafe_hash"}
@@ -33,8 +36,12 @@ class _Deferred:
         return method.__get__(instance, owner)
 
 
-def _dataclass(*, frozen: bool = False, **options: bool) -> Callable[[type], type]:
-    def decorate(cls: type) -> type:
+@dataclass_transform(field_specifiers=(dataclasses.field,))
+def quick_dataclass(*, frozen: bool = False, **options: bool) -> Callable[[type[_T]], type[_T]]:
+    if frozen and enforces_frozen:
+        return dataclasses.dataclass(frozen=True, **options)
+
+    def decorate(cls: type[_T]) -> type[_T]:
         # Without a docstring, the standard decorator would compute one from the signature.
         cls.__doc__ = cls.__doc__ or cls.__name__
         cls = dataclasses.dataclass(cls, **_NO_METHODS, **options)
@@ -44,9 +51,3 @@ def _dataclass(*, frozen: bool = False, **options: bool) -> Callable[[type], typ
         return cls
 
     return decorate
-
-
-if TYPE_CHECKING:
-    from dataclasses import dataclass as dataclass
-else:
-    dataclass = _dataclass
