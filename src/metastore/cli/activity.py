@@ -8,8 +8,7 @@ from datetime import UTC, datetime
 import click
 
 from metastore.cli.addresses import open_client
-from metastore.cli.terminal.formats import TABLE, output_option, write_document
-from metastore.cli.terminal.printing import write_table
+from metastore.cli.terminal.printing import TABLE, output_option, write_document, write_table
 from metastore.client.errors import PermissionDenied
 from metastore.client.jobs.listing import (
     JobInfo,

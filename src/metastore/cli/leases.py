@@ -10,18 +10,19 @@ import click
 
 from metastore.cli.addresses import open_client
 from metastore.cli.exit_codes import ExitCode
-from metastore.cli.terminal.formats import (
+from metastore.cli.terminal.interrupts import until_interrupted, while_read
+from metastore.cli.terminal.json_lines import encode_field
+from metastore.cli.terminal.printing import (
     JSON,
     TABLE,
     output_option,
     stream_option,
     write_document,
     write_item_now,
+    write_line,
+    write_line_now,
 )
-from metastore.cli.terminal.interrupts import until_interrupted, while_read
-from metastore.cli.terminal.json_lines import encode_field
 from metastore.cli.terminal.printing import lease_id as to_lease_id
-from metastore.cli.terminal.printing import write_line, write_line_now
 from metastore.client import ops
 from metastore.client.client import Client
 from metastore.client.errors import Unavailable

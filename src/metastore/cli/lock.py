@@ -17,9 +17,22 @@ from metastore.base.private_files import inherited_umask
 from metastore.cli.addresses import open_client
 from metastore.cli.exit_codes import ExitCode
 from metastore.cli.process_tree import guard, stop_tree, tree_of
-from metastore.cli.terminal.formats import stream_option
-from metastore.cli.terminal.interrupts import LOOK_S_MAX, hold, interrupted_by_sigterm
-from metastore.cli.terminal.printing import held_line
+from metastore.cli.terminal.interrupts import (
+    LOOK_S_MAX,
+    hold,
+    interrupted_by_sigterm,
+    until_interrupted,
+    while_read,
+)
+from metastore.cli.terminal.printing import (
+    JSON,
+    held_line,
+    item_fields,
+    pair_line,
+    stream_option,
+    write_item_now,
+    write_line_now,
+)
 from metastore.client.errors import LeaseLost
 from metastore.client.recipes.contender import TTL_S
 from metastore.client.recipes.lease import Lease
@@ -168,3 +181,40 @@ def _stop(process: "subprocess.Popen[bytes]", remaining_s: float) -> None:
     click.echo(f"metastore: the lock {state}; stopping the command", err=True)
     stop_tree(tree_of(process.pid), remaining_s or STOP_S_MAX)
     process.wait()
+
+
+@click.command()
+@click.argument("name")
+@click.argument("value", required=False)
+@click.option("--listen", is_flag=True, help="Print the key and the value of every new leader.")
+@ttl_option
+@stream_option
+@click.pass_context
+def elect(
+    ctx: click.Context, name: str, value: str | None, listen: bool, ttl_s: int, output: str
+) -> None:
+    """Become a candidate in the election NAME with VALUE. Once elected, print the key and the
+    fencing token, and lead until Ctrl-C.
+
+    \b
+    metastore elect scheduler host-a
+    metastore elect --listen scheduler
+
+    Exits with 1 if the leadership is lost.
+    """
+    if (value is None) != listen:
+        raise click.UsageError("give the VALUE of a candidate, or --listen", ctx)
+    with interrupted_by_sigterm(), open_client(ctx) as client:
+        if value is None:
+            with until_interrupted(), while_read():
+                for leader in client.election(os.fsencode(name)).observe():
+                    if output == JSON:
+                        write_item_now(item_fields(leader))
+                    else:
+                        write_line_now(pair_line(leader))
+            return
+        with client.lease(ttl_s) as lease:
+            election = client.election(os.fsencode(name), lease=lease)
+            election.campaign(os.fsencode(value))
+            hold(lease, held_line(election.key, election.fencing_token, output))
+            election.resign()

@@ -45,15 +45,15 @@ SUBCOMMANDS = {
     "get": Entry("keys", "get", "Print the value of a key, or of many keys."),
     "del": Entry("keys", "delete", "Delete a key, or all keys with a prefix."),
     "txn": Entry("txn", "txn", "Change several keys at one revision if conditions are true."),
-    "watch": Entry("watch", "watch", "Print changes as they happen."),
+    "watch": Entry("keys", "watch", "Print changes as they happen."),
     "lease": Entry("leases", "lease", "Grant, renew, show and revoke leases."),
     "lock": Entry("lock", "lock", "Run a command while a lock is held."),
     "locks": Entry("activity", "locks", "Show who holds each lock, and who waits."),
     "jobs": Entry("activity", "jobs", "Show where each job runs, and its last result."),
-    "elect": Entry("election", "elect", "Stand for an election, or watch one."),
-    "compact": Entry("cluster.history", "compact", "Delete old versions from before a revision."),
+    "elect": Entry("lock", "elect", "Stand for an election, or watch one."),
+    "compact": Entry("cluster.check", "compact", "Delete old versions from before a revision."),
     "check": Entry("cluster.check", "check", "Compare the data of all replicas."),
-    "hash": Entry("cluster.history", "hash_", "Compare the checksums of the keys of all nodes."),
+    "hash": Entry("cluster.check", "hash_", "Compare the checksums of the keys of all nodes."),
     "status": Entry(
         "cluster.status", "status", "Show every node, and whether the cluster is healthy."
     ),
@@ -63,8 +63,8 @@ SUBCOMMANDS = {
     ),
     "member": Entry("cluster.member", "member", "Show and change the members of the cluster."),
     "transfer": Entry("cluster.member", "transfer", "Transfer the leadership to another node."),
-    "load": Entry("bulk.load", "load", "Store keys and values from a file of JSON lines."),
-    "dump": Entry("bulk.dump", "dump", "Print keys and values as JSON lines."),
+    "load": Entry("bulk", "load", "Store keys and values from a file of JSON lines."),
+    "dump": Entry("bulk", "dump", "Print keys and values as JSON lines."),
     "backup": Entry("cluster.backup", "backup", "Save all data of a running cluster to a file."),
     "restore": Entry(
         "offline.restore", "restore", "Create a member of a new cluster from a backup."
@@ -76,7 +76,7 @@ SUBCOMMANDS = {
     "token": Entry("cluster.tokens", "token", "Create, list and revoke the tokens of programs."),
     "secret": Entry("cluster.secret", "secret", "Create or rotate the secret of a cluster."),
     "verify": Entry(
-        "offline.verify", "verify", "Check the data directory of a stopped node, or a backup."
+        "offline.inspection", "verify", "Check the data directory of a stopped node, or a backup."
     ),
     "inspect": Entry("offline.inspection", "inspect", "Show the data directory of a stopped node."),
 }

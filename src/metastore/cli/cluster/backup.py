@@ -10,14 +10,13 @@ import zmq
 
 from metastore.cli.addresses import find_endpoints, find_security, open_client
 from metastore.cli.exit_codes import ExitCode
-from metastore.cli.terminal.formats import TABLE, output_option, write_document
 from metastore.cli.terminal.outputs import (
     STANDARD_OUTPUT,
     output_argument,
     output_path,
     report,
 )
-from metastore.cli.terminal.progress import progress_bar
+from metastore.cli.terminal.printing import TABLE, output_option, progress_bar, write_document
 from metastore.client import ops
 from metastore.client.cluster.backups import BackupFacts, fetch_backup
 from metastore.client.errors import Unavailable

@@ -3,20 +3,99 @@
 All commands can be repeated safely. member_text.py creates the output.
 """
 
-from collections.abc import Sequence
+import shlex
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import asdict
 
 import click
 
 from metastore.cli.addresses import given_timeout, open_client, uses_keys
-from metastore.cli.cluster import member_text
 from metastore.cli.keys import level_option
-from metastore.cli.terminal.formats import TABLE, output_option, write_document
+from metastore.cli.terminal.printing import TABLE, output_option, write_document, write_table
 from metastore.client.connections.pending_request import Level
 from metastore.client.errors import MetastoreError
 from metastore.client.member_results import Member
 from metastore.client.members import MemberRole
 from metastore.transport.protocol.member_ops import PRIORITY_MAX, MemberState, Role
+
+COLUMNS = ("node", "role", "state", "leads", "priority", "address", "name")
+_NUMBERS = ("node", "priority")
+TABLE_WIDTH = 1500  # too wide for a terminal, which then wraps the lines; addresses must not be cut
+OTHER_OPTIONS = "with the options that your nodes need, such as --engine"
+EXIT_REMOVED = 7  # the exit code of a node that was removed from the cluster
+
+
+def print_table(members: Iterable[Member]) -> None:
+    from rich.table import Table
+    from rich.text import Text
+
+    table = Table(box=None, pad_edge=False)
+    for title in COLUMNS:
+        table.add_column(title, justify="right" if title in _NUMBERS else "left", no_wrap=True)
+    for member in members:
+        leads = "leader" if member.is_leader else "-"
+        kind = (str(member.node_id), member.role, member.state, leads, str(member.priority))
+        table.add_row(*kind, Text(member.address or "-"), Text(member.name or "-"))
+    write_table(table, TABLE_WIDTH)
+
+
+def remarks(members: Sequence[Member], cluster_id: int, has_keys: bool) -> Iterator[str]:
+    """Yields a line for each member that is not in its final state, with the next step."""
+    for member in members:
+        if member.state == MemberState.AWAITED:
+            line = serve_line(member, members, cluster_id, has_keys)
+            yield (
+                f"node {member.node_id} has not come; start it with an empty data_dir, and "
+                f"{OTHER_OPTIONS}: {line}"
+            )
+        elif member.state == MemberState.JOINING:
+            yield f"node {member.node_id} catches up, and votes once it has; nothing is to be done"
+        elif member.state == MemberState.LEAVING:
+            yield f"node {member.node_id} votes until the change under way is done; look again soon"
+    if members and not any(member.is_leader for member in members):
+        yield "the node asked knows of no leader; see `metastore status`"
+
+
+def serve_line(member: Member, members: Sequence[Member], cluster_id: int, has_keys: bool) -> str:
+    """Returns the command that starts an expected node. `has_keys` means that the cluster uses
+    encryption."""
+    endpoints = [
+        other.address
+        for other in members
+        if other.node_id != member.node_id
+        and other.role != Role.WITNESS
+        and other.state != MemberState.AWAITED
+    ]
+    arguments = ["metastore", "serve", "--node-id", str(member.node_id)]
+    arguments += ["--cluster-id", str(cluster_id), "--data-dir", "DATA_DIR"]
+    arguments += ["--join", ",".join(endpoints)]
+    if member.role != Role.VOTER:
+        arguments += ["--role", member.role]
+    # After a restore, the cluster does not know the address of a member that was never started.
+    arguments += ["--address", member.address or "ADDRESS"]
+    if has_keys:
+        arguments += ["--secret-file", "SECRET_FILE"]
+    return shlex.join(arguments)
+
+
+def removed(node_ids: Sequence[int], members: Sequence[Member]) -> Iterator[str]:
+    names = ", ".join(map(str, node_ids))
+    yield f"removed: {names}; {voters(members)}"
+    yield (
+        f"a removed node that runs stops by itself, with exit code {EXIT_REMOVED}; its id never "
+        "comes back, and its data_dir can be deleted"
+    )
+
+
+def voters(members: Iterable[Member]) -> str:
+    found = [str(m.node_id) for m in members if m.state == "member" and m.role != Role.LEARNER]
+    return f"voters now: {', '.join(found) or 'none'}"
+
+
+def place_of(member: Member) -> str:
+    name = f" ({member.name})" if member.name else ""
+    return f"node {member.node_id}{name}: priority {member.priority}, address {member.address}"
+
 
 node_id_argument = click.argument("node_id", metavar="ID", type=click.IntRange(min=1))
 priority_type = click.IntRange(min=0, max=PRIORITY_MAX)
@@ -53,8 +132,8 @@ def list_(ctx: click.Context, level: Level, output: str) -> None:
     if output != TABLE:
         write_document([asdict(member) | {"address": member.address} for member in found], output)
         return
-    member_text.print_table(found)
-    for line in member_text.remarks(found, cluster_id, uses_keys(ctx)):
+    print_table(found)
+    for line in remarks(found, cluster_id, uses_keys(ctx)):
         click.echo(f"metastore: {line}", err=True)
 
 
@@ -95,7 +174,7 @@ def add(ctx: click.Context, node_id: int, address: str, role: MemberRole, priori
         click.echo(f"node {node_id} is here already, as a {added.role}")
         return
     click.echo(f"node {node_id} is awaited, as a {role}; start it with an empty data_dir:")
-    click.echo(member_text.serve_line(added, members, cluster_id, uses_keys(ctx)))
+    click.echo(serve_line(added, members, cluster_id, uses_keys(ctx)))
 
 
 @member.command()
@@ -110,7 +189,7 @@ def promote(ctx: click.Context, node_id: int, force: bool) -> None:
     """
     with open_client(ctx) as client:
         members = client.admin.member_promote(node_id, force=force, timeout_s=given_timeout(ctx))
-    click.echo(f"node {node_id} votes; {member_text.voters(members)}")
+    click.echo(f"node {node_id} votes; {voters(members)}")
 
 
 @member.command()
@@ -129,7 +208,7 @@ def remove(ctx: click.Context, node_ids: tuple[int, ...], force: bool) -> None:
     chosen = tuple(dict.fromkeys(node_ids))
     with open_client(ctx) as client:
         members = client.admin.member_remove(*chosen, force=force, timeout_s=given_timeout(ctx))
-    for line in member_text.removed(chosen, members):
+    for line in removed(chosen, members):
         click.echo(line)
 
 
@@ -159,7 +238,7 @@ def update(ctx: click.Context, node_id: int, address: str | None, priority: int 
             node_id, address=address, priority=priority, timeout_s=limit_s
         )
     updated = _find(members, node_id)
-    click.echo(member_text.place_of(updated))
+    click.echo(place_of(updated))
     if address is not None:
         click.echo(
             f"metastore: start node {node_id} with this address from now on; it reports its own "

@@ -11,8 +11,7 @@ import click
 import zmq
 
 from metastore.cli.addresses import find_endpoints, find_security, open_client
-from metastore.cli.terminal.formats import TABLE, output_option, write_document
-from metastore.cli.terminal.printing import write_table
+from metastore.cli.terminal.printing import TABLE, output_option, write_document, write_table
 from metastore.client.client import Client
 from metastore.client.cluster.status_client import ANSWER_S, ask_statuses
 from metastore.client.errors import MetastoreError

@@ -17,7 +17,7 @@ from metastore.cli.terminal.outputs import (
     output_path,
     report,
 )
-from metastore.cli.terminal.progress import progress_bar
+from metastore.cli.terminal.printing import progress_bar
 
 
 @click.command(

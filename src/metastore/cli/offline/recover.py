@@ -9,7 +9,7 @@ from typing import Any
 import click
 
 from metastore.cli.exit_codes import ExitCode
-from metastore.cli.terminal.progress import progress_bar
+from metastore.cli.terminal.printing import progress_bar
 
 
 @click.command(

@@ -13,7 +13,7 @@ import click
 from metastore.cli.exit_codes import ExitCode
 from metastore.cli.folder import remember
 from metastore.cli.terminal.outputs import InputPath
-from metastore.cli.terminal.progress import progress_bar
+from metastore.cli.terminal.printing import progress_bar
 
 _OF_ETCD = ("name", "initial_cluster", "initial_cluster_token", "initial_advertise_peer_urls")
 _OF_SERVE = ("cluster_id", "node_id", "members")

@@ -4,13 +4,16 @@ Bytes are printed unchanged. In JSON and YAML they have the format of json_lines
 runs for a long time flushes every line, so that a program can read its output through a pipe.
 """
 
+import json
 import os
 import sys
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from importlib.util import find_spec
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 import click
 
-from metastore.cli.terminal.formats import JSON
 from metastore.cli.terminal.json_lines import encode_field, encode_fields, pair_fields
 from metastore.client.keys import prefix_range
 from metastore.client.results import (
@@ -21,6 +24,67 @@ from metastore.client.results import (
     RangeResult,
 )
 from metastore.client.watches.watch import Event
+
+TABLE, JSON, YAML = "table", "json", "yaml"
+YAML_MISSING = "yaml needs the package PyYAML: run pip install PyYAML, or use -o json"
+
+
+def _check_installed(_: click.Context, __: click.Parameter, value: str) -> str:
+    if value == YAML and find_spec("yaml") is None:
+        raise click.BadParameter(YAML_MISSING)
+    return value
+
+
+def _option(formats: Sequence[str], text: str) -> Callable[[Any], Any]:
+    return click.option(
+        "-o",
+        "--output",
+        type=click.Choice(formats),
+        default=TABLE,
+        show_default=True,
+        callback=_check_installed,
+        help=text,
+    )
+
+
+output_option = _option(
+    (TABLE, JSON, YAML), "Format of the output: table for people, json or yaml for programs."
+)
+stream_option = _option(
+    (TABLE, JSON), "Format of the output: table for people, or json with one object per line."
+)
+
+
+def write_document(document: Any, output: str, *, is_error: bool = False) -> None:
+    """Prints a whole result as JSON or YAML. Bytes become text. With `is_error`, prints to the
+    standard error, for a command that writes its data to the standard output."""
+    text = json.dumps(document, indent=2, default=_printable)
+    if output == YAML:
+        # YAML has no types for enums and bytes, so that both formats contain the values of JSON.
+        text = _to_yaml(json.loads(text))
+    click.echo(text, err=is_error)
+
+
+def write_item(fields: Mapping[str, Any], output: str) -> None:
+    """Prints one of several results: a line of JSON, or an element of a YAML list."""
+    click.echo(encode_fields(fields) if output == JSON else _to_yaml([dict(fields)]))
+
+
+def write_item_now(fields: Mapping[str, Any]) -> None:
+    """Prints one line of JSON at once, for a command that runs until Ctrl-C."""
+    click.echo(encode_fields(fields))  # this function flushes the output
+
+
+def _to_yaml(value: Any) -> str:
+    import yaml
+
+    text: str = yaml.safe_dump(value, sort_keys=False, allow_unicode=True)
+    return text.removesuffix("\n")
+
+
+def _printable(value: object) -> str:
+    return value.decode(errors="backslashreplace") if isinstance(value, bytes) else str(value)
+
 
 if TYPE_CHECKING:
     from rich.table import Table
@@ -158,3 +222,24 @@ def write_table(table: "Table", width: int | None = None) -> None:
     with console.capture() as captured:
         console.print(table)
     click.echo(captured.get(), nl=False)
+
+
+Show: TypeAlias = Callable[[str, int, int], None]
+"""(description of the work, finished amount, total amount). The total is 0 if it is unknown."""
+
+
+@contextmanager
+def progress_bar() -> Iterator[Show]:
+    if not sys.stderr.isatty():
+        yield lambda description, done, total: None
+        return
+    from rich.console import Console
+    from rich.progress import Progress
+
+    with Progress(console=Console(stderr=True), transient=True) as progress:
+        task = progress.add_task("", total=None)
+
+        def show(description: str, done: int, total: int) -> None:
+            progress.update(task, description=description, completed=done, total=total or None)
+
+        yield show

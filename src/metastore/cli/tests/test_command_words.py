@@ -3,7 +3,7 @@
 import pytest
 
 from metastore import value, version
-from metastore.cli.txn_syntax import (
+from metastore.cli.txn import (
     BadWords,
     parse_condition,
     parse_lines,

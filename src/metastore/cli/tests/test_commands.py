@@ -12,7 +12,7 @@ import pytest
 from click.testing import Result
 
 from metastore import __version__
-from metastore.cli.bulk import loader as loader_module
+from metastore.cli import bulk as loader_module
 from metastore.cli.terminal.json_lines import encode_line
 from metastore.client.cluster.status_client import ANSWER_S
 from metastore.transport.addresses import NodeAddress

@@ -15,10 +15,10 @@ import pytest
 from click.testing import CliRunner
 from rich.table import Table
 
+from metastore.cli import manual
 from metastore.cli.etcd import gateway
 from metastore.cli.exit_codes import ExitCode
 from metastore.cli.main import cli
-from metastore.cli.terminal import manual
 from metastore.cli.terminal.forwarding import ForwardingCommand
 from metastore.cli.terminal.printing import write_table
 from metastore.node.exit_codes import ExitCode as NodeExitCode

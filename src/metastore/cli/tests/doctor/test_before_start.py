@@ -13,8 +13,7 @@ import pytest
 from certificates import Authority
 
 from metastore.cli.doctor import disk
-from metastore.cli.doctor.addresses import check_reachable
-from metastore.cli.doctor.before_start import check_start
+from metastore.cli.doctor.before_start import check_reachable, check_start
 from metastore.cli.doctor.disk import check_disk, filesystem_of
 from metastore.health.findings import ERROR, NOTE, WARNING, Finding
 from metastore.node.settings.sources import load

@@ -8,7 +8,7 @@ import pytest
 import yaml
 from click.testing import Result
 
-from metastore.cli.terminal import formats
+from metastore.cli.terminal import printing as formats
 
 Run = Callable[..., Result]
 LOADERS: dict[str, Callable[[str], Any]] = {"json": json.loads, "yaml": yaml.safe_load}
