@@ -13,11 +13,10 @@ from metastore import Client
 from metastore.client.client import TIMEOUT_S
 from metastore.client.cluster.node_status import StatusReply
 from metastore.testing.node_command import Engine
-from metastore.testing.simulator.clients.blocking_client import simulated_client
+from metastore.testing.simulator.clients.environment import simulated_client
 from metastore.testing.simulator.cluster import SimulatedCluster as Machines
 from metastore.testing.simulator.machine.node import SimulatedNode
-from metastore.testing.simulator.networks.conditions import NetworkConditions
-from metastore.testing.simulator.networks.peer_network import OUTSIDE
+from metastore.testing.simulator.network import OUTSIDE, NetworkConditions
 from metastore.testing.simulator.simulation import Simulation
 
 START_S_MAX = 60.0

@@ -16,7 +16,7 @@ from metastore.node.raft.model import Entry, LogLost, RaftFailed, Role
 from metastore.node.runtime.disk import Append
 from metastore.node.storage.identity_errors import LostData, RemovedFromCluster
 from metastore.testing.simulator.machine.node import SimulatedNode
-from metastore.testing.simulator.violation import Violation as Violation
+from metastore.testing.simulator.simulation import Violation as Violation
 
 
 @dataclass(slots=True)

@@ -14,13 +14,19 @@ from metastore.node.settings.checks import complete
 from metastore.node.settings.schema import Settings
 from metastore.node.settings.values import Member
 from metastore.testing.simulator.checkers import StandingCheckers
+from metastore.testing.simulator.client_network import ClientNetwork
 from metastore.testing.simulator.machine.environment import Networks
 from metastore.testing.simulator.machine.node import OpenEngine, SimulatedNode, open_engine
-from metastore.testing.simulator.networks.client_network import ClientNetwork
-from metastore.testing.simulator.networks.conditions import NetworkConditions, ProcessorConditions
-from metastore.testing.simulator.networks.peer_network import PORTS, Links, PeerNetwork, address_of
-from metastore.testing.simulator.networks.snapshot_network import SnapshotNetwork
+from metastore.testing.simulator.network import (
+    PORTS,
+    Links,
+    NetworkConditions,
+    PeerNetwork,
+    ProcessorConditions,
+    address_of,
+)
 from metastore.testing.simulator.simulation import Simulation
+from metastore.testing.simulator.snapshot_network import SnapshotNetwork
 
 CLUSTER_ID = 0x51A1
 

@@ -9,7 +9,7 @@ import random
 from dataclasses import dataclass, field
 from typing import Any
 
-from metastore.testing.simulator.networks.conditions import NetworkConditions, ProcessorConditions
+from metastore.testing.simulator.network import NetworkConditions, ProcessorConditions
 from metastore.testing.simulator.simulation import Simulation
 
 KILLS = ("kill", "power", "power at an operation", "kill all", "power of all", "stop")

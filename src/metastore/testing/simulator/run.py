@@ -8,15 +8,43 @@ import time
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field, replace
 
+from metastore.engines.contract import StorageDamaged
+from metastore.node.raft.model import Role
 from metastore.testing.simulator.checkers import Violation
 from metastore.testing.simulator.clients.load import Load, LoadOptions
 from metastore.testing.simulator.cluster import SimulatedCluster
-from metastore.testing.simulator.faults.nemesis import Nemesis
-from metastore.testing.simulator.faults.recovery import Recovery
-from metastore.testing.simulator.final_checks import check_clients, check_replicas
+from metastore.testing.simulator.machine.node import SimulatedNode
+from metastore.testing.simulator.nemesis import Nemesis
 from metastore.testing.simulator.options import BOOTSTRAPS, CHANGES, Options, draw
-from metastore.testing.simulator.recipes.programs import Programs
+from metastore.testing.simulator.recipes.user import Programs
+from metastore.testing.simulator.recovery import Recovery
 from metastore.testing.simulator.simulation import Simulation
+
+
+def check_replicas(cluster: SimulatedCluster) -> None:
+    """Compares all keys and values of all running nodes that hold data."""
+    first: tuple[int, list[tuple[bytes, bytes]]] | None = None
+    for node in cluster.running():
+        if not node.holds_data:
+            continue
+        try:
+            held = list(node.real.store.scan())
+        except StorageDamaged:
+            if node.node_id not in cluster.checkers.rotten:
+                raise
+            continue  # the damaged block was never read before this check
+        if first is None:
+            first = (node.node_id, held)
+        elif held != first[1]:
+            differing = set(held) ^ set(first[1])
+            raise Violation(
+                f"nodes {first[0]} and {node.node_id} hold different keys: {sorted(differing)[:6]}"
+            )
+
+
+def check_clients(load: Load) -> None:
+    load.check()
+
 
 START_S_MAX = 60.0  # simulated seconds until a new cluster without faults must have a leader
 FINISH_S_MAX = 60.0  # simulated seconds for clients to receive their last replies
@@ -173,3 +201,41 @@ class Run:
             faults=self.nemesis.faults,
             operations=self.load.counts() | self.programs.counts(),
         )
+
+
+_LETTERS = {
+    Role.LEADER: "L",
+    Role.FOLLOWER: "f",
+    Role.CANDIDATE: "c",
+    Role.PRE_CANDIDATE: "p",
+}
+
+
+def describe_node(node: SimulatedNode) -> str:
+    if node.loop is None:
+        reason = type(node.ended_by).__name__ if node.ended_by is not None else ""
+        return f"{node.node_id} down {reason}".ljust(34)
+    core = node.real.core
+    letter = "z" if node.is_asleep else _LETTERS[core.role]
+    voters = "".join(map(str, sorted(core.raft.configuration.all_voters)))
+    index = f"{core.commit_index}/{core.last_index}"
+    applied = node.real.store.last_applied
+    return f"{node.node_id} {letter} {core.term:4} {index:>9} {applied:4} v{voters:7}".ljust(34)
+
+
+class Trace:
+    """Call this after every step. `line` describes a fault and is "" for a step."""
+
+    def __init__(self, write: Callable[[str], None]) -> None:
+        self._write = write
+        self._last_state = ""
+
+    def __call__(self, cluster: SimulatedCluster, line: str) -> None:
+        now = f"{cluster.simulation.now:10.4f}"
+        if line:
+            self._write(f"{now}  ---- {line}")
+            return
+        state = " | ".join(describe_node(node) for _, node in sorted(cluster.nodes.items()))
+        if state != self._last_state:
+            self._last_state = state
+            self._write(f"{now}  {state} | {cluster.simulation.last}")

@@ -4,7 +4,7 @@ import pytest
 
 from metastore import Client
 from metastore.testing import SimulatedCluster
-from metastore.testing.simulator.networks.peer_network import OUTSIDE
+from metastore.testing.simulator.network import OUTSIDE
 
 ELECTION_S_MAX = 2.0  # by the default settings
 

@@ -14,11 +14,8 @@ from metastore.client.connections.pending_request import PendingRequest
 from metastore.client.errors import MetastoreError, OutcomeUnknown
 from metastore.client.leases.keeper import Keeper
 from metastore.client.results import BatchResult, Refused, decode_result
-from metastore.testing.simulator.clients.channels import Network
-from metastore.testing.simulator.clients.environment import ClientEnvironment
-from metastore.testing.simulator.clients.stepping import Turning
-from metastore.testing.simulator.simulation import Simulation
-from metastore.testing.simulator.violation import Violation
+from metastore.testing.simulator.clients.environment import ClientEnvironment, Network, Turning
+from metastore.testing.simulator.simulation import Simulation, Violation
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import Operation
 

@@ -7,17 +7,162 @@ replace the threads of the library.
 
 import math
 import threading
+from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Any
+from functools import partial
+from typing import Any, Protocol, cast
 
+from metastore import Client
+from metastore.client.client import TIMEOUT_S
 from metastore.client.connections.client_keys import ClientSecurity
+from metastore.client.connections.driver import Driver
+from metastore.client.connections.environment import Channel
+from metastore.client.connections.pending_request import PendingRequest
 from metastore.client.errors import ClientClosed, ClientMisused
 from metastore.client.leases.background import Background
-from metastore.testing.simulator.clients.channels import Network, SimulatedChannel, SimulatedPoll
-from metastore.testing.simulator.clients.stepping import PAUSE_S_MIN
+from metastore.client.watches.watch_state import WatchState
 from metastore.testing.simulator.simulation import Event, Simulation
+from metastore.transport.addresses import address_for_client
 from metastore.transport.encryption.curve_keys import CurveClient
+
+# Seconds between two turns without messages. A real driver may request more frequent turns. In a
+# simulation without a leader, the useless turns of many clients would dominate the run.
+PAUSE_S_MIN = 0.04
+
+
+class Turning:
+    """Runs one driver. Call `turn` when messages have arrived for it."""
+
+    def __init__(self, simulation: Simulation, driver: Driver) -> None:
+        self.simulation = simulation
+        self.driver = driver
+        # Open watches; the driver serves them until they are removed.
+        self.streams: set[WatchState] = set()
+        self.on_turn: Callable[[], None] = _noop  # called after each turn, to read the watches
+        self._calls_count = 0  # calls that were submitted and have not ended
+        self._ended: deque[tuple[Callable[[PendingRequest], None], PendingRequest]] = deque()
+        self._next: Event | None = None
+
+    def perform(self, call: PendingRequest, on_end: Callable[[PendingRequest], None]) -> None:
+        """Submits a call. `on_end` is called exactly once, from a later event. Raises ClientMisused
+        if the client is closed."""
+        # `on_done` is called under the driver's lock. `on_end` must run without this lock.
+        call.on_done = partial(self._ended.append, (on_end, call))
+        self.driver.submit([call])
+        self._calls_count += 1
+        self.turn()
+
+    def turn(self) -> None:
+        """Lets the driver send and receive, and ends finished calls. Does nothing if the driver is
+        already active."""
+        with suppress(ClientMisused):  # the driver was closed, which has ended all running calls
+            self.driver.pump()
+        while self._ended:
+            on_end, call = self._ended.popleft()
+            self._calls_count -= 1
+            on_end(call)
+        self.on_turn()
+        if self._next is None and (self._calls_count or self.streams):
+            pause_s = max(PAUSE_S_MIN, self.driver.patience_s)
+            self._next = self.simulation.after(pause_s, self._due, "client's turn")
+
+    def _due(self) -> None:
+        self._next = None
+        self.turn()
+
+
+def _noop() -> None:
+    """Does nothing. Used until `on_turn` is set."""
+
+
+class Wire(Protocol):
+    """A connection of the simulated network, see client_network.ClientChannel."""
+
+    is_broken: bool
+    on_change: Callable[[], None] | None
+
+    def send(self, frames: Sequence[bytes]) -> bool: ...
+    def receive(self) -> list[list[bytes]]: ...
+    def close(self) -> None: ...
+
+
+class Network(Protocol):
+    """Creates connections, see client_network.ClientNetwork."""
+
+    def connect(self, client_name: str, endpoint: str) -> Wire: ...
+
+
+class SimulatedChannel:
+    """A channel over one connection. `on_news` is called when messages have arrived or the
+    connection has broken."""
+
+    name_failure = ""  # simulated nodes have no host names
+
+    def __init__(self, wire: Wire, on_news: Callable[[], None]) -> None:
+        self.is_reached = False
+        self.refusal = ""
+        self.has_news = False
+        self._wire = wire
+        self._on_news = on_news
+        self._arrived: deque[list[bytes]] = deque()
+        wire.on_change = self._on_change
+
+    def _on_change(self) -> None:
+        self.has_news = True
+        self._on_news()
+
+    def send(self, frames: Sequence[bytes]) -> bool:
+        return self._wire.send(frames)
+
+    def receive_or_none(self) -> Sequence[bytes] | None:
+        if not self._arrived:
+            self._arrived.extend(self._wire.receive())
+        if self._arrived:
+            return self._arrived.popleft()
+        self.has_news = False
+        return None
+
+    def check_broken(self) -> bool:
+        return self._wire.is_broken
+
+    def close(self, linger_ms: int) -> None:
+        """Closes the channel. Messages that were already sent can still arrive."""
+        self._wire.on_change = None
+        self._wire.close()
+
+
+class SimulatedPoll:
+    """Runs steps of the simulation while the client waits. The rest of the cluster continues
+    meanwhile, as other processes would."""
+
+    def __init__(self, simulation: Simulation) -> None:
+        self._simulation = simulation
+        self._channels: Sequence[SimulatedChannel] = ()
+        self._is_woken = False
+
+    def watch(self, channels: Sequence[Channel]) -> None:
+        # The same environment creates channels and polls, so all channels have this type.
+        self._channels = cast("Sequence[SimulatedChannel]", channels)
+
+    def prepare(self) -> None:
+        """Does nothing, because channels report news on their own."""
+
+    def wait(self, timeout_s: float) -> Sequence[SimulatedChannel]:
+        if timeout_s > 0 and not self._has_news():
+            self._simulation.run_until(self._has_news, timeout_s)
+        self._is_woken = False
+        return [channel for channel in self._channels if channel.has_news]
+
+    def _has_news(self) -> bool:
+        return self._is_woken or any(channel.has_news for channel in self._channels)
+
+    def wake(self) -> None:
+        self._is_woken = True
+
+    def close(self) -> None:
+        """Does nothing, because there are no resources to release."""
+
 
 # The maximum offset in seconds of a client's clock at the start of the simulation.
 CLOCK_S_MAX = 1000.0
@@ -157,3 +302,26 @@ class BackgroundRunner:
         if self._background.calls_count:
             with suppress(ClientClosed):  # this has ended the calls
                 self._background.driver.pump()
+
+
+def simulated_client(
+    simulation: Simulation,
+    network: Network,
+    endpoints: str | Sequence[str],
+    name: str,
+    *,
+    timeout_s: float = TIMEOUT_S,
+    is_pinned: bool = False,
+    use_sessions: bool = True,
+) -> Client:
+    """Returns a client. `network` is `networks.clients` of a cluster. `name` must be unique in the
+    simulation. `endpoints` are client sockets, as everywhere in the simulator. The other arguments
+    and the errors are those of Client."""
+    sockets = [endpoints] if isinstance(endpoints, str) else endpoints
+    return Client(
+        [address_for_client(socket) for socket in sockets],
+        timeout_s=timeout_s,
+        is_pinned=is_pinned,
+        use_sessions=use_sessions,
+        environment=ClientEnvironment(simulation, network, name),
+    )

@@ -13,9 +13,8 @@ from metastore.client.keys import prefix_range
 from metastore.client.leases.lease_state import LeaseState
 from metastore.client.results import LeaseGrant, RangeResult, plain_words
 from metastore.testing.simulator.clients.agent import FAILED, OK, Agent, Answer
-from metastore.testing.simulator.clients.channels import Network
-from metastore.testing.simulator.simulation import Simulation
-from metastore.testing.simulator.violation import Violation
+from metastore.testing.simulator.clients.environment import Network
+from metastore.testing.simulator.simulation import Simulation, Violation
 from metastore.transport.protocol.schema import LEASE_NOT_FOUND, Operation
 
 PREFIX = b"lease/"

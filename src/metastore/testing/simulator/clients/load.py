@@ -15,15 +15,21 @@ from metastore.client import ops
 from metastore.client.results import RangeResult
 from metastore.testing.histories import Finding, History, check
 from metastore.testing.simulator.clients.agent import Answer
-from metastore.testing.simulator.clients.channels import Network
+from metastore.testing.simulator.clients.environment import Network
 from metastore.testing.simulator.clients.lease_holder import LeaseHolder
 from metastore.testing.simulator.clients.observations import Sightings
-from metastore.testing.simulator.clients.operations import COUNTERS, COUNTERS_PREFIX, PREFIX, Drawn
-from metastore.testing.simulator.clients.records import Records, watch_of
-from metastore.testing.simulator.clients.watcher import Watcher, WatchRecord
+from metastore.testing.simulator.clients.records import (
+    COUNTERS,
+    COUNTERS_PREFIX,
+    PREFIX,
+    Drawn,
+    Records,
+    WatchRecord,
+    watch_of,
+)
+from metastore.testing.simulator.clients.watcher import Watcher
 from metastore.testing.simulator.clients.worker import Worker
-from metastore.testing.simulator.simulation import Simulation
-from metastore.testing.simulator.violation import Violation
+from metastore.testing.simulator.simulation import Simulation, Violation
 
 FINAL_TIMEOUT_S = 5.0
 FINAL_PAUSE_S = 0.5

@@ -9,7 +9,7 @@ operations.
 from dataclasses import dataclass
 
 from metastore.client.results import KeyValue
-from metastore.testing.simulator.violation import Violation
+from metastore.testing.simulator.simulation import Violation
 
 
 @dataclass(slots=True)

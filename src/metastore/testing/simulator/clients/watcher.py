@@ -6,40 +6,20 @@ error is found.
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
 
 from metastore.client.errors import Compacted
 from metastore.client.keys import prefix_range
 from metastore.client.results import KeyValue
 from metastore.client.watches.watch_state import Batch, WatchState
 from metastore.testing.simulator.clients.agent import Agent
-from metastore.testing.simulator.clients.channels import Network
+from metastore.testing.simulator.clients.environment import Network
 from metastore.testing.simulator.clients.observations import Sightings
-from metastore.testing.simulator.clients.operations import PREFIX
-from metastore.testing.simulator.simulation import Simulation
-from metastore.testing.simulator.violation import Violation
+from metastore.testing.simulator.clients.records import PREFIX, WatchRecord
+from metastore.testing.simulator.simulation import Simulation, Violation
 from metastore.transport.protocol.watch_frames import WatchFlag
 
 STAY_S_MAX = 4.0  # seconds with one connection, until the watcher continues as a new client
 PROGRESS_S = 0.5  # seconds between two progress requests
-
-
-@dataclass(slots=True)
-class WatchRecord:
-    """One watch without a gap. `batches` contains all changes from revision `first` to `last`, both
-    included, in order and with their arrival times. `first` is 0 until it is known. If `compacted`
-    is set, the next revision was compacted, and the next record begins after the gap."""
-
-    prefix: bytes
-    first: int
-    last: int = 0
-    batches: list[tuple[float, tuple[KeyValue, ...]]] = field(default_factory=list)
-    compacted: int | None = None
-
-    @property
-    def changes(self) -> list[KeyValue]:
-        """All changes in order. Version 0 means that the key was deleted."""
-        return [item for _, batch in self.batches for item in batch]
 
 
 class Watcher(Agent):

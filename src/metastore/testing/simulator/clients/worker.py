@@ -15,10 +15,9 @@ from metastore.client.results import (
     TxnResult,
 )
 from metastore.testing.simulator.clients.agent import FAILED, OK, Agent, Answer
-from metastore.testing.simulator.clients.channels import Network
+from metastore.testing.simulator.clients.environment import Network
 from metastore.testing.simulator.clients.observations import Sightings
-from metastore.testing.simulator.clients.operations import COUNTERS_PREFIX, Drawing, Drawn
-from metastore.testing.simulator.clients.records import Records
+from metastore.testing.simulator.clients.records import COUNTERS_PREFIX, Drawing, Drawn, Records
 from metastore.testing.simulator.simulation import Simulation
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import Op, Operation

@@ -9,10 +9,15 @@ import random
 from pathlib import Path
 
 from metastore.engines.contract import StorageFailed
-from metastore.testing.simulator.machine.disk_faults import DiskFaults, PowerLost
-from metastore.testing.simulator.machine.file_content import SimulatedFile
-from metastore.testing.simulator.machine.file_tree import Directory, FileTree, NameChange
-from metastore.testing.simulator.machine.files import SimulatedFiles
+from metastore.testing.simulator.machine.files import (
+    Directory,
+    DiskFaults,
+    FileTree,
+    NameChange,
+    PowerLost,
+    SimulatedFile,
+    SimulatedFiles,
+)
 from metastore.testing.simulator.machine.rocks import SimulatedDriver
 from metastore.testing.simulator.machine.rocks_database import RocksDatabase
 

@@ -5,6 +5,7 @@ loss of power, or on its own. The data that the disk kept is available at the ne
 """
 
 import random
+from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
@@ -21,15 +22,49 @@ from metastore.node.runtime.loop import NodeLoop
 from metastore.node.runtime.node import Node
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.identity import Identity
-from metastore.testing.simulator.machine.background_work import SimulatedWork
 from metastore.testing.simulator.machine.disk import SimulatedDisk
-from metastore.testing.simulator.machine.environment import Networks, SimulatedEnvironment
-from metastore.testing.simulator.machine.process import SimulatedProcess
-from metastore.testing.simulator.machine.quiet_logger import QuietLogger
-from metastore.testing.simulator.networks.conditions import ProcessorConditions
-from metastore.testing.simulator.networks.peer_network import machine_of
-from metastore.testing.simulator.simulation import Simulation
+from metastore.testing.simulator.machine.environment import (
+    Networks,
+    SimulatedEnvironment,
+    SimulatedWork,
+)
+from metastore.testing.simulator.network import ProcessorConditions, machine_of
+from metastore.testing.simulator.simulation import SimulatedProcess, Simulation
 from metastore.transport.protocol.member_ops import Role
+
+LINES_KEPT = 200
+
+
+class QuietLogger:
+    """Has the logging methods that a node uses. If `write` is given, it is called with every
+    line."""
+
+    def __init__(self, write: Callable[[str], None] | None = None) -> None:
+        self.lines: deque[str] = deque(maxlen=LINES_KEPT)
+        self._write = write
+
+    def debug(self, event: str, **fields: Any) -> None:
+        """Does nothing, because there are too many debug lines."""
+
+    def info(self, event: str, **fields: Any) -> None:
+        self._add(event, fields)
+
+    def warning(self, event: str, **fields: Any) -> None:
+        self._add(event, fields)
+
+    def error(self, event: str, **fields: Any) -> None:
+        self._add(event, fields)
+
+    def critical(self, event: str, **fields: Any) -> None:
+        self._add(event, fields)
+
+    def _add(self, event: str, fields: dict[str, Any]) -> None:
+        text = " ".join(f"{name}={value}" for name, value in fields.items())
+        line = f"{event} {text}".rstrip()
+        self.lines.append(line)
+        if self._write is not None:
+            self._write(line)
+
 
 OpenEngine = Callable[["SimulatedNode", SimulatedProcess], tuple[Store, DurableLog]]
 

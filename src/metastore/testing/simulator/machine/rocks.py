@@ -20,9 +20,13 @@ from metastore.engines.rocksdb.binding import (
     read_rows,
     translated,
 )
-from metastore.testing.simulator.machine.disk_faults import DiskFaults, disk_full
-from metastore.testing.simulator.machine.rocks_database import Change, RocksDatabase, change_bytes
-from metastore.testing.simulator.machine.rocks_family import Family
+from metastore.testing.simulator.machine.files import DiskFaults, disk_full
+from metastore.testing.simulator.machine.rocks_database import (
+    Change,
+    Family,
+    RocksDatabase,
+    change_bytes,
+)
 
 T = TypeVar("T")
 

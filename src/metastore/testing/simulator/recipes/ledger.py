@@ -5,7 +5,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 
-from metastore.testing.simulator.violation import Violation
+from metastore.testing.simulator.simulation import Violation
 
 
 @dataclass(order=True, slots=True)

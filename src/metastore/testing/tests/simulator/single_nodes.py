@@ -9,9 +9,8 @@ from typing import Any
 
 from metastore.engines.contract import LogRecord
 from metastore.engines.memory.store import MemoryStore
-from metastore.testing.simulator.networks.client_network import ClientNetwork, SimulatedClients
-from metastore.testing.simulator.networks.conditions import NetworkConditions
-from metastore.testing.simulator.networks.peer_network import Links, address_of
+from metastore.testing.simulator.client_network import ClientNetwork, SimulatedClients
+from metastore.testing.simulator.network import Links, NetworkConditions, address_of
 from metastore.testing.simulator.simulation import Event, Simulation
 from metastore.transport.protocol import envelope, schema, watch_frames
 from metastore.transport.protocol.envelope import ErrorCode, MemberAddresses, ReadLevel

@@ -4,8 +4,7 @@ from metastore.client import ops
 from metastore.node.raft.messages import RequestVoteReply, TimeoutNow
 from metastore.node.raft.model import Role
 from metastore.testing.simulator.cluster import SimulatedCluster
-from metastore.testing.simulator.faults.fault_targets import Harm
-from metastore.testing.simulator.faults.member_faults import ask_leader
+from metastore.testing.simulator.nemesis import Harm, ask_leader
 from metastore.testing.simulator.simulation import Simulation
 
 

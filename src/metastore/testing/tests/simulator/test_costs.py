@@ -11,7 +11,7 @@ from types import CodeType, FrameType
 
 import pytest
 
-from metastore.testing.simulator.clients.blocking_client import simulated_client
+from metastore.testing.simulator.clients.environment import simulated_client
 from metastore.testing.simulator.cluster import SimulatedCluster
 from metastore.testing.simulator.simulation import Simulation
 

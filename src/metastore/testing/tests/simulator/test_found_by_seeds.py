@@ -3,8 +3,7 @@
 from metastore.client import ops
 from metastore.node.storage.identity_errors import RemovedFromCluster
 from metastore.testing.simulator.cluster import SimulatedCluster
-from metastore.testing.simulator.faults.fault_targets import Harm
-from metastore.testing.simulator.faults.member_faults import ask_leader
+from metastore.testing.simulator.nemesis import Harm, ask_leader
 from metastore.testing.simulator.simulation import Simulation
 from metastore.transport.protocol.member_ops import ChangeKind, member_change
 

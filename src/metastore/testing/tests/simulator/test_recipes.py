@@ -10,8 +10,7 @@ from metastore.client.machines.follower import Follower
 from metastore.client.recipes.job import BaseJob
 from metastore.client.recipes.lock_queue import QueueView
 from metastore.testing.simulator.options import RECIPES, Options
-from metastore.testing.simulator.run import Run
-from metastore.testing.simulator.tracing import Trace
+from metastore.testing.simulator.run import Run, Trace
 
 CALM = Options(fault_s=2.0, clients=0, watchers=0)
 

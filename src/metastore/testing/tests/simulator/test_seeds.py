@@ -12,10 +12,8 @@ import pytest
 
 from metastore.node.runtime.disk import DiskWriter
 from metastore.testing.simulator.options import RESET, Options, draw
-from metastore.testing.simulator.run import Run
-from metastore.testing.simulator.seeds import Totals, failures, play
-from metastore.testing.simulator.shrinking import Shrinking
-from metastore.testing.simulator.tracing import Trace
+from metastore.testing.simulator.run import Run, Trace
+from metastore.testing.simulator.seeds import Shrinking, Totals, failures, play
 
 FIRST, LAST = (int(part) for part in os.environ.get("METASTORE_SIMULATED_SEEDS", "1-20").split("-"))
 GROUP = 10  # seeds of one test; each group has its own time limit

@@ -1,7 +1,6 @@
 """Simulated time, the order of events, and separate random numbers for each component."""
 
-from metastore.testing.simulator.machine.process import SimulatedProcess
-from metastore.testing.simulator.simulation import Simulation
+from metastore.testing.simulator.simulation import SimulatedProcess, Simulation
 
 
 def test_simulated_events_run_in_the_order_of_their_times_and_then_of_their_scheduling() -> None:

@@ -1,12 +1,17 @@
 """Simulated client connections deliver complete messages in order until they break."""
 
-from metastore.testing.simulator.networks.client_network import (
+from metastore.testing.simulator.client_network import (
     GIVE_UP_S,
     ClientNetwork,
     SimulatedClients,
 )
-from metastore.testing.simulator.networks.conditions import NetworkConditions
-from metastore.testing.simulator.networks.peer_network import OUTSIDE, Links, address_of, machine_of
+from metastore.testing.simulator.network import (
+    OUTSIDE,
+    Links,
+    NetworkConditions,
+    address_of,
+    machine_of,
+)
 from metastore.testing.simulator.simulation import Simulation
 from metastore.transport.protocol import envelope
 

@@ -5,7 +5,7 @@ from collections.abc import Callable
 import pytest
 
 from metastore import Client, OutcomeUnknown, mod_revision, ops
-from metastore.testing.simulator.clients.blocking_client import simulated_client
+from metastore.testing.simulator.clients.environment import simulated_client
 from metastore.testing.simulator.clients.load import Load, LoadOptions
 from metastore.testing.simulator.cluster import SimulatedCluster
 from metastore.testing.simulator.simulation import Simulation

@@ -18,7 +18,7 @@ from metastore import (
     ops,
     value,
 )
-from metastore.testing.simulator.clients.blocking_client import simulated_client
+from metastore.testing.simulator.clients.environment import simulated_client
 from metastore.testing.tests.simulator.single_nodes import SingleNodes
 from metastore.transport.protocol import schema
 

@@ -10,7 +10,7 @@ import pytest
 
 from metastore.client.connections.routing import Router
 from metastore.testing.simulator.clients.load import Load, LoadOptions
-from metastore.testing.simulator.violation import Violation
+from metastore.testing.simulator.simulation import Violation
 from metastore.testing.tests.simulator.single_nodes import SingleNodes
 from metastore.transport.protocol import schema
 

@@ -26,8 +26,8 @@ from metastore.testing.histories.calls import (
 from metastore.testing.histories.history import Change, Outcome
 from metastore.testing.simulator.clients.agent import answer_of
 from metastore.testing.simulator.clients.load import Load, LoadOptions
-from metastore.testing.simulator.clients.operations import Drawn
 from metastore.testing.simulator.clients.records import (
+    Drawn,
     Records,
     call_of,
     change_of,

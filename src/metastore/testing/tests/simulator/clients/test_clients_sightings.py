@@ -4,7 +4,7 @@ import pytest
 
 from metastore.client.results import KeyValue
 from metastore.testing.simulator.clients.observations import Sightings
-from metastore.testing.simulator.violation import Violation
+from metastore.testing.simulator.simulation import Violation
 
 
 def item(value: bytes = b"v", key: bytes = b"k", *, created: int = 3, changed: int = 5) -> KeyValue:

@@ -1,6 +1,6 @@
 """The transport in memory: the same contract, and the same seed gives the same deliveries."""
 
-from metastore.testing.simulator.networks.memory_transport import MemoryNetwork, MemoryPeerTransport
+from metastore.testing.simulator.network import MemoryNetwork, MemoryPeerTransport
 from metastore.transport.limits import (
     PEER_PAYLOAD_BYTES_MAX,
     PEER_RECEIVE_QUEUE_MAX,

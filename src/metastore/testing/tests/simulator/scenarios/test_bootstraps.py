@@ -8,10 +8,9 @@ import pytest
 from metastore.client import ops
 from metastore.node.storage.identity_errors import OtherBootstrap
 from metastore.testing.simulator.cluster import SimulatedCluster
-from metastore.testing.simulator.faults.bootstraps import MistakenNode
-from metastore.testing.simulator.faults.fault_targets import Harm
-from metastore.testing.simulator.faults.member_faults import ask_leader
-from metastore.testing.simulator.final_checks import check_replicas
+from metastore.testing.simulator.mistaken_node import MistakenNode
+from metastore.testing.simulator.nemesis import Harm, ask_leader
+from metastore.testing.simulator.run import check_replicas
 from metastore.testing.simulator.simulation import Simulation
 
 MISTAKEN = 1

@@ -8,10 +8,10 @@ import pytest
 
 from metastore import Client
 from metastore.testing import simulated
-from metastore.testing.simulator.clients.blocking_client import simulated_client
+from metastore.testing.simulator.clients.environment import simulated_client
 from metastore.testing.simulator.cluster import SimulatedCluster
 from metastore.testing.simulator.machine.node import SimulatedNode
-from metastore.testing.simulator.networks.peer_network import address_of
+from metastore.testing.simulator.network import address_of
 from metastore.testing.simulator.simulation import Simulation
 
 HEARTBEAT_S = 0.2

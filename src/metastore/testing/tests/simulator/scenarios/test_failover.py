@@ -6,10 +6,10 @@ from unittest.mock import patch
 import pytest
 
 from metastore import Client
-from metastore.testing.simulator.clients.blocking_client import simulated_client
+from metastore.testing.simulator.clients.environment import simulated_client
 from metastore.testing.simulator.cluster import SimulatedCluster
 from metastore.testing.simulator.machine.node import SimulatedNode
-from metastore.testing.simulator.networks.conditions import NetworkConditions
+from metastore.testing.simulator.network import NetworkConditions
 from metastore.testing.simulator.simulation import Simulation
 
 QUICK_S = 0.05  # half a tick, so nothing may wait for one

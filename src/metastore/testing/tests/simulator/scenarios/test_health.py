@@ -10,9 +10,9 @@ import pytest
 
 from metastore import Client, RequestRefused
 from metastore.health.verdict import Health, Verdict, judge
-from metastore.testing.simulator.clients.blocking_client import simulated_client
+from metastore.testing.simulator.clients.environment import simulated_client
 from metastore.testing.simulator.cluster import SimulatedCluster
-from metastore.testing.simulator.machine.quiet_logger import QuietLogger
+from metastore.testing.simulator.machine.node import QuietLogger
 from metastore.testing.simulator.simulation import Simulation
 
 NOW = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)

@@ -11,7 +11,7 @@ import pytest
 from metastore import MetastoreError
 from metastore.health.verdict import Health, judge, why_not_alive, why_unhealthy
 from metastore.metrics.node_metrics import of_status
-from metastore.testing.simulator.clients.blocking_client import simulated_client
+from metastore.testing.simulator.clients.environment import simulated_client
 from metastore.testing.simulator.cluster import SimulatedCluster
 from metastore.testing.simulator.simulation import Simulation
 from metastore.transport.protocol import schema

@@ -7,7 +7,7 @@ import pytest
 from metastore.health.verdict import judge_node
 from metastore.testing.simulator.clients.load import Load, LoadOptions
 from metastore.testing.simulator.cluster import SimulatedCluster
-from metastore.testing.simulator.final_checks import check_clients, check_replicas
+from metastore.testing.simulator.run import check_clients, check_replicas
 from metastore.testing.simulator.simulation import Simulation
 
 SEEDS = [*range(1, 7), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(7, 101))]

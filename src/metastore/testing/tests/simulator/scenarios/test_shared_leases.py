@@ -14,9 +14,8 @@ from metastore.client.recipes.registry import AsyncRegistry
 from metastore.client.recipes.work_queue import AsyncQueue
 from metastore.testing.simulator.clients.agent import Agent
 from metastore.testing.simulator.cluster import SimulatedCluster
-from metastore.testing.simulator.networks.peer_network import OUTSIDE
-from metastore.testing.simulator.recipes.event_loop import SimulatedLoop
-from metastore.testing.simulator.recipes.steps import SimulatedSteps
+from metastore.testing.simulator.network import OUTSIDE
+from metastore.testing.simulator.recipes.steps import SimulatedLoop, SimulatedSteps
 from metastore.testing.simulator.simulation import Simulation
 from metastore.transport.protocol.schema import Op, delete_range
 

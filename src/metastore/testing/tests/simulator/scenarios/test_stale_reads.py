@@ -9,7 +9,7 @@ import pytest
 from metastore.node.raft.model import Role
 from metastore.testing.simulator.cluster import SimulatedCluster
 from metastore.testing.simulator.machine.node import SimulatedNode
-from metastore.testing.simulator.networks.peer_network import machine_of
+from metastore.testing.simulator.network import machine_of
 from metastore.testing.simulator.simulation import Simulation
 from metastore.testing.tests.simulator.connections import Connection
 from metastore.transport.protocol.envelope import ReadLevel

@@ -9,10 +9,8 @@ from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 from typing import Any, Protocol
 
-from metastore.testing.simulator.machine.process import SimulatedProcess
-from metastore.testing.simulator.networks.conditions import NetworkConditions
-from metastore.testing.simulator.networks.peer_network import Links, machine_of
-from metastore.testing.simulator.simulation import Simulation
+from metastore.testing.simulator.network import Links, NetworkConditions, machine_of
+from metastore.testing.simulator.simulation import SimulatedProcess, Simulation
 from metastore.transport.peers.peer_handshake import (
     BootstrapId,
     Header,

@@ -10,8 +10,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from metastore.testing.simulator.networks.conditions import NetworkConditions
-from metastore.testing.simulator.networks.peer_network import OUTSIDE, Links, machine_of
+from metastore.testing.simulator.network import OUTSIDE, Links, NetworkConditions, machine_of
 from metastore.testing.simulator.simulation import Simulation
 from metastore.transport.client_socket import ClientMessage, Delivery
 from metastore.transport.counters import ANYBODY, Counters
