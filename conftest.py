@@ -2,12 +2,16 @@
 
 import os
 import tempfile
+from importlib.util import find_spec
+from pathlib import Path
 
 import pytest
 from hypothesis import settings
 
 from metastore.base import quick_dataclass, system
 
+# Removed from the environment, because some tests start a pytest of their own.
+EXPECTED_SKIPS = os.environ.pop("METASTORE_EXPECTED_SKIPS", "")
 collect_ignore = [
     "src/metastore/cli/new/project",  # test_new_project.py runs its tests in a copy
     "src/metastore/engines",  # this and the next two are links to folders at the top
@@ -28,3 +32,19 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     # Not sys.platform, so that these tests are also skipped while the calls of Linux are hidden.
     if item.get_closest_marker("linux") and not hasattr(os, "eventfd"):
         pytest.skip("this test needs Linux")
+    if "rocks" in item.nodeid.lower() and not find_spec("rocksdict"):
+        pytest.skip("rocksdict is not installed; it has no wheel for Python 3.15")
+
+
+def pytest_sessionfinish(session: pytest.Session) -> None:
+    """Fails the run if a test was skipped for a reason that is not in the file EXPECTED_SKIPS."""
+    if not EXPECTED_SKIPS:
+        return
+    lines = Path(EXPECTED_SKIPS).read_text().splitlines()
+    expected = [line for line in lines if line and not line.startswith("#")]
+    reporter = session.config.pluginmanager.get_plugin("terminalreporter")
+    for report in reporter.stats.get("skipped", ()):
+        *_, reason = report.longrepr
+        if not any(text in reason for text in expected):
+            reporter.write_line(f"\nUNEXPECTED SKIP {report.nodeid}: {reason}", red=True)
+            session.exitstatus = session.exitstatus or pytest.ExitCode.TESTS_FAILED

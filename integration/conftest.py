@@ -4,7 +4,6 @@ import os
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
-from typing import Any
 
 import pytest
 from gateways import GatewayCluster
@@ -16,28 +15,6 @@ from xprocess import XProcess
 # Tests fork to start nodes while threads of clients run. With fork support, gRPC would take its own
 # locks at each fork.
 os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
-
-# Test files that are skipped if something is missing on the machine, with a description.
-SUMMARIZED = {
-    "test_network.py": "tests in network namespaces",
-    "test_etcd_clients.py": "tests with client libraries of etcd",
-}
-
-
-def pytest_terminal_summary(terminalreporter: Any) -> None:
-    """Prints how many tests of these files passed, failed or were skipped."""
-    for file, what in SUMMARIZED.items():
-        counts = {
-            outcome: sum(
-                file in report.nodeid
-                for report in terminalreporter.stats.get(outcome, ())
-                if outcome == "skipped" or report.when == "call"
-            )
-            for outcome in ("passed", "failed", "skipped")
-        }
-        if any(counts.values()):
-            reported = ", ".join(f"{count} {outcome}" for outcome, count in counts.items())
-            terminalreporter.write_line(f"{what}: {reported}")
 
 
 @pytest.fixture
