@@ -279,7 +279,8 @@ def test_the_end_of_a_program_releases_what_it_no_longer_uses(
     node: LocalCluster, name: str
 ) -> None:
     ending, left = ENDINGS[name]
-    command = [sys.executable, "-c", PROGRAM + ending, ",".join(node.endpoints)]
+    quiet = "-Wignore:This process"  # since Python 3.12, a fork beside threads prints a warning
+    command = [sys.executable, quiet, "-c", PROGRAM + ending, ",".join(node.endpoints)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
         if name == "signal":
             process.stdout.readline()  # type: ignore[union-attr]
