@@ -17,7 +17,7 @@ from typing import Any
 import msgpack
 
 from metastore.base.quick_dataclass import quick_dataclass
-from metastore.node.membership.member_record import Membership
+from metastore.node.member_record import Membership
 from metastore.node.raft import messages as m
 from metastore.node.raft.model import ConfigurationState, Entry, EntryType, RaftFailed, Snapshot
 

@@ -18,8 +18,8 @@ from metastore.node.etcd_gateway import (
     command_of,
     environment_of,
 )
+from metastore.node.member_record import MemberRecord
 from metastore.node.membership.enrollment import alone_or_none
-from metastore.node.membership.member_record import MemberRecord
 from metastore.node.settings.placement import with_node_id
 from metastore.node.settings.schema import PackageMissing, Settings, SettingsInvalid
 from metastore.node.storage.identity import IDENTITY_FILE, DataDirectory, open_data_directory
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from metastore.node.monitoring.metrics_server import MetricsServer
     from metastore.node.runtime.loop import NodeLoop
     from metastore.node.runtime.node import Node
-    from metastore.node.runtime.sockets import Sockets
+    from metastore.node.runtime.system_environment import Sockets
 
 DIRECTORY_CHECK_TICKS = 10  # between two checks of the data directory and its free space
 INSTALL_HINT = "pip install metastore-raft[rocksdb]"

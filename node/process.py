@@ -22,7 +22,7 @@ from metastore.base.service_manager import ServiceManager
 from metastore.node import logs, opening
 from metastore.node.exit_codes import ExitCode
 from metastore.node.failures import describe
-from metastore.node.monitoring.service_state import ServiceState
+from metastore.node.service_state import ServiceState
 from metastore.node.settings.schema import Settings
 from metastore.node.settings.sources import load, unknown_variables
 

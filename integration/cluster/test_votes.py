@@ -15,7 +15,7 @@ from node_processes import BOTH_ENGINES, SOCKETS, NodeProcesses, eventually
 from replicas import details
 
 from metastore.node.codec import decode_messages, encode_messages
-from metastore.node.membership.member_record import MemberRecord
+from metastore.node.member_record import MemberRecord
 from metastore.node.offline.restore import new_identity, opened_engine
 from metastore.node.raft.messages import RequestVote, RequestVoteReply
 from metastore.node.settings.values import parse_cluster_id

@@ -11,8 +11,7 @@ from fuzzing.targets import Target, each, of_one
 from metastore.node import codec
 from metastore.node.consistency import reports
 from metastore.node.forwarding import frames
-from metastore.node.membership import registration_frames
-from metastore.node.membership.member_record import (
+from metastore.node.member_record import (
     MemberRecord,
     Membership,
     RecordDamaged,
@@ -20,6 +19,7 @@ from metastore.node.membership.member_record import (
     encode_edits,
     first_membership,
 )
+from metastore.node.membership import registration_frames
 from metastore.node.raft import messages as m
 from metastore.node.raft.model import (
     Change,

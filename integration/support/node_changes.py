@@ -14,13 +14,13 @@ import zmq
 
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.state import State
+from metastore.node import ticks
 from metastore.node.membership.registration import Registrar
 from metastore.node.requests.request_handler import RequestHandler
 from metastore.node.runtime import node as node_module
-from metastore.node.runtime import ticks
-from metastore.node.runtime.disk import DiskWriter
 from metastore.node.runtime.loop import NodeLoop
 from metastore.node.runtime.node import Node
+from metastore.node.storage.disk import DiskWriter
 from metastore.transport import socket_thread
 from metastore.transport.encryption.handshake_monitor import HandshakeMonitor
 from metastore.transport.encryption.zap import ZapHandler

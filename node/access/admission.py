@@ -15,7 +15,7 @@ from metastore.engines.contract import Store
 from metastore.node.access import strangers, token_frames
 from metastore.node.access.held_frames import HeldFrames
 from metastore.node.forwarding.forwarded import is_forwarded
-from metastore.node.membership.member_record import Membership
+from metastore.node.member_record import Membership
 from metastore.transport.client_socket import OWN_GATEWAY, ClientMessage
 from metastore.transport.protocol.auth_ops import UNKNOWN_TOKEN, as_token
 from metastore.transport.protocol.envelope import ClientFrame, encode_error

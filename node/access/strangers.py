@@ -10,8 +10,8 @@ stranger. Only between `member add` and the first start can anybody claim a memb
 
 from dataclasses import replace
 
+from metastore.node.member_record import Membership
 from metastore.node.membership.enrollment import Applicant, id_for
-from metastore.node.membership.member_record import Membership
 from metastore.node.requests.pending_proposals import is_about_members, may_be_read
 from metastore.transport.protocol import member_ops, schema
 from metastore.transport.protocol.envelope import ClientFrame, Hello, Request

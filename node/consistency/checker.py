@@ -13,16 +13,15 @@ from typing import Any, Protocol
 from metastore.engines.contract import Store
 from metastore.engines.snapshots.digests import DIGEST_FORMAT, UNREADABLE, Digest
 from metastore.node.consistency import reports
-from metastore.node.consistency.comparison import Answer, Comparison
-from metastore.node.consistency.replicas import replicas_of, with_members
+from metastore.node.consistency.comparison import Answer, Comparison, replicas_of, with_members
 from metastore.node.consistency.reports import Report, Wish
-from metastore.node.membership.member_record import Membership
+from metastore.node.member_record import Membership
 from metastore.node.membership.presence import Presence
 from metastore.node.raft.model import Role
 from metastore.node.raft.node import RaftCore
+from metastore.node.replies import Replies
 from metastore.node.requests.pending_proposals import Waiter
-from metastore.node.requests.replies import Replies
-from metastore.node.services.leader_proposals import LeaderProposals
+from metastore.node.services.leader_tasks import LeaderProposals
 from metastore.node.settings.schema import Settings
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.framing import ErrorCode

@@ -9,12 +9,12 @@ from typing import Any
 
 from metastore.engines.contract import Store
 from metastore.node.raft.node import RaftCore
+from metastore.node.replies import Replies
 from metastore.node.requests.pending_proposals import (
     is_about_members,
     may_be_read,
     single_operation,
 )
-from metastore.node.requests.replies import Replies
 from metastore.transport.protocol.backup_frames import BackupRequest, Fetch
 from metastore.transport.protocol.envelope import ClientFrame, Request, encode_error
 from metastore.transport.protocol.framing import ErrorCode

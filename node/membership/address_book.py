@@ -10,7 +10,7 @@ Both use the members that the leader sent when they registered.
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from metastore.node.membership.member_record import MemberRecord, Membership
+from metastore.node.member_record import MemberRecord, Membership
 from metastore.node.settings.schema import Settings
 from metastore.node.settings.values import Member
 from metastore.transport.peers.peer_handshake import BootstrapId

@@ -6,7 +6,7 @@ planning.py fills in a draft, and validation.py checks it. This module has no si
 from collections.abc import Callable, Collection
 
 from metastore.base.quick_dataclass import quick_dataclass
-from metastore.node.membership.member_record import MemberRecord, Membership, encode_edits
+from metastore.node.member_record import MemberRecord, Membership, encode_edits
 from metastore.node.raft.model import Change, ChangeType, ConfigurationChange, Transition
 from metastore.transport.protocol.member_ops import NO_SUCH_MEMBER
 from metastore.transport.protocol.schema import Code

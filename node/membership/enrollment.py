@@ -17,8 +17,8 @@ from itertools import count
 from typing import NamedTuple
 
 from metastore.base.quick_dataclass import quick_dataclass
+from metastore.node.member_record import MemberRecord, Membership, first_membership
 from metastore.node.membership.address_book import to_record
-from metastore.node.membership.member_record import MemberRecord, Membership, first_membership
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.identity import Identity
 from metastore.node.storage.recovery import BOOTSTRAP_INDEX

@@ -6,13 +6,13 @@ result: the successor may be too slow, or a third node may win the election.
 
 from collections.abc import Collection, Sequence
 
+from metastore.node.member_record import Membership
 from metastore.node.membership.drafts import Refused
-from metastore.node.membership.member_record import Membership
 from metastore.node.raft.model import NO_NODE
 from metastore.node.raft.model import Role as RaftRole
 from metastore.node.raft.node import RaftCore
+from metastore.node.replies import Replies
 from metastore.node.requests.pending_proposals import Waiter
-from metastore.node.requests.replies import Replies
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.framing import ErrorCode
 from metastore.transport.protocol.member_ops import NO_SUCH_MEMBER, Role

@@ -14,6 +14,7 @@ from typing import Any, Protocol
 
 from metastore.base.quick_dataclass import quick_dataclass
 from metastore.node import logs
+from metastore.node.member_record import Membership, decode_change
 from metastore.node.membership.drafts import Refusal
 from metastore.node.membership.enrollment import HAS_NO_DATA, Applicant, id_for
 from metastore.node.membership.leadership_transfer import (
@@ -22,7 +23,6 @@ from metastore.node.membership.leadership_transfer import (
     nobody_can_lead,
     why_not_to,
 )
-from metastore.node.membership.member_record import Membership, decode_change
 from metastore.node.membership.planning import Nothing, Plan, Refused, plan
 from metastore.node.membership.presence import Presence
 from metastore.node.membership.promotion import Promotion
@@ -32,8 +32,8 @@ from metastore.node.raft.errors import ProposalDropped
 from metastore.node.raft.model import NO_NODE, Entry
 from metastore.node.raft.model import Role as RaftRole
 from metastore.node.raft.node import RaftCore
+from metastore.node.replies import Replies
 from metastore.node.requests.pending_proposals import Waiter
-from metastore.node.requests.replies import Replies
 from metastore.node.settings.values import MEMBERS_MAX
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.framing import ErrorCode

@@ -9,8 +9,8 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from typing import Any
 
+from metastore.node.member_record import MemberRecord, Membership
 from metastore.node.membership.drafts import Draft, Nothing, Plan, Refusal, Refused
-from metastore.node.membership.member_record import MemberRecord, Membership
 from metastore.node.membership.validation import (
     check_addresses,
     check_client_urls,

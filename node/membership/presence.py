@@ -3,7 +3,7 @@
 manager.py owns the only instance and calls it once per tick. All times are in ticks.
 """
 
-from metastore.node.membership.member_record import Membership
+from metastore.node.member_record import Membership
 from metastore.node.raft.model import Role
 from metastore.node.raft.node import RaftCore
 

@@ -7,7 +7,7 @@ is about one second.
 
 from collections.abc import Callable, Collection
 
-from metastore.node.membership.member_record import MemberRecord, Membership
+from metastore.node.member_record import MemberRecord, Membership
 from metastore.node.raft.model import NO_NODE
 from metastore.node.raft.node import RaftCore
 from metastore.transport.protocol.member_ops import MemberState, Role

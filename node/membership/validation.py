@@ -6,8 +6,8 @@ allowed. The message contains the next step for the operator. This module has no
 
 from collections.abc import Collection, Iterable
 
+from metastore.node.member_record import MemberRecord
 from metastore.node.membership.drafts import Draft, Refusal
-from metastore.node.membership.member_record import MemberRecord
 from metastore.node.settings.values import MEMBERS_MAX
 from metastore.transport.addresses import parse_connect_address
 from metastore.transport.errors import BadAddress

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from metastore.engines.contract import LogRecord
-from metastore.node.membership.member_record import RecordDamaged, decode_edits
+from metastore.node.member_record import RecordDamaged, decode_edits
 from metastore.node.raft.model import ChangeType, ConfigurationChange, EntryType
 from metastore.transport.protocol.auth_ops import AuthAction, Need, Permission
 from metastore.transport.protocol.schema import (

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 import zmq
 
-from metastore.node.membership.member_record import MemberRecord
+from metastore.node.member_record import MemberRecord
 from metastore.transport.addresses import NodeAddress, parse_connect_address
 from metastore.transport.errors import BadAddress
 from metastore.transport.protocol.envelope import Welcome

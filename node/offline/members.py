@@ -7,7 +7,7 @@ needed.
 from typing import Any
 
 from metastore.engines.contract import LogEntry, SnapshotMeta, StorageDamaged
-from metastore.node.membership.member_record import Membership, RecordDamaged, decode_edits
+from metastore.node.member_record import Membership, RecordDamaged, decode_edits
 from metastore.node.raft.changes import Changer, ChangeRefused, restore
 from metastore.node.raft.model import ConfigurationChange
 

@@ -26,7 +26,7 @@ from metastore.engines.snapshots.snapshot_format import (
 )
 from metastore.engines.state import State
 from metastore.node.etcd_gateway import TEMPORARY_FOLDER
-from metastore.node.membership.member_record import Membership
+from metastore.node.member_record import Membership
 from metastore.node.offline.contents.opening import open_contents
 from metastore.node.offline.contents.read_only_files import Progress, ReadingFiles
 from metastore.node.offline.directory import held, identity_of

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from metastore.engines.contract import LogRecord, RecoveredLog, SnapshotMeta
 from metastore.engines.state import State
-from metastore.node.membership.member_record import MemberRecord, Membership
+from metastore.node.member_record import MemberRecord, Membership
 from metastore.node.offline.contents.opening import open_contents
 from metastore.node.offline.contents.read_only_files import Progress
 from metastore.node.offline.members import membership_after, membership_of

@@ -29,8 +29,8 @@ from metastore.engines.snapshots.snapshot_format import (
     write_snapshot,
 )
 from metastore.engines.state import State
+from metastore.node.member_record import MemberRecord, Membership, first_membership
 from metastore.node.membership.address_book import to_record
-from metastore.node.membership.member_record import MemberRecord, Membership, first_membership
 from metastore.node.offline.contents.read_only_files import Progress, ReadingFiles
 from metastore.node.offline.directory import LOG_FOLDERS
 from metastore.node.offline.etcd.adoption import adopt_snapshot

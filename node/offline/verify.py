@@ -11,7 +11,7 @@ from typing import NamedTuple, TypeAlias, cast
 
 from metastore.engines.contract import DurableLog, RecoveredLog, SnapshotMeta, StorageDamaged, Store
 from metastore.engines.snapshots.snapshot_format import verify as verify_snapshot
-from metastore.node.membership.member_record import MemberRecord, Membership
+from metastore.node.member_record import MemberRecord, Membership
 from metastore.node.offline.contents.data_directory import Contents, Held, KeptSnapshot
 from metastore.node.offline.contents.opening import open_contents
 from metastore.node.offline.contents.read_only_files import Progress, ReadingFiles

@@ -4,16 +4,357 @@ All reads of one turn share one read index. A read at the level LOCAL needs no r
 read at the level LEASE needs none while the leader holds its lease.
 """
 
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import field
+from typing import Final, NamedTuple
+
+from metastore.base.quick_dataclass import quick_dataclass
+from metastore.engines.contract import Store
+from metastore.engines.reading.response_budget import (
+    AnswerTooLarge,
+    Kept,
+    ReadUnfinished,
+    ResponseBudget,
+)
 from metastore.node.membership.manager import MembershipManager
 from metastore.node.raft.node import RaftCore
-from metastore.node.requests.hash_requests import Hashed, HashRequests, TooManyHashes, is_hash
-from metastore.node.requests.pending_proposals import Request, is_about_members
-from metastore.node.requests.pending_reads import READS_BYTES_MAX, PendingReads
-from metastore.node.requests.replies import Replies
-from metastore.node.requests.store_reader import StoreReader
-from metastore.node.runtime.ticks import Ticks
+from metastore.node.replies import Replies
+from metastore.node.requests.pending_proposals import (
+    Request,
+    Waiter,
+    is_about_members,
+    single_operation,
+)
+from metastore.node.ticks import Ticks
+from metastore.transport.limits import (
+    ANSWER_FRAME_BYTES_MAX,
+    ANSWER_KEYS_MAX,
+    LARGE_ANSWER_BYTES,
+    UNSENT_BYTES_MAX,
+)
 from metastore.transport.protocol import schema
+from metastore.transport.protocol.auth_ops import AuthAction, Need, auth
 from metastore.transport.protocol.envelope import ErrorCode, ReadLevel
+from metastore.transport.protocol.framing import ErrorCode
+
+HASHES_MAX = 4  # computed at the same time; each one reads the whole store
+_HASH = int(schema.Op.HASH)
+_CHECK = auth(AuthAction.CHECK, int(Need.ADMIN), b"", b"")  # a hash depends on all keys
+
+# (requested revision, last_applied at the start of the computation). Equal questions have the same
+# reply.
+Question = tuple[int, int]
+
+
+@quick_dataclass(frozen=True, slots=True)
+class Hashed:
+    """A report to the loop with the reply to all HASH requests that have this question."""
+
+    question: Question
+    reply: bytes
+
+
+class TooManyHashes(Exception):
+    """Raised if HASHES_MAX hashes are being computed. The client can safely repeat the request
+    later."""
+
+
+def is_hash(request: bytes) -> bool:
+    """Returns whether HASH is the only operation of the request. A user's header is not counted.
+
+    `may_be_read` must have returned True for the request. The request must be encoded as by
+    schema.encode_request."""
+    return single_operation(request) == _HASH
+
+
+class HashRequests:
+    """Starts the computation of hashes, and stores the waiting requests.
+
+    Only the loop thread may call `start` and `on_done`. `report` is called from another thread."""
+
+    def __init__(self, store: Store, report: Callable[[Hashed], None]) -> None:
+        self._store = store
+        self._report = report
+        self._waiters: dict[Question, list[Waiter]] = {}  # for the hashes in progress
+
+    def start(self, waiter: Waiter, request: bytes) -> bytes | None:
+        """Starts the computation, or waits for an equal one that is in progress. Returns None.
+
+        If the user has no permission, returns the refusal as a reply instead. Raises
+        schema.MalformedRequest if the request is invalid, and TooManyHashes if too many hashes are
+        in progress."""
+        *header, (_, revision) = schema.decode_request(request)
+        if header:
+            reply = self._store.read(schema.encode_request((*header, _CHECK)))
+            if schema.decode_results(reply)[0][0] != schema.Code.OK:
+                return reply
+        question = (revision, self._store.last_applied)
+        if (waiters := self._waiters.get(question)) is not None:
+            waiters.append(waiter)
+            return None
+        if len(self._waiters) >= HASHES_MAX:
+            raise TooManyHashes(f"{HASHES_MAX} hashes are being computed; try again later")
+        self._store.hash_at(revision, lambda reply: self._report(Hashed(question, reply)))
+        self._waiters[question] = [waiter]
+        return None
+
+    def on_done(self, question: Question) -> Sequence[Waiter]:
+        """Removes and returns the requests that wait for this hash."""
+        return self._waiters.pop(question)
+
+
+# After this time, the remaining reads wait for the next turn. The limit is a tenth of a heartbeat
+# interval, and small reads rarely reach it.
+READING_S_PER_TURN: Final = 0.01
+ENVELOPE_BYTES: Final = 256  # the maximum size of a reply without its records
+TOO_LARGE: Final = (
+    f"the answer would have more than {ANSWER_FRAME_BYTES_MAX} bytes or {ANSWER_KEYS_MAX} keys; "
+    "read with a limit, or scan"
+)
+TOO_MANY: Final = (
+    f"large answers of more than {UNSENT_BYTES_MAX} bytes wait for their clients; slow down, "
+    "or read with a limit"
+)
+
+
+class StoreReader:
+    """Serves reads from the store.
+
+    `reading_s` is the time in seconds that this turn has spent on reads. The caller must not call
+    `serve` while `is_turn_over` is True, and must call `end_turn` after each turn that has read."""
+
+    def __init__(
+        self,
+        store: Store,
+        replies: Replies,
+        unsent_bytes: Callable[[], int],
+        clock: Callable[[], float],
+        is_held: Callable[[], bool],
+    ) -> None:
+        """`unsent_bytes` returns the size of the large replies that clients have not read yet.
+        `clock` returns seconds. While `is_held` returns True, the caller must serve no read."""
+        self.is_held = is_held
+        self._store = store
+        self._replies = replies
+        self._unsent_bytes = unsent_bytes
+        self._clock = clock
+        self.reading_s = 0.0
+
+    @property
+    def last_applied(self) -> int:
+        return self._store.last_applied
+
+    @property
+    def is_turn_over(self) -> bool:
+        return self.reading_s >= READING_S_PER_TURN
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether all reads must wait, because the store is in the middle of a delete."""
+        return self._store.is_busy
+
+    def end_turn(self) -> None:
+        self.reading_s = 0.0
+
+    def serve(self, request: Request, kept: Kept) -> bool:
+        """Replies with the result, or refuses the read if its result is too large. Returns False if
+        the caller must pass the request again, with the same `kept`, because the read has to count
+        or visit more keys."""
+        began_s = self._clock()
+        is_full = self._unsent_bytes() >= UNSENT_BYTES_MAX
+        bytes_max = LARGE_ANSWER_BYTES if is_full else ANSWER_FRAME_BYTES_MAX
+        budget = ResponseBudget(bytes_max - ENVELOPE_BYTES, ANSWER_KEYS_MAX, kept)
+        is_done = True
+        try:
+            reply = self._store.read(request.data, budget)
+        except ReadUnfinished:
+            is_done = False
+        except AnswerTooLarge:
+            if is_full:
+                self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, TOO_MANY)
+            else:
+                self._replies.refuse([request.waiter], ErrorCode.TOO_LARGE, TOO_LARGE)
+        else:
+            self._replies.answer([request.waiter], [reply], self._store.last_applied)
+        self.reading_s += self._clock() - began_s
+        return is_done
+
+
+READ_RETRY_TICKS = 5  # then repeat the request, because a message may have been lost
+READ_TIMEOUT_TICKS = 50  # then refuse the read, because no quorum replied
+READS_BYTES_MAX = 64 << 20  # of all waiting reads, which can wait long without a quorum
+
+
+@quick_dataclass(slots=True)
+class ReadBatch:
+    contexts: list[bytes]  # of all requests to the core for this batch
+    requests: list[Request]
+    asked_tick: int
+    born_tick: int
+    read_index: int | None = None
+
+
+class LongRead(NamedTuple):
+    """A read that takes several turns. `kept` is what the engine has read so far."""
+
+    born_tick: int
+    request: Request
+    kept: Kept
+
+
+@quick_dataclass(slots=True)
+class PendingReads:
+    """The waiting reads of one node.
+
+    The loop calls `to_ask` after every turn, and `confirm` for each ReadState of a Ready. `asker`
+    is the prefix of every context and is unique to this start of this node. A former leader can
+    forward the request of another node to the new leader. The reply then goes to the former leader,
+    which must not use the reply for its own reads."""
+
+    asker: bytes
+    _waiting: list[tuple[int, Request]] = field(default_factory=list)  # (tick of arrival, read)
+    _batch: ReadBatch | None = None  # the node has requested its read index
+    _confirmed: list[ReadBatch] = field(default_factory=list)
+    _ready: deque[tuple[int, Request]] = field(default_factory=deque)  # can be served now
+    # Reads that take several turns. Only the first one is continued, by one slice per turn.
+    _long: deque[LongRead] = field(default_factory=deque)
+    _sequence: int = 0
+    size_bytes: int = 0  # of all waiting reads
+
+    def __len__(self) -> int:
+        requested = len(self._batch.requests) if self._batch else 0
+        confirmed = sum(len(batch.requests) for batch in self._confirmed)
+        return len(self._waiting) + requested + confirmed + len(self._ready) + len(self._long)
+
+    def has_room(self, request: Request) -> bool:
+        """Returns whether the request may wait. If not, the caller must refuse the request."""
+        return self.size_bytes + len(request.data) <= READS_BYTES_MAX
+
+    def add(self, request: Request, tick: int) -> None:
+        self._waiting.append((tick, request))
+        self.size_bytes += len(request.data)
+
+    def add_ready(self, request: Request, tick: int) -> None:
+        """Adds a read that needs no confirmation, but must wait until the loop has time to serve
+        it."""
+        self._ready.append((tick, request))
+        self.size_bytes += len(request.data)
+
+    def add_long(self, request: Request, tick: int) -> None:
+        """Adds a read that takes several turns. Other reads do not wait for this one."""
+        self._long.append(LongRead(tick, request, {}))
+        self.size_bytes += len(request.data)
+
+    @property
+    def long_or_none(self) -> LongRead | None:
+        """The read that must be continued with the next slice, if there is one."""
+        return self._long[0] if self._long else None
+
+    def end_long(self) -> None:
+        """Removes the read that `long_or_none` returns, because it was answered."""
+        self.size_bytes -= len(self._long.popleft().request.data)
+
+    @property
+    def has_ready(self) -> bool:
+        return bool(self._ready)
+
+    def _release(self, requests: list[Request]) -> list[Request]:
+        """Returns the removed reads, after subtracting their size."""
+        for request in requests:
+            self.size_bytes -= len(request.data)
+        return requests
+
+    @property
+    def must_ask(self) -> bool:
+        """Returns whether reads wait for a request that can be made now."""
+        return self._batch is None and bool(self._waiting)
+
+    def to_ask(self, tick: int) -> bytes | None:
+        """Returns the context for a new request to the core, or None if no request is needed now.
+
+        A repeated request covers no additional reads. So a reply to any of the requests confirms
+        the whole batch, even if each reply takes longer than the time between two requests."""
+        if self._batch is not None:
+            if tick - self._batch.asked_tick < READ_RETRY_TICKS:
+                return None
+            self._batch.asked_tick = tick
+            self._batch.contexts.append(self._next_context())
+            return self._batch.contexts[-1]
+        if not self._waiting:
+            return None
+        batch = ReadBatch(
+            [self._next_context()],
+            [request for _, request in self._waiting],
+            tick,
+            self._waiting[0][0],
+        )
+        self._waiting = []
+        self._batch = batch
+        return batch.contexts[0]
+
+    def hurry(self) -> None:
+        """Makes the next `to_ask` repeat a request that the core has dropped without a leader."""
+        if self._batch is not None:
+            self._batch.asked_tick -= READ_RETRY_TICKS
+
+    def _next_context(self) -> bytes:
+        self._sequence += 1
+        return self.asker + self._sequence.to_bytes(8, "big")
+
+    def confirm(self, context: bytes, read_index: int) -> bool:
+        """Returns whether reads have waited for this read index."""
+        batch = self._batch
+        if batch is not None and context in batch.contexts:
+            batch.read_index = read_index
+            self._confirmed.append(batch)
+            self._batch = None
+            return True
+        return False
+
+    def take_ready(self, last_applied: int) -> Iterator[tuple[int, Request]]:
+        """Removes and yields the reads whose read index this node has applied, in order of arrival,
+        each with the tick of its arrival.
+
+        If the caller stops early, the remaining reads are yielded by the next call."""
+        while self._confirmed and (self._confirmed[0].read_index or 0) <= last_applied:
+            batch = self._confirmed.pop(0)
+            self._ready.extend([(batch.born_tick, request) for request in batch.requests])
+        while self._ready:
+            tick, request = self._ready.popleft()
+            self.size_bytes -= len(request.data)
+            yield tick, request
+
+    def take_expired(self, tick: int) -> list[Request]:
+        """Removes and returns the reads that have waited for READ_TIMEOUT_TICKS.
+
+        Either no quorum confirmed the read, or this node never applied the read index, or the loop
+        had no time for the read. The second case occurs if this node loses its connections after
+        the confirmation."""
+        expired: list[Request] = []
+        while self._ready and tick - self._ready[0][0] >= READ_TIMEOUT_TICKS:
+            expired.append(self._ready.popleft()[1])
+        while self._long and tick - self._long[0].born_tick >= READ_TIMEOUT_TICKS:
+            expired.append(self._long.popleft().request)
+        while self._confirmed and tick - self._confirmed[0].born_tick >= READ_TIMEOUT_TICKS:
+            expired += self._confirmed.pop(0).requests
+        if self._batch is not None and tick - self._batch.born_tick >= READ_TIMEOUT_TICKS:
+            expired += self._batch.requests
+            self._batch = None
+        while self._waiting and tick - self._waiting[0][0] >= READ_TIMEOUT_TICKS:
+            expired.append(self._waiting.pop(0)[1])
+        return self._release(expired)
+
+    def take_all(self) -> list[Request]:
+        reads = [request for _, request in self._ready]
+        reads += [read.request for read in self._long]
+        reads += [request for batch in self._confirmed for request in batch.requests]
+        self._ready.clear()
+        self._long.clear()
+        reads += self._batch.requests if self._batch else []
+        reads += [request for _, request in self._waiting]
+        self._waiting, self._batch, self._confirmed = [], None, []
+        return self._release(reads)
 
 
 class ReadRequests:

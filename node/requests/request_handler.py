@@ -12,6 +12,7 @@ from metastore.node.membership.address_book import AddressBook
 from metastore.node.membership.manager import MembershipManager
 from metastore.node.raft.model import NO_NODE, Role
 from metastore.node.raft.node import RaftCore
+from metastore.node.replies import Replies
 from metastore.node.requests.pending_proposals import (
     Request,
     is_about_members,
@@ -22,7 +23,6 @@ from metastore.node.requests.pending_proposals import (
     single_operation,
 )
 from metastore.node.requests.read_requests import ReadRequests
-from metastore.node.requests.replies import Replies
 from metastore.node.requests.write_requests import STOPPING, WriteRequests
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ErrorCode, Hello

@@ -12,10 +12,10 @@ from metastore.node.monitoring.request_times import HEADERS, SEVERAL, Groups
 from metastore.node.raft.errors import ProposalDropped
 from metastore.node.raft.model import Entry, Role
 from metastore.node.raft.node import RaftCore
+from metastore.node.replies import Replies
 from metastore.node.requests.pending_proposals import PendingProposals, Request, split_by_size
-from metastore.node.requests.replies import Replies
 from metastore.node.runtime.environment import Disk
-from metastore.node.services.downtime import Downtime
+from metastore.node.services.lease_clock import Downtime
 from metastore.node.services.space import Space
 from metastore.transport.protocol import schema, versions
 from metastore.transport.protocol.envelope import ErrorCode

@@ -27,9 +27,9 @@ from metastore.node.raft.messages import (
 from metastore.node.raft.model import Entry, EntryType, HardState, RaftFailed, invariant
 from metastore.node.raft.node import RaftCore
 from metastore.node.requests.request_handler import RequestHandler
-from metastore.node.runtime.disk import Append, Compact, Durable
 from metastore.node.runtime.environment import Disk
 from metastore.node.runtime.outbox import Outbox
+from metastore.node.storage.disk import Append, Compact, Durable
 from metastore.node.storage.recovery import Recovered
 from metastore.node.storage.snapshots import SnapshotManager
 from metastore.node.storage.witness import without_data

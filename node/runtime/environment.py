@@ -15,8 +15,8 @@ from metastore.node.access.node_keys import NodeSecurity
 from metastore.node.membership.registration_frames import Application
 from metastore.node.monitoring.status_board import StatusBoard, SyncLatencies
 from metastore.node.raft.config import Chance
-from metastore.node.runtime.disk import Append, Compact, Report
 from metastore.node.settings.schema import Settings
+from metastore.node.storage.disk import Append, Compact, Report
 from metastore.node.storage.identity import Identity
 from metastore.transport.client_socket import ClientMessage, Delivery
 from metastore.transport.peers.contract import PeerCarrier

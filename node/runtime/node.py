@@ -18,14 +18,11 @@ from metastore.node.forwarding import frames
 from metastore.node.forwarding.forwarded import ForwardedClients
 from metastore.node.forwarding.forwarder import Forwarder
 from metastore.node.logs import core_tracer
+from metastore.node.member_record import MemberRecord
 from metastore.node.membership.address_book import AddressBook, to_record
 from metastore.node.membership.follower_reports import FollowerReports
-from metastore.node.membership.leader_search import LeaderSearch, make_registrar
 from metastore.node.membership.manager import MembershipManager
-from metastore.node.membership.member_connections import MemberConnections
-from metastore.node.membership.member_record import MemberRecord
 from metastore.node.monitoring.health import Health
-from metastore.node.monitoring.links import Links
 from metastore.node.monitoring.readiness import Readiness
 from metastore.node.monitoring.round_trips import RoundTrips
 from metastore.node.monitoring.status_board import StatusBoard
@@ -34,24 +31,26 @@ from metastore.node.raft.config import RaftConfig
 from metastore.node.raft.messages import InstallSnapshot
 from metastore.node.raft.model import Entry
 from metastore.node.raft.node import RaftCore
+from metastore.node.replies import Replies
 from metastore.node.requests.backups import Backups
 from metastore.node.requests.early_renewals import EarlyRenewals
-from metastore.node.requests.hash_requests import HashRequests
-from metastore.node.requests.read_requests import ReadRequests
-from metastore.node.requests.replies import Replies
+from metastore.node.requests.read_requests import HashRequests, ReadRequests, StoreReader
 from metastore.node.requests.request_handler import RequestHandler
-from metastore.node.requests.store_reader import StoreReader
 from metastore.node.requests.write_requests import WriteRequests
 from metastore.node.runtime.effects import Effects
 from metastore.node.runtime.environment import Environment
-from metastore.node.runtime.failover import Failover
-from metastore.node.runtime.message_filter import MessageFilter
+from metastore.node.runtime.leader_search import LeaderSearch, make_registrar
+from metastore.node.runtime.member_connections import Links, MemberConnections
 from metastore.node.runtime.outbox import Outbox
-from metastore.node.runtime.ticks import Ticks
-from metastore.node.runtime.voting_rules import FormerLease, LoneVoter, LostTail
-from metastore.node.services.downtime import Downtime
+from metastore.node.runtime.voting_rules import (
+    Failover,
+    FormerLease,
+    LoneVoter,
+    LostTail,
+    MessageFilter,
+)
 from metastore.node.services.leader_tasks import LeaderTasks
-from metastore.node.services.lease_clock import LeaseClock
+from metastore.node.services.lease_clock import Downtime, LeaseClock
 from metastore.node.services.space import Space
 from metastore.node.services.staleness import Staleness
 from metastore.node.services.watch_service import WatchService
@@ -60,6 +59,7 @@ from metastore.node.settings.values import NODE_ID_MAX
 from metastore.node.storage.identity import Identity, NotYetJoined
 from metastore.node.storage.recovery import recover
 from metastore.node.storage.snapshots import SnapshotManager
+from metastore.node.ticks import Ticks
 from metastore.transport.limits import REQUESTS_IN_FLIGHT_MAX
 from metastore.transport.protocol.backup_frames import ClientBackupFrame
 from metastore.transport.protocol.framing import ErrorCode

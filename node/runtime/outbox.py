@@ -46,7 +46,7 @@ class Outbox:
         for node_id, messages in self.by_peer.items():
             if node_id in self._witnesses:
                 messages = for_witness(messages)
-            for group in [messages] if len(messages) == 1 else split_by_size(messages):
+            for group in [messages] if len(messages) == 1 else _payload_groups(messages):
                 if not peers.send(node_id, encode_messages(group)):
                     # The peer would reject all appends after a gap. The core sends the remaining
                     # entries again after its next probe.
@@ -58,7 +58,7 @@ class Outbox:
         return unreachable
 
 
-def split_by_size(messages: list[Message]) -> Iterator[list[Message]]:
+def _payload_groups(messages: list[Message]) -> Iterator[list[Message]]:
     """Yields groups of messages that fit into one peer message. A single append takes at most a
     third of it."""
     group: list[Message] = []

@@ -3,32 +3,200 @@
 process.py creates this environment for node.py. environment.py describes the methods.
 """
 
+import contextlib
 import os
 import time
 from collections.abc import Callable, Sequence
 from functools import cached_property
 from hashlib import sha256
 from random import SystemRandom
+from secrets import token_hex
 from typing import Any
 
 import zmq
 
 from metastore.base import clock, system
+from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.contract import DurableLog
 from metastore.engines.files import Files
 from metastore.node import gc_tuning
-from metastore.node.access.node_keys import NodeSecurity
+from metastore.node.access.node_keys import HandshakeAuthenticator, NodeSecurity
 from metastore.node.membership.registration import Registrar
 from metastore.node.membership.registration_frames import Application
 from metastore.node.monitoring.status_board import StatusBoard
 from metastore.node.raft.config import Chance
-from metastore.node.runtime.disk import DiskThread, Report
 from metastore.node.runtime.environment import Inbox, Prepare
-from metastore.node.runtime.sockets import Sockets, ThreadDied, bind_sockets
-from metastore.node.runtime.wake_queue import WakeQueue
 from metastore.node.settings.schema import Settings
+from metastore.node.storage.disk import DiskThread, Report
 from metastore.node.storage.identity import Identity
+from metastore.node.storage.snapshots import Received
+from metastore.node.wake_queue import WakeQueue
+from metastore.transport.addresses import Address, NodeAddress, parse_bind_address
+from metastore.transport.client_socket import ClientSocket
+from metastore.transport.encryption.curve_keys import (
+    CLIENT_DOMAIN,
+    PEER_DOMAIN,
+    SNAPSHOT_DOMAIN,
+    STATUS_DOMAIN,
+)
+from metastore.transport.encryption.secret import Secret
+from metastore.transport.peers.peer_transport import PeerTransport
 from metastore.transport.protocol.schema import Stamp
+from metastore.transport.snapshots.snapshot_receiver import SnapshotReceiver, SnapshotSender
+from metastore.transport.status_socket import StatusServer, anybody
+
+
+@quick_dataclass(frozen=True, slots=True)
+class ThreadDied:
+    """Reports to the loop that the thread of a socket has ended unexpectedly. The node must then
+    stop."""
+
+    name: str
+    error: BaseException
+
+    def exception(self) -> Exception:
+        """Returns the exception that the loop must raise. A SystemExit of the thread is replaced,
+        because it would look like a normal end of the process."""
+        if isinstance(self.error, Exception):
+            return self.error
+        return RuntimeError(f"the thread {self.name!r} ended with {self.error!r}")
+
+
+RECEIVED_FOLDER = "received"  # below the data directory; for snapshots that are being received
+
+
+@quick_dataclass(frozen=True, slots=True)
+class Sockets:
+    peers: PeerTransport
+    clients: ClientSocket
+    status_server: StatusServer
+    sender: SnapshotSender
+    receiver: SnapshotReceiver
+    handshakes: HandshakeAuthenticator
+    context: zmq.Context[Any]
+
+    @property
+    def bound(self) -> NodeAddress:
+        """Where the four sockets listen."""
+        parts = (self.peers, self.clients, self.status_server, self.receiver)
+        return NodeAddress(*(part.address for part in parts))
+
+    def with_ports(self, addresses: Sequence[str]) -> NodeAddress:
+        """Returns the sockets that other nodes must use. `addresses` are the configured ones. Port
+        0 is replaced by the port that was bound."""
+        pairs = zip(map(parse_bind_address, addresses), self.bound.ports, strict=True)
+        return NodeAddress(*(str(Address(at.host, at.port or port)) for at, port in pairs))
+
+    def set_secrets(self, secrets: Sequence[Secret], replaced: Secret | None) -> None:
+        """Uses other secrets. If the one in force is `replaced`, all connections are closed,
+        because they belong to it. Raises BindFailed."""
+        self.peers.set_secrets(secrets)
+        if replaced is not None:
+            self.clients.ignored_key = replaced.client.keys.public
+            self.sender.change_key(secrets[0].client)
+            for listening in (self.clients, self.status_server, self.receiver):
+                listening.change_key(secrets[0].server)
+
+    def has_peer_with(self, secret: Secret) -> bool:
+        return self.peers.has_peer_with(secret)
+
+    def close(self) -> None:
+        for part in (self.status_server, self.sender, self.receiver, self.clients, self.peers):
+            part.close()
+        self.handshakes.close()
+
+
+def _failure_reporter(inbox: Inbox, name: str) -> Callable[[BaseException], None]:
+    return lambda error: inbox.put(ThreadDied(name, error))
+
+
+def _receiver(
+    settings: Settings,
+    ids: tuple[int, int, int, int],
+    context: zmq.Context[Any],
+    inbox: Inbox,
+    prepare: Prepare,
+    handshakes: HandshakeAuthenticator,
+) -> SnapshotReceiver:
+    return SnapshotReceiver(
+        *ids,
+        settings.binds.snapshot,
+        settings.data_dir / RECEIVED_FOLDER,
+        context,
+        accept=lambda sender, facts: True,  # the core checks the snapshot after it was received
+        prepare=prepare,
+        on_received=lambda sender, facts, path: inbox.put(Received(sender, facts, path)),
+        died=_failure_reporter(inbox, "snapshot receiver"),
+        curve=handshakes.curve(SNAPSHOT_DOMAIN),
+        watch=handshakes.watch(SNAPSHOT_DOMAIN),
+    )
+
+
+def _status_server(
+    settings: Settings,
+    context: zmq.Context[Any],
+    inbox: Inbox,
+    board: StatusBoard,
+    handshakes: HandshakeAuthenticator,
+    security: NodeSecurity | None,
+) -> StatusServer:
+    return StatusServer(
+        settings.binds.status,
+        board.fresh_answer,
+        context,
+        _failure_reporter(inbox, "status"),
+        handshakes.curve(STATUS_DOMAIN),
+        anybody if security is None else security.is_known,
+        handshakes.watch(STATUS_DOMAIN),
+    )
+
+
+def bind_sockets(
+    settings: Settings,
+    identity: Identity,
+    context: zmq.Context[Any],
+    inbox: Inbox,
+    board: StatusBoard,
+    prepare: Prepare,
+    security: NodeSecurity | None,
+) -> Sockets:
+    """Binds all sockets. No other node is accepted yet, because there are no members.
+
+    Raises BindFailed or BadAddress. Then everything is closed again, including `context` and
+    `inbox`."""
+    ids = (identity.cluster_id, identity.node_id, identity.directory_id, identity.incarnation)
+    secrets = () if security is None else security.secrets
+    with contextlib.ExitStack() as undo:
+        undo.callback(inbox.close)  # closes after all threads that report through it
+        undo.callback(context.term)
+        # Must start before any socket listens. Without the authenticator, all encrypted connections
+        # would be refused.
+        handshakes = HandshakeAuthenticator(context, security, _failure_reporter(inbox, "keys"))
+        undo.callback(handshakes.close)
+        peers = PeerTransport(
+            *ids,
+            settings.binds.peer,
+            context,
+            secrets=secrets,
+            watch=handshakes.watch(PEER_DOMAIN),
+        )
+        undo.callback(peers.close)
+        clients = ClientSocket(
+            settings.binds.client,
+            context,
+            handshakes.curve(CLIENT_DOMAIN),
+            handshakes.watch(CLIENT_DOMAIN),
+            token_hex(16).encode() if settings.serves_only_gateway else b"",
+        )
+        undo.callback(clients.close)
+        status_server = _status_server(settings, context, inbox, board, handshakes, security)
+        undo.callback(status_server.close)
+        receiver = _receiver(settings, ids, context, inbox, prepare, handshakes)
+        undo.callback(receiver.close)
+        sender = SnapshotSender(*ids, context, curve=secrets[0].client if secrets else None)
+        handshakes.start()
+        undo.pop_all()
+    return Sockets(peers, clients, status_server, sender, receiver, handshakes, context)
 
 
 class SystemEnvironment:

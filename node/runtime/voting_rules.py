@@ -4,10 +4,21 @@ message_filter.py checks the first two for each message from a peer. The loop ch
 before it passes a tick to the core.
 """
 
-from metastore.node.raft.messages import Message, RequestPreVote, RequestVote, TimeoutNow
+from collections.abc import Callable, Collection
+from typing import Any
+
+from metastore.node.raft.messages import (
+    Heartbeat,
+    Message,
+    Propose,
+    RequestPreVote,
+    RequestVote,
+    TimeoutNow,
+)
+from metastore.node.raft.model import NO_NODE
 from metastore.node.raft.node import RaftCore
-from metastore.node.runtime.ticks import Ticks
 from metastore.node.storage.identity_errors import IdentityRefused
+from metastore.node.ticks import Ticks
 
 ELECTIONS = (RequestVote, RequestPreVote, TimeoutNow)
 
@@ -120,3 +131,98 @@ class LoneVoter:
         if self._must_ask_members:
             self._must_ask_members = False
             self.begin()
+
+
+TERM_LEAP_MAX = 1 << 32  # a cluster never has so many elections while a node is absent
+
+
+class MessageFilter:
+    """`malformed` contains the number of messages from each peer that no node of this version
+    sends."""
+
+    def __init__(
+        self, core: RaftCore, former_lease: FormerLease, lost_tail: LostTail, logger: Any
+    ) -> None:
+        self._core = core
+        self._former_lease = former_lease
+        self._lost_tail = lost_tail
+        self._log = logger
+        self.malformed: dict[int, int] = {}
+
+    def why_not(self, message: Message) -> str:
+        """Returns the reason why the core must not process the message, or "" if it may."""
+        raft = self._core.raft
+        if message.term > raft.term + TERM_LEAP_MAX:
+            # The core would store this term permanently. The next election would then have no
+            # higher term left.
+            self.count_malformed(message.sender, f"term {message.term} is far beyond all others")
+            return "its term is more than 2^32 ahead"
+        if not raft.log.last_index and isinstance(message, Heartbeat) and message.commit_index:
+            # This node has started with a new disk. The sender is a former leader that has not
+            # received this information yet.
+            return "it is for an earlier node with this id"
+        if isinstance(message, ELECTIONS):
+            if not raft.log.last_index:
+                # A candidate with an old member list counts this vote for the node that had this
+                # id before, and that may have acknowledged entries which the candidate lacks.
+                return "a node without a log does not vote"
+            if self._former_lease.refuses(message):
+                return "a leader may still hold a lease from before the restart of this node"
+            if self._lost_tail.refuses(message):
+                return "committed entries are missing in the log"
+        elif isinstance(message, Propose):
+            # No node forwards proposals to peers, and the content of this one was not checked.
+            self.count_malformed(message.sender, "a proposal")
+            return "proposals are not forwarded"
+        return ""
+
+    def count_malformed(self, sender: int, reason: str) -> None:
+        """Counts a message that no node of this version sends. Logs the first such message of each
+        peer."""
+        if sender not in self.malformed:
+            self._log.warning("message refused", sender=sender, reason=reason)
+        self.malformed[sender] = self.malformed.get(sender, 0) + 1
+
+
+# The last messages of the leader use another connection, and can arrive after the end of this one.
+LAST_MESSAGES_S = 0.05
+FLAPPING_TIMEOUTS = 10  # election timeouts after an end, in which another end proves nothing
+
+
+class Failover:
+    """The loop reports closed connections and restarted peers. `clock` returns seconds."""
+
+    def __init__(
+        self, core: RaftCore, former_lease: FormerLease, clock: Callable[[], float]
+    ) -> None:
+        self._core = core
+        self._former_lease = former_lease
+        self._clock = clock
+        self._flapping_until: dict[int, int] = {}  # a tick, by the id of a leader
+        self.lost_id = NO_NODE  # the leader that this node gave up last
+        self._lost_s = 0.0
+
+    def on_closed(self, peers: Collection[int]) -> None:
+        """Gives up the leader if it is among the `peers` whose connection has ended."""
+        raft = self._core.raft
+        leader_id = raft.leader_id
+        if leader_id not in peers:
+            return
+        is_flapping = raft.ticks < self._flapping_until.get(leader_id, 0)
+        flapping_ticks = FLAPPING_TIMEOUTS * raft.config.election_timeout_ticks
+        self._flapping_until[leader_id] = raft.ticks + flapping_ticks
+        if is_flapping or self._former_lease.is_running:
+            return
+        if self._core.lose_leader():
+            self.lost_id, self._lost_s = leader_id, self._clock()
+
+    def on_restarted(self, peer: int) -> None:
+        """Records that the connection to this peer had ended for a good reason."""
+        self._flapping_until.pop(peer, None)
+
+    def ignores_lost_leader(self) -> bool:
+        """Returns whether a message of `lost_id` is probably one of its last. Such a message would
+        make this node follow a dead leader for another election timeout."""
+        if self._clock() - self._lost_s >= LAST_MESSAGES_S:
+            self.lost_id = NO_NODE
+        return self.lost_id != NO_NODE

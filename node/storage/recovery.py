@@ -18,7 +18,7 @@ from metastore.engines.contract import (
     StorageDamaged,
     Store,
 )
-from metastore.node.membership.member_record import (
+from metastore.node.member_record import (
     MemberRecord,
     Membership,
     RecordDamaged,

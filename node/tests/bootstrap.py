@@ -3,8 +3,8 @@
 from collections.abc import Iterable
 
 from metastore.engines.contract import SnapshotMeta
+from metastore.node.member_record import MemberRecord, Membership, first_membership
 from metastore.node.membership.address_book import to_record
-from metastore.node.membership.member_record import MemberRecord, Membership, first_membership
 from metastore.node.raft.model import ConfigurationState, Snapshot
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.recovery import to_snapshot

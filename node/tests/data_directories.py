@@ -11,7 +11,7 @@ import pytest
 from hardware.open_directories import copy_open_directory
 
 from metastore.engines.contract import LogRecord
-from metastore.node.membership.member_record import MemberRecord
+from metastore.node.member_record import MemberRecord
 from metastore.node.offline.restore import opened_engine
 from metastore.node.offline.verify import Finding, Verdict, verify_directory
 from metastore.node.storage.identity import open_data_directory

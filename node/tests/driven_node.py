@@ -16,8 +16,8 @@ from metastore.engines.files import Files
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.node import logs
+from metastore.node.member_record import Membership
 from metastore.node.membership.address_book import to_record
-from metastore.node.membership.member_record import Membership
 from metastore.node.monitoring.status_board import SyncLatencies
 from metastore.node.raft.messages import (
     AppendEntriesReply,
@@ -28,10 +28,10 @@ from metastore.node.raft.messages import (
     StorageAppend,
 )
 from metastore.node.raft.model import Role
-from metastore.node.runtime.disk import Append, Compact, Durable
 from metastore.node.runtime.node import Node
 from metastore.node.settings.schema import Settings
 from metastore.node.settings.values import Member
+from metastore.node.storage.disk import Append, Compact, Durable
 from metastore.node.storage.identity import Identity
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import NodeFrame, ReadLevel

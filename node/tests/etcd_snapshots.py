@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from metastore.node.membership.member_record import MemberRecord
+from metastore.node.member_record import MemberRecord
 from metastore.node.offline.etcd import buckets
 from metastore.node.offline.etcd.bolt_writer import BoltWriter
 from metastore.node.offline.etcd.messages import encode, encode_key_value, encode_lease

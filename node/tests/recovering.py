@@ -7,7 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from metastore.engines.contract import LogRecord, Store
-from metastore.node.membership.member_record import MemberRecord, encode_edits
+from metastore.node.member_record import MemberRecord, encode_edits
 from metastore.node.offline.recover import Done, open_recovery
 from metastore.node.offline.recovery_plan import INDEX_MARGIN, Plan
 from metastore.node.offline.restore import opened_engine

@@ -2,7 +2,7 @@
 
 A node stops at a log entry that it cannot decode. So each member registers the highest cluster
 version that its release supports, and the lowest of these numbers is the version of the cluster
-(node/membership/member_record.py). The leader refuses operations of a higher version.
+(node/member_record.py). The leader refuses operations of a higher version.
 
 A release that adds an operation raises CLUSTER_VERSION_MAX by one, and lists the operation in
 INTRODUCED_IN. A new flag or field needs a rule of its own in `version_needed`.

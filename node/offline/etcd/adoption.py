@@ -32,7 +32,7 @@ from metastore.engines.records import (
 )
 from metastore.engines.snapshots.snapshot_format import Fact, Order, SnapshotHeader, write_snapshot
 from metastore.engines.state import State
-from metastore.node.membership.member_record import Membership
+from metastore.node.member_record import Membership
 from metastore.node.offline.contents.read_only_files import Progress
 from metastore.node.offline.etcd import buckets
 from metastore.node.offline.etcd.auth import read_auth

@@ -7,9 +7,9 @@ import pytest
 
 from metastore.engines.snapshots.digests import UNREADABLE
 from metastore.node.consistency.checker import PATIENCE_MS
-from metastore.node.consistency.replicas import with_members
+from metastore.node.consistency.comparison import with_members
 from metastore.node.consistency.reports import Report, Wish
-from metastore.node.membership.member_record import Membership
+from metastore.node.member_record import Membership
 from metastore.node.raft.messages import AppendEntries, Heartbeat
 from metastore.node.raft.model import Entry, EntryType
 from metastore.node.settings.schema import Settings

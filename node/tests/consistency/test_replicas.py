@@ -2,8 +2,8 @@
 
 from dataclasses import replace
 
-from metastore.node.consistency.replicas import replicas_of
-from metastore.node.membership.member_record import MemberRecord, Membership, first_membership
+from metastore.node.consistency.comparison import replicas_of
+from metastore.node.member_record import MemberRecord, Membership, first_membership
 from metastore.node.raft.model import ConfigurationState
 
 

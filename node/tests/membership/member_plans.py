@@ -2,8 +2,8 @@
 
 from collections.abc import Collection
 
+from metastore.node.member_record import MemberRecord, Membership, decode_edits
 from metastore.node.membership.drafts import Nothing, Plan, Refused
-from metastore.node.membership.member_record import MemberRecord, Membership, decode_edits
 from metastore.node.membership.planning import plan
 from metastore.node.raft.model import Change as RaftChange
 from metastore.node.raft.model import ChangeType, Transition

@@ -3,7 +3,7 @@
 from dataclasses import replace
 from typing import Any
 
-from metastore.node.membership.member_record import MemberRecord, Membership, first_membership
+from metastore.node.member_record import MemberRecord, Membership, first_membership
 from metastore.node.raft.model import ConfigurationState
 from metastore.transport.protocol.member_ops import Change, ChangeKind
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import zmq
 
-from metastore.node.membership.member_record import MemberRecord
+from metastore.node.member_record import MemberRecord
 from metastore.node.membership.registration import Asked, Registrar, Report
 from metastore.node.membership.registration_frames import Application
 from metastore.transport.encryption.curve_keys import CurveServer

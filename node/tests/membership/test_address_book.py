@@ -4,8 +4,8 @@ shows to clients.
 
 from dataclasses import replace
 
+from metastore.node.member_record import MemberRecord, Membership, first_membership
 from metastore.node.membership.address_book import AddressBook, own_record
-from metastore.node.membership.member_record import MemberRecord, Membership, first_membership
 from metastore.node.raft.model import ConfigurationState
 from metastore.node.settings.sources import load
 from metastore.transport.protocol.member_ops import MemberInfo

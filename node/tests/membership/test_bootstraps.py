@@ -6,8 +6,8 @@ from dataclasses import replace
 import msgpack
 import pytest
 
+from metastore.node.member_record import Membership, RecordDamaged, first_membership
 from metastore.node.membership.drafts import Nothing
-from metastore.node.membership.member_record import Membership, RecordDamaged, first_membership
 from metastore.node.tests.membership.member_plans import planned, refusal
 from metastore.node.tests.membership.member_records import (
     bootstrapped,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from metastore.node.membership.member_record import Membership
+from metastore.node.member_record import Membership
 from metastore.node.membership.registration_frames import encode_join
 from metastore.node.tests.membership.member_plans import made, refusal
 from metastore.node.tests.membership.member_records import (

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from metastore.node.member_record import decode_edits
 from metastore.node.membership.drafts import Plan, Refused
 from metastore.node.membership.enrollment import (
     APPLICATION_S,
@@ -16,7 +17,6 @@ from metastore.node.membership.enrollment import (
     list_digest,
     place_or_none,
 )
-from metastore.node.membership.member_record import decode_edits
 from metastore.node.membership.planning import plan
 from metastore.node.raft.model import ChangeType, ConfigurationState
 from metastore.node.tests.membership.member_plans import REMOVED_5, made, one, refusal

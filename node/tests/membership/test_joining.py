@@ -12,7 +12,7 @@ import pytest
 
 from metastore.engines.contract import DurableLog, SnapshotMeta, StorageDamaged, Store
 from metastore.engines.memory.store import MemoryStore
-from metastore.node.membership.member_record import Membership
+from metastore.node.member_record import Membership
 from metastore.node.offline.restore import opened_engine
 from metastore.node.raft.messages import AppendEntries, AppendEntriesReply, Message
 from metastore.node.raft.model import (

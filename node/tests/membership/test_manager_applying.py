@@ -3,7 +3,7 @@
 import pytest
 
 from metastore.engines.contract import EntryUnreadable
-from metastore.node.membership.member_record import Membership, RecordDamaged, encode_edits
+from metastore.node.member_record import Membership, RecordDamaged, encode_edits
 from metastore.node.raft.messages import TimeoutNow
 from metastore.node.raft.model import (
     Change,

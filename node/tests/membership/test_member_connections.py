@@ -3,9 +3,9 @@
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
+from metastore.node.member_record import MemberRecord, first_membership
 from metastore.node.membership.address_book import AddressBook
-from metastore.node.membership.member_connections import MemberConnections
-from metastore.node.membership.member_record import MemberRecord, first_membership
+from metastore.node.runtime.member_connections import MemberConnections
 from metastore.transport.peers.peer_handshake import BootstrapId
 from metastore.transport.protocol.member_ops import MemberInfo
 

@@ -3,7 +3,7 @@
 import msgpack
 import pytest
 
-from metastore.node.membership.member_record import (
+from metastore.node.member_record import (
     MemberRecord,
     Membership,
     RecordDamaged,

@@ -6,8 +6,8 @@ test_planning_voters.py.
 
 import pytest
 
+from metastore.node.member_record import MemberRecord, Membership, decode_edits
 from metastore.node.membership.drafts import Nothing, Plan, Refused
-from metastore.node.membership.member_record import MemberRecord, Membership, decode_edits
 from metastore.node.raft.model import Change as RaftChange
 from metastore.node.raft.model import ChangeType
 from metastore.node.tests.membership.member_plans import (

@@ -2,8 +2,8 @@
 
 import pytest
 
+from metastore.node.member_record import decode_edits
 from metastore.node.membership.drafts import Plan
-from metastore.node.membership.member_record import decode_edits
 from metastore.node.raft.model import Change as RaftChange
 from metastore.node.raft.model import ChangeType, ConfigurationState, Transition
 from metastore.node.settings.values import MEMBERS_MAX, NODE_ID_MAX

@@ -4,8 +4,8 @@ from collections.abc import Collection
 
 import pytest
 
+from metastore.node.member_record import Membership
 from metastore.node.membership.drafts import Nothing, Plan, Refused
-from metastore.node.membership.member_record import Membership
 from metastore.node.membership.planning import plan
 from metastore.node.tests.membership.member_records import (
     add,

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from metastore.node.membership.member_record import MemberRecord, Membership
+from metastore.node.member_record import MemberRecord, Membership
 from metastore.node.membership.presence import Presence
 from metastore.node.raft.model import ConfigurationState, Role
 

@@ -5,7 +5,7 @@ from typing import Any
 import msgpack
 import pytest
 
-from metastore.node.membership.member_record import MemberRecord
+from metastore.node.member_record import MemberRecord
 from metastore.node.membership.registration_frames import (
     TEXT_CHARACTERS_MAX,
     Registered,

@@ -10,7 +10,7 @@ from metastore.node.access.strangers import (
     admitted_or_refusal,
     with_own_directory,
 )
-from metastore.node.membership.member_record import Membership
+from metastore.node.member_record import Membership
 from metastore.node.tests.membership.member_records import (
     add,
     awaiting,

@@ -6,8 +6,7 @@ from typing import Any
 import pytest
 
 from metastore.health.findings import FREE_BYTES_URGENT
-from metastore.node.monitoring.health import SLOW_SYNC, UNSENT_S_MIN, Health
-from metastore.node.monitoring.repeats import PERIOD_S
+from metastore.node.monitoring.health import PERIOD_S, SLOW_SYNC, UNSENT_S_MIN, Health
 from metastore.node.monitoring.status_board import SyncLatencies
 from metastore.node.raft.model import ConfigurationState, Role
 

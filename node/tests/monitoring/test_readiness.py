@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from metastore.node.membership.member_record import MemberRecord, Membership
+from metastore.node.member_record import MemberRecord, Membership
 from metastore.node.monitoring.readiness import (
     BEHIND,
     NO_LEADER,

@@ -19,7 +19,7 @@ from metastore.engines.snapshots.snapshot_format import (
     write_snapshot,
 )
 from metastore.engines.state import State
-from metastore.node.membership.member_record import Membership
+from metastore.node.member_record import Membership
 from metastore.node.offline.etcd import adoption, buckets, export
 from metastore.node.offline.etcd.adoption import adopt_snapshot
 from metastore.node.offline.etcd.bolt_reader import BoltReader

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 import zmq
 
-from metastore.node.membership.member_record import MemberRecord
+from metastore.node.member_record import MemberRecord
 from metastore.node.offline.liveness import Answer, Sign, ask, still_running
 from metastore.transport.protocol import envelope
 from metastore.transport.protocol.member_ops import Role

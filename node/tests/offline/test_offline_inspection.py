@@ -7,7 +7,7 @@ import pytest
 
 from metastore.engines.contract import LogRecord
 from metastore.engines.memory.wal import WriteAheadLog
-from metastore.node.membership.member_record import MemberRecord, encode_edits
+from metastore.node.member_record import MemberRecord, encode_edits
 from metastore.node.offline.formatting import BYTES_SHOWN_MAX, in_words, requests_of, shown
 from metastore.node.offline.inspection import Wanted, inspect_directory
 from metastore.node.raft.model import Change, ChangeType, ConfigurationChange, EntryType

@@ -12,7 +12,7 @@ import pytest
 from metastore.base.system import short_path
 from metastore.engines.contract import LogRecord
 from metastore.node.etcd_gateway import TEMPORARY_FOLDER
-from metastore.node.membership.member_record import Membership, encode_edits
+from metastore.node.member_record import Membership, encode_edits
 from metastore.node.offline.recover import open_recovery
 from metastore.node.offline.recovery_plan import INDEX_MARGIN, Refused
 from metastore.node.offline.restore import opened_engine

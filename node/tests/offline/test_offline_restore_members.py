@@ -9,7 +9,7 @@ import pytest
 
 from metastore.engines.files import Files
 from metastore.engines.snapshots.snapshot_format import SnapshotReader, write_snapshot
-from metastore.node.membership.member_record import MemberRecord, Membership, first_membership
+from metastore.node.member_record import MemberRecord, Membership, first_membership
 from metastore.node.offline.restore import (
     BUMP_REVISION,
     Refused,

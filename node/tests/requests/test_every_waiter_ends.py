@@ -16,8 +16,7 @@ import pytest
 from metastore.node.raft.errors import RaftError
 from metastore.node.raft.messages import AppendEntries, AppendEntriesReply, HeartbeatReply
 from metastore.node.raft.model import RaftFailed, Role
-from metastore.node.requests.pending_reads import READ_TIMEOUT_TICKS
-from metastore.node.requests.read_requests import ReadRequests
+from metastore.node.requests.read_requests import READ_TIMEOUT_TICKS, ReadRequests
 from metastore.node.requests.request_handler import RequestHandler
 from metastore.node.runtime.loop import NodeLoop
 from metastore.node.storage.snapshots import Received

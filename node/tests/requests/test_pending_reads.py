@@ -4,9 +4,9 @@ from collections.abc import Iterable
 
 import pytest
 
-from metastore.node.requests import pending_reads
+from metastore.node.requests import read_requests as pending_reads
 from metastore.node.requests.pending_proposals import Request
-from metastore.node.requests.pending_reads import READ_RETRY_TICKS, READ_TIMEOUT_TICKS, PendingReads
+from metastore.node.requests.read_requests import READ_RETRY_TICKS, READ_TIMEOUT_TICKS, PendingReads
 
 
 def read(name: str) -> Request:

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from metastore.node.requests.replies import Replies
+from metastore.node.replies import Replies
 from metastore.node.tests.driven_node import Runtime
 from metastore.transport.protocol import envelope
 from metastore.transport.protocol.envelope import Error, ErrorCode, Results

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from metastore.engines.auth.authorizer import DENIED, NO_NAME
-from metastore.node.requests.hash_requests import HASHES_MAX
+from metastore.node.requests.read_requests import HASHES_MAX
 from metastore.node.tests.driven_node import Runtime, ask, errors, results
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.auth_ops import SECRET_BYTES, AuthAction, as_user, auth

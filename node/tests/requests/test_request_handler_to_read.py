@@ -8,9 +8,8 @@ from metastore.node.raft.messages import (
     Heartbeat,
     HeartbeatReply,
 )
-from metastore.node.requests import pending_reads
-from metastore.node.requests.hash_requests import HASHES_MAX, Hashed
-from metastore.node.requests.pending_reads import READ_TIMEOUT_TICKS
+from metastore.node.requests import read_requests as pending_reads
+from metastore.node.requests.read_requests import HASHES_MAX, READ_TIMEOUT_TICKS, Hashed
 from metastore.node.tests.driven_node import Runtime, ask, errors, get, put, results
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ErrorCode, ReadLevel

@@ -4,9 +4,8 @@
 import pytest
 
 from metastore.engines.reading.response_budget import FRAMING_BYTES, ReadUnfinished
-from metastore.node.requests import store_reader
-from metastore.node.requests.pending_reads import READ_TIMEOUT_TICKS
-from metastore.node.requests.store_reader import READING_S_PER_TURN
+from metastore.node.requests import read_requests as store_reader
+from metastore.node.requests.read_requests import READ_TIMEOUT_TICKS, READING_S_PER_TURN
 from metastore.node.tests.driven_node import Runtime, ask, errors, get, results
 from metastore.transport.limits import UNSENT_BYTES_MAX
 from metastore.transport.protocol import schema

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 from metastore.node.raft.model import Change, ChangeType, ConfigurationChange, Entry, EntryType
-from metastore.node.runtime.disk import Append
+from metastore.node.storage.disk import Append
 from metastore.node.tests.driven_node import Runtime
 from metastore.node.tests.leader_messages import append, normal, put
 

@@ -10,7 +10,7 @@ import pytest
 from metastore.engines.contract import LogEntry, RecoveredLog, SnapshotMeta, StorageFailed
 from metastore.node.raft.messages import StorageAppend
 from metastore.node.raft.model import Entry, HardState
-from metastore.node.runtime.disk import Append, Compact, DiskFailed, DiskThread, Durable
+from metastore.node.storage.disk import Append, Compact, DiskFailed, DiskThread, Durable
 
 
 class RecordingLog:

@@ -26,7 +26,7 @@ from metastore.node.raft.model import (
     Role,
 )
 from metastore.node.runtime import effects
-from metastore.node.runtime.disk import Append, Compact
+from metastore.node.storage.disk import Append, Compact
 from metastore.node.storage.recovery import to_meta
 from metastore.node.storage.snapshots import Received, Saved
 from metastore.node.tests.bootstrap import record_of

@@ -16,7 +16,6 @@ from metastore.node import logs
 from metastore.node.exit_codes import ExitCode
 from metastore.node.membership import follower_reports
 from metastore.node.monitoring import health
-from metastore.node.monitoring.status_details import details_of
 from metastore.node.raft.messages import (
     AppendEntries,
     InstallSnapshot,
@@ -26,17 +25,16 @@ from metastore.node.raft.messages import (
 )
 from metastore.node.raft.model import ConfigurationState, Entry, EntryType, Role, Snapshot
 from metastore.node.raft.progress import Inflights, Progress
-from metastore.node.runtime.loop import NodeLoop
-from metastore.node.runtime.message_filter import TERM_LEAP_MAX
+from metastore.node.runtime.loop import DISK_CLOSE_S, NodeLoop
 from metastore.node.runtime.node import Node
-from metastore.node.runtime.shutdown import DISK_CLOSE_S
-from metastore.node.runtime.sockets import ThreadDied
-from metastore.node.runtime.system_environment import SystemEnvironment
-from metastore.node.runtime.ticks import AT_ONCE_MAX
+from metastore.node.runtime.status import details_of
+from metastore.node.runtime.system_environment import SystemEnvironment, ThreadDied
+from metastore.node.runtime.voting_rules import TERM_LEAP_MAX
 from metastore.node.settings.sources import load
 from metastore.node.storage.identity import open_data_directory
 from metastore.node.storage.snapshots import Received, Saved, Sent, Unusable
 from metastore.node.tests.bootstrap import listed_in
+from metastore.node.ticks import AT_ONCE_MAX
 from metastore.transport.protocol import schema
 
 TICK_S = 0.1  # the default

@@ -5,7 +5,7 @@ messages that were not sent.
 from metastore.node.codec import decode_messages
 from metastore.node.raft.messages import AppendEntries, Heartbeat, Message, RequestVote
 from metastore.node.raft.model import Entry
-from metastore.node.requests.replies import Replies
+from metastore.node.replies import Replies
 from metastore.node.runtime.outbox import PAYLOAD_BYTES_AIM, Outbox
 
 ME = 1

@@ -6,7 +6,7 @@ import threading
 
 import pytest
 
-from metastore.node.runtime.wake_queue import WakeQueue
+from metastore.node.wake_queue import WakeQueue
 
 
 def is_readable(queue: WakeQueue[int], timeout_ms: int = 0) -> bool:

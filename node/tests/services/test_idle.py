@@ -9,7 +9,8 @@ import pytest
 
 from metastore.client import ops
 from metastore.metrics.history import STEP_S
-from metastore.node.monitoring import recent_past, status_board
+from metastore.node.monitoring import status_board
+from metastore.node.runtime import recent_past
 from metastore.node.tests.sole_node import Bench
 from metastore.transport.protocol.member_ops import ChangeKind, member_change
 from metastore.transport.protocol.watch_frames import Canceled, Watch

@@ -16,7 +16,8 @@ from metastore.engines import mvcc
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.watches import watch_table
 from metastore.engines.watches.range_index import is_in_range
-from metastore.node.services import watch_connections, watch_service
+from metastore.node.services import watch_service
+from metastore.node.services import watch_service as watch_connections
 from metastore.node.tests.watchers import PROGRESS_TICKS, Bench, commit, install
 from metastore.transport.protocol.schema import Op, Operation, delete_range, put, txn
 from metastore.transport.protocol.watch_frames import (

@@ -2,7 +2,8 @@
 
 import pytest
 
-from metastore.node.services import watch_connections, watch_service
+from metastore.node.services import watch_service
+from metastore.node.services import watch_service as watch_connections
 from metastore.node.tests.watchers import PLENTY, PROGRESS_TICKS, Bench, commit
 from metastore.transport.protocol.schema import put
 

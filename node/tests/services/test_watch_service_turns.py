@@ -10,7 +10,8 @@ from metastore.engines.contract import Event, LogRecord
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.records import MOD, at_once
 from metastore.engines.watches import watch_table
-from metastore.node.services import watch_connections, watch_service
+from metastore.node.services import watch_service
+from metastore.node.services import watch_service as watch_connections
 from metastore.node.tests.watchers import PLENTY, PROGRESS_TICKS, Bench, commit, install
 from metastore.transport.protocol.schema import delete_range, encode_batch, encode_request, put, txn
 from metastore.transport.protocol.watch_frames import encode_event_list

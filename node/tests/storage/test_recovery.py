@@ -11,7 +11,7 @@ import pytest
 from metastore.engines.contract import EntryUnreadable, LogRecord, SnapshotMeta, StorageDamaged
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.memory.wal import WriteAheadLog
-from metastore.node.membership.member_record import encode_edits
+from metastore.node.member_record import encode_edits
 from metastore.node.raft.model import (
     Change,
     ChangeType,

@@ -8,7 +8,7 @@ import pytest
 
 from metastore.engines.contract import SnapshotMeta, StorageDamaged, StorageFailed
 from metastore.node.codec import MalformedMessage
-from metastore.node.membership.member_record import Membership
+from metastore.node.member_record import Membership
 from metastore.node.raft.messages import InstallSnapshot
 from metastore.node.storage.recovery import to_meta
 from metastore.node.storage.snapshots import NotNow, Received, Unusable

@@ -8,7 +8,7 @@ import pytest
 from metastore.engines.contract import SnapshotMeta
 from metastore.engines.files import Files
 from metastore.engines.snapshots.snapshot_format import verify
-from metastore.node.membership.member_record import encode_edits
+from metastore.node.member_record import encode_edits
 from metastore.node.offline.restore import opened_engine
 from metastore.node.raft.messages import AppendEntries, AppendEntriesReply, Heartbeat
 from metastore.node.raft.model import Change, ChangeType, ConfigurationChange, Entry, EntryType

@@ -9,7 +9,7 @@ def write_backup(path: Path) -> None:
     from metastore.engines.contract import SnapshotMeta
     from metastore.engines.files import Files
     from metastore.engines.snapshots.snapshot_format import SnapshotHeader, write_snapshot
-    from metastore.node.membership.member_record import Membership
+    from metastore.node.member_record import Membership
     from metastore.node.raft.model import ConfigurationState
 
     membership = Membership(ConfigurationState(voters=(1,)), removed=(7,), index=9)

@@ -19,7 +19,7 @@ from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.snapshot import conversion, snapshot_files
 from metastore.etcd.snapshot.conversion import ConversionFailed, convert
 from metastore.etcd.snapshot.snapshot_files import BLOB_BYTES, SnapshotFiles
-from metastore.node.membership.member_record import Membership
+from metastore.node.member_record import Membership
 from metastore.node.offline.etcd.bolt_reader import BoltReader
 
 REVISION = 40

@@ -25,10 +25,10 @@ from metastore.node.membership.registration_frames import Application
 from metastore.node.monitoring.status_board import StatusBoard
 from metastore.node.raft.config import Chance
 from metastore.node.raft.messages import StorageAppend
-from metastore.node.runtime.disk import Append, Compact, DiskFailed, DiskWriter, Durable
 from metastore.node.runtime.environment import Inbox, Prepare
-from metastore.node.runtime.sockets import RECEIVED_FOLDER
+from metastore.node.runtime.system_environment import RECEIVED_FOLDER
 from metastore.node.settings.schema import Settings
+from metastore.node.storage.disk import Append, Compact, DiskFailed, DiskWriter, Durable, Report
 from metastore.node.storage.identity import Identity
 from metastore.node.storage.identity_errors import IdentityRefused, OtherBootstrap
 from metastore.node.storage.snapshots import Received

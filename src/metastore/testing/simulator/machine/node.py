@@ -17,10 +17,10 @@ from metastore.engines.memory.wal import WriteAheadLog
 from metastore.engines.rocksdb.store import RocksStore
 from metastore.node.membership.enrollment import Enrolled, alone_or_none
 from metastore.node.raft.messages import StorageAppend
-from metastore.node.runtime.disk import Append
 from metastore.node.runtime.loop import NodeLoop
 from metastore.node.runtime.node import Node
 from metastore.node.settings.schema import Settings
+from metastore.node.storage.disk import Append
 from metastore.node.storage.identity import Identity
 from metastore.testing.simulator.machine.disk import SimulatedDisk
 from metastore.testing.simulator.machine.environment import (

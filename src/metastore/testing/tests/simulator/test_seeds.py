@@ -10,7 +10,7 @@ from dataclasses import replace
 
 import pytest
 
-from metastore.node.runtime.disk import DiskWriter
+from metastore.node.storage.disk import DiskWriter
 from metastore.testing.simulator.options import RESET, Options, draw
 from metastore.testing.simulator.run import Run, Trace
 from metastore.testing.simulator.seeds import Shrinking, Totals, failures, play

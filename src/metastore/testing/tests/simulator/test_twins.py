@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from metastore.node.runtime import disk as disk_module
+from metastore.node.storage import disk as disk_module
 from metastore.testing.simulator.machine.disk import SimulatedDisk
 from metastore.testing.simulator.options import Options, draw
 from metastore.testing.simulator.run import Run

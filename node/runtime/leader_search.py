@@ -12,10 +12,10 @@ from dataclasses import replace
 from metastore.engines.contract import Store
 from metastore.node.access.node_keys import NodeSecurity
 from metastore.node.codec import MalformedMessage, decode_messages
+from metastore.node.member_record import MemberRecord
 from metastore.node.membership.address_book import AddressBook, own_record, to_record
 from metastore.node.membership.enrollment import InitialMembers
 from metastore.node.membership.manager import MembershipManager
-from metastore.node.membership.member_record import MemberRecord
 from metastore.node.membership.registration_frames import Application
 from metastore.node.raft.messages import AppendEntries, Heartbeat
 from metastore.node.raft.node import RaftCore

@@ -1,12 +1,50 @@
-"""Collects the details of a node's status once per tick, on the loop."""
+"""Decides when the loop publishes its status on the status board.
 
-from collections.abc import Container
+The Raft status is published after each turn that has changed it. The details take a third of the
+time of an idle node. So they are collected at the next tick if somebody has read them or the Raft
+status has changed, and otherwise once per second.
+"""
 
+from collections.abc import Container, Iterable
+from functools import partial
+from typing import Any
+
+from metastore.engines.contract import RaftStatus
 from metastore.health.statuses import Symptoms
+from metastore.metrics.histogram import Histogram
 from metastore.node.monitoring.health import SLOW_SYNC, STALLED, alarm_name
 from metastore.node.monitoring.status_board import Details, PeerStatus
 from metastore.node.raft.model import Role
 from metastore.node.runtime.node import Node
+from metastore.node.runtime.recent_past import RecentPast
+
+
+def histograms_of(node: Node) -> dict[str, Any]:
+    """Returns the histograms by the names of their metrics. Any thread may call this function.
+
+    Each histogram is a map with the `bounds` of its buckets and its `series`. A series is a list:
+    the value of its label or "", the counts of the buckets, and the sum of all values."""
+    times, by_peer = node.replies.times, node.round_trips.by_peer
+    return {
+        "etcd_disk_wal_fsync_duration_seconds": _encode([("", node.disk.latencies.histogram)]),
+        "etcd_disk_backend_commit_duration_seconds": _encode([("", node.effects.applying)]),
+        "etcd_network_peer_round_trip_time_seconds": _encode(
+            # A copy, because the loop can add a peer at the same time.
+            (f"{node_id:x}", histogram)
+            for node_id, histogram in sorted(by_peer.copy().items())
+        ),
+        "metastore_request_duration_seconds": _encode(times.by_kind.items()),
+        "metastore_entry_writes": _encode([("", times.writes_per_entry)]),
+    }
+
+
+def _encode(histograms: Iterable[tuple[str, Histogram]]) -> dict[str, Any]:
+    bounds: list[float] = []
+    series: list[list[Any]] = []
+    for label, histogram in histograms:
+        bounds = list(histogram.bounds)
+        series.append([label, histogram.counts.copy(), histogram.total])
+    return {"bounds": bounds, "series": series}
 
 
 def details_of(node: Node) -> Details:
@@ -126,3 +164,73 @@ def _flatten(name: str, value: object, into: dict[str, int]) -> None:
             _flatten(f"{name}.{key}", inner, into)
     elif isinstance(value, int):
         into[name] = value
+
+
+UNREAD_MS = 1_000  # between two collections while nobody reads the details
+
+
+class DetailsWanted:
+    """An item in the inbox: the status socket waits for new details."""
+
+
+class StatusPublisher:
+    """The loop calls `publish` at the start, `on_tick` once per tick, and `on_turn` after each
+    turn."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._raft = node.core.raft
+        node.status_board.histograms = partial(histograms_of, node)
+        self._past = RecentPast(node)
+        node.status_board.history = self._past.as_dict
+        node.status_board.wake_loop = lambda: node.inbox.put(DetailsWanted())
+        self._unread_ticks_max = max(1, UNREAD_MS // node.settings.tick_ms)
+        self._published_tick = 0  # of the details
+        self._shown: tuple[object, ...] = ()  # the facts in the published Raft status
+        self._detailed: tuple[object, ...] = ()  # the facts when the details were collected
+
+    def _facts(self) -> tuple[object, ...]:
+        raft = self._raft
+        applied_index = self._node.store.applied.index
+        return (raft.term, raft.leader_id, raft.role, raft.log.commit_index, applied_index)
+
+    def _raft_status(self) -> RaftStatus:
+        raft = self._raft
+        return RaftStatus(
+            node_id=self._node.settings.node_id,
+            term=raft.term,
+            leader_id=raft.leader_id,
+            state=raft.role.value,
+            applied=self._node.store.applied.index,
+            commit=raft.log.commit_index,
+        )
+
+    def publish(self) -> None:
+        """Publishes the complete status."""
+        self._published_tick = self._node.ticks.count
+        self._shown = self._detailed = self._facts()
+        raft, details = self._raft_status(), details_of(self._node)
+        self._node.status_board.publish(raft, details)
+        self._past.add(raft, details)
+
+    def on_tick(self) -> None:
+        """Publishes the complete status if it may interest somebody."""
+        unread_ticks = self._node.ticks.count - self._published_tick
+        if (
+            self._node.status_board.was_read
+            or unread_ticks >= self._unread_ticks_max
+            or self._facts() != self._detailed
+        ):
+            self.publish()
+
+    def on_turn(self) -> None:
+        """Publishes the Raft status if it has changed. After a change of the term, the leader or
+        the role, publishes the details too, because the old ones would contradict the status."""
+        facts = self._facts()
+        if facts == self._shown:
+            return
+        if facts[:3] != self._shown[:3]:
+            self.publish()
+        else:
+            self._shown = facts
+            self._node.status_board.publish(self._raft_status())

@@ -4,10 +4,10 @@ The member list determines which nodes this node connects to, accepts and shows 
 the list has changed, membership/manager.py calls this module on the loop.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
+from metastore.node.member_record import Membership
 from metastore.node.membership.address_book import AddressBook
-from metastore.node.membership.member_record import Membership
 from metastore.node.raft.node import RaftCore
 from metastore.node.runtime.environment import AllSockets
 from metastore.node.runtime.outbox import Outbox
@@ -73,3 +73,34 @@ class MemberConnections:
         removed = frozenset(book.membership.removed)
         self._sockets.peers.set_members(book.peer_addresses(), directories, removed)
         self._sockets.receiver.set_members(directories, removed)
+
+
+PAUSE_S = 2.0  # between two looks while all links work, so that an idle node stays cheap
+
+
+class Links:
+    """The node calls `on_check` regularly. `unreached_peers` and `unreached_snapshots` contain the
+    seconds without a connection by node id."""
+
+    def __init__(self, address_book: AddressBook, sockets: AllSockets) -> None:
+        self._address_book = address_book
+        self._sockets = sockets
+        self._pause_s = 0.0
+        self.unreached_peers: Mapping[int, float] = {}
+        self.unreached_snapshots: Mapping[int, float] = {}
+
+    def on_check(self, passed_s: float) -> None:
+        def counted(
+            before: Mapping[int, float], wanted: Iterable[int], connected: Collection[int]
+        ) -> dict[int, float]:
+            return {n: before.get(n, 0.0) + passed_s for n in wanted if n not in connected}
+
+        self._pause_s -= passed_s
+        if self._pause_s > 0:
+            return
+        addresses = self._address_book.snapshot_addresses()
+        connected = self._sockets.sender.keep_connected(addresses)
+        self.unreached_snapshots = counted(self.unreached_snapshots, addresses, connected)
+        connected = self._sockets.peers.counters()["connected"] if addresses else ()
+        self.unreached_peers = counted(self.unreached_peers, addresses, connected)
+        self._pause_s = 0.0 if self.unreached_peers or self.unreached_snapshots else PAUSE_S
