@@ -6,13 +6,16 @@ contains the node id of the leader, so that the client can send its request ther
 
 import time
 from collections.abc import Callable, Sequence
+from typing import TypeAlias
 
-from metastore.node.monitoring.request_times import RequestTimes
 from metastore.node.raft.model import NO_NODE
 from metastore.node.raft.node import RaftCore
-from metastore.node.requests.pending_proposals import ANSWERED, Waiter
 from metastore.transport.protocol import envelope
 from metastore.transport.protocol.envelope import ErrorCode
+
+Waiter: TypeAlias = tuple[bytes, int]
+"""A request that waits for its reply: (id of the client's connection, request id)."""
+ANSWERED: Waiter = (b"", 0)  # takes the place of a request that got its reply early
 
 
 class Replies:
@@ -21,6 +24,8 @@ class Replies:
 
     def __init__(self, core: RaftCore, clock: Callable[[], float] = time.monotonic) -> None:
         self._core = core
+        from metastore.node.monitoring.request_times import RequestTimes
+
         self.times = RequestTimes(clock)
         self.by_client: dict[bytes, list[bytes]] = {}
 

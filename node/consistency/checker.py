@@ -19,8 +19,7 @@ from metastore.node.member_record import Membership
 from metastore.node.membership.presence import Presence
 from metastore.node.raft.model import Role
 from metastore.node.raft.node import RaftCore
-from metastore.node.replies import Replies
-from metastore.node.requests.pending_proposals import Waiter
+from metastore.node.replies import Replies, Waiter
 from metastore.node.services.leader_tasks import LeaderProposals
 from metastore.node.settings.schema import Settings
 from metastore.transport.protocol import schema

@@ -14,8 +14,7 @@ from metastore.node.forwarding import frames
 from metastore.node.forwarding.frames import ForwardedRequest
 from metastore.node.raft.model import NO_NODE
 from metastore.node.raft.node import RaftCore
-from metastore.node.replies import Replies
-from metastore.node.requests.pending_proposals import Waiter
+from metastore.node.replies import Replies, Waiter
 from metastore.node.runtime.outbox import PAYLOAD_BYTES_AIM
 from metastore.transport.errors import Malformed
 from metastore.transport.protocol import envelope

@@ -11,8 +11,7 @@ from metastore.node.membership.drafts import Refused
 from metastore.node.raft.model import NO_NODE
 from metastore.node.raft.model import Role as RaftRole
 from metastore.node.raft.node import RaftCore
-from metastore.node.replies import Replies
-from metastore.node.requests.pending_proposals import Waiter
+from metastore.node.replies import Replies, Waiter
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.framing import ErrorCode
 from metastore.transport.protocol.member_ops import NO_SUCH_MEMBER, Role

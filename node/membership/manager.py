@@ -32,8 +32,7 @@ from metastore.node.raft.errors import ProposalDropped
 from metastore.node.raft.model import NO_NODE, Entry
 from metastore.node.raft.model import Role as RaftRole
 from metastore.node.raft.node import RaftCore
-from metastore.node.replies import Replies
-from metastore.node.requests.pending_proposals import Waiter
+from metastore.node.replies import Replies, Waiter
 from metastore.node.settings.values import MEMBERS_MAX
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.framing import ErrorCode

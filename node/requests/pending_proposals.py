@@ -5,8 +5,9 @@ writes that the loop received in one turn, so one record per entry is sufficient
 """
 
 from collections.abc import Iterator, Sequence
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
+from metastore.node.replies import ANSWERED, Waiter
 from metastore.transport.protocol.auth_ops import AS, AS_TOKEN, KEY_CHARACTERS, USER_HEADERS
 from metastore.transport.protocol.member_ops import MEMBER_OPERATIONS, check_replicas, members
 from metastore.transport.protocol.schema import Op, encode_request
@@ -44,10 +45,6 @@ _TOKEN_HEADER = bytes((_TWO, AS_TOKEN, _NAME_8, KEY_CHARACTERS))  # the key foll
 
 _MEMBER_LIST = encode_request([members()])
 _CHECK = encode_request([check_replicas()])
-
-Waiter: TypeAlias = tuple[bytes, int]
-"""A request that waits for its reply: (id of the client's connection, request id)."""
-ANSWERED: Waiter = (b"", 0)  # takes the place of a request that got its reply early
 
 
 class Request(NamedTuple):

@@ -36,7 +36,6 @@ from metastore.transport.limits import (
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import AuthAction, Need, auth
 from metastore.transport.protocol.envelope import ErrorCode, ReadLevel
-from metastore.transport.protocol.framing import ErrorCode
 
 HASHES_MAX = 4  # computed at the same time; each one reads the whole store
 _HASH = int(schema.Op.HASH)

@@ -14,7 +14,8 @@ from typing import Final, TypeAlias
 
 from metastore.engines.contract import Store
 from metastore.engines.watches.range_index import Range, normal_range_or_none
-from metastore.engines.watches.watch_table import PendingEvents, Position, View, Watch, WatchTable
+from metastore.engines.watches.watch_table import PendingEvents, Position, View, WatchTable
+from metastore.engines.watches.watch_table import Watch as TableWatch
 from metastore.transport.client_socket import Delivery
 from metastore.transport.protocol.envelope import ErrorCode, encode_error
 from metastore.transport.protocol.watch_frames import (
@@ -60,7 +61,7 @@ class OwnedWatch:
         "watch",
     )
 
-    watch: Watch
+    watch: TableWatch
 
     def __init__(self, client: WatchClient, request_id: int, needs_current: bool) -> None:
         self.client = client

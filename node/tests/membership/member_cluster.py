@@ -15,8 +15,7 @@ from metastore.node.membership.manager import MembershipManager
 from metastore.node.raft.messages import Message
 from metastore.node.raft.model import Entry, Snapshot
 from metastore.node.raft.node import RaftCore
-from metastore.node.replies import Replies
-from metastore.node.requests.pending_proposals import Waiter
+from metastore.node.replies import Replies, Waiter
 from metastore.node.tests.membership.member_records import bootstrapped, directory, places, record
 from metastore.node.tests.raft.raft_network import PROTECTIONS, Network
 from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server

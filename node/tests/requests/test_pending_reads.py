@@ -4,7 +4,7 @@ from collections.abc import Iterable
 
 import pytest
 
-from metastore.node.requests import read_requests as pending_reads
+from metastore.node.requests import read_requests
 from metastore.node.requests.pending_proposals import Request
 from metastore.node.requests.read_requests import READ_RETRY_TICKS, READ_TIMEOUT_TICKS, PendingReads
 
@@ -126,7 +126,7 @@ def test_take_all_returns_and_removes_all_waiting_reads() -> None:
 def test_the_total_size_of_waiting_reads_is_limited(
     monkeypatch: pytest.MonkeyPatch, end: str
 ) -> None:
-    monkeypatch.setattr(pending_reads, "READS_BYTES_MAX", 10)
+    monkeypatch.setattr(read_requests, "READS_BYTES_MAX", 10)
     reads = PendingReads(b"a")
     large = Request(b"a", 1, b"1234567890")
     assert reads.has_room(large)

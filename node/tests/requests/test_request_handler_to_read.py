@@ -8,7 +8,7 @@ from metastore.node.raft.messages import (
     Heartbeat,
     HeartbeatReply,
 )
-from metastore.node.requests import read_requests as pending_reads
+from metastore.node.requests import read_requests
 from metastore.node.requests.read_requests import HASHES_MAX, READ_TIMEOUT_TICKS, Hashed
 from metastore.node.tests.driven_node import Runtime, ask, errors, get, put, results
 from metastore.transport.protocol import envelope, schema
@@ -228,7 +228,7 @@ def test_a_malformed_hash_request_is_refused(alone: Runtime) -> None:
 def test_reads_are_refused_while_too_many_bytes_wait(
     leader: Runtime, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(pending_reads, "READS_BYTES_MAX", 2 * len(get()))
+    monkeypatch.setattr(read_requests, "READS_BYTES_MAX", 2 * len(get()))
     for number in range(3):
         ask(leader, number, get())
     [refused] = errors(leader)

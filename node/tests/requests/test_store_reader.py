@@ -4,7 +4,7 @@
 import pytest
 
 from metastore.engines.reading.response_budget import FRAMING_BYTES, ReadUnfinished
-from metastore.node.requests import read_requests as store_reader
+from metastore.node.requests import read_requests
 from metastore.node.requests.read_requests import READ_TIMEOUT_TICKS, READING_S_PER_TURN
 from metastore.node.tests.driven_node import Runtime, ask, errors, get, results
 from metastore.transport.limits import UNSENT_BYTES_MAX
@@ -51,8 +51,8 @@ def test_a_read_reports_the_applied_index_although_more_is_committed(
 def test_a_read_whose_reply_would_be_too_large_is_refused(
     full: Runtime, monkeypatch: pytest.MonkeyPatch, bound: str
 ) -> None:
-    room = 2 * (len(VALUE) + FRAMING_BYTES) + store_reader.ENVELOPE_BYTES + 10
-    monkeypatch.setattr(store_reader, bound, 2 if "KEYS" in bound else room)
+    room = 2 * (len(VALUE) + FRAMING_BYTES) + read_requests.ENVELOPE_BYTES + 10
+    monkeypatch.setattr(read_requests, bound, 2 if "KEYS" in bound else room)
     ask(full, 1, EVERYTHING, ReadLevel.LOCAL)
     [refused] = errors(full)
     assert (refused.request_id, refused.code) == (1, ErrorCode.TOO_LARGE)
@@ -65,7 +65,7 @@ def test_a_read_whose_reply_would_be_too_large_is_refused(
 def test_large_reads_are_refused_while_too_many_bytes_are_unsent(
     full: Runtime, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(store_reader, "LARGE_ANSWER_BYTES", 2 * len(VALUE))
+    monkeypatch.setattr(read_requests, "LARGE_ANSWER_BYTES", 2 * len(VALUE))
     full.sockets.unsent = UNSENT_BYTES_MAX
     ask(full, 1, EVERYTHING, ReadLevel.LOCAL)
     [refused] = errors(full)

@@ -17,7 +17,6 @@ from metastore.engines.memory.store import MemoryStore
 from metastore.engines.watches import watch_table
 from metastore.engines.watches.range_index import is_in_range
 from metastore.node.services import watch_service
-from metastore.node.services import watch_service as watch_connections
 from metastore.node.tests.watchers import PROGRESS_TICKS, Bench, commit, install
 from metastore.transport.protocol.schema import Op, Operation, delete_range, put, txn
 from metastore.transport.protocol.watch_frames import (
@@ -279,7 +278,7 @@ def test_every_watch_receives_each_event_once_or_is_canceled_by_a_compaction(
     monkeypatch.setattr(watch_service, "FLUSH_EVENTS_MAX", 20)
     monkeypatch.setattr(watch_service, "SLICE_EVENTS_MAX", (1, 2, 5, 5)[first_seed // 10])
     monkeypatch.setattr(mvcc, "EVENTS_MAX", first_seed // 10)
-    monkeypatch.setattr(watch_connections, "SEND_FRAMES_MAX", 6)
+    monkeypatch.setattr(watch_service, "SEND_FRAMES_MAX", 6)
     worlds = [World(seed, tmp_path / str(seed)) for seed in range(first_seed, first_seed + 10)]
     for world in worlds:
         for _ in range(STEPS):

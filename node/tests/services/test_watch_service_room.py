@@ -3,7 +3,6 @@
 import pytest
 
 from metastore.node.services import watch_service
-from metastore.node.services import watch_service as watch_connections
 from metastore.node.tests.watchers import PLENTY, PROGRESS_TICKS, Bench, commit
 from metastore.transport.protocol.schema import put
 
@@ -134,7 +133,7 @@ def test_a_client_that_disconnects_before_the_reply_leaves_no_watch(bench: Bench
 def test_the_watches_of_a_client_that_sends_requests_but_never_reads_are_removed(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(watch_connections, "ANSWERS_WAITING_MAX", 10)
+    monkeypatch.setattr(watch_service, "ANSWERS_WAITING_MAX", 10)
     bench.wire.slow.add(b"A")
     bench.watch(1)
     for number in range(20):

@@ -11,7 +11,6 @@ from metastore.engines.memory.store import MemoryStore
 from metastore.engines.records import MOD, at_once
 from metastore.engines.watches import watch_table
 from metastore.node.services import watch_service
-from metastore.node.services import watch_service as watch_connections
 from metastore.node.tests.watchers import PLENTY, PROGRESS_TICKS, Bench, commit, install
 from metastore.transport.protocol.schema import delete_range, encode_batch, encode_request, put, txn
 from metastore.transport.protocol.watch_frames import encode_event_list
@@ -137,7 +136,7 @@ def test_watches_of_the_same_range_share_one_read_of_the_history_and_one_encodin
         looks.append(first)
         return history(first, last, skipped)
 
-    monkeypatch.setattr(watch_connections, "encode_event_list", encode)
+    monkeypatch.setattr(watch_service, "encode_event_list", encode)
     monkeypatch.setattr(bench.store, "history", look)
     bench.commit(put(b"k", b"a"), put(b"k", b"b"))
     for number in range(100):
@@ -154,7 +153,7 @@ def test_watches_of_the_same_range_share_one_read_of_the_history_and_one_encodin
 def test_events_beyond_the_limit_of_one_call_are_sent_by_later_calls(
     bench: Bench, limit: str, value: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(watch_connections, limit, value)
+    monkeypatch.setattr(watch_service, limit, value)
     for number in range(10):
         bench.watch(number, client=b"%d" % number)
     bench.commit(put(b"k", b"a"))
