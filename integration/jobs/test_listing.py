@@ -17,7 +17,7 @@ from tenants import add_token, url_of
 from metastore import Client, ops
 from metastore.cli.main import cli
 from metastore.client.jobs.listing import read_locks
-from metastore.client.jobs.record import Record
+from metastore.client.jobs.runner import Record
 from metastore.client.recipes import lock
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually

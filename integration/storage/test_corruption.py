@@ -16,7 +16,7 @@ from node_processes import BOTH_ENGINES, NodeProcesses, eventually, wait_registe
 from replicas import at_node, details, findings_of, wait_applied
 
 from metastore import Client, ClusterCorrupt, ReplicaCorrupt
-from metastore.client.member_results import ReplicaCheck
+from metastore.client.results import ReplicaCheck
 
 # The state must be in a snapshot file, and only requested checks may run.
 OPTIONS = ("--snapshot-entries", "100", "--corruption-check-ms", "0")

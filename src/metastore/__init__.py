@@ -30,7 +30,8 @@ __version__ = "0.1.0"
 
 if TYPE_CHECKING:
     from metastore import aio, members, ops
-    from metastore.client.calls.admin import Admin
+    from metastore.client.admin import Admin
+    from metastore.client.arguments import ALL_KEYS, prefix_range
     from metastore.client.client import Client
     from metastore.client.cluster.node_status import NodeStatus, RaftStatus
     from metastore.client.comparisons import (
@@ -69,22 +70,20 @@ if TYPE_CHECKING:
         WrongCluster,
         WrongVersion,
     )
-    from metastore.client.futures import Future, Pipeline
     from metastore.client.jobs.function import Tick
     from metastore.client.jobs.periodic import PeriodicJob
-    from metastore.client.keys import ALL_KEYS, prefix_range
     from metastore.client.machines.machine import StateMachine
     from metastore.client.machines.replicated import ReplicatedMachine
+    from metastore.client.pipeline import Future, Pipeline
     from metastore.client.recipes.barrier import Barrier
     from metastore.client.recipes.counter import Counter
     from metastore.client.recipes.election import Election
-    from metastore.client.recipes.job import DeadJob, Job
     from metastore.client.recipes.leader import Leader, Leadership
     from metastore.client.recipes.lease import Lease
     from metastore.client.recipes.lock import Lock, Semaphore
     from metastore.client.recipes.mirror import Mirror, MirrorEvent
     from metastore.client.recipes.registry import Registration, Registry
-    from metastore.client.recipes.work_queue import Queue
+    from metastore.client.recipes.work_queue import DeadJob, Job, Queue
     from metastore.client.results import (
         AddResult,
         AlarmList,
@@ -100,7 +99,7 @@ if TYPE_CHECKING:
         TxnResult,
     )
     from metastore.client.tokens import TokenInfo
-    from metastore.client.watches.watch import Event, Revision, Watch
+    from metastore.client.watch import Event, Revision, Watch
     from metastore.embedded.opening import open
 
 __all__ = [
@@ -191,11 +190,11 @@ _MODULES = (
     "client.errors",
     "client.results",
     "client.tokens",
-    "client.keys",
+    "client.arguments",
     "client.comparisons",
     "client.client",
-    "client.futures",
-    "client.calls.admin",
+    "client.pipeline",
+    "client.admin",
     "client.cluster.node_status",
     "client.recipes.lease",
     "client.recipes.lock",
@@ -210,7 +209,7 @@ _MODULES = (
     "client.jobs.periodic",
     "client.machines.machine",
     "client.machines.replicated",
-    "client.watches.watch",
+    "client.watch",
     "embedded.opening",
 )
 

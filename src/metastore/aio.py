@@ -3,23 +3,24 @@
 The names, the results and the errors are those of the threaded client.
 """
 
+from metastore.client.admin import AsyncAdmin as Admin
 from metastore.client.aio.client import Client
-from metastore.client.aio.jobs import PeriodicJob
-from metastore.client.aio.leader import Leader, Leadership
 from metastore.client.aio.watch import Watch
-from metastore.client.calls.admin import AsyncAdmin as Admin
 from metastore.client.jobs.function import AsyncTick as Tick
+from metastore.client.jobs.periodic import AsyncPeriodicJob as PeriodicJob
 from metastore.client.machines.replicated import AsyncReplicatedMachine as ReplicatedMachine
 from metastore.client.recipes.barrier import AsyncBarrier as Barrier
 from metastore.client.recipes.counter import AsyncCounter as Counter
 from metastore.client.recipes.election import AsyncElection as Election
-from metastore.client.recipes.job import AsyncJob as Job
+from metastore.client.recipes.leader import AsyncLeader as Leader
+from metastore.client.recipes.leader import AsyncLeadership as Leadership
 from metastore.client.recipes.lease import AsyncLease as Lease
 from metastore.client.recipes.lock import AsyncLock as Lock
 from metastore.client.recipes.lock import AsyncSemaphore as Semaphore
 from metastore.client.recipes.mirror import AsyncMirror as Mirror
 from metastore.client.recipes.registry import AsyncRegistration as Registration
 from metastore.client.recipes.registry import AsyncRegistry as Registry
+from metastore.client.recipes.work_queue import AsyncJob as Job
 from metastore.client.recipes.work_queue import AsyncQueue as Queue
 from metastore.embedded.aio import open
 

@@ -13,7 +13,7 @@ from workloads.filling import key_of
 from workloads.moving_keys import MARK, Moved
 
 from metastore import AnswerTooLarge, Client, KeyValue
-from metastore.client.keys import prefix_range
+from metastore.client.arguments import prefix_range
 
 RANGE = prefix_range(b"large/")
 TIMEOUT_S = 120.0  # for one reply, which may wait for those of the other clients

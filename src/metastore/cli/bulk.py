@@ -20,11 +20,10 @@ import click
 from metastore.cli.addresses import open_client
 from metastore.cli.keys import level_option
 from metastore.cli.terminal.json_lines import BadLine, decode_line, encode_line
+from metastore.client.arguments import Level, prefix_range
 from metastore.client.client import Client
-from metastore.client.connections.pending_request import Level
 from metastore.client.errors import InvalidRequest, MetastoreError, OutcomeUnknown, Unavailable
-from metastore.client.futures import Future, Pipeline
-from metastore.client.keys import prefix_range
+from metastore.client.pipeline import Future, Pipeline
 from metastore.client.results import BatchResult, Refused
 from metastore.transport.protocol import schema
 

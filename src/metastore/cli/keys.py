@@ -35,11 +35,11 @@ from metastore.cli.terminal.printing import (
     write_line,
     write_line_now,
 )
+from metastore.client.arguments import LEVELS, Level
 from metastore.client.client import Client
-from metastore.client.connections.pending_request import LEVELS, Level
+from metastore.client.connections.watch_manager import LOG
 from metastore.client.ops import Order, OrderBy
 from metastore.client.results import KeyValue
-from metastore.client.watches.watch_manager import LOG
 
 level_option = click.option(
     "--level",

@@ -23,8 +23,8 @@ from metastore.cli.terminal.printing import (
     write_line,
 )
 from metastore.client import comparisons, ops
+from metastore.client.arguments import prefix_range
 from metastore.client.comparisons import Comparison, Subject
-from metastore.client.keys import prefix_range
 from metastore.client.results import BatchResult, DeleteResult, PutResult, RangeResult
 from metastore.transport.protocol.schema import Operation
 

@@ -9,13 +9,17 @@ import inspect
 import json
 import math
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Literal, TypeAlias
 
 from metastore.client.errors import InvalidRequest
+from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.schema import prefix_end
 
 INT64_MAX = (1 << 63) - 1  # the largest number that the protocol allows
 TTL_MAX_S = 9_000_000_000  # the longest time to live of a lease that the cluster accepts
 SHOWN_CHARACTERS_MAX = 60
+Level: TypeAlias = Literal["linearizable", "lease", "local"]
+LEVELS = {level.name.lower(): level for level in ReadLevel}
 
 
 class _Default(enum.Enum):
@@ -149,3 +153,37 @@ def _as_text(value: object) -> str:
     if len(text) > SHOWN_CHARACTERS_MAX:
         text = text[: SHOWN_CHARACTERS_MAX - 3] + "..."
     return f"{text} ({type(value).__name__})"
+
+
+def to_level(name: str) -> ReadLevel:
+    """Returns the read level with this name. Raises InvalidRequest if `name` is not "linearizable",
+    "lease" or "local"."""
+    level = LEVELS.get(name) if isinstance(name, str) else None
+    if level is None:
+        raise InvalidRequest(f"level must be one of {', '.join(LEVELS)}, not {name!r}")
+    return level
+
+
+ALL_KEYS = (b"\0", b"\0")
+"""The range of the whole store: `client.range(*ALL_KEYS)`."""
+
+
+def prefix_range(prefix: str | bytes) -> tuple[bytes, bytes]:
+    """Returns (key, range_end) of all keys that start with `prefix`; the empty prefix means all
+    keys. Raises InvalidRequest for anything that is neither text nor bytes."""
+    prefix = to_bytes(prefix, "prefix")
+    if not prefix:
+        return ALL_KEYS
+    return prefix, prefix_end(prefix)
+
+
+def key_range(key: str | bytes, range_end: str | bytes, *, prefix: bool) -> tuple[bytes, bytes]:
+    """Returns (key, range_end) for the arguments that all calls about ranges share. With `prefix`
+    the range holds all keys that start with `key`. Raises InvalidRequest."""
+    start, end = to_bytes(key, "key"), to_bytes(range_end, "range_end")
+    check_flag("prefix", prefix)
+    if not prefix:
+        return start, end
+    if end:
+        raise InvalidRequest("prefix and range_end exclude each other; give one of them")
+    return prefix_range(start)

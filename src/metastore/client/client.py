@@ -12,19 +12,19 @@ from collections.abc import Sequence
 
 import zmq
 
+from metastore.client.admin import Admin
 from metastore.client.arguments import check_default_timeout
-from metastore.client.calls.admin import Admin
+from metastore.client.connections.connection import PendingRequest
 from metastore.client.connections.discovery import Discovery
 from metastore.client.connections.driver import Driver
-from metastore.client.connections.pending_request import PendingRequest
-from metastore.client.connections.sessions import HEADER_BYTES_MAX
-from metastore.client.connections.system_environment import SystemEnvironment
+from metastore.client.connections.routing import HEADER_BYTES_MAX
 from metastore.client.coordination import BlockingSteps, Coordination
 from metastore.client.errors import InvalidRequest
-from metastore.client.futures import WINDOW_COUNT, Pipeline
 from metastore.client.jobs.periodic import stop_jobs
 from metastore.client.leases.background import BackgroundEnvironment
 from metastore.client.leases.keeper import RELEASE_S, Keeper, in_use_except_by
+from metastore.client.pipeline import WINDOW_COUNT, Pipeline
+from metastore.client.system_environment import SystemEnvironment
 from metastore.client.target import Target, find_target
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ReadLevel

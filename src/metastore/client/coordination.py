@@ -15,13 +15,13 @@ from metastore.client.arguments import check_callback
 from metastore.client.calls.key_calls import KeyCalls
 from metastore.client.comparisons import Comparison
 from metastore.client.connections.driver import Predicate
+from metastore.client.coroutine_runner import run
 from metastore.client.jobs.function import JobFunction
 from metastore.client.jobs.once import ThreadedOnce
 from metastore.client.jobs.periodic import Definition, PeriodicJob, ThreadedScheduler, start
 from metastore.client.machines.replicated import GivenMachine, ReplicatedMachine
 from metastore.client.recipes.barrier import Barrier
 from metastore.client.recipes.contender import TTL_S
-from metastore.client.recipes.coroutine_runner import run
 from metastore.client.recipes.counter import Counter
 from metastore.client.recipes.election import Election
 from metastore.client.recipes.leader import Leader, Leadership, ThreadedCampaign
@@ -38,7 +38,7 @@ from metastore.client.results import (
     TxnResult,
     decode_only,
 )
-from metastore.client.watches.watch import Event, EventKind, Feed, Watch, make_stream, open_watch
+from metastore.client.watch import Event, EventKind, Feed, Watch, make_stream, open_watch
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import Operation
 

@@ -16,12 +16,13 @@ from metastore.client.arguments import (
     check_numbers,
     check_operations,
     check_ttl,
+    key_range,
+    to_bytes,
     to_name,
     to_value,
 )
 from metastore.client.comparisons import Comparison
 from metastore.client.errors import InvalidRequest
-from metastore.client.keys import key_range, to_bytes
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.schema import Flag, Op, SortOrder, SortTarget
 

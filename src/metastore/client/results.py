@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, TypeAlias, TypeVar, cast, get_origin, overload
 
-from metastore.client.connections.pending_request import PendingRequest
 from metastore.client.errors import (
     ClusterCorrupt,
     Compacted,
@@ -18,18 +17,138 @@ from metastore.client.errors import (
     RequestRefused,
     WrongVersion,
 )
-from metastore.client.member_results import (
-    LeaderMoved,
-    MemberList,
-    ReplicaCheck,
-    decode_check,
-    decode_leader_moved,
-    decode_members,
-)
-from metastore.client.member_results import Member as Member
 from metastore.client.tokens import TokenList, decode_tokens
+from metastore.transport.addresses import NodeAddress
 from metastore.transport.protocol import member_ops, schema
+from metastore.transport.protocol.member_ops import MemberInfo, MemberState, Role
 from metastore.transport.protocol.schema import Code, Flag, Op, Operation
+
+_FIELDS = tuple(MemberInfo.__annotations__.values())
+
+
+@dataclass(frozen=True, slots=True)
+class Member:
+    """One node of the cluster. `address` names it in endpoints and settings.
+
+    role: "voter", "learner" (receives all data, does not vote) or "witness" (votes, has no data).
+    state: "member", "joining" (a learner that will vote when it has caught up), "awaited" (has not
+        joined yet) or "leaving" (votes until the current change is complete).
+    peer, client, status, snapshot: its four sockets, in the format of ZeroMQ ("tcp://host:port").
+    directory_id: the number of the data directory, or 0 if the node has not registered yet.
+    priority: the Raft leadership moves to the voter with the highest priority.
+    name: a name for people, or "" if the node has none.
+    client_urls: the URLs of the etcd gateway of this node. Empty if the node has no gateway.
+    peer_urls: its peer URLs as etcd's flags or clients gave them. Empty for other members.
+    is_leader: whether the node is the Raft leader.
+    """
+
+    node_id: int
+    role: str
+    state: str
+    peer: str
+    client: str
+    status: str
+    snapshot: str
+    directory_id: int
+    priority: int
+    name: str
+    client_urls: tuple[str, ...]
+    peer_urls: tuple[str, ...]
+    is_leader: bool
+
+    @property
+    def address(self) -> str:
+        """The address of the node, or "" for a restored member that has not started yet."""
+        return str(NodeAddress(self.peer, self.client, self.status, self.snapshot))
+
+
+@dataclass(frozen=True, slots=True)
+class MemberList:
+    """The members of the cluster. `leader_id` is 0 if the node that answered has no leader."""
+
+    leader_id: int
+    cluster_id: int
+    members: tuple[Member, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class LeaderMoved:
+    leader_id: int
+
+
+@dataclass(frozen=True, slots=True)
+class ReplicaState:
+    """The result of a comparison for one replica.
+
+    verdict: "agrees", "differs", "silent" (has not answered), "undecided" (no majority has equal
+        data) or "other format" (the node has another release).
+    digest: a hash of the data. Empty if the replica has not answered, and all zeros if the node
+        cannot read its own data.
+    """
+
+    node_id: int
+    verdict: str
+    digest: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class ReplicaCheck:
+    """The replicas, compared at the log entry `index`. The cluster automatically fences a replica
+    that differs."""
+
+    leader_id: int
+    index: int
+    replicas: tuple[ReplicaState, ...]
+
+    @property
+    def is_alike(self) -> bool:
+        """True if all replicas that have answered have the same data."""
+        return len({replica.digest for replica in self.replicas if replica.digest}) <= 1
+
+
+def decode_check(result: Sequence[Any]) -> ReplicaCheck:
+    """Returns the decoded result. Raises WrongVersion if the result cannot be decoded."""
+    if tuple(map(type, result)) != (int, int, int, tuple):
+        raise _unreadable()
+    _, leader_id, index, rows = result
+    for row in rows:
+        if type(row) is not tuple or tuple(map(type, row)) != (int, str, bytes):
+            raise _unreadable()
+    return ReplicaCheck(leader_id, index, tuple(ReplicaState(*row) for row in rows))
+
+
+def decode_members(result: Sequence[Any]) -> MemberList:
+    """Returns the decoded result. Raises WrongVersion if the result cannot be decoded."""
+    if tuple(map(type, result)) != (int, int, int, int, tuple):
+        raise _unreadable()
+    _, leader_id, cluster_id, _, infos = result
+    members = tuple(_member(info, leader_id) for info in infos)
+    return MemberList(leader_id, cluster_id, tuple(sorted(members, key=lambda m: m.node_id)))
+
+
+def decode_leader_moved(result: Sequence[Any]) -> LeaderMoved:
+    """Returns the decoded result. Raises WrongVersion if the result cannot be decoded."""
+    if tuple(map(type, result)) != (int, int):
+        raise _unreadable()
+    return LeaderMoved(result[1])
+
+
+def _member(info: Any, leader_id: int) -> Member:
+    if type(info) is not tuple or tuple(map(type, info)) != _FIELDS:
+        raise _unreadable()
+    found = MemberInfo(*info)
+    if found.role not in tuple(Role) or found.state not in tuple(MemberState):
+        raise _unreadable()
+    client_urls, peer_urls = (tuple(filter(None, text.split(","))) for text in found[-2:])
+    return Member(*found[:-2], client_urls, peer_urls, is_leader=found.node_id == leader_id)
+
+
+def _unreadable() -> WrongVersion:
+    return WrongVersion(
+        "the node's answer about the members cannot be read; is it of another version? A change "
+        "that was asked for may have been made"
+    )
+
 
 _COUNT_ONLY = int(Flag.COUNT_ONLY)
 
@@ -350,20 +469,6 @@ _DECODERS: dict[int, Callable[[Operation, Sequence[Any]], BatchResult]] = {
     member_ops.MOVE_LEADER: lambda _, result: decode_leader_moved(result),
     member_ops.CHECK_REPLICAS: lambda _, result: decode_check(result),
 }
-
-
-def decode_call(call: PendingRequest) -> list[BatchResult]:
-    """Returns the results of a finished call, in the order of its operations. Raises the error of
-    the call if it failed."""
-    if call.error is not None:
-        # Each caller gets a new traceback, because several calls can share one error.
-        raise call.error.with_traceback(None)
-    if len(call.results) != len(call.operations):
-        raise WrongVersion(
-            f"the node sent {len(call.results)} results for {len(call.operations)} operations"
-        )
-    pairs = zip(call.operations, call.results, strict=True)
-    return [decode_result(operation, result) for operation, result in pairs]
 
 
 def decode_only(results: list[BatchResult], expected: type[Value]) -> Value:

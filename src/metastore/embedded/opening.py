@@ -18,9 +18,9 @@ from metastore.client.client import TIMEOUT_S, Client
 from metastore.client.connections.client_keys import ClientSecurity, read_security
 from metastore.client.connections.environment import CannotConnect
 from metastore.client.connections.sockets import SocketChannel
-from metastore.client.connections.system_environment import SystemEnvironment
 from metastore.client.errors import SettingsInvalid
 from metastore.client.leases.lease_state import LeaseState
+from metastore.client.system_environment import SystemEnvironment
 from metastore.client.target import URL_VARIABLE, Target, find_target
 from metastore.embedded import files
 from metastore.embedded.attachment import Attachment

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 
 from metastore.client import errors
 from metastore.client.aio.bridge import Bridge
-from metastore.client.watches.watch_state import CREDIT_FRAMES, Batch, WatchState
+from metastore.client.connections.watch_state import CREDIT_FRAMES, Batch, WatchState
 from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.failures import TIMED_OUT, TOO_MANY_WATCHES, translated
 

@@ -16,8 +16,7 @@ from metastore.cli.terminal.printing import (
     write_table,
 )
 from metastore.client.errors import Compacted, RequestRefused, Unavailable
-from metastore.client.member_results import ReplicaCheck, ReplicaState
-from metastore.client.results import HashResult
+from metastore.client.results import HashResult, ReplicaCheck, ReplicaState
 from metastore.transport.addresses import address_for_client
 from metastore.transport.protocol.envelope import MemberAddresses
 from metastore.transport.protocol.schema import Alarm, Code

@@ -12,10 +12,10 @@ import click
 from metastore.cli.addresses import given_timeout, open_client, uses_keys
 from metastore.cli.keys import level_option
 from metastore.cli.terminal.printing import TABLE, output_option, write_document, write_table
-from metastore.client.connections.pending_request import Level
+from metastore.client.arguments import Level
 from metastore.client.errors import MetastoreError
-from metastore.client.member_results import Member
 from metastore.client.members import MemberRole
+from metastore.client.results import Member
 from metastore.transport.protocol.member_ops import PRIORITY_MAX, MemberState, Role
 
 COLUMNS = ("node", "role", "state", "leads", "priority", "address", "name")

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 import click
 
 from metastore.cli.terminal.json_lines import encode_field, encode_fields, pair_fields
-from metastore.client.keys import prefix_range
+from metastore.client.arguments import prefix_range
 from metastore.client.results import (
     BatchResult,
     DeleteResult,
@@ -23,7 +23,7 @@ from metastore.client.results import (
     PutResult,
     RangeResult,
 )
-from metastore.client.watches.watch import Event
+from metastore.client.watch import Event
 
 TABLE, JSON, YAML = "table", "json", "yaml"
 YAML_MISSING = "yaml needs the package PyYAML: run pip install PyYAML, or use -o json"

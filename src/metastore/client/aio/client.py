@@ -18,47 +18,46 @@ import zmq
 
 from metastore.base import clock
 from metastore.client import ops
+from metastore.client.admin import AsyncAdmin
 from metastore.client.aio.bridge import Bridge
-from metastore.client.aio.jobs import AsyncOnce, AsyncScheduler, PeriodicJob
 from metastore.client.aio.key_calls import KeyCalls
-from metastore.client.aio.leader import AsyncCampaign, Leader, Work, start_task
 from metastore.client.aio.watch import Watch
 from metastore.client.arguments import check_default_timeout, check_timeout
-from metastore.client.calls.admin import AsyncAdmin
-from metastore.client.calls.namespace import WHOLE_STORE, Scoped
 from metastore.client.client import TIMEOUT_S, make_call
 from metastore.client.comparisons import Comparison
+from metastore.client.connections.connection import PendingRequest, decode_call
 from metastore.client.connections.discovery import Discovery
 from metastore.client.connections.driver import Driver, Predicate
-from metastore.client.connections.pending_request import PendingRequest
-from metastore.client.connections.system_environment import SystemEnvironment
 from metastore.client.errors import Unavailable
 from metastore.client.jobs.function import JobFunction
-from metastore.client.jobs.periodic import Definition, start, stop_jobs
+from metastore.client.jobs.once import AsyncOnce
+from metastore.client.jobs.periodic import (
+    AsyncPeriodicJob,
+    AsyncScheduler,
+    Definition,
+    start,
+    stop_jobs,
+)
 from metastore.client.leases.keeper import RELEASE_S, Keeper, in_use_except_by
 from metastore.client.machines.replicated import AsyncReplicatedMachine, GivenMachine
+from metastore.client.namespace import WHOLE_STORE, Scoped
 from metastore.client.process_bound import ProcessBound
 from metastore.client.recipes.barrier import AsyncBarrier
 from metastore.client.recipes.contender import TTL_S
 from metastore.client.recipes.counter import AsyncCounter
 from metastore.client.recipes.election import AsyncElection
 from metastore.client.recipes.holder import Opening
+from metastore.client.recipes.leader import AsyncCampaign, AsyncLeader, Work, start_task
 from metastore.client.recipes.lease import AsyncLease
 from metastore.client.recipes.lock import AsyncLock, AsyncSemaphore
 from metastore.client.recipes.mirror import AsyncMirror
 from metastore.client.recipes.registry import AsyncRegistry
 from metastore.client.recipes.steps import Steps
 from metastore.client.recipes.work_queue import ATTEMPTS_MAX, RETRY_DELAY_S, AsyncQueue
-from metastore.client.results import (
-    BatchResult,
-    RangeResult,
-    TimeToLive,
-    TxnResult,
-    decode_call,
-    decode_only,
-)
+from metastore.client.results import BatchResult, RangeResult, TimeToLive, TxnResult, decode_only
+from metastore.client.system_environment import SystemEnvironment
 from metastore.client.target import Target, find_target
-from metastore.client.watches.watch import EventKind, Feed, make_stream
+from metastore.client.watch import EventKind, Feed, make_stream
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import Operation
 
@@ -253,9 +252,9 @@ class Client(ProcessBound, Scoped, KeyCalls):
 
     def lead_in_background(
         self, name: str | bytes, work: Work[object], *, value: str | bytes = b"", ttl_s: int = TTL_S
-    ) -> Leader:
+    ) -> AsyncLeader:
         """Runs `lead` in a new task, and returns at once; see the threaded client."""
-        return Leader(AsyncCampaign(self, name, work, value=value, ttl_s=ttl_s))
+        return AsyncLeader(AsyncCampaign(self, name, work, value=value, ttl_s=ttl_s))
 
     def every(
         self,
@@ -266,12 +265,12 @@ class Client(ProcessBound, Scoped, KeyCalls):
         timezone: str | tzinfo = "UTC",
         at_most_once: bool = False,
         ttl_s: int = TTL_S,
-    ) -> PeriodicJob:
+    ) -> AsyncPeriodicJob:
         """Runs `function` at each tick in one process, and returns at once; see the threaded
         client. A coroutine runs in the running event loop, and is cancelled if its lease is lost. A
         plain function runs in a thread."""
         definition = Definition(schedule, function, name, timezone, at_most_once, ttl_s)
-        return start(PeriodicJob(AsyncScheduler(self, definition)))
+        return start(AsyncPeriodicJob(AsyncScheduler(self, definition)))
 
     async def once(
         self,

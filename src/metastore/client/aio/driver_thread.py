@@ -18,10 +18,10 @@ from functools import partial
 from queue import SimpleQueue
 from typing import TypeAlias
 
+from metastore.client.connections.connection import PendingRequest
 from metastore.client.connections.driver import Driver, Predicate
-from metastore.client.connections.pending_request import PendingRequest
+from metastore.client.connections.watch_state import Batch, WatchState
 from metastore.client.errors import MetastoreError
-from metastore.client.watches.watch_state import Batch, WatchState
 
 THREAD_NAME = "metastore-aio"
 

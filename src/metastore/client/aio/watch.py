@@ -10,11 +10,11 @@ from collections.abc import AsyncGenerator
 
 from metastore.base import clock
 from metastore.client.aio.bridge import Bridge, Waiting
-from metastore.client.calls.namespace import Namespace
 from metastore.client.connections.driver import FOREVER_S, Predicate
+from metastore.client.connections.watch_state import Batch, WatchState
 from metastore.client.errors import ClientMisused, Unavailable
-from metastore.client.watches.watch import Event, Reader, Revision
-from metastore.client.watches.watch_state import Batch, WatchState
+from metastore.client.namespace import Namespace
+from metastore.client.watch import Event, Reader, Revision
 
 HANDOVER_S = 1.0  # limit for the thread of the driver to pass on a batch that it has
 

@@ -8,13 +8,13 @@ from abc import ABC, abstractmethod
 from collections.abc import Sequence
 
 from metastore.client.arguments import check_timeout
-from metastore.client.calls.namespace import WHOLE_STORE, Scoped
 from metastore.client.connections.client_keys import ClientSecurity
+from metastore.client.connections.connection import PendingRequest, decode_call
 from metastore.client.connections.driver import Driver
 from metastore.client.connections.environment import Environment
-from metastore.client.connections.pending_request import PendingRequest
+from metastore.client.namespace import WHOLE_STORE, Scoped
 from metastore.client.process_bound import ProcessBound
-from metastore.client.results import BatchResult, decode_call
+from metastore.client.results import BatchResult
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import Operation
 

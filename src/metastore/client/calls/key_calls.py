@@ -7,12 +7,21 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from metastore.client import ops
-from metastore.client.arguments import NOT_GIVEN, check_number, check_operations, check_timeout
+from metastore.client.arguments import (
+    NOT_GIVEN,
+    Level,
+    check_number,
+    check_operations,
+    check_timeout,
+    key_range,
+    to_level,
+)
 from metastore.client.calls.caller import Caller
-from metastore.client.calls.paging import scan_pages
 from metastore.client.comparisons import Comparison
-from metastore.client.connections.pending_request import Level, to_level
-from metastore.client.futures import (
+from metastore.client.coroutine_runner import SharedIterator, run_each
+from metastore.client.ops import Operation
+from metastore.client.paging import scan_pages
+from metastore.client.pipeline import (
     check_batch,
     decode_delete,
     decode_get,
@@ -20,9 +29,6 @@ from metastore.client.futures import (
     decode_range,
     decode_txn,
 )
-from metastore.client.keys import key_range
-from metastore.client.ops import Operation
-from metastore.client.recipes.coroutine_runner import SharedIterator, run_each
 from metastore.client.results import (
     BatchResult,
     DeleteResult,

@@ -15,12 +15,12 @@ from typing import Any, NamedTuple
 import zmq
 
 from metastore.base.atomic_files import written_aside
-from metastore.client.connections import error_mapping
 from metastore.client.connections.client_keys import (
     ClientSecurity,
     why_failed,
 )
-from metastore.client.connections.descriptors import NO_ROOM, has_room
+from metastore.client.connections.connection import refusal_error
+from metastore.client.connections.sockets import NO_ROOM, has_room
 from metastore.client.errors import InvalidRequest, Unavailable
 from metastore.transport.addresses import address_for_client
 from metastore.transport.dialing import connect_socket
@@ -258,5 +258,5 @@ class _BackupRequests:
         if reply.code == ErrorCode.UNAVAILABLE:
             raise _NotNow(text)
         if reply.code == ErrorCode.PERMISSION_DENIED:
-            raise error_mapping.refusal(reply.code, text)
+            raise refusal_error(reply.code, text)
         raise Unavailable(text)

@@ -21,9 +21,7 @@ from metastore.client.connections.client_keys import (
     ClientSecurity,
     why_failed,
 )
-from metastore.client.connections.descriptors import NO_ROOM, has_room
-from metastore.client.connections.greenlets import CooperativePoller
-from metastore.client.connections.sockets import NO_SOCKET
+from metastore.client.connections.sockets import NO_ROOM, NO_SOCKET, CooperativePoller, has_room
 from metastore.health.rules import ADD_ADDRESS
 from metastore.transport.dialing import Dialing
 from metastore.transport.poller import PolledSocket

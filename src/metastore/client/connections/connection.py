@@ -1,20 +1,175 @@
-"""One connection to one node: its channel, the frames to send, and the requests without a reply.
+"""One connection to one node, the requests that wait on it, and the errors with which they end.
 
 A connection is never repaired. If its channel breaks, the client drops the connection and creates a
 new one. Therefore all requests that were in flight on the old connection are certainly cut off. Not
-thread-safe: all methods are called while the driver's lock is held.
+thread-safe: connections and requests change only while the driver's lock is held.
 """
 
 import math
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any
+
+import msgpack
 
 from metastore.client.connections.environment import Channel
-from metastore.client.connections.pending_request import PendingRequest
-from metastore.client.watches.watch_state import WatchState
+from metastore.client.connections.watch_state import WatchState
+from metastore.client.errors import (
+    AnswerTooLarge,
+    InvalidRequest,
+    MetastoreError,
+    OutcomeUnknown,
+    PermissionDenied,
+    RequestRefused,
+    WrongCluster,
+    WrongVersion,
+)
+from metastore.client.results import BatchResult, decode_result
 from metastore.transport.addresses import address_for_client
 from metastore.transport.encryption.curve_keys import CurveClient
-from metastore.transport.protocol import envelope
+from metastore.transport.protocol import auth_ops, envelope, member_ops, schema
+from metastore.transport.protocol.envelope import ErrorCode, ReadLevel
+from metastore.transport.protocol.member_ops import MEMBER_OPERATIONS
+
+# Writes that have no additional effect if they are applied twice, so they need no session, and the
+# headers that name a user.
+_HARMLESS = frozenset((schema.Op.LEASE_KEEP_ALIVE, schema.Op.SESSION_OPEN, *auth_ops.USER_HEADERS))
+
+
+def _repeats_itself(operations: Sequence[schema.Operation]) -> bool:
+    """Returns whether the leader gives the same reply if the request is repeated. Among the
+    requests about members, only a transfer of the leadership without a node id is different. A
+    second transfer could undo the first."""
+    kind = operations[0][0]
+    is_named_move = kind == member_ops.MOVE_LEADER and bool(operations[0][1])
+    return kind in (member_ops.MEMBER_CHANGE, member_ops.CHECK_REPLICAS) or is_named_move
+
+
+class PendingRequest:
+    """A request and its state.
+
+    is_sent: the request was sent on its current connection, and there is no reply yet.
+    is_lost: the request was sent before, and the client can no longer receive the reply. The
+        cluster may have applied the request.
+    is_forwarded: the node of the current connection forwards the request to the leader.
+    """
+
+    __slots__ = (
+        "deadline",
+        "error",
+        "follows",
+        "index",
+        "is_done",
+        "is_fenced_off",
+        "is_forwarded",
+        "is_harmless",
+        "is_lost",
+        "is_of_members",
+        "is_read",
+        "is_repeatable",
+        "is_sent",
+        "level",
+        "on_done",
+        "operations",
+        "plain_request",
+        "reason",
+        "request",
+        "results",
+        "sent_at",
+        "sequence",
+        "session",
+        "term",
+        "wants_session",
+    )
+
+    def __init__(
+        self,
+        operations: Sequence[schema.Operation],
+        level: ReadLevel,
+        deadline: float,
+        *,
+        use_sessions: bool = False,
+    ) -> None:
+        self.operations = operations
+        self.plain_request = self.request = schema.encode_request(operations)
+        self.is_read = schema.is_read_only(operations) or operations[0][0] == member_ops.MEMBERS
+        # For a harmless request, it does not matter whether the cluster applied it twice, once or
+        # not at all.
+        self.is_harmless = self.is_read or all(op[0] in _HARMLESS for op in operations)
+        self.is_repeatable = self.is_harmless or _repeats_itself(operations)
+        # The store contains the sessions, and requests about members never reach the store.
+        self.is_of_members = operations[0][0] in member_ops.MEMBER_OPERATIONS
+        self.wants_session = use_sessions and not self.is_of_members and not self.is_repeatable
+        self.session: object | None = None
+        self.sequence = 0
+        self.level = level if self.is_read else ReadLevel.LINEARIZABLE
+        self.deadline = deadline  # in seconds of the driver's `now()`
+        # The number of the last watch that a node must accept before this call is sent, or 0.
+        self.follows = 0
+        self.sent_at = 0.0  # at or shortly before the last sending
+        self.is_sent = False
+        self.is_fenced_off = False  # a fenced replica has refused the request
+        self.is_forwarded = False
+        self.is_lost = False
+        self.is_done = False
+        self.on_done: Callable[[], None] | None = None  # must not block or raise
+        self.results: Sequence[Any] = ()
+        self.term = 0  # the term of the node that replied
+        self.index = 0  # of the log; see envelope.Results
+        self.error: MetastoreError | None = None
+        # Why the request has not been served so far.
+        self.reason = "its time limit ended before it could be sent"
+
+    @property
+    def opens_session(self) -> bool:
+        return bool(self.operations[0][0] == schema.Op.SESSION_OPEN)
+
+    @property
+    def has_failure(self) -> bool:
+        """True if the request ended with an error, or the cluster refused one of its operations."""
+        is_complete = len(self.results) == len(self.operations)
+        return not is_complete or any(result[0] != schema.Code.OK for result in self.results)
+
+    def may_be_sent_again(self) -> bool:
+        """Returns whether the client may send the request again if it was sent without a reply."""
+        return self.is_repeatable or self.session is not None
+
+    def may_have_happened(self) -> bool:
+        """Returns whether the cluster may have applied the request."""
+        return (self.is_sent or self.is_lost) and not self.is_harmless
+
+    def revision_in(self, results: Sequence[Any]) -> int:
+        """Returns the revision of the store in these results, or 0 if the results contain none."""
+        last = results[-1]
+        return 0 if self.is_of_members or last[0] != schema.Code.OK else int(last[1])
+
+    def finish(self, results: Sequence[Any], term: int = 0, index: int = 0) -> None:
+        self.results, self.term, self.index = results, term, index
+        self._end()
+
+    def fail(self, error: MetastoreError) -> None:
+        self.error = error
+        self._end()
+
+    def _end(self) -> None:
+        self.is_done = True
+        if self.on_done is not None:
+            self.on_done()
+
+
+def decode_call(call: PendingRequest) -> list[BatchResult]:
+    """Returns the results of a finished call, in the order of its operations. Raises the error of
+    the call if it failed."""
+    if call.error is not None:
+        # Each caller gets a new traceback, because several calls can share one error.
+        raise call.error.with_traceback(None)
+    if len(call.results) != len(call.operations):
+        raise WrongVersion(
+            f"the node sent {len(call.results)} results for {len(call.operations)} operations"
+        )
+    pairs = zip(call.operations, call.results, strict=True)
+    return [decode_result(operation, result) for operation, result in pairs]
+
 
 CONNECT_S_MAX = 2.0  # seconds for the node to answer the first HELLO
 # Seconds without a message while replies are due. Then the client sends a HELLO.
@@ -26,7 +181,7 @@ FRAMES_MAX = 512  # the maximum number of frames in a multipart message
 FRAMES_BYTES_MAX = 1 << 20
 RECEIVE_MESSAGES_MAX = 256  # the maximum number of messages received in one turn
 FAREWELL_MS_MAX = 200  # milliseconds for sending the last message after the connection was closed
-NO_ANSWER = 0  # replaces the request id of a frame that gets no reply
+NOTICE_ID = 0  # replaces the request id of a frame that gets no reply
 
 
 class Connection:
@@ -98,7 +253,7 @@ class Connection:
 
     def queue_notice(self, frame: bytes) -> None:
         """Queues a frame that gets no reply."""
-        self._outbox.append((NO_ANSWER, frame))
+        self._outbox.append((NOTICE_ID, frame))
 
     def send_queued(self) -> None:
         """Sends all queued frames, many in one message, until the channel accepts no more."""
@@ -130,7 +285,7 @@ class Connection:
             if batch and size_bytes > FRAMES_BYTES_MAX:
                 break
             self._outbox.popleft()
-            if request_id == NO_ANSWER or self._must_be_sent(request_id):
+            if request_id == NOTICE_ID or self._must_be_sent(request_id):
                 batch.append((request_id, frame))
         return batch
 
@@ -210,3 +365,60 @@ class Connection:
             return
         self.is_broken = self.is_closed = True
         self.channel.close(linger_ms)
+
+
+FRAME_HEAD_BYTES = 64  # hold the version, the kind and the request id of any frame
+
+_REFUSALS: dict[str, type[InvalidRequest | RequestRefused]] = {
+    ErrorCode.INVALID: InvalidRequest,
+    ErrorCode.TOO_LARGE: AnswerTooLarge,
+    ErrorCode.PERMISSION_DENIED: PermissionDenied,
+    ErrorCode.WRONG_CLUSTER: WrongCluster,
+    ErrorCode.WRONG_VERSION: WrongVersion,
+}
+
+
+def end_call(call: PendingRequest, error: MetastoreError, reason: str) -> None:
+    """Ends a call with `error`. If the operations may have been applied, ends it with
+    OutcomeUnknown and the text `reason` instead."""
+    call.fail(unknown_of(call, reason) if call.may_have_happened() else error)
+
+
+def unknown_of(call: PendingRequest, reason: str) -> OutcomeUnknown:
+    """Returns the error for a call whose outcome is not known."""
+    if call.operations[0][0] not in MEMBER_OPERATIONS:
+        return unknown_write(reason)
+    return OutcomeUnknown(
+        f"{reason}; the members or the leader may have changed or may yet: look at the list of the "
+        "members before going on"
+    )
+
+
+def unknown_write(reason: str) -> OutcomeUnknown:
+    return OutcomeUnknown(
+        f"{reason}; the write may have been applied or may still be: read the keys before "
+        "repeating it"
+    )
+
+
+def refusal_error(code: str, text: str) -> InvalidRequest | RequestRefused:
+    """The error of a node's refusal; a code not known here is a refusal all the same."""
+    return _REFUSALS.get(code, InvalidRequest)(text)
+
+
+def too_large(size_bytes: int) -> AnswerTooLarge:
+    return AnswerTooLarge(
+        f"the answer has {size_bytes} bytes, too many for one; read with a limit, or scan"
+    )
+
+
+def peek_request_id(frame: bytes) -> int:
+    """Returns the request id of a frame that is too large to be decoded, or 0 if it has none."""
+    unpacker = msgpack.Unpacker()
+    unpacker.feed(frame[:FRAME_HEAD_BYTES])
+    try:
+        unpacker.read_array_header()
+        _, _, request_id = (unpacker.unpack() for _ in range(3))
+    except Exception:  # the decoder's own errors have no common base
+        return 0
+    return request_id if isinstance(request_id, int) else 0

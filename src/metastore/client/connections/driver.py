@@ -20,15 +20,13 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 
 from metastore.client.connections.client_keys import ClientSecurity
-from metastore.client.connections.connection import Connection
+from metastore.client.connections.connection import Connection, PendingRequest, unknown_of
 from metastore.client.connections.discovery import Discovery
 from metastore.client.connections.environment import Channel, Condition, Environment
-from metastore.client.connections.error_mapping import unknown_of
-from metastore.client.connections.pending_request import PendingRequest
 from metastore.client.connections.routing import Router
+from metastore.client.connections.watch_state import Batch, WatchState
 from metastore.client.errors import ClientClosed, ClientMisused, MetastoreError, Unavailable
 from metastore.client.process_bound import ForkAware, abandon
-from metastore.client.watches.watch_state import Batch, WatchState
 
 SWEEP_S = 0.05  # seconds between two searches for overdue calls and connections
 PARKED_POLL_S = 0.01  # seconds per turn while calls wait for a leader or the end of a pause

@@ -12,33 +12,213 @@ The client repeats such a call until its deadline, at whichever node leads. A wr
 OutcomeUnknown if it was sent, got none of these replies and may not be sent again. A write with a
 number also ends as OutcomeUnknown at its deadline, or if the cluster has deleted the session in the
 meantime. Not thread-safe. No method blocks.
+
+The client opens a session (§6.3 of the dissertation) at the first write, and a new one if the
+cluster has deleted the old one.
 """
 
+import struct
 from collections import deque
-from collections.abc import Collection
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
+from typing import Any
 
-from metastore.client.connections import error_mapping
 from metastore.client.connections.client_keys import ClientSecurity
-from metastore.client.connections.connection import FAREWELL_MS_MAX, SILENCE_S_MAX, Connection
-from metastore.client.connections.connection_pool import ConnectionPool
-from metastore.client.connections.discovery import Discovery
+from metastore.client.connections.connection import (
+    FAREWELL_MS_MAX,
+    SILENCE_S_MAX,
+    Connection,
+    PendingRequest,
+    end_call,
+    peek_request_id,
+    refusal_error,
+    too_large,
+    unknown_of,
+    unknown_write,
+)
+from metastore.client.connections.discovery import ConnectionPool, Discovery
 from metastore.client.connections.environment import Environment
-from metastore.client.connections.pending_request import PendingRequest
-from metastore.client.connections.sessions import Sessions, why_unknown
+from metastore.client.connections.watch_manager import WatchManager
 from metastore.client.errors import (
+    InvalidRequest,
     MetastoreError,
     NotRaftLeader,
     ReplicaCorrupt,
+    RequestRefused,
     Unavailable,
     WrongVersion,
 )
-from metastore.client.watches.watch_manager import WatchManager
+from metastore.client.results import Refused, error_of
 from metastore.transport.addresses import address_for_client
 from metastore.transport.errors import Malformed
 from metastore.transport.limits import ANSWER_FRAME_BYTES_MAX
 from metastore.transport.protocol import envelope, schema, watch_frames
 from metastore.transport.protocol.envelope import ErrorCode, ReadLevel
+
+# Seconds for one attempt to open a session; the waiting calls have their own limits.
+OPEN_S_MAX = 5.0
+# The maximum number of numbered writes without a reply. A node stores 1024 replies of a session.
+# The client can request the reply to its oldest write again as long as this write is in flight.
+UNANSWERED_MAX = 1000
+# A call that has not ended so long after its deadline was lost in a turn that Ctrl-C has cut short.
+LOST_S = 2.0
+SESSION_ID_MAX = (1 << 63) - 1
+
+_REFUSALS = frozenset((schema.SESSION_NOT_FOUND, schema.SESSION_ANSWERED, schema.REPLY_TOO_LARGE))
+# If opening a session fails with one of these errors, the waiting calls end with the same error.
+_FINAL = (InvalidRequest, RequestRefused, NotRaftLeader, ReplicaCorrupt)
+
+# The header [SESSION, session, sequence, answered_below], encoded as msgpack by hand. A packer for
+# each write would need more time than the rest of the write.
+_HEADER = struct.Struct(">BBBQBQBQ")
+_ARRAY_4, _UINT_64, _ARRAY_16 = 0x94, 0xCF, 0xDC
+_SMALL_ARRAY, _SMALL_ARRAY_MAX = 0x90, 15
+HEADER_BYTES_MAX = _HEADER.size + 2  # the surrounding array can need two more bytes
+
+
+def add_header(request: bytes, count: int, session: int, sequence: int, below: int) -> bytes:
+    """Returns the encoded request of `count` operations with a session header in front of them."""
+    header = _HEADER.pack(
+        _ARRAY_4, schema.Op.SESSION, _UINT_64, session, _UINT_64, sequence, _UINT_64, below
+    )
+    operations = request[1:] if count <= _SMALL_ARRAY_MAX else request[3:]
+    if count < _SMALL_ARRAY_MAX:
+        return bytes((_SMALL_ARRAY | (count + 1),)) + header + operations
+    return struct.pack(">BH", _ARRAY_16, count + 1) + header + operations
+
+
+class Session:
+    """One session in the cluster. Each call gets the next sequence number."""
+
+    __slots__ = ("_next_sequence", "_unanswered", "session_id")
+
+    def __init__(self, session_id: int) -> None:
+        self.session_id = session_id
+        self._next_sequence = 1
+        # The first call has no reply yet. Later calls may already have replies.
+        self._unanswered: deque[PendingRequest] = deque()
+
+    def number(self, call: PendingRequest, now: float) -> bool:
+        """Gives the call the next number of the session. Returns False if too many calls are in
+        flight."""
+        unanswered = self._unanswered
+        while unanswered and (
+            unanswered[0].is_done
+            or unanswered[0].session is not self
+            or unanswered[0].deadline + LOST_S < now
+        ):
+            unanswered.popleft()
+        below = unanswered[0].sequence if unanswered else self._next_sequence
+        if self._next_sequence - below >= UNANSWERED_MAX:
+            return False
+        call.session, call.sequence = self, self._next_sequence
+        call.request = add_header(
+            call.plain_request, len(call.operations), self.session_id, call.sequence, below
+        )
+        self._next_sequence += 1
+        unanswered.append(call)
+        return True
+
+
+class Sessions:
+    """The session of one client. There is at most one at a time."""
+
+    def __init__(self, randbelow: Callable[[int], int]) -> None:
+        """`randbelow` draws the session ids. Two clients of a cluster must never draw the same
+        id."""
+        self._randbelow = randbelow
+        self._session: Session | None = None  # the open session
+        self._next: Session | None = None  # the session that is being opened
+        self._opening: PendingRequest | None = None
+
+    def admit(self, call: PendingRequest, now: float) -> bool:
+        """Returns whether the call can be sent now. Gives the call a number if it has none. If the
+        session could not be opened, ends the call with the same error."""
+        if call.session is not None:
+            return True
+        self._settle()
+        if self._session is not None:
+            return self._session.number(call, now)
+        if self._opening is not None and isinstance(self._opening.error, _FINAL):
+            call.fail(self._opening.error)
+        return False
+
+    @property
+    def why_not_admitted(self) -> str:
+        if self._session is None:
+            return "the session for it is not open yet"
+        return (
+            f"{UNANSWERED_MAX} earlier writes of this client have no reply yet; send fewer at a "
+            "time, or set a longer time limit"
+        )
+
+    def forget_failure(self) -> None:
+        """Allows a new attempt after the cluster has refused to open a session. The calls that
+        waited for that session have ended."""
+        if self._opening is not None and isinstance(self._opening.error, _FINAL):
+            self._opening = None
+
+    def opening_or_none(self, now: float) -> PendingRequest | None:
+        """Returns the call that opens a session. Returns None if a session is already open or being
+        opened.
+
+        Each attempt uses a new session id. A delayed request with an old id could open that session
+        again after the cluster has deleted it. The session would then have no record of earlier
+        writes, so the cluster could apply them twice.
+        """
+        opening = self._opening
+        is_opening = opening is not None and not opening.is_done and now < opening.deadline + LOST_S
+        if self._session is not None or is_opening:
+            return None
+        self._next = Session(1 + self._randbelow(SESSION_ID_MAX))
+        operation = (int(schema.Op.SESSION_OPEN), self._next.session_id)
+        self._opening = PendingRequest([operation], ReadLevel.LINEARIZABLE, now + OPEN_S_MAX)
+        return self._opening
+
+    def _settle(self) -> None:
+        """Processes the result of the opening."""
+        opening = self._opening
+        if opening is None or not opening.is_done or opening.error is not None:
+            return
+        status = opening.results[0] if opening.results else (int(schema.Code.UNIMPLEMENTED), "")
+        if status[0] == schema.Code.OK:
+            self._session, self._next, self._opening = self._next, None, None
+        else:
+            opening.error = error_of(Refused(int(status[0]), f"no session: {status[1]}"))
+
+    def refusal_or_none(self, call: PendingRequest, results: Sequence[Any]) -> str | None:
+        """Returns the message with which the session refused the whole request. Returns None if the
+        session did not refuse it."""
+        if call.session is None or len(results) != 1:
+            return None
+        status = results[0]
+        if status[0] != schema.Code.FAILED_PRECONDITION or status[1] not in _REFUSALS:
+            return None
+        return str(status[1])
+
+    def renumber(self, call: PendingRequest, refusal: str) -> None:
+        """Prepares a refused call for a new number. The call was certainly not applied."""
+        if refusal == schema.SESSION_NOT_FOUND and call.session is self._session:
+            self._session = None
+        call.session = None
+        call.request = call.plain_request
+
+    def farewell_or_none(self) -> PendingRequest | None:
+        """Returns the call that closes the session, or None if there is no session."""
+        self._settle()
+        if self._session is None:
+            return None
+        operation = (int(schema.Op.SESSION_CLOSE), self._session.session_id)
+        return PendingRequest([operation], ReadLevel.LINEARIZABLE, 0.0)
+
+
+def why_unknown(refusal: str) -> str:
+    """Returns the reason why the outcome of a write is unknown. The first reply to the write was
+    lost, and the session refused the repeated request."""
+    if refusal == schema.REPLY_TOO_LARGE:
+        return "the write was applied; its answer was lost and was too large to be kept"
+    return f"the answer was lost, and the cluster cannot tell any more ({refusal})"
+
 
 NO_ANSWER = "no answer; is it running, and is the port of the node right?"
 SILENT = "it does not answer"
@@ -202,10 +382,10 @@ class Router:
         if len(frame) > ANSWER_FRAME_BYTES_MAX:
             # The reply to a repeated request would be too large as well. The node is not faulty, so
             # keep the connection.
-            call = connection.waiting.pop(error_mapping.peek_request_id(frame), None)
+            call = connection.waiting.pop(peek_request_id(frame), None)
             if call is not None:
-                unread = error_mapping.unknown_of(call, "the node's answer is too large to be read")
-                call.fail(error_mapping.too_large(len(frame)) if call.is_read else unread)
+                unread = unknown_of(call, "the node's answer is too large to be read")
+                call.fail(too_large(len(frame)) if call.is_read else unread)
             return
         if error.code == ErrorCode.WRONG_VERSION:
             self.nodes.refusal = WrongVersion(f"{connection.address}: {error}")
@@ -219,16 +399,16 @@ class Router:
             self.watching.note_revision(call.revision_in(results))
         except Exception:
             text = "the node's answer cannot be read; is it of another version?"
-            call.fail(WrongVersion(text) if call.is_read else error_mapping.unknown_of(call, text))
+            call.fail(WrongVersion(text) if call.is_read else unknown_of(call, text))
             return
         is_denied = call.is_lost and results[0][0] == schema.Code.PERMISSION_DENIED
         if is_denied and not call.is_harmless:
             # The earlier attempt may have been applied before the permission was taken away.
-            call.fail(error_mapping.unknown(str(results[0][1])))
+            call.fail(unknown_write(str(results[0][1])))
         elif refusal is None:
             call.finish(results, reply.term, reply.log_index)
         elif call.is_lost or refusal == schema.REPLY_TOO_LARGE:
-            call.fail(error_mapping.unknown(why_unknown(refusal)))
+            call.fail(unknown_write(why_unknown(refusal)))
         else:
             # The request was sent once and rejected, so it was not applied.
             self._sessions.renumber(call, refusal)
@@ -260,9 +440,9 @@ class Router:
             self.discovery.on_unavailable(now)
             self._park(call, is_lost=True)
         elif failure.code == ErrorCode.OUTCOME_UNKNOWN:
-            call.fail(error_mapping.unknown_of(call, text))
+            call.fail(unknown_of(call, text))
         else:
-            self._refuse(call, error_mapping.refusal(failure.code, text), is_answered=True)
+            self._refuse(call, refusal_error(failure.code, text), is_answered=True)
 
     def _on_not_forwarding(self, connection: Connection, call: PendingRequest) -> None:
         connection.forwards = False
@@ -359,7 +539,7 @@ class Router:
     def _give_up(self, call: PendingRequest) -> None:
         error = ReplicaCorrupt if call.is_fenced_off else Unavailable
         text = f"not served in time; {call.reason}"
-        error_mapping.end(call, error(text), "no reply arrived in time")
+        end_call(call, error(text), "no reply arrived in time")
 
     def _refuse(
         self, call: PendingRequest, error: MetastoreError, *, is_answered: bool = False
@@ -367,7 +547,7 @@ class Router:
         """Ends a call with an error. With `is_answered`, the node has replied that the last attempt
         had no effect."""
         call.is_sent &= not is_answered
-        error_mapping.end(call, error, str(error))
+        end_call(call, error, str(error))
 
     def _drop(self, connection: Connection, reason: str, now: float) -> None:
         """Closes a connection. Calls that may be sent again are sent to another node. The outcome
@@ -379,7 +559,7 @@ class Router:
             call.reason = f"{connection.address}: {reason}"
             if call.is_sent and not call.may_be_sent_again():
                 text = f"{connection.address} went away before the answer"
-                call.fail(error_mapping.unknown_of(call, text))
+                call.fail(unknown_of(call, text))
             else:
                 self._park(call, is_lost=True)
 
@@ -411,7 +591,7 @@ class Router:
         self._send_farewell()
         for connection in self.nodes.connections.values():
             for call in connection.waiting.values():
-                error_mapping.end(call, error, "the client was closed")
+                end_call(call, error, "the client was closed")
         self.nodes.close()
 
     def _send_farewell(self) -> None:

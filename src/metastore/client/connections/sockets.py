@@ -6,8 +6,11 @@ of this socket.
 
 import contextlib
 import os
+import select
+import sys
 import threading
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from typing import cast
 
 import zmq
@@ -19,10 +22,9 @@ from metastore.client.connections.client_keys import (
     why_failed,
 )
 from metastore.client.connections.environment import CannotConnect, Channel
-from metastore.client.connections.greenlets import CooperativePoller
 from metastore.transport.dialing import Dialing
 from metastore.transport.encryption.curve_keys import CurveClient
-from metastore.transport.poller import PolledSocket, Source
+from metastore.transport.poller import PolledSocket, Poller, Source
 from metastore.transport.sockets import (
     HANDSHAKE_FAILURES,
     close_monitor,
@@ -31,6 +33,29 @@ from metastore.transport.sockets import (
     set_tcp_limits,
     use_private_id,
 )
+
+
+class CooperativePoller(Poller):
+    """A Poller during whose wait other greenlets can run, if the program has any.
+
+    gevent and eventlet replace the blocking functions of the standard library, such as
+    `select.select`. A wait in any other function would stop the whole program.
+    """
+
+    def _readable(self, timeout_s: float) -> Iterable[int]:
+        if not _is_patched():
+            return super()._readable(timeout_s)
+        return select.select(list(self._by_descriptor), (), (), timeout_s)[0]
+
+
+def _is_patched() -> bool:
+    """Returns whether gevent or eventlet has replaced `select`. Imports neither of them."""
+    gevent, eventlet = sys.modules.get("gevent.monkey"), sys.modules.get("eventlet.patcher")
+    return bool(
+        (gevent and gevent.is_module_patched("select"))
+        or (eventlet and eventlet.is_monkey_patched("select"))
+    )
+
 
 ENDINGS = zmq.EVENT_DISCONNECTED | zmq.EVENT_CLOSED | HANDSHAKE_FAILURES
 UNREACHED_S = 1.0  # without a connection for this time, the next attempt uses another IP address
@@ -172,3 +197,26 @@ class SocketPoll:
             self._is_closed = True
             os.close(self._wake_reader)
             os.close(self._wake_writer)
+
+
+# The first socket of a process also needs those of the context and its threads.
+PIPES_NEEDED = 16  # two descriptors each
+NO_ROOM = (
+    "this process has too few file descriptors left for a connection; close some, or raise the "
+    "limit (ulimit -n)"
+)
+
+
+def has_room() -> bool:
+    """Returns whether the process can open the file descriptors for another ZeroMQ socket.
+
+    If libzmq cannot open one, it ends the whole process with SIGABRT. This function tries more than
+    one socket needs, because another thread may open some before the socket is made.
+    """
+    opened: list[int] = []
+    with suppress(OSError):
+        for _ in range(PIPES_NEEDED):
+            opened += os.pipe()
+    for descriptor in opened:
+        os.close(descriptor)
+    return len(opened) == 2 * PIPES_NEEDED

@@ -17,15 +17,15 @@ from datetime import datetime
 from typing import Any, Literal, Protocol
 
 from metastore.client import ops
-from metastore.client.calls.paging import scan_pages
+from metastore.client.arguments import prefix_range
 from metastore.client.client import Client
+from metastore.client.coroutine_runner import run
 from metastore.client.errors import AnswerTooLarge, PermissionDenied, RequestRefused
-from metastore.client.jobs.record import EVERY, JOBS, ONCE, Outcome, Record, Run, decode_record
+from metastore.client.jobs.runner import EVERY, JOBS, ONCE, Outcome, Record, Run, decode_record
 from metastore.client.jobs.schedule import to_datetime
-from metastore.client.keys import prefix_range
-from metastore.client.recipes.coroutine_runner import run
-from metastore.client.recipes.job import DeadJob, decode_dead_job, queue_prefix
+from metastore.client.paging import scan_pages
 from metastore.client.recipes.lock_queue import label_or_none, name_or_none
+from metastore.client.recipes.work_queue import DeadJob, decode_dead_job, queue_prefix
 from metastore.client.results import (
     BatchResult,
     KeyValue,

@@ -10,8 +10,7 @@ from typing import Any
 from metastore.client.arguments import to_name
 from metastore.client.errors import LeaseLost, MetastoreError, TimedOut
 from metastore.client.jobs.function import Function
-from metastore.client.jobs.record import ONCE, Record, Run
-from metastore.client.jobs.runner import LOG, InThread, Runner
+from metastore.client.jobs.runner import LOG, ONCE, InLoop, InThread, Record, Run, Runner
 from metastore.client.leases.lease_state import Entry
 from metastore.client.recipes.contender import REQUEST_S_MIN
 from metastore.client.recipes.leader import BaseLeadership
@@ -112,4 +111,8 @@ class Once(Runner):
 
 
 class ThreadedOnce(InThread, Once):
+    pass
+
+
+class AsyncOnce(InLoop, Once):
     pass

@@ -4,6 +4,7 @@ The record contains the next tick and the clock of the job (schedule.py), so the
 continues where the last one has stopped.
 """
 
+import asyncio
 import atexit
 import math
 import os
@@ -17,6 +18,7 @@ from datetime import timedelta, tzinfo
 from typing import Any, Self, TypeVar
 
 from metastore.client.arguments import check_flag, check_timeout, to_name
+from metastore.client.coroutine_runner import run
 from metastore.client.errors import (
     ClientClosed,
     ClientMisused,
@@ -25,15 +27,13 @@ from metastore.client.errors import (
     PermissionDenied,
 )
 from metastore.client.jobs.function import Function
-from metastore.client.jobs.record import EVERY, Record, Run
-from metastore.client.jobs.runner import LOG, InThread, Runner
+from metastore.client.jobs.runner import EVERY, LOG, InLoop, InThread, Record, Run, Runner
 from metastore.client.jobs.schedule import JobClock, to_schedule
 from metastore.client.jobs.servers import start_in_workers, stop_in_future_reloader
 from metastore.client.leases.keeper import RELEASE_S, Keeper
 from metastore.client.leases.lease_state import Entry
 from metastore.client.process_bound import ProcessBound
-from metastore.client.recipes.coroutine_runner import run
-from metastore.client.recipes.leader import BaseLeadership
+from metastore.client.recipes.leader import AsyncLeadership, BaseLeadership, start_task
 from metastore.client.recipes.steps import LockingClient
 
 PAUSE_S_MAX = 10.0  # between two looks at the system clock
@@ -186,6 +186,11 @@ class ThreadedScheduler(InThread, Scheduler):
         leadership.lost.wait(seconds)
 
 
+class AsyncScheduler(InLoop, Scheduler):
+    async def _pause(self, leadership: AsyncLeadership, seconds: float) -> None:
+        await leadership.lost.wait(seconds)
+
+
 class BasePeriodicJob(ProcessBound, ABC):
     """The part that the handles of the threaded and the asyncio client share."""
 
@@ -258,6 +263,39 @@ class PeriodicJob(BasePeriodicJob):
 
     def __exit__(self, *_: object) -> None:
         self.stop()
+
+
+class AsyncPeriodicJob(BasePeriodicJob):
+    """The result of `every`, which runs in a task of its own; see the threaded PeriodicJob."""
+
+    def _start(self) -> None:
+        try:
+            asyncio.get_running_loop()
+        except RuntimeError:
+            raise ClientMisused(
+                "every() of the asyncio client needs a running event loop; call it in a "
+                "coroutine, for example in the lifespan of the application"
+            ) from None
+        self._task = start_task(self._scheduler.lead_until_stopped())
+
+    def _has_ended(self) -> bool:
+        return self._task.done() or self._task.get_loop().is_closed()
+
+    async def stop(self, timeout_s: float | None = None) -> bool:
+        check_timeout(timeout_s)
+        if self._task.get_loop() is not asyncio.get_running_loop():
+            return True  # the task belongs to a closed loop, or to the parent process
+        if not self._scheduler.stop() and not self._scheduler.is_busy:
+            self._task.cancel()
+        if not self._scheduler.is_calling_here():
+            await asyncio.wait((self._task,), timeout=timeout_s)
+        return self._task.done()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.stop()
 
 
 Handle = TypeVar("Handle", bound=BasePeriodicJob)

@@ -4,30 +4,111 @@ A run has two writes. The claim stores that it begins, and succeeds only while t
 first of the job's queue. The revision of the claim is the fencing token. The second write stores
 the result. Each write also requires that no other process has changed the record, so neither a
 late request nor a former leader can overwrite a newer state.
+
+    _jobs/every/<name>, _jobs/once/<name>   the Record, as JSON
+    the same key, then /<entry>             the queue of its processes (recipes/lock_queue.py)
+
+Times are whole milliseconds since 1970, in UTC.
 """
 
+import json
 import logging
 import os
 import traceback
 from abc import abstractmethod
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
-from dataclasses import replace
+from dataclasses import asdict, dataclass, replace
 from datetime import UTC, tzinfo
-from typing import Any, TypeVar
+from typing import Any, Literal, TypeAlias, TypeVar
 
 from metastore.client import ops
 from metastore.client.comparisons import mod_revision
-from metastore.client.errors import ClientClosed, LeaseLost, OutcomeUnknown, Unavailable
-from metastore.client.jobs.function import Call, Failure, Function
-from metastore.client.jobs.record import Outcome, Record, Run, decode_record
+from metastore.client.errors import (
+    ClientClosed,
+    LeaseLost,
+    OutcomeUnknown,
+    RequestRefused,
+    Unavailable,
+)
+from metastore.client.jobs.function import (
+    Call,
+    Failure,
+    Function,
+    run_in_new_loop,
+    run_in_this_loop,
+)
 from metastore.client.jobs.schedule import to_datetime
+from metastore.client.leases.background import AsyncSignal
 from metastore.client.leases.lease_state import Entry
 from metastore.client.process_bound import check_process
 from metastore.client.recipes.holder import from_reserve
-from metastore.client.recipes.leader import BaseLeadership, Campaign, Leadership
+from metastore.client.recipes.leader import AsyncLeadership, BaseLeadership, Campaign, Leadership
 from metastore.client.recipes.steps import LockingClient
-from metastore.client.results import RangeResult, TxnResult, decode_only
+from metastore.client.results import KeyValue, RangeResult, TxnResult, decode_only
+
+JOBS = b"_jobs/"
+EVERY, ONCE = JOBS + b"every/", JOBS + b"once/"
+
+Outcome: TypeAlias = Literal["running", "ok", "failed", "interrupted"]
+
+
+@dataclass(frozen=True, slots=True)
+class Run:
+    """One call of the function of a job. `attempt` counts the runs of its tick from 1."""
+
+    tick_ms: int
+    attempt: int
+    host: str
+    pid: int
+    started_ms: int
+    duration_ms: int | None = None
+    outcome: Outcome = "running"
+    error: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Record:
+    writer: int = 0  # the revision of the queue entry of the process that has written the record
+    current: Run | None = None  # has begun, and has no result yet
+    last: Run | None = None  # the last run with a result
+    # The other fields are for `every`.
+    schedule: str = ""
+    next_tick_ms: int = 0
+    leading_since_ms: int = 0
+    clock_ms: int = 0  # the JobClock at this write
+    is_handed_over: bool = False  # the writer has resigned directly after this write
+
+    @property
+    def is_done(self) -> bool:
+        """Whether a job of `once` has succeeded."""
+        return self.last is not None and self.last.outcome == "ok"
+
+    def encode(self) -> bytes:
+        return json.dumps(asdict(self), separators=(",", ":")).encode()
+
+
+def decode_record(item: KeyValue) -> Record:
+    """Raises RequestRefused if another program has written the key."""
+    try:
+        fields = json.loads(item.value)
+        runs = {name: fields[name] and Run(**fields[name]) for name in ("current", "last")}
+        record = Record(**fields | runs)
+        _check_types(record)
+        return record
+    except (KeyError, TypeError, ValueError, RecursionError):
+        text = f"the key {item.key!r} does not contain the record of a job; delete it"
+        raise RequestRefused(text) from None
+
+
+def _check_types(part: Record | Run) -> None:
+    for name, kind in type(part).__annotations__.items():
+        value = getattr(part, name)
+        if not isinstance(value, str if kind == Outcome else kind):
+            raise TypeError(name)
+        if isinstance(value, Run):
+            _check_types(value)
+
 
 # This logger has no handler, so Python prints its warnings if the program has not set up logging.
 LOG = logging.getLogger("metastore.jobs")
@@ -177,10 +258,17 @@ class InThread(Runner):
         made, failure = (None, None) if call.function.is_coroutine else call.call_plain()
         if made is None and not call.function.is_coroutine:
             return failure
-        # Imported late, because asyncio must not be loaded before gevent has patched the process.
-        from metastore.client.jobs.in_loop import run_in_new_loop
-
         return run_in_new_loop(call, made)
+
+
+class InLoop(Runner):
+    """A runner of the asyncio client."""
+
+    def _make_leadership(self, entry: Entry) -> AsyncLeadership:
+        return AsyncLeadership(entry, AsyncSignal())
+
+    async def _call_function(self, call: Call) -> Failure:
+        return await run_in_this_loop(call)
 
 
 def _record_in(found: RangeResult) -> tuple[Record, int]:

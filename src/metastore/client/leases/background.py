@@ -5,17 +5,19 @@ The event loop of asyncio cannot do this job: it does not work with simulated ti
 and a program can block or close it.
 """
 
+import asyncio
 import logging
 import math
 import types
 from collections import deque
 from collections.abc import Callable, Coroutine, Generator, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, Protocol, TypeAlias
 
+from metastore.client.connections.connection import PendingRequest
 from metastore.client.connections.driver import TURN_S_MAX, Driver
 from metastore.client.connections.environment import Environment
-from metastore.client.connections.pending_request import PendingRequest
 from metastore.client.errors import OutcomeUnknown
 from metastore.client.leases.lease_state import LeaseState
 from metastore.transport.protocol.envelope import ReadLevel
@@ -148,3 +150,13 @@ class Background:
             LOG.exception("a task of the client has failed")  # the other leases must live on
         finally:
             del self.running
+
+
+class AsyncSignal(asyncio.Event):
+    """An event whose `wait` has a time limit, like that of threading.Event."""
+
+    async def wait(self, timeout: float | None = None) -> bool:  # type: ignore[override]
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout):
+                await super().wait()
+        return self.is_set()

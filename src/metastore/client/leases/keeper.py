@@ -20,6 +20,7 @@ from typing import TypeAlias
 from metastore.client import ops
 from metastore.client.arguments import INT64_MAX
 from metastore.client.comparisons import lease_of, mod_revision
+from metastore.client.connections.connection import decode_call
 from metastore.client.connections.driver import Driver
 from metastore.client.errors import (
     ClientClosed,
@@ -42,7 +43,6 @@ from metastore.client.results import (
     KeepAlive,
     Refused,
     TimeToLive,
-    decode_call,
     decode_only,
     raise_if_refused,
 )

@@ -14,10 +14,10 @@ from contextlib import AbstractAsyncContextManager
 from typing import Any, NamedTuple
 
 from metastore.client import ops
-from metastore.client.calls.paging import scan_pages
+from metastore.client.arguments import prefix_range
 from metastore.client.comparisons import mod_revision, value
-from metastore.client.keys import prefix_range
 from metastore.client.machines.machine import decode, encode
+from metastore.client.paging import scan_pages
 from metastore.client.recipes.steps import Steps, WatchSteps
 from metastore.client.results import KeyValue, RangeResult
 

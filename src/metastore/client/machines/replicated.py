@@ -14,6 +14,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Generic, Literal, TypeVar, get_args
 
 from metastore.client.arguments import check_number
+from metastore.client.coroutine_runner import run
 from metastore.client.errors import (
     ClientMisused,
     InvalidRequest,
@@ -25,7 +26,6 @@ from metastore.client.errors import (
 from metastore.client.machines.follower import Follower
 from metastore.client.machines.machine import Applying, SomeMachine, encode
 from metastore.client.process_bound import ForkAware, ProcessBound
-from metastore.client.recipes.coroutine_runner import run
 from metastore.client.recipes.steps import LockingClient
 
 STALE_S = 5.0  # for which a copy relies on its watch alone

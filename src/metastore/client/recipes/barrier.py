@@ -11,11 +11,11 @@ from contextlib import suppress
 from metastore.client import ops
 from metastore.client.arguments import INT64_MAX, check_number, check_ttl, to_name
 from metastore.client.comparisons import mod_revision, value
+from metastore.client.coroutine_runner import run
 from metastore.client.errors import OperationalError
 from metastore.client.leases.lease_state import Entry
 from metastore.client.process_bound import ProcessBound
 from metastore.client.recipes.contender import TTL_S, Contender
-from metastore.client.recipes.coroutine_runner import run
 from metastore.client.recipes.holder import from_reserve
 from metastore.client.recipes.lock_queue import QueueView
 from metastore.client.recipes.steps import LockingClient

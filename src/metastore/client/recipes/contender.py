@@ -27,7 +27,7 @@ from metastore.client.recipes.lease import BaseLease
 from metastore.client.recipes.lock_queue import Label, LockQueue, QueueView
 from metastore.client.recipes.steps import LockingClient
 from metastore.client.results import DeleteResult, PutResult, RangeResult, decode_only
-from metastore.client.watches.watch import Event
+from metastore.client.watch import Event
 from metastore.transport.protocol import schema
 
 TTL_S = 10  # the default of all recipes

@@ -1,9 +1,9 @@
 """Counters: numbers that many clients change at the same time, with one request for each change."""
 
 from metastore.client import ops
+from metastore.client.coroutine_runner import run
 from metastore.client.errors import InvalidRequest
 from metastore.client.process_bound import ProcessBound
-from metastore.client.recipes.coroutine_runner import run
 from metastore.client.recipes.steps import LockingClient
 from metastore.client.results import AddResult, decode_only
 

@@ -9,10 +9,9 @@ from collections.abc import AsyncGenerator, Callable, Iterator
 from typing import Self
 
 from metastore.client import ops
-from metastore.client.arguments import check_timeout
-from metastore.client.keys import to_bytes
+from metastore.client.arguments import check_timeout, to_bytes
+from metastore.client.coroutine_runner import run, run_each
 from metastore.client.recipes.contender import TTL_S, Contender
-from metastore.client.recipes.coroutine_runner import run, run_each
 from metastore.client.recipes.lease import BaseLease
 from metastore.client.recipes.lock_queue import observe
 from metastore.client.recipes.steps import LockingClient

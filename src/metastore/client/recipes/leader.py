@@ -4,27 +4,29 @@ An election has the same limit as a lock: a process that was paused can continue
 another one was elected. Send the `fencing_token` to the protected resource; see lock.py.
 """
 
+import asyncio
 import math
 import threading
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from typing import Any, Generic, Self, TypeVar
 
 from metastore.client.arguments import check_function, check_timeout
+from metastore.client.coroutine_runner import run
 from metastore.client.errors import (
     ClientClosed,
     ClientMisused,
+    InvalidRequest,
     LeaseLost,
     MetastoreError,
     OutcomeUnknown,
     TimedOut,
     Unavailable,
 )
-from metastore.client.leases.background import LOG, Signal
+from metastore.client.leases.background import LOG, AsyncSignal, Signal
 from metastore.client.leases.lease_state import Entry
 from metastore.client.process_bound import ProcessBound
-from metastore.client.recipes.coroutine_runner import run
 from metastore.client.recipes.election import BaseElection
 from metastore.client.recipes.steps import LockingClient
 
@@ -240,3 +242,80 @@ class Leader(BaseLeader):
 
     def __exit__(self, *_: object) -> None:
         self.stop()
+
+
+_RUNNING: "set[asyncio.Task[None]]" = set()  # the event loop has only weak references to its tasks
+
+
+def start_task(coroutine: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
+    """Starts a task that runs to its end even if the program keeps no reference to it."""
+    task = asyncio.get_running_loop().create_task(coroutine)
+    _RUNNING.add(task)
+    task.add_done_callback(_RUNNING.discard)
+    return task
+
+
+class AsyncLeadership(BaseLeadership[AsyncSignal]):
+    """The argument of the coroutine that Client.lead runs. It is cancelled when `lost` is set."""
+
+
+Work = Callable[[AsyncLeadership], Awaitable[T]]
+
+
+class AsyncCampaign(Campaign):
+    def __init__(
+        self, client: LockingClient, name: str | bytes, work: Work[Any], **options: Any
+    ) -> None:
+        if not callable(work):
+            raise InvalidRequest(f"work must be a coroutine function, not {work!r:.60}")
+        super().__init__(client, name, **options)
+        self._function = work
+
+    def _make_leadership(self, entry: Entry) -> AsyncLeadership:
+        return AsyncLeadership(entry, AsyncSignal())
+
+    async def _work(self, leadership: AsyncLeadership) -> Any:
+        working = asyncio.ensure_future(self._function(leadership))
+        losing = asyncio.ensure_future(leadership.lost.wait())
+        cancellation = None
+        try:
+            await asyncio.wait((working, losing), return_when=asyncio.FIRST_COMPLETED)
+        except asyncio.CancelledError as error:
+            cancellation = error
+        losing.cancel()
+        if working.cancel():
+            leadership.lost.set()
+        while not working.done():  # the next leader must not start before this work has ended
+            try:
+                await asyncio.wait((working,))
+            except asyncio.CancelledError as error:
+                cancellation = error
+        if cancellation is not None:
+            raise cancellation
+        if working.cancelled():
+            leadership.check()
+        return working.result()
+
+
+class AsyncLeader(BaseLeader):
+    """A call of `lead` that runs in a task of its own; see the threaded Leader."""
+
+    def __init__(self, campaign: Campaign) -> None:
+        super().__init__(campaign)
+        campaign._keeper.check_open()
+        self._task = start_task(campaign.lead_until_stopped())
+
+    async def stop(self, timeout_s: float | None = None) -> bool:
+        limit_s = self._limit(timeout_s)
+        if self._task.get_loop() is not asyncio.get_running_loop():
+            return True  # the task belongs to a closed loop, or to the parent process
+        if not self._campaign.stop():
+            self._task.cancel()
+        await asyncio.wait((self._task,), timeout=limit_s)
+        return self._task.done()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.stop()

@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import Self
 
 from metastore.client import ops
+from metastore.client.coroutine_runner import run
 from metastore.client.errors import (
     ClientClosed,
     LeaseLost,
@@ -17,7 +18,6 @@ from metastore.client.errors import (
 )
 from metastore.client.leases.lease_state import ENDED, Entry, LeaseState
 from metastore.client.process_bound import check_process
-from metastore.client.recipes.coroutine_runner import run
 from metastore.client.recipes.holder import Holder
 from metastore.client.recipes.steps import Steps
 from metastore.client.results import KeepAlive, LeaseGrant, decode_only

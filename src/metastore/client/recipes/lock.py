@@ -15,10 +15,10 @@ from typing import Self
 
 from metastore.client import ops
 from metastore.client.arguments import check_flag, check_number
+from metastore.client.coroutine_runner import run
 from metastore.client.errors import InvalidRequest
 from metastore.client.leases.lease_state import Entry
 from metastore.client.recipes.contender import TTL_S, Contender
-from metastore.client.recipes.coroutine_runner import run
 from metastore.client.recipes.lease import BaseLease
 from metastore.client.recipes.lock_queue import QueueView
 from metastore.client.recipes.steps import LockingClient

@@ -14,9 +14,9 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from metastore.client.calls.paging import scan_pages
+from metastore.client.arguments import prefix_range
 from metastore.client.errors import AnswerTooLarge, Compacted, LeaseLost
-from metastore.client.keys import prefix_range
+from metastore.client.paging import scan_pages
 from metastore.client.recipes.steps import QueueSteps
 from metastore.client.results import KeyValue, RangeResult
 

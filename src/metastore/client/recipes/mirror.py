@@ -22,8 +22,9 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, TypeVar, overload
 
-from metastore.client.arguments import check_timeout, to_bytes
-from metastore.client.calls.paging import scan_pages
+from metastore.client.arguments import check_timeout, prefix_range, to_bytes
+from metastore.client.connections.watch_state import CREDIT_FRAMES
+from metastore.client.coroutine_runner import run, run_each
 from metastore.client.errors import (
     ClientMisused,
     Compacted,
@@ -31,13 +32,11 @@ from metastore.client.errors import (
     MetastoreError,
     Unavailable,
 )
-from metastore.client.keys import prefix_range
+from metastore.client.paging import scan_pages
 from metastore.client.process_bound import ForkAware, ProcessBound, abandon
-from metastore.client.recipes.coroutine_runner import run, run_each
 from metastore.client.recipes.steps import LockingClient
 from metastore.client.results import KeyValue, RangeResult
-from metastore.client.watches.watch import Event, Feed, short_event
-from metastore.client.watches.watch_state import CREDIT_FRAMES
+from metastore.client.watch import Event, Feed, short_event
 
 SETTLE_S = 0.01  # until the next message of the node, if there is one
 # The node can send at least this many changes in advance. If fewer have arrived, no more are

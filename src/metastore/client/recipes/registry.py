@@ -12,8 +12,9 @@ from functools import partial
 from typing import Self
 
 from metastore.client import ops
-from metastore.client.arguments import check_ttl, to_bytes, to_name
+from metastore.client.arguments import check_ttl, prefix_range, to_bytes, to_name
 from metastore.client.comparisons import create_revision, lease_of
+from metastore.client.coroutine_runner import run
 from metastore.client.errors import (
     ClientClosed,
     InvalidRequest,
@@ -21,13 +22,11 @@ from metastore.client.errors import (
     MetastoreError,
     OperationalError,
 )
-from metastore.client.keys import prefix_range
 from metastore.client.leases.background import LOG, pause
 from metastore.client.leases.keeper import Perform
 from metastore.client.leases.lease_state import Entry
 from metastore.client.process_bound import ProcessBound
 from metastore.client.recipes.contender import TTL_S
-from metastore.client.recipes.coroutine_runner import run
 from metastore.client.recipes.holder import Holder, Opening, deletion_of, from_reserve
 from metastore.client.recipes.mirror import AsyncMirror, Mirror
 from metastore.client.recipes.steps import LockingClient, Steps

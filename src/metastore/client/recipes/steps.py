@@ -9,11 +9,11 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Protocol
 
-from metastore.client.calls.namespace import Namespace
 from metastore.client.comparisons import Comparison
 from metastore.client.leases.keeper import Keeper
+from metastore.client.namespace import Namespace
 from metastore.client.results import BatchResult, RangeResult, TxnResult
-from metastore.client.watches.watch import Event, Feed
+from metastore.client.watch import Event, Feed
 from metastore.transport.protocol.schema import Operation
 
 

@@ -15,7 +15,7 @@ from metastore import (
     aio,
 )
 from metastore.client import members as m
-from metastore.client.calls.admin import CHANGE_S_MIN, CHECK_S_MIN
+from metastore.client.admin import CHANGE_S_MIN, CHECK_S_MIN
 from metastore.client.errors import PermissionDenied, WrongVersion
 from metastore.client.tests.fake_node import ARRIVES_S
 from metastore.transport.protocol.member_ops import (

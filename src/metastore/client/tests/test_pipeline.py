@@ -17,7 +17,6 @@ from metastore import (
     RequestsFailed,
     Unavailable,
 )
-from metastore.client import futures
 from metastore.client.connections import driver
 from metastore.transport.protocol import schema
 
@@ -313,7 +312,7 @@ def test_a_pipeline_limits_the_total_size_of_its_unanswered_requests(
     cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise they would wait in the leader, and their time limit would pass there."""
-    monkeypatch.setattr(futures, "PIPELINE_BYTES_MAX", 100_000)
+    monkeypatch.setattr("metastore.client.pipeline.PIPELINE_BYTES_MAX", 100_000)
     node = cluster.leader
     under_way: list[int] = []
     with Client(node.address) as client, client.pipeline() as pipeline:

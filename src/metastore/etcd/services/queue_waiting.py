@@ -25,7 +25,7 @@ from metastore.client.results import (
     decode_only,
     decode_result,
 )
-from metastore.client.watches.watch import Event
+from metastore.client.watch import Event
 from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.failures import AnswerTooLarge, WatchCompacted, translated
 from metastore.etcd.node_client import NodeClient

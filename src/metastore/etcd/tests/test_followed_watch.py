@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
+from metastore.client.connections.watch_state import CREDIT_FRAMES
 from metastore.client.tests import scripted_watches
-from metastore.client.watches.watch_state import CREDIT_FRAMES
 from metastore.etcd import failures
 from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.followed_watch import FollowedWatch

@@ -18,7 +18,7 @@ from metastore import (
 )
 from metastore.client.connections.discovery import FENCED_S, Discovery
 from metastore.client.errors import WrongVersion
-from metastore.client.member_results import ReplicaCheck, ReplicaState, decode_check
+from metastore.client.results import ReplicaCheck, ReplicaState, decode_check
 from metastore.client.tests.fake_node import ARRIVES_S, WAIT_S
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import MemberAddresses

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from metastore.cli.terminal.json_lines import BadLine, decode_line, encode_line
-from metastore.client.keys import prefix_range
+from metastore.client.arguments import prefix_range
 
 
 @given(st.binary(min_size=1), st.binary())

@@ -9,9 +9,9 @@ import pytest
 
 from metastore import MetastoreError, OutcomeUnknown, Unavailable, aio, ops
 from metastore.base import clock
-from metastore.client.aio import turns
-from metastore.client.aio.turns import Turns
-from metastore.client.connections.pending_request import PendingRequest
+from metastore.client.aio import bridge
+from metastore.client.aio.bridge import Turns
+from metastore.client.connections.connection import PendingRequest
 from metastore.client.tests.aio_running import eventually, run
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ReadLevel
@@ -24,7 +24,7 @@ def call_until(deadline: float) -> PendingRequest:
 def test_writes_beyond_the_in_flight_limit_wait_until_earlier_writes_end(
     cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(turns, "UNANSWERED_MAX", 2)
+    monkeypatch.setattr(bridge, "UNANSWERED_MAX", 2)
     node = cluster.leader
 
     def puts_count() -> int:
@@ -47,8 +47,8 @@ def test_the_time_limit_of_a_queued_write_starts_when_the_write_can_be_sent(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     time = SimpleNamespace(now=lambda: 10.0)
-    monkeypatch.setattr(turns, "clock", time)
-    monkeypatch.setattr(turns, "UNANSWERED_MAX", 1)
+    monkeypatch.setattr(bridge, "clock", time)
+    monkeypatch.setattr(bridge, "UNANSWERED_MAX", 1)
 
     async def main() -> None:
         queue = Turns()
@@ -68,7 +68,7 @@ def test_the_time_limit_of_a_queued_write_starts_when_the_write_can_be_sent(
 def test_a_queued_write_keeps_its_place_and_time_limit_if_the_write_before_it_fails(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(turns, "UNANSWERED_MAX", 1)
+    monkeypatch.setattr(bridge, "UNANSWERED_MAX", 1)
     wait, waits_count = asyncio.wait, 0
 
     async def main() -> None:
@@ -102,7 +102,7 @@ def test_a_queued_write_keeps_its_place_and_time_limit_if_the_write_before_it_fa
 
 
 def test_a_cancelled_write_gives_its_turn_to_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(turns, "UNANSWERED_MAX", 1)
+    monkeypatch.setattr(bridge, "UNANSWERED_MAX", 1)
 
     async def main() -> None:
         queue = Turns()
@@ -123,7 +123,7 @@ def test_a_cancelled_write_gives_its_turn_to_the_next(monkeypatch: pytest.Monkey
 def test_a_queued_write_times_out_if_no_earlier_write_is_answered(
     cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(turns, "UNANSWERED_MAX", 1)
+    monkeypatch.setattr(bridge, "UNANSWERED_MAX", 1)
     cluster.leader.script.append("hold")
 
     async def body(client: aio.Client) -> None:
@@ -140,7 +140,7 @@ def test_a_queued_write_times_out_if_no_earlier_write_is_answered(
 def test_closing_the_client_ends_queued_writes_as_unavailable(
     cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(turns, "UNANSWERED_MAX", 1)
+    monkeypatch.setattr(bridge, "UNANSWERED_MAX", 1)
     cluster.leader.script.append("hold")
 
     async def body(client: aio.Client) -> list[type]:

@@ -9,9 +9,9 @@ import pytest
 
 from metastore import ClientClosed, ClientMisused, Compacted, Unavailable, aio, ops
 from metastore.client.aio.bridge import Bridge
+from metastore.client.connections import watch_manager
 from metastore.client.tests.aio_running import WAIT_S, eventually, run
 from metastore.client.tests.scripted_watches import put, send_events, watches
-from metastore.client.watches import watch_manager
 from metastore.transport.protocol import schema, watch_frames
 
 

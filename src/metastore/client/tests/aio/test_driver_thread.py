@@ -4,7 +4,7 @@ import math
 import threading
 from typing import Any
 
-from metastore.client.connections.system_environment import SystemEnvironment
+from metastore.client.system_environment import SystemEnvironment
 from metastore.client.tests.scripted_watches import put, send_events
 from metastore.client.tests.watching_clients import WAIT_S, client_of
 

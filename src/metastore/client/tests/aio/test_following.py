@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from metastore import Client, NotRaftLeader
-from metastore.client.connections import connection_pool
+from metastore.client.connections import discovery
 from metastore.client.tests.fake_node import FakeNode
 
 
@@ -23,7 +23,7 @@ def read_until(client: Client, condition: Callable[[], bool]) -> None:
 def test_a_client_follows_a_cluster_whose_nodes_change_their_addresses_in_turn(
     make_cluster: Any, monkeypatch: pytest.MonkeyPatch, is_leader_named: bool
 ) -> None:
-    monkeypatch.setattr(connection_pool, "REFRESH_S", 0.01)
+    monkeypatch.setattr(discovery, "REFRESH_S", 0.01)
     cluster = make_cluster(2, leader_id=1)
     old = list(cluster.nodes)
     named = cluster[1 if is_leader_named else 2]

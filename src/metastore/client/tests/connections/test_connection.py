@@ -3,9 +3,13 @@
 import time
 from typing import Any
 
-from metastore.client.connections.connection import FRAMES_MAX, SILENCE_S_MAX, Connection
-from metastore.client.connections.pending_request import PendingRequest
-from metastore.client.connections.system_environment import SystemEnvironment
+from metastore.client.connections.connection import (
+    FRAMES_MAX,
+    SILENCE_S_MAX,
+    Connection,
+    PendingRequest,
+)
+from metastore.client.system_environment import SystemEnvironment
 from metastore.transport.protocol import schema, watch_frames
 from metastore.transport.protocol.envelope import ReadLevel
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from metastore import Client, Unavailable
-from metastore.client.connections import connection_pool
+from metastore.client.connections import discovery
 from metastore.testing.waiting import eventually
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.framing import ErrorCode
@@ -62,7 +62,7 @@ def test_a_client_that_reaches_the_leader_sends_nothing_through_a_follower(
 def test_a_client_writes_directly_to_the_leader_again_once_the_leader_is_reachable(
     make_cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(connection_pool, "REFRESH_S", 0.05)
+    monkeypatch.setattr(discovery, "REFRESH_S", 0.05)
     cluster = make_cluster(2, leader_id=2)
     cluster[1].forwards = True
     address, cluster[2].client_address = cluster[2].client_address, NOBODY
@@ -83,8 +83,8 @@ def test_a_client_writes_directly_to_the_leader_again_once_the_leader_is_reachab
 def test_a_write_to_the_leader_does_not_overtake_a_forwarded_one(
     make_cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(connection_pool, "REFRESH_S", 0.05)
-    monkeypatch.setattr(connection_pool, "DIRECT_AGAIN_S", 0.0)
+    monkeypatch.setattr(discovery, "REFRESH_S", 0.05)
+    monkeypatch.setattr(discovery, "DIRECT_AGAIN_S", 0.0)
     cluster = make_cluster(2, leader_id=2)
     cluster[1].forwards = True
     address, cluster[2].client_address = cluster[2].client_address, NOBODY

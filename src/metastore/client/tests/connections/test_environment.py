@@ -10,8 +10,8 @@ import pytest
 import zmq
 
 from metastore import Client, MetastoreError, OutcomeUnknown, RequestsFailed, Unavailable
-from metastore.client.connections import sessions
-from metastore.client.connections.system_environment import SystemEnvironment
+from metastore.client.connections import routing
+from metastore.client.system_environment import SystemEnvironment
 
 Wait: TypeAlias = Callable[[], None]
 
@@ -21,7 +21,7 @@ def test_session_ids_come_from_the_random_source_of_the_environment(cluster: Any
     machine.randbelow = lambda count: count - 1
     with Client(cluster.leader.address, environment=machine) as client:
         client.put("a", "1")
-        assert list(cluster.sessions) == [sessions.SESSION_ID_MAX]
+        assert list(cluster.sessions) == [routing.SESSION_ID_MAX]
 
 
 def test_call_deadlines_use_the_clock_of_the_environment(cluster: Any) -> None:

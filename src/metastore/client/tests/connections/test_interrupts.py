@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from metastore.client.connections import sessions
+from metastore.client.connections import routing
 from metastore.client.tests.watching_clients import client_of
 
 
@@ -16,8 +16,8 @@ def test_a_client_works_after_ctrl_c_at_the_start_of_any_function(
     cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Two writes that are lost without an end would then stop all later ones.
-    monkeypatch.setattr(sessions, "UNANSWERED_MAX", 2)
-    monkeypatch.setattr(sessions, "LOST_S", 0.0)
+    monkeypatch.setattr(routing, "UNANSWERED_MAX", 2)
+    monkeypatch.setattr(routing, "LOST_S", 0.0)
     with client_of(cluster.leader, timeout_s=20) as client:
         for number in itertools.count():
             client.put("before", "")

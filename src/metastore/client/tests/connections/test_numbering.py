@@ -3,9 +3,9 @@
 import pytest
 
 from metastore import OutcomeUnknown
-from metastore.client.connections import sessions
-from metastore.client.connections.pending_request import PendingRequest
-from metastore.client.connections.sessions import Session, add_header
+from metastore.client.connections import routing
+from metastore.client.connections.connection import PendingRequest
+from metastore.client.connections.routing import Session, add_header
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import as_user
 from metastore.transport.protocol.envelope import ReadLevel
@@ -15,7 +15,7 @@ def test_a_session_id_is_not_reused_after_a_failed_opening() -> None:
     """The cluster may have deleted the session before the second request arrives. With the same id,
     this request would open a session without the record of the writes already applied."""
     ids = iter(range(9))
-    opened = sessions.Sessions(lambda _: next(ids))
+    opened = routing.Sessions(lambda _: next(ids))
     first = opened.opening_or_none(0.0)
     assert first is not None
     assert opened.opening_or_none(0.0) is None
@@ -34,7 +34,7 @@ def test_a_session_header_can_be_added_to_an_encoded_request(count: int) -> None
     assert header == (schema.Op.SESSION, largest, 3, 2)
     assert rest == operations
     overhead = len(framed) - len(schema.encode_request(operations))
-    assert overhead <= sessions.HEADER_BYTES_MAX
+    assert overhead <= routing.HEADER_BYTES_MAX
 
 
 def test_the_user_header_follows_the_session_header_and_needs_no_session_itself() -> None:
@@ -45,7 +45,7 @@ def test_the_user_header_follows_the_session_header_and_needs_no_session_itself(
     ]
     assert [one.is_read for one in named] == [True, False, False]
     assert [one.wants_session for one in named] == [False, False, True]
-    assert sessions.Session(1).number(named[2], 0.0)
+    assert routing.Session(1).number(named[2], 0.0)
     numbered = schema.decode_request(named[2].request)
     assert [operation[0] for operation in numbered] == [schema.Op.SESSION, schema.Op.AS, 1]
 
@@ -85,7 +85,7 @@ def test_a_call_removed_from_the_session_does_not_count_as_unanswered() -> None:
 def test_a_session_limits_the_number_of_its_unanswered_writes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(sessions, "UNANSWERED_MAX", 3)
+    monkeypatch.setattr(routing, "UNANSWERED_MAX", 3)
     session = Session(1)
     calls = [call() for _ in range(5)]
     assert [session.number(each, 0.0) for each in calls] == [True, True, True, False, False]

@@ -15,7 +15,7 @@ from metastore import (
     RequestRefused,
     Unavailable,
 )
-from metastore.client.connections import sessions
+from metastore.client.connections import routing
 from metastore.client.tests.fake_node import ARRIVES_S
 from metastore.transport.protocol import schema
 
@@ -231,7 +231,7 @@ def test_a_lease_keep_alive_is_repeated_without_a_session_number(cluster: Any) -
 def test_a_write_blocked_by_unanswered_writes_times_out_and_reports_their_count(
     cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(sessions, "UNANSWERED_MAX", 1)
+    monkeypatch.setattr(routing, "UNANSWERED_MAX", 1)
     node = cluster.leader
     with client_of(node) as client:
         client.put("a", "1")
@@ -248,7 +248,7 @@ def test_a_write_blocked_by_unanswered_writes_times_out_and_reports_their_count(
 def test_writes_beyond_the_limit_of_a_session_wait_and_keep_their_order(
     cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(sessions, "UNANSWERED_MAX", 4)
+    monkeypatch.setattr(routing, "UNANSWERED_MAX", 4)
     with client_of(cluster.leader) as client:
         with client.pipeline(window=64) as pipeline:
             futures = [pipeline.put(str(number), "v") for number in range(40)]

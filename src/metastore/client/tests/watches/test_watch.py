@@ -19,11 +19,10 @@ from metastore import (
     OperationalError,
     Unavailable,
 )
-from metastore.client.connections import connection
+from metastore.client.connections import connection, watch_manager, watch_state
 from metastore.client.tests.fake_node import ARRIVES_S
 from metastore.client.tests.scripted_watches import put, send_events, watches
 from metastore.client.tests.watching_clients import WAIT_S, client_of, keys, wait_until
-from metastore.client.watches import watch_manager, watch_state
 from metastore.transport.protocol import envelope, watch_frames
 from metastore.transport.protocol.watch_frames import WatchFlag
 

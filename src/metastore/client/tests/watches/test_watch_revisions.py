@@ -4,9 +4,9 @@ returns credit for the events that the program has read."""
 from typing import Any
 
 from metastore import Revision
+from metastore.client.connections import watch_state
 from metastore.client.tests.scripted_watches import put, send_events, watches
 from metastore.client.tests.watching_clients import client_of, keys, wait_until
-from metastore.client.watches import watch_state
 from metastore.transport.protocol import watch_frames
 
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any
 
-from metastore.client.watches.watch_state import Batch
+from metastore.client.connections.watch_state import Batch
 from metastore.etcd.calls import ApiError
 from metastore.etcd.failures import WatchCompacted
 from metastore.etcd.followed_watch import FollowedWatch

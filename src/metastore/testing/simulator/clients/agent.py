@@ -8,9 +8,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from metastore.client.client import TIMEOUT_S, make_call
+from metastore.client.connections.connection import PendingRequest
 from metastore.client.connections.discovery import Discovery
 from metastore.client.connections.driver import Driver
-from metastore.client.connections.pending_request import PendingRequest
 from metastore.client.errors import MetastoreError, OutcomeUnknown
 from metastore.client.leases.keeper import Keeper
 from metastore.client.results import BatchResult, Refused, decode_result

@@ -16,12 +16,12 @@ from typing import Any, Protocol, cast
 from metastore import Client
 from metastore.client.client import TIMEOUT_S
 from metastore.client.connections.client_keys import ClientSecurity
+from metastore.client.connections.connection import PendingRequest
 from metastore.client.connections.driver import Driver
 from metastore.client.connections.environment import Channel
-from metastore.client.connections.pending_request import PendingRequest
+from metastore.client.connections.watch_state import WatchState
 from metastore.client.errors import ClientClosed, ClientMisused
 from metastore.client.leases.background import Background
-from metastore.client.watches.watch_state import WatchState
 from metastore.testing.simulator.simulation import Event, Simulation
 from metastore.transport.addresses import address_for_client
 from metastore.transport.encryption.curve_keys import CurveClient

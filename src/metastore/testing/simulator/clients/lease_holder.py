@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from metastore.client import ops
-from metastore.client.keys import prefix_range
+from metastore.client.arguments import prefix_range
 from metastore.client.leases.lease_state import LeaseState
 from metastore.client.results import LeaseGrant, RangeResult, plain_words
 from metastore.testing.simulator.clients.agent import FAILED, OK, Agent, Answer

@@ -12,8 +12,8 @@ from typing import Any
 
 from metastore import value, version
 from metastore.client import ops
+from metastore.client.arguments import prefix_range
 from metastore.client.comparisons import Comparison, mod_revision
-from metastore.client.keys import prefix_range
 from metastore.client.results import BatchResult, DeleteResult, KeyValue, RangeResult, TxnResult
 from metastore.testing.histories.calls import (
     Answer,

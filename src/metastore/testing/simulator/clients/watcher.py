@@ -7,10 +7,10 @@ error is found.
 
 from collections.abc import Sequence
 
+from metastore.client.arguments import prefix_range
+from metastore.client.connections.watch_state import Batch, WatchState
 from metastore.client.errors import Compacted
-from metastore.client.keys import prefix_range
 from metastore.client.results import KeyValue
-from metastore.client.watches.watch_state import Batch, WatchState
 from metastore.testing.simulator.clients.agent import Agent
 from metastore.testing.simulator.clients.environment import Network
 from metastore.testing.simulator.clients.observations import Sightings

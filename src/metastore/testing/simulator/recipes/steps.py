@@ -8,16 +8,17 @@ from functools import partial
 from typing import Any
 
 from metastore.client import ops
-from metastore.client.calls.namespace import WHOLE_STORE
+from metastore.client.arguments import to_level
 from metastore.client.client import TIMEOUT_S, make_call
 from metastore.client.comparisons import Comparison
+from metastore.client.connections.connection import decode_call
 from metastore.client.connections.driver import FOREVER_S, Predicate
-from metastore.client.connections.pending_request import to_level
+from metastore.client.connections.watch_state import Batch, WatchState
 from metastore.client.errors import Unavailable
 from metastore.client.leases.keeper import Keeper
-from metastore.client.results import BatchResult, RangeResult, TxnResult, decode_call, decode_only
-from metastore.client.watches.watch import Event, Feed, Reader, make_stream
-from metastore.client.watches.watch_state import Batch, WatchState
+from metastore.client.namespace import WHOLE_STORE
+from metastore.client.results import BatchResult, RangeResult, TxnResult, decode_only
+from metastore.client.watch import Event, Feed, Reader, make_stream
 from metastore.testing.simulator.clients.environment import Turning
 from metastore.testing.simulator.simulation import Simulation
 from metastore.transport.protocol.schema import Operation

@@ -12,7 +12,6 @@ from itertools import count
 from typing import Any
 
 from metastore.client import ops
-from metastore.client.aio.leader import AsyncCampaign, Leadership
 from metastore.client.errors import (
     LeaseLost,
     MachineStopped,
@@ -24,6 +23,7 @@ from metastore.client.errors import (
 from metastore.client.machines.replicated import AsyncReplicatedMachine
 from metastore.client.recipes.barrier import AsyncBarrier
 from metastore.client.recipes.counter import AsyncCounter
+from metastore.client.recipes.leader import AsyncCampaign, AsyncLeadership
 from metastore.client.recipes.lock import AsyncLock, AsyncSemaphore
 from metastore.client.recipes.registry import AsyncRegistration, AsyncRegistry
 from metastore.client.recipes.work_queue import AsyncQueue
@@ -184,7 +184,7 @@ class RecipeUser(Agent):
             await self._pause(1.0)
 
     async def _lead(self) -> None:
-        async def work(leadership: Leadership) -> None:
+        async def work(leadership: AsyncLeadership) -> None:
             def leads() -> bool:  # the campaign can win again with another token
                 return one.is_leader and one.fencing_token == leadership.fencing_token
 

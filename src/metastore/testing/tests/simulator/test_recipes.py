@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from metastore.client.machines.follower import Follower
-from metastore.client.recipes.job import BaseJob
 from metastore.client.recipes.lock_queue import QueueView
+from metastore.client.recipes.work_queue import BaseJob
 from metastore.testing.simulator.options import RECIPES, Options
 from metastore.testing.simulator.run import Run, Trace
 

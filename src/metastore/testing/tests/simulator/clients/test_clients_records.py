@@ -6,7 +6,7 @@ import pytest
 
 from metastore import create_revision, mod_revision, value, version
 from metastore.client import ops
-from metastore.client.connections.pending_request import PendingRequest as ClientCall
+from metastore.client.connections.connection import PendingRequest as ClientCall
 from metastore.client.errors import OutcomeUnknown, Unavailable
 from metastore.client.results import DeleteResult, KeyValue, PutResult, RangeResult, TxnResult
 from metastore.testing.histories.calls import (

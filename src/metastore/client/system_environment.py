@@ -20,10 +20,9 @@ import zmq
 from metastore.base import clock
 from metastore.client.cluster.status_client import ask_statuses
 from metastore.client.connections.client_keys import ClientSecurity
-from metastore.client.connections.descriptors import NO_ROOM, has_room
 from metastore.client.connections.driver import FOREVER_S
 from metastore.client.connections.environment import CannotConnect
-from metastore.client.connections.sockets import SocketChannel, SocketPoll
+from metastore.client.connections.sockets import NO_ROOM, SocketChannel, SocketPoll, has_room
 from metastore.client.errors import ClientClosed, Unavailable
 from metastore.transport.encryption.curve_keys import CurveClient
 

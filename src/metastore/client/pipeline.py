@@ -12,11 +12,10 @@ from functools import partial
 from typing import Any, Generic, TypeVar
 
 from metastore.client import ops
-from metastore.client.arguments import NOT_GIVEN, check_operations
-from metastore.client.calls.namespace import WHOLE_STORE, Namespace
+from metastore.client.arguments import NOT_GIVEN, Level, check_operations, to_level
 from metastore.client.comparisons import Comparison
+from metastore.client.connections.connection import PendingRequest, decode_call
 from metastore.client.connections.driver import Driver
-from metastore.client.connections.pending_request import Level, PendingRequest, to_level
 from metastore.client.errors import (
     ClientClosed,
     ClientMisused,
@@ -26,6 +25,7 @@ from metastore.client.errors import (
     RequestsFailed,
     Unavailable,
 )
+from metastore.client.namespace import WHOLE_STORE, Namespace
 from metastore.client.process_bound import ProcessBound, check_process
 from metastore.client.results import (
     BatchResult,
@@ -34,7 +34,6 @@ from metastore.client.results import (
     PutResult,
     RangeResult,
     TxnResult,
-    decode_call,
     decode_only,
     raise_if_refused,
 )

@@ -8,12 +8,10 @@ method blocks.
 import logging
 from collections.abc import Iterator, Sequence
 
-from metastore.client.connections import error_mapping
-from metastore.client.connections.connection import Connection
-from metastore.client.connections.connection_pool import ConnectionPool
-from metastore.client.connections.pending_request import PendingRequest
+from metastore.client.connections.connection import Connection, PendingRequest, refusal_error
+from metastore.client.connections.discovery import ConnectionPool
+from metastore.client.connections.watch_state import Batch, WatchState
 from metastore.client.errors import Compacted, MetastoreError, Unavailable
-from metastore.client.watches.watch_state import Batch, WatchState
 from metastore.transport.protocol import envelope, watch_frames
 from metastore.transport.protocol.envelope import ErrorCode
 from metastore.transport.protocol.watch_frames import Canceled, Events, Watched, WatchEvent
@@ -214,7 +212,7 @@ class WatchManager:
         if failure.code in (ErrorCode.NOT_LEADER, ErrorCode.UNAVAILABLE):
             self._on_refused(stream, text, now)
         else:
-            self._fail(stream, error_mapping.refusal(failure.code, text))
+            self._fail(stream, refusal_error(failure.code, text))
         return True
 
     def on_lost(self, connection: Connection, reason: str) -> None:

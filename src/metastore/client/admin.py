@@ -10,29 +10,26 @@ from functools import wraps
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar
 
 from metastore.client import members, ops, tokens
-from metastore.client.arguments import check_timeout
+from metastore.client.arguments import Level, check_timeout, to_level
 from metastore.client.cluster.node_status import NodeStatus, decode_status
 from metastore.client.connections.discovery import Discovery
 from metastore.client.connections.driver import Predicate
-from metastore.client.connections.pending_request import Level, to_level
+from metastore.client.coroutine_runner import run
 from metastore.client.errors import Unavailable
-from metastore.client.futures import check_batch
 from metastore.client.leases.keeper import Keeper
-from metastore.client.member_results import (
-    LeaderMoved,
-    Member,
-    MemberList,
-    ReplicaCheck,
-)
 from metastore.client.members import Change, MemberRole
+from metastore.client.pipeline import check_batch
 from metastore.client.process_bound import ProcessBound
-from metastore.client.recipes.coroutine_runner import run
 from metastore.client.results import (
     AlarmList,
     BatchResult,
     Done,
     HashResult,
+    LeaderMoved,
     LeaseList,
+    Member,
+    MemberList,
+    ReplicaCheck,
     decode_only,
 )
 from metastore.client.tokens import Prefixes, TokenInfo, TokenList

@@ -3,7 +3,7 @@
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from typing import Any
 
-from metastore.client.connections.pending_request import Level
+from metastore.client.arguments import Level
 from metastore.client.errors import AnswerTooLarge, Compacted
 from metastore.client.results import KeyValue, RangeResult
 

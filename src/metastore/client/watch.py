@@ -15,15 +15,14 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Literal, TypeAlias
 
-from metastore.client.arguments import check_number, check_timeout
-from metastore.client.calls.namespace import WHOLE_STORE, Namespace
+from metastore.client.arguments import check_number, check_timeout, key_range
 from metastore.client.connections.driver import Driver, Predicate
+from metastore.client.connections.watch_state import Batch, WatchState
+from metastore.client.coroutine_runner import run, run_each
 from metastore.client.errors import ClientClosed, InvalidRequest, MetastoreError, Unavailable
-from metastore.client.keys import key_range
+from metastore.client.namespace import WHOLE_STORE, Namespace
 from metastore.client.process_bound import ForkAware, ProcessBound
-from metastore.client.recipes.coroutine_runner import run, run_each
 from metastore.client.results import KeyValue
-from metastore.client.watches.watch_state import Batch, WatchState
 from metastore.transport.protocol.watch_frames import WatchEvent, WatchFlag
 
 EventKind: TypeAlias = Literal["put", "delete"]
