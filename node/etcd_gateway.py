@@ -92,7 +92,7 @@ def command_of(settings: Settings, bound: Sequence[str]) -> Sequence[str]:
             arguments.append(option)
     if settings.etcd_advertise:
         arguments += ["--advertised", ",".join(settings.etcd_advertise)]
-    return [sys.executable, "-P", "-m", "metastore.etcd", *arguments, "--until-stdin-ends"]
+    return [sys.executable, "-P", "-m", "metastore.gateway", *arguments, "--until-stdin-ends"]
 
 
 def environment_of(settings: Settings, private_id: bytes = b"") -> Mapping[str, str]:

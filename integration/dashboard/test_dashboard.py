@@ -18,8 +18,8 @@ from certificates import Authority
 
 from metastore.client import ops
 from metastore.dashboard import contents
-from metastore.etcd.gateway import Gateway
-from metastore.etcd.settings import GatewaySettings
+from metastore.gateway.server import Gateway
+from metastore.gateway.settings import GatewaySettings
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 

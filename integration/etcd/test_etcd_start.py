@@ -310,7 +310,7 @@ def test_the_gateway_of_a_node_and_a_separate_gateway_both_work_with_a_node_that
 
 
 def test_ctrl_c_during_the_imports_of_a_gateway_ends_the_process_without_a_traceback() -> None:
-    command = [sys.executable, "-X", "importtime", "-m", "metastore.etcd", "--help"]
+    command = [sys.executable, "-X", "importtime", "-m", "metastore.gateway", "--help"]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as loading:
         assert loading.stderr is not None
         # This is one of the first modules to be imported.

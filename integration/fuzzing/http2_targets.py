@@ -7,16 +7,14 @@ from typing import Any
 from fuzzing.mutation import Parts
 from fuzzing.targets import Target, each, of_one
 
-from metastore.etcd.calls import ApiError
+from metastore.etcd.calls import ApiError, Peer
 from metastore.etcd.grpc import heads
 from metastore.etcd.grpc.framing import MessageReader, framed
 from metastore.etcd.grpc.limits import METADATA_BYTES_MAX
-from metastore.etcd.http2.connection import ServerConnection
-from metastore.etcd.http2.events import Failed, Opened, Received
+from metastore.etcd.http2.connection import Failed, Opened, Received, ServerConnection
 from metastore.etcd.http2.fields import FieldReader, FieldsInvalid, write_fields
 from metastore.etcd.http2.frames import HEADER_BYTES, PREFACE, FrameType, encode_frame, read_header
 from metastore.etcd.http2.requests import RequestMalformed
-from metastore.etcd.listener.peers import Peer
 
 FIELDS = (
     (b":method", b"POST"),

@@ -32,7 +32,7 @@ from metastore.dashboard.page_server import PageServer
 from metastore.embedded.files import CONTROL, read_last_start
 from metastore.etcd.metrics import Metrics
 from metastore.etcd.web.browsers import BrowserRules
-from metastore.etcd.web.health import Health
+from metastore.etcd.web.health import HealthPages
 from metastore.etcd.web.paths import PATHS, PREFIXES
 from metastore.node.storage.identity import IDENTITY_FILE, read_identity
 from metastore.testing import LocalCluster
@@ -340,7 +340,7 @@ def test_every_grpc_method_serves_only_the_callers_of_its_rule(node: Started, ca
 
 def test_every_http_route_serves_only_the_callers_of_its_rule(node: Started, calls: Calls) -> None:
     link: Any = None
-    assert set(Health(link, Metrics()).pages()) == PROBES
+    assert set(HealthPages(link, Metrics()).pages()) == PROBES
     assert set(PageServer(link, BrowserRules())._replies) == set(DASHBOARD)
     routes = {f"/dashboard/{name}": rule for name, rule in DASHBOARD.items()}
     for method, paths in PATHS.items():

@@ -81,6 +81,6 @@ def test_each_extra_can_be_installed_alone(
     run(str(tmp_path / "bin" / "python"), "-c", program)
     run(str(tmp_path / "bin" / "metastore"), "--dir", str(tmp_path / "data"), "stop")
     if extra == "etcd":
-        run(str(tmp_path / "bin" / "python"), "-c", "import metastore.etcd.gateway")
+        run(str(tmp_path / "bin" / "python"), "-c", "import metastore.gateway.server")
     if extra == "testing":
         run(str(tmp_path / "bin" / "python"), "-c", "import metastore.testing.plugin")

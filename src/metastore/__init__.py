@@ -5,7 +5,8 @@
     integrations/  APScheduler, Celery and pydantic-settings
     testing/       the test kit, with the simulator
     cli/           the `metastore` command
-    etcd/          the gateway that serves the etcd v3 API
+    gateway/       the process that serves the next two for a node
+    etcd/          the etcd v3 API
     dashboard/     the page for browsers
     node/          one node: Raft, and the loop that drives it
     engines/       the state machine, its two stores and their logs

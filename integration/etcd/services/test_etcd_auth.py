@@ -21,9 +21,9 @@ from metastore.etcd.access.authenticator import INVALID_TOKEN, Authenticator
 from metastore.etcd.calls import ApiError, Caller, Method, methods
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.protocol.messages import rpc
-from metastore.etcd.services.auth import Auth
-from metastore.etcd.services.kv import Kv
-from metastore.etcd.services.lease import Lease
+from metastore.etcd.services.auth import AuthService
+from metastore.etcd.services.kv import KvService
+from metastore.etcd.services.lease import LeaseService
 
 START_S = 10.0
 ANSWER_S = 20.0
@@ -69,9 +69,9 @@ class Gateway:
         self.link = NodeClient(*places, context=context)
         self.access = self.link.access = Authenticator(self.link, spec)
         services = (
-            ("etcdserverpb.KV", Kv(self.link)),
-            ("etcdserverpb.Lease", Lease(self.link)),
-            ("etcdserverpb.Auth", Auth(self.link, self.access)),
+            ("etcdserverpb.KV", KvService(self.link)),
+            ("etcdserverpb.Lease", LeaseService(self.link)),
+            ("etcdserverpb.Auth", AuthService(self.link, self.access)),
         )
         self.table = list(methods(services))
         self._handlers = {method.handler.__name__: method.handler for method in self.table}

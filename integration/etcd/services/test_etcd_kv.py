@@ -21,8 +21,8 @@ from services.kv_requests import EVERYTHING, MANY, Drawing, Request, limits, man
 from metastore.etcd.calls import ApiError, Caller, Method, methods
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.protocol.messages import rpc
-from metastore.etcd.services.kv import Kv
-from metastore.etcd.services.lease import Lease
+from metastore.etcd.services.kv import KvService
+from metastore.etcd.services.lease import LeaseService
 
 pytestmark = BOTH_ENGINES
 SEEDS = (1, 2, 3)
@@ -67,7 +67,10 @@ class Ours:
     """MetaStore's services in front of one node."""
 
     def __init__(self, link: NodeClient) -> None:
-        services = (("etcdserverpb.KV", Kv(link)), ("etcdserverpb.Lease", Lease(link)))
+        services = (
+            ("etcdserverpb.KV", KvService(link)),
+            ("etcdserverpb.Lease", LeaseService(link)),
+        )
         self.table = list(methods(services))
         self._handlers = {method.handler.__name__: method.handler for method in self.table}
 

@@ -16,7 +16,7 @@ from node_processes import DEADLINE_S, NodeProcesses, ask_status
 from metastore.etcd.calls import ApiError, Caller
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.protocol.messages import rpc
-from metastore.etcd.services.cluster import Cluster
+from metastore.etcd.services.cluster import ClusterService
 
 REMOVED = 7  # exit code
 Call = Callable[..., Awaitable[Any]]
@@ -31,7 +31,7 @@ def play(cluster: NodeProcesses, node_id: int, body: Callable[[Call], Awaitable[
         context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
         places = (cluster.address(node_id, "client"), cluster.address(node_id, "status"))
         link = NodeClient(*places, context=context)
-        service = Cluster(link)
+        service = ClusterService(link)
 
         async def call(method: str, **fields: Any) -> Any:
             request = getattr(rpc, f"Member{method.capitalize()}Request")(**fields)

@@ -21,11 +21,10 @@ from metastore.etcd import calls
 from metastore.etcd.calls import ApiError, Caller
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.protocol.messages import election, lock, rpc
-from metastore.etcd.services.election import Election
-from metastore.etcd.services.kv import Kv
-from metastore.etcd.services.lease import Lease
-from metastore.etcd.services.lock import Lock
-from metastore.etcd.services.watch.watch import Watch
+from metastore.etcd.services.concurrency import ElectionService, LockService
+from metastore.etcd.services.kv import KvService
+from metastore.etcd.services.lease import LeaseService
+from metastore.etcd.services.watch.service import WatchService
 
 ANSWER_S = 20.0
 QUIET_S = 0.3  # if no response arrives for this time, none is expected
@@ -199,13 +198,13 @@ class Ours(System):
     def __init__(self, client_address: str, status_address: str) -> None:
         context = zmq.Context.instance()
         self.link = NodeClient(client_address, status_address, context=context)
-        self.watches = Watch(self.link)
-        self._election = Election(self.link)
+        self.watches = WatchService(self.link)
+        self._election = ElectionService(self.link)
         table = calls.methods(
             [
-                ("etcdserverpb.KV", Kv(self.link)),
-                ("etcdserverpb.Lease", Lease(self.link)),
-                ("v3lockpb.Lock", Lock(self.link)),
+                ("etcdserverpb.KV", KvService(self.link)),
+                ("etcdserverpb.Lease", LeaseService(self.link)),
+                ("v3lockpb.Lock", LockService(self.link)),
                 ("v3electionpb.Election", self._election),
             ]
         )

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from metastore.etcd.settings import GatewaySettings, check
+from metastore.gateway.settings import GatewaySettings, check
 from metastore.node import etcd_gateway
 from metastore.node.etcd_gateway import check_installed, command_of, environment_of
 from metastore.node.settings.schema import Settings, SettingsInvalid
@@ -79,7 +79,7 @@ def test_the_settings_of_the_gateway_are_passed_as_command_line_options() -> Non
         *("--etcd-trusted-ca-file", "ca.pem", "--etcd-client-cert-auth", "--log-level", "debug"),
     )
     command = command_of(settings, [f"tcp://[::]:{port}" for port in (5, 6, 7, 8)])
-    assert command[:4] == [sys.executable, "-P", "-m", "metastore.etcd"]
+    assert command[:4] == [sys.executable, "-P", "-m", "metastore.gateway"]
     assert {
         ("--node", "127.0.0.1:5"),
         ("--listen", "https://127.0.0.1:1"),

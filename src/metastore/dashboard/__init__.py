@@ -3,9 +3,7 @@
 page_server  serves the files of the page, and answers its requests about the cluster
 overview     collects the state of all nodes, once for all open pages
 history      joins the records that the nodes keep about the last hour
-contents     reads folders, keys, locks, jobs, queues and leases
-user_reads   sends these reads with the permissions of the user
-page_files   the files of the page, with their security headers
+contents     reads folders, keys, locks, jobs, queues and leases as the user
 standalone   serves the page without a gateway, for `metastore dashboard`
 page/        HTML, CSS and JavaScript; main.js lists the modules
 

@@ -4,17 +4,27 @@ Keys and values are in base64. Ids and revisions are strings, because JavaScript
 above 2^53.
 """
 
+import asyncio
 from base64 import b64encode
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import fields, is_dataclass
 from datetime import UTC, datetime
 from typing import Any
 
-from metastore.client import ops
+from metastore.client import errors, ops
 from metastore.client.jobs.listing import Listing
-from metastore.client.results import KeyValue, RangeResult, decode_only
-from metastore.dashboard.user_reads import UserReads
-from metastore.transport.protocol.schema import prefix_end
+from metastore.client.results import BatchResult, KeyValue, RangeResult, decode_only, decode_result
+from metastore.etcd.calls import ApiError, Caller, Status
+from metastore.etcd.failures import ResultTooLarge
+from metastore.etcd.node_client import NodeClient
+from metastore.transport.protocol.auth_ops import AuthAction, Need, Permission, auth
+from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.schema import Op, Operation, prefix_end
+
+LEADER_S = 2.0  # the wait for the leader, before the data of the own node are shown
+# Every user may ask for a lease with its keys, and the lease 0 never exists.
+ANY_USER: Operation = (int(Op.LEASE_TIME_TO_LIVE), 0, True)
 
 FOLDER_ROWS = 100
 FOLDER_BYTES_MAX = 1 << 20  # of the keys in one reply
@@ -24,6 +34,71 @@ INNER_ROWS_MAX = 10  # of a list in one row, such as the waiters of a lock
 SEARCHED_KEYS_MAX = 50_000  # for queues, which have no other trace while nobody works on them
 SHOWN_BYTES_MAX = 2000  # of a name or a value in the activity
 _NO_END = b"\0"
+
+
+class UserReads:
+    """The reads of one request, with the permissions of its user, also while there is no leader.
+    Implements Reader of client/jobs/listing.py. Call `begin` first.
+
+    The methods raise ApiError, or the errors of the client library that paging depends on."""
+
+    def __init__(self, link: NodeClient, caller: Caller) -> None:
+        self._link = link
+        self._caller = caller
+        self._level = ReadLevel.LOCAL
+        self.is_current = False  # whether the reads see all writes from before `begin`
+
+    async def begin(self) -> None:
+        """Checks that the caller is a user. A page needs many reads, so the own node serves them
+        unless it is behind the leader."""
+        newest = None
+        try:
+            async with asyncio.timeout(LEADER_S):
+                newest = (await self._link.ask(self._caller, ANY_USER, timeout_s=LEADER_S))[1]
+        except TimeoutError:
+            pass
+        except ApiError as error:
+            if error.code != Status.UNAVAILABLE:
+                raise
+        own = (await self._link.ask(self._caller, ANY_USER, level=ReadLevel.LOCAL))[1]
+        self.is_current = newest is not None
+        if newest is not None and own < newest:
+            self._level = ReadLevel.LINEARIZABLE
+
+    async def perform(self, operations: Sequence[Operation]) -> list[BatchResult]:
+        try:
+            results = await self._link.ask_all(self._caller, operations, level=self._level)
+        except ResultTooLarge as error:
+            raise errors.AnswerTooLarge(error.message) from None
+        return list(map(decode_result, operations, results))
+
+    async def range(self, key: bytes, range_end: bytes, **options: Any) -> RangeResult:
+        options.pop("level", None)
+        return decode_only(await self.perform([ops.range(key, range_end, **options)]), RangeResult)
+
+    async def may_write(self, key: bytes) -> bool:
+        try:
+            await self._ask(auth(AuthAction.CHECK, int(Need.WRITE), key, b""))
+        except ApiError as error:
+            if error.code != Status.PERMISSION_DENIED:
+                raise
+            return False
+        return True
+
+    async def readable_prefixes(self) -> list[bytes]:
+        """Returns the prefixes that the roles of the user may read, if the user has a name."""
+        prefixes = set()
+        if (access := self._link.access) is not None:
+            with suppress(ApiError):
+                user = (await access.identity_of(self._caller, self._level)).user
+                for role in (await self._ask(auth(AuthAction.USER_GET, user)))[2]:
+                    for right, key, end in (await self._ask(auth(AuthAction.ROLE_GET, role)))[2]:
+                        if right != Permission.WRITE and end == prefix_end(key):
+                            prefixes.add(key)
+        return sorted(prefixes)
+
+    async def _ask(self, operation: Operation) -> Sequence[Any]:
+        return await self._link.ask(self._caller, operation, level=self._level)
 
 
 async def read_folder(reads: UserReads, prefix: bytes, start: bytes) -> dict[str, Any]:

@@ -5,30 +5,52 @@ requests, and web/browsers.py checks it.
 """
 
 import asyncio
+import hashlib
 import re
 from base64 import b64decode
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
-from typing import Any
+from importlib.resources import files
+from typing import Any, NamedTuple
 
 from aiohttp import web
 
 from metastore.base import clock
 from metastore.client.errors import MetastoreError
 from metastore.dashboard import contents, history
+from metastore.dashboard.contents import ANY_USER, UserReads
 from metastore.dashboard.overview import Overview
-from metastore.dashboard.page_files import PageFiles
-from metastore.dashboard.user_reads import ANY_USER, UserReads
 from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.failures import translated
 from metastore.etcd.node_client import NodeClient
-from metastore.etcd.web.answers import NOT_FOUND, WRONG_METHOD, answer, plain, refusal
 from metastore.etcd.web.browsers import BrowserRules
-from metastore.etcd.web.call_headers import caller_of
-from metastore.etcd.web.incoming import read_json
+from metastore.etcd.web.incoming import caller_of, read_json
+from metastore.etcd.web.outgoing import NOT_FOUND, WRONG_METHOD, answer, plain, refusal
 from metastore.transport.protocol.auth_ops import AuthAction, auth
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.member_ops import MOVE_LEADER
+
+_TYPES = {
+    ".html": "text/html; charset=utf-8",
+    ".css": "text/css; charset=utf-8",
+    ".js": "text/javascript; charset=utf-8",
+    ".svg": "image/svg+xml",
+}
+INDEX = "index.html"
+# `require-trusted-types-for` makes the browser refuse every attempt to insert text as HTML.
+_POLICY = (
+    "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; base-uri 'none'; "
+    "form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; "
+    "connect-src 'self'"
+)
+_HEADERS = {
+    "Cache-Control": "no-cache",
+    "Cross-Origin-Opener-Policy": "same-origin",
+    "Cross-Origin-Resource-Policy": "same-origin",
+    "Referrer-Policy": "no-referrer",
+    "X-Content-Type-Options": "nosniff",
+    "X-Frame-Options": "DENY",
+}
 
 PATH = "/dashboard"
 TRANSFER_S = 15.0
@@ -37,6 +59,39 @@ HISTORY_FRESH_S = 1.0  # pages that ask within this time get the same records
 BODY_BYTES_MAX = 64 << 10
 
 Reply = Callable[[Caller, Any], Awaitable[dict[str, Any]]]
+
+
+class _File(NamedTuple):
+    body: bytes
+    content_type: str
+    tag: str
+
+
+class PageFiles:
+    """All files of the page, read once. They contain no data, so every client may load them."""
+
+    def __init__(self) -> None:
+        self._files: dict[str, _File] = {}
+        for entry in files(__package__).joinpath("page").iterdir():
+            content_type = _TYPES.get(entry.name[entry.name.rfind(".") :])
+            if content_type is not None:
+                body = entry.read_bytes()
+                tag = f'"{hashlib.sha256(body).hexdigest()[:32]}"'
+                self._files[entry.name] = _File(body, content_type, tag)
+
+    def response(
+        self, name: str, request: web.BaseRequest, gateways: Iterable[str]
+    ) -> web.Response | None:
+        """Returns the file, or None if there is no such file. `gateways` are the URLs that the
+        page may use beside the one that serves it."""
+        file = self._files.get(name or INDEX)
+        if file is None:
+            return None
+        policy = " ".join((_POLICY, *sorted(gateways)))
+        headers = {**_HEADERS, "Content-Security-Policy": policy, "ETag": file.tag}
+        if request.headers.get("If-None-Match") == file.tag:
+            return web.Response(status=304, headers=headers)
+        return web.Response(body=file.body, headers={**headers, "Content-Type": file.content_type})
 
 
 class PageServer:

@@ -14,10 +14,10 @@ from metastore.client.connections.client_keys import ClientSecurity
 from metastore.dashboard.page_server import PATH, PageServer
 from metastore.etcd.calls import methods
 from metastore.etcd.grpc.server import GrpcServer
-from metastore.etcd.listener.listener import Listener
+from metastore.etcd.listener import Listener
 from metastore.etcd.metrics import Metrics
 from metastore.etcd.node_client import NodeClient
-from metastore.etcd.services.kv import Kv
+from metastore.etcd.services.kv import KvService
 from metastore.etcd.web.app import WebApp
 from metastore.etcd.web.browsers import BrowserRules
 
@@ -70,7 +70,7 @@ class StandaloneDashboard:
         stack.push_async_callback(link.close)
         await link.start(self._reach_s)
         rules = BrowserRules(secret=self._secret, open_path=PATH)
-        calls = methods((("etcdserverpb.KV", Kv(link)),))
+        calls = methods((("etcdserverpb.KV", KvService(link)),))
         table = [method for method in calls if method.name == "Txn"]  # to change a key
         metrics = Metrics()
         dashboard = PATH, PageServer(link, rules).serve

@@ -16,6 +16,9 @@ from typing import Any, NamedTuple, Protocol, TypeAlias
 from google.protobuf import message_factory
 
 from metastore.etcd.protocol.messages import pool
+from metastore.transport.protocol import auth_ops
+from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.schema import Operation
 
 
 class Status(IntEnum):
@@ -60,7 +63,7 @@ class Caller:
     has_certificate: bool = False  # a verified one, even if it names no user
 
 
-class Starting(Protocol):
+class DirectCall(Protocol):
     """A unary call that a service starts without a task."""
 
     def answer(self, outcome: Any) -> None:
@@ -71,7 +74,7 @@ class Starting(Protocol):
     def has_ended(self) -> bool: ...
 
 
-Start: TypeAlias = Callable[[Any, Caller, Starting], bool]
+Start: TypeAlias = Callable[[Any, Caller, DirectCall], bool]
 """Starts a call without a task, which costs less. Returns False if only the coroutine function of
 the method can serve this call. Raises ApiError."""
 
@@ -115,3 +118,50 @@ def methods(services: Iterable[tuple[str, object]]) -> Iterator[Method]:
 
 def _snake_case(name: str) -> str:
     return re.sub(r"(?<=[a-z])(?=[A-Z])", "_", name.replace("KV", "Kv")).lower()
+
+
+class Identity(NamedTuple):
+    """A caller as the node identifies it. `user` is "" for an anonymous caller. `token_key` is the
+    public key of a token of `metastore token create`."""
+
+    user: str
+    auth_revision: int
+    token_key: str = ""
+
+    @property
+    def header(self) -> Operation:
+        if self.token_key:
+            return auth_ops.as_token(self.token_key)
+        return auth_ops.as_user(self.user, self.auth_revision)
+
+
+NOBODY = Identity("", 0)
+
+
+class Access(Protocol):
+    """Identifies callers. Implemented by authenticator.py."""
+
+    async def identity_of(
+        self, caller: Caller, level: ReadLevel = ReadLevel.LINEARIZABLE
+    ) -> Identity:
+        """Returns the user of the caller. LOCAL accepts the data of the own node, so no leader is
+        needed. Raises ApiError if the token is not valid."""
+        ...
+
+    def known_or_none(self, caller: Caller) -> Identity | None:
+        """Returns the user of the caller, or None if `identity_of` has to ask the cluster."""
+        ...
+
+    async def refresh(self, level: ReadLevel = ReadLevel.LINEARIZABLE) -> None:
+        """Reads the auth state again, because users or roles have changed."""
+        ...
+
+
+@dataclass(frozen=True, slots=True)
+class Peer:
+    """A client. `address` has the form "192.0.2.1:40000". `certificate_name` is the common name of
+    its verified certificate, or "" if it has none or the name is not used."""
+
+    address: str
+    certificate_name: str = ""
+    has_certificate: bool = False

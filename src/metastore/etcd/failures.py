@@ -27,7 +27,7 @@ class WatchCompacted(ApiError):
         self.compact_revision = compact_revision
 
 
-class AnswerTooLarge(ApiError):
+class ResultTooLarge(ApiError):
     """Raised for a read whose result does not fit into one message of the node. A part of the
     result may fit."""
 
@@ -41,7 +41,7 @@ def translated(error: errors.MetastoreError) -> ApiError:
     if isinstance(error, errors.Compacted):
         return WatchCompacted(error.revision)
     if isinstance(error, errors.AnswerTooLarge):
-        return AnswerTooLarge(text)
+        return ResultTooLarge(text)
     if isinstance(error, errors.ReplicaCorrupt):
         return ApiError(Status.DATA_LOSS, CORRUPT_CLUSTER)
     if isinstance(error, errors.PermissionDenied):

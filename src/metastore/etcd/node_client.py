@@ -24,11 +24,10 @@ from metastore.client.connections.driver import Driver
 from metastore.client.connections.routing import HEADER_BYTES_MAX
 from metastore.client.connections.watch_state import WatchState
 from metastore.client.system_environment import SystemEnvironment
-from metastore.etcd.access.identity import NOBODY, Access, Identity
-from metastore.etcd.calls import ApiError, Caller, Status
+from metastore.etcd.calls import NOBODY, Access, ApiError, Caller, Identity, Status
 from metastore.etcd.failures import STOPPED as STOPPED
 from metastore.etcd.failures import TIMED_OUT, TOO_LARGE, translated
-from metastore.etcd.failures import AnswerTooLarge as AnswerTooLarge
+from metastore.etcd.failures import ResultTooLarge as ResultTooLarge
 from metastore.etcd.failures import WatchCompacted as WatchCompacted
 from metastore.etcd.followed_watch import FollowedWatch
 from metastore.etcd.own_node import LocalReads, OwnNode

@@ -29,7 +29,7 @@ Outcome: TypeAlias = Result | Exception
 _log = logging.getLogger("metastore.etcd")
 
 
-class Waiting(NamedTuple):
+class QueuedOperation(NamedTuple):
     """An operation of one call.
 
     take: gets the outcome.
@@ -58,7 +58,7 @@ class SharedRequests:
         self._ask = ask
         self._ask_alone = ask_alone
         self._together_max = together_max
-        self._waiting: list[Waiting] = []
+        self._waiting: list[QueuedOperation] = []
         self._requests: set[asyncio.Task[None]] = set()
         self._repeated: set[asyncio.Task[None]] = set()  # operations that are sent again alone
         self._is_due = False
@@ -74,9 +74,9 @@ class SharedRequests:
         take: Callable[[Outcome], None],
         is_dropped: Callable[[], bool],
     ) -> None:
-        """Sends the operation with the next request. Waiting describes the arguments."""
+        """Sends the operation with the next request. QueuedOperation describes the arguments."""
         give_up_at = clock.now() + WAIT_S
-        self._waiting.append(Waiting(operation, caller, take, is_dropped, give_up_at))
+        self._waiting.append(QueuedOperation(operation, caller, take, is_dropped, give_up_at))
         if not self._is_due and len(self._requests) < REQUESTS_MAX:
             self._is_due = True
             asyncio.get_running_loop().call_soon(self._send)
@@ -95,7 +95,7 @@ class SharedRequests:
         self._requests.discard(task)
         self._send()
 
-    def _still_wanted(self, batch: Sequence[Waiting]) -> Sequence[Waiting]:
+    def _still_wanted(self, batch: Sequence[QueuedOperation]) -> Sequence[QueuedOperation]:
         """Returns the operations whose calls have not ended. Ends those that waited too long."""
         now, wanted = clock.now(), []
         for waiting in batch:
@@ -107,7 +107,7 @@ class SharedRequests:
                 _pass(waiting, ApiError(Status.UNAVAILABLE, TIMED_OUT))
         return wanted
 
-    async def _serve(self, batch: Sequence[Waiting]) -> None:
+    async def _serve(self, batch: Sequence[QueuedOperation]) -> None:
         results: Sequence[Result] = ()
         try:
             results = await self._ask([waiting.operation for waiting in batch])
@@ -126,7 +126,7 @@ class SharedRequests:
                 self._repeated.add(task)
                 task.add_done_callback(self._repeated.discard)
 
-    async def _serve_alone(self, waiting: Waiting) -> None:
+    async def _serve_alone(self, waiting: QueuedOperation) -> None:
         try:
             outcome: Outcome = await self._ask_alone(waiting.caller, waiting.operation)
         except Exception as error:
@@ -141,7 +141,7 @@ def _is_refusal(error: Exception) -> bool:
     return error.code not in (Status.UNAVAILABLE, Status.DATA_LOSS)
 
 
-def _pass(waiting: Waiting, outcome: Outcome) -> None:
+def _pass(waiting: QueuedOperation, outcome: Outcome) -> None:
     try:
         waiting.take(outcome)
     except Exception as error:  # the other operations must still get their outcomes

@@ -1,4 +1,4 @@
-"""The commands that replace etcd, and those that copy data from and to etcd.
+"""The commands that replace etcd, and the one that copies data to etcd.
 
 etcd             `metastore etcd` accepts the flags of etcd and runs a node with a gateway
 etcd_flag_table  lists the flags of etcd, and how each is treated

@@ -20,7 +20,7 @@ from metastore.cli.etcd.etcd_flag_table import (
     WITHOUT_EFFECT,
 )
 from metastore.cli.etcd.etcd_flags import read_flags
-from metastore.cli.etcd.etcd_mapping import Plan, data_dir, node_arguments, plan_of
+from metastore.cli.etcd.etcd_mapping import MemberLayout, data_dir, layout_of, node_arguments
 from metastore.cli.terminal.forwarding import (
     FORWARDED,
     ForwardingCommand,
@@ -38,7 +38,7 @@ _NEEDS_TOKENS = (
 )
 
 
-class Numbers(NamedTuple):
+class MemberIds(NamedTuple):
     node_id: int
     cluster_id: int | str
 
@@ -73,10 +73,10 @@ def etcd(ctx: click.Context, arguments: tuple[str, ...]) -> None:
     from metastore.node.process import main
 
     flags = read_flags(arguments, os.environ)
-    plan = plan_of(flags)
+    layout = layout_of(flags)
     directory = Path(data_dir(flags))
     secret_file = os.environ.get("METASTORE_SECRET_FILE") or None
-    command = [*node_arguments(flags, plan, *_numbers(plan, directory, secret_file))]
+    command = [*node_arguments(flags, layout, *_member_ids(layout, directory, secret_file))]
     flags.remarks += _replaced_variables(command, os.environ)
     if secret_file and not flags["trusted-ca-file"]:
         flags.remarks.append(_NEEDS_TOKENS)
@@ -94,7 +94,7 @@ def _replaced_variables(command: Sequence[str], environ: Mapping[str, str]) -> I
             yield f"{variable} has no effect: the value follows from etcd's flags"
 
 
-def _numbers(plan: Plan, directory: Path, secret_file: str | None) -> Numbers:
+def _member_ids(layout: MemberLayout, directory: Path, secret_file: str | None) -> MemberIds:
     """Returns the ids of the node and the cluster. If the node was started before, these are the
     ids of its last start. As in etcd, the flags about the cluster apply only at the first start."""
     from metastore.node.storage.identity import IDENTITY_FILE, DataDirectoryForeign, read_identity
@@ -105,18 +105,18 @@ def _numbers(plan: Plan, directory: Path, secret_file: str | None) -> Numbers:
             identity = read_identity(file)
         except (OSError, DataDirectoryForeign) as error:
             raise click.UsageError(f"--data-dir {directory}: {error}") from None
-        return Numbers(identity.node_id, identity.cluster_id)
-    if plan.is_new:
-        return Numbers(plan.node_id(plan.name), plan.cluster_name)
-    return _ask_the_cluster(plan, secret_file)
+        return MemberIds(identity.node_id, identity.cluster_id)
+    if layout.is_new:
+        return MemberIds(layout.node_id(layout.name), layout.cluster_name)
+    return _ask_the_cluster(layout, secret_file)
 
 
-def _ask_the_cluster(plan: Plan, secret_file: str | None) -> Numbers:
-    if not plan.others:
+def _ask_the_cluster(layout: MemberLayout, secret_file: str | None) -> MemberIds:
+    if not layout.others:
         raise click.UsageError(
             "--initial-cluster-state existing: --initial-cluster names no other member"
         )
-    endpoints = [str(place.addresses) for place in plan.others]
+    endpoints = [str(place.addresses) for place in layout.others]
     try:
         with Client(endpoints, timeout_s=ASK_S, secret_file=secret_file) as client:
             client.admin.known_nodes()  # waits for a member that is still starting
@@ -127,12 +127,12 @@ def _ask_the_cluster(plan: Plan, secret_file: str | None) -> Numbers:
     newest = max(answers, key=lambda answer: (not answer.error, answer.applied)).details
     if newest is None:
         raise click.UsageError("no member of --initial-cluster answers at its peer port + 6000")
-    peer = plan.own.address("peer")
+    peer = layout.own.address("peer")
     for member in newest["members"]:
         if member["peer"] == peer:
-            return Numbers(member["node_id"], newest["cluster_id"])
+            return MemberIds(member["node_id"], newest["cluster_id"])
     raise click.UsageError(
-        f"the cluster has no member at {plan.peer_urls}: add it first (`etcdctl member add`)"
+        f"the cluster has no member at {layout.peer_urls}: add it first (`etcdctl member add`)"
     )
 
 

@@ -40,7 +40,7 @@ _LEVELS |= dict.fromkeys(("error", "dpanic", "panic", "fatal"), "error")
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class MemberLayout:
     """The settings of one member: the addresses of all members by name, and its own addresses."""
 
     name: str
@@ -74,8 +74,8 @@ class Plan:
         return tuple(f"{ids[name]}={place.addresses}" for name, place in self.members.items())
 
 
-def plan_of(flags: EtcdFlags) -> Plan:
-    """Derives the plan of a member from the flags. Raises click.UsageError if the flags are
+def layout_of(flags: EtcdFlags) -> MemberLayout:
+    """Derives the layout of a member from the flags. Raises click.UsageError if the flags are
     inconsistent."""
     name, urls = flags["name"], _advertised_peer_urls(flags)
     advertised = _places("initial-advertise-peer-urls", urls)
@@ -96,7 +96,7 @@ def plan_of(flags: EtcdFlags) -> Plan:
     if state not in ("new", "existing"):
         raise click.UsageError(f"--initial-cluster-state {state!r}: expected new or existing")
     _check_peer_tls(flags, "https://" in (flags["listen-peer-urls"] + urls + text).lower())
-    return Plan(
+    return MemberLayout(
         name,
         flags["initial-cluster-token"],
         members,
@@ -130,9 +130,9 @@ def initial_members_of(given: Mapping[str, str]) -> tuple[int, str, tuple[str, .
         parts = (part.partition("=") for part in flags["initial-cluster"].split(","))
         own = [url for name, _, url in parts if name == flags["name"]]
         flags.values["initial-advertise-peer-urls"] = ",".join(own) or flags["listen-peer-urls"]
-    plan = plan_of(flags)
-    node_id = plan.node_id(plan.name)
-    return node_id, plan.cluster_name, plan.initial_members(node_id)
+    layout = layout_of(flags)
+    node_id = layout.node_id(layout.name)
+    return node_id, layout.cluster_name, layout.initial_members(node_id)
 
 
 def _advertised_peer_urls(flags: EtcdFlags) -> str:
@@ -175,19 +175,22 @@ def _place(flag: str, url: str) -> Place:
 
 
 def node_arguments(
-    flags: EtcdFlags, plan: Plan, node_id: int, cluster_id: int | str
+    flags: EtcdFlags, layout: MemberLayout, node_id: int, cluster_id: int | str
 ) -> Sequence[str]:
     """Returns the arguments for `metastore serve`. Raises click.UsageError for an invalid
     number."""
-    arguments = ["--node-id", str(node_id), "--name", plan.name, "--data-dir", data_dir(flags)]
-    arguments += ["--cluster-id", str(cluster_id), "--cluster-name", plan.token]
-    arguments += ["--listen", str(Place(_bindable(plan.listen.host), plan.listen.port).addresses)]
-    if plan.own.port:  # otherwise the node advertises the ports that the system assigns
-        arguments += ["--address", str(plan.own.addresses), "--etcd-peer-urls", plan.peer_urls]
-    if plan.is_new and plan.own.port:
-        arguments += ["--members", ",".join(plan.initial_members(node_id))]
-    elif not plan.is_new:
-        arguments += ["--join", ",".join(str(place.addresses) for place in plan.others)]
+    arguments = ["--node-id", str(node_id), "--name", layout.name, "--data-dir", data_dir(flags)]
+    arguments += ["--cluster-id", str(cluster_id), "--cluster-name", layout.token]
+    arguments += [
+        "--listen",
+        str(Place(_bindable(layout.listen.host), layout.listen.port).addresses),
+    ]
+    if layout.own.port:  # otherwise the node advertises the ports that the system assigns
+        arguments += ["--address", str(layout.own.addresses), "--etcd-peer-urls", layout.peer_urls]
+    if layout.is_new and layout.own.port:
+        arguments += ["--members", ",".join(layout.initial_members(node_id))]
+    elif not layout.is_new:
+        arguments += ["--join", ",".join(str(place.addresses) for place in layout.others)]
     return [*arguments, *_gateway_arguments(flags), *_limits(flags), *_intervals(flags)]
 
 

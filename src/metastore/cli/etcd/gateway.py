@@ -32,7 +32,7 @@ def check_installed() -> None:
 def _flags() -> Iterable[tuple[str, str]]:
     if not is_installed():  # a shell that completes the options must not show an error
         return ()
-    from metastore.etcd.process import flags
+    from metastore.gateway.process import flags
 
     return flags()
 
@@ -47,6 +47,6 @@ def gateway(ctx: click.Context, arguments: tuple[str, ...]) -> None:
     metastore gateway --node 10.0.0.1
     """
     check_installed()
-    from metastore.etcd.process import main
+    from metastore.gateway.process import main
 
     ctx.exit(main(list(arguments)))

@@ -2,7 +2,7 @@
 
 The recipes are coroutines that call these steps. The steps of the threaded client are in
 coordination.py, those of the asyncio client in aio/client.py, and those of the etcd gateway in
-etcd/services/queue_waiting.py.
+etcd/services/concurrency.py.
 """
 
 from collections.abc import Callable, Sequence

@@ -2,11 +2,8 @@
 
     tokens          the tokens that Authenticate issues, signed with the secret of the cluster
     jwt_tokens      tokens that are signed with the operator's keys
-    token_spec      selects one of both: etcd's --auth-token
     passwords       hashes and checks passwords with bcrypt, outside the event loop
-    known_users     caches users, and combines requests for the same user
-    cluster_tokens  the tokens of `metastore token create`, which the native protocol uses, too
-    identity        the identity of a caller, and the interface of the authenticator
+    known_users     caches users, and the tokens of `metastore token create`
     authenticator   identifies callers; used by etcd/node_client.py and the Auth service
     guard           refuses strangers before a call begins, and ends the streams of revoked tokens
 

@@ -1,6 +1,6 @@
 """Identifies the caller of a request: by a token, by a client certificate, or as anonymous.
 
-Implements Access of node_client.py. The user data in this module are only a cache. The state
+Implements Access of calls.py. The user data in this module are only a cache. The state
 machine refuses requests with an outdated auth revision, and then the data are read again. So
 outdated data are not a security risk. If a token looks invalid according to the cache, the data are
 read again before the call is refused.
@@ -13,13 +13,23 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from metastore.etcd.access.cluster_tokens import ClusterTokens, KnownToken
-from metastore.etcd.access.identity import Identity
-from metastore.etcd.access.known_users import AuthState, Credentials, KnownUser, KnownUsers
+from metastore.etcd.access.known_users import (
+    AuthState,
+    ClusterTokens,
+    Credentials,
+    KnownToken,
+    KnownUser,
+    KnownUsers,
+)
 from metastore.etcd.access.passwords import Passwords
-from metastore.etcd.access.token_spec import read_spec
-from metastore.etcd.access.tokens import Claims, Grounds
-from metastore.etcd.calls import ApiError, Caller, Status
+from metastore.etcd.access.tokens import (
+    Claims,
+    SimpleTokens,
+    Tokens,
+    TokenSpecInvalid,
+    TokenSubject,
+)
+from metastore.etcd.calls import ApiError, Caller, Identity, Status
 from metastore.etcd.node_client import NodeClient
 from metastore.transport.protocol.auth_ops import (
     AUTH_NOT_ENABLED,
@@ -30,6 +40,8 @@ from metastore.transport.protocol.auth_ops import (
 )
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.etcd_options import TOKEN_TTL_S
+
+_OPTIONS = ("pub-key", "priv-key", "sign-method", "ttl")
 
 INVALID_TOKEN = "etcdserver: invalid auth token"
 AUTH_FAILED = "etcdserver: authentication failed, invalid user ID or password"
@@ -43,6 +55,29 @@ NO_SECRET = "metastore: the cluster has no secret to sign tokens with"
 # Tokens in the cache. Above this number, the least recently used one is removed, and decoded again
 # at its next use.
 TOKENS_MAX = 20_000
+
+
+def read_spec(spec: str, simple_ttl_s: float = TOKEN_TTL_S) -> Tokens:
+    """Returns the tokens for a value of etcd's `--auth-token`: "simple", or "jwt,key=value,…".
+    As in etcd, a JWT has its own option for its lifetime. Raises TokenSpecInvalid."""
+    kind, *parts = spec.split(",")
+    if kind in ("simple", "") and not parts:
+        return SimpleTokens(simple_ttl_s)
+    if kind != "jwt":
+        raise TokenSpecInvalid(f"--auth-token {spec!r}: expected simple or jwt,NAME=VALUE,…")
+    options: dict[str, str] = {}
+    for part in parts:
+        name, equals, value = part.partition("=")
+        if not equals or name not in _OPTIONS:
+            names = ", ".join(_OPTIONS)
+            raise TokenSpecInvalid(f"--auth-token: {part!r} is none of {names}, each NAME=VALUE")
+        if name in options:
+            raise TokenSpecInvalid(f"--auth-token: {name} is given twice")
+        options[name] = value
+    # Most gateways need no JWTs, and the libraries for them take 11 MB of memory.
+    from metastore.etcd.access.jwt_tokens import JwtTokens
+
+    return JwtTokens(options)
 
 
 class LogIn(NamedTuple):
@@ -172,8 +207,8 @@ class Authenticator:
         secret = found.state.token_secret
         if self._tokens.needs_secret and not secret:
             secret = await self._make_secret()
-        grounds = Grounds(name, found.password_revision, found.state.auth_revision, secret)
-        return LogIn(self._tokens.issue(grounds, self._clock()), found.revision)
+        subject = TokenSubject(name, found.password_revision, found.state.auth_revision, secret)
+        return LogIn(self._tokens.issue(subject, self._clock()), found.revision)
 
     async def _make_secret(self) -> bytes:
         """Creates the token secret of a cluster that started with users and roles from an etcd."""

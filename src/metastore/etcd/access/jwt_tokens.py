@@ -19,8 +19,8 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from metastore.etcd.access.tokens import (
     TOKEN_CHARACTERS_MAX,
     Claims,
-    Grounds,
     TokenSpecInvalid,
+    TokenSubject,
 )
 from metastore.etcd.calls import ApiError, Status
 from metastore.transport.protocol.etcd_options import TOKEN_TTL_S, parse_duration_s
@@ -70,13 +70,13 @@ class JwtTokens:
         self._signing, self._checking = keys
         self._try_out()
 
-    def issue(self, grounds: Grounds, now_s: float) -> str:
+    def issue(self, subject: TokenSubject, now_s: float) -> str:
         """Returns a new token. Raises ApiError if the gateway has only the public key."""
         if self._signing is None:
             raise ApiError(Status.UNKNOWN, VERIFY_ONLY)
         claims = {
-            "username": grounds.user,
-            "revision": grounds.auth_revision,
+            "username": subject.user,
+            "revision": subject.auth_revision,
             "exp": int(now_s + self.ttl_s),
         }
         return jwt.encode(claims, self._signing, self._method)
@@ -105,7 +105,7 @@ class JwtTokens:
         if self._signing is None:
             return
         try:
-            token = self.issue(Grounds("", 0, 0, b""), 0.0)
+            token = self.issue(TokenSubject("", 0, 0, b""), 0.0)
         except (jwt.PyJWTError, ValueError, TypeError) as error:
             text = f"--auth-token: priv-key does not fit {self._method}: {error}"
             raise TokenSpecInvalid(text) from None

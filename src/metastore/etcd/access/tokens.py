@@ -46,7 +46,7 @@ class Claims(NamedTuple):
         return 0 < password_revision <= self.revision
 
 
-class Grounds(NamedTuple):
+class TokenSubject(NamedTuple):
     """The data from which a token is made."""
 
     user: str
@@ -66,7 +66,7 @@ class Tokens(Protocol):
     # If True, a token identifies its user even while auth is disabled, as in etcd.
     outlives_auth: bool
 
-    def issue(self, grounds: Grounds, now_s: float) -> str:
+    def issue(self, subject: TokenSubject, now_s: float) -> str:
         """Returns a new token. `now_s` is in seconds since 1970. Raises ApiError."""
         ...
 
@@ -86,10 +86,10 @@ class SimpleTokens:
     def __init__(self, ttl_s: float = TOKEN_TTL_S) -> None:
         self.ttl_s = ttl_s
 
-    def issue(self, grounds: Grounds, now_s: float) -> str:
-        parts = (grounds.user, grounds.password_revision, int(now_s))
+    def issue(self, subject: TokenSubject, now_s: float) -> str:
+        parts = (subject.user, subject.password_revision, int(now_s))
         data: bytes = msgpack.packb((*parts, secrets.token_bytes(RANDOM_BYTES)))
-        return _text_of(data + _signature(data, grounds.secret))
+        return _text_of(data + _signature(data, subject.secret))
 
     def read_or_none(self, token: str, secret: bytes) -> Claims | None:
         if not secret or len(token) > TOKEN_CHARACTERS_MAX:

@@ -1,4 +1,4 @@
-"""The beginning and the end of a call. unary_call.py and stream_call.py serve the rest.
+"""One gRPC call, from its first byte to its status.
 
 A service raises ApiError to fail a call. Any other exception is a bug in MetaStore: it is logged
 and ends only that call. The error texts are those of etcd.
@@ -6,13 +6,17 @@ and ends only that call. The error texts are those of etcd.
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine
+from collections import deque
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import aclosing
 from typing import Any, Protocol
 
 from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.grpc import heads
+from metastore.etcd.grpc.framing import MessageReader, decoded, framed, whole_message_or_none
 from metastore.etcd.grpc.heads import Head
-from metastore.etcd.grpc.running import Running
+from metastore.etcd.grpc.running import RunningCalls
+from metastore.etcd.http2.frames import WINDOW_DEFAULT
 from metastore.etcd.metrics import Metrics
 
 FAILED = "etcdserver: the gateway failed to answer; its log says why"
@@ -20,10 +24,12 @@ NO_MESSAGE = "EOF"  # the text of etcd for a call that ends before its only mess
 TOO_LATE = "context deadline exceeded"
 UNFINISHED = "metastore: the request did not arrive completely in time; send it again"
 
+MESSAGES_AT_ONCE = 32  # of one stream, before other calls run
+
 _log = logging.getLogger("metastore.etcd.grpc")
 
 
-class Connection(Protocol):
+class CallConnection(Protocol):
     """The functions of a connection that a call uses."""
 
     def send(
@@ -62,10 +68,10 @@ class Call:
 
     def __init__(
         self,
-        connection: Connection,
+        connection: CallConnection,
         stream_id: int,
         head: Head,
-        running: Running,
+        running: RunningCalls,
         metrics: Metrics,
     ) -> None:
         """Raises ApiError if the call must not start."""
@@ -164,3 +170,182 @@ class Call:
         """Cancels the task, unless the call ends from within that task."""
         if self._task is not None and self._task is not asyncio.current_task():
             self._task.cancel()
+
+
+class UnaryCall(Call):
+    """A call with one message in each direction. Nearly all calls are of this kind."""
+
+    __slots__ = ("_has_request", "_reader")
+
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self._has_request = False
+        self._reader: MessageReader | None = None  # only if the message arrives in parts
+
+    def receive(self, data: bytes, is_complete: bool) -> None:
+        if self._is_over or self._has_request:
+            return
+        try:
+            message = None if self._reader else whole_message_or_none(data)
+            if message is None:
+                message = self._read_part(data)
+            if message is not None:
+                self._has_request = True
+                self._serve(message)
+            elif is_complete:
+                raise ApiError(Status.UNKNOWN, NO_MESSAGE)
+        except Exception as error:
+            self._on_exception(error)
+
+    def lacks_request(self) -> bool:
+        return not self._has_request
+
+    def _read_part(self, data: bytes) -> bytes | None:
+        """Adds bytes and returns the message if it is complete. Raises ApiError."""
+        reader = self._reader
+        if reader is None:
+            reader = self._reader = MessageReader(self._head.encoding)
+        if messages := reader.take(data):
+            return messages[0]
+        if reader.missing_bytes:
+            self._running.hold(self, reader.expected_bytes)
+            self._connection.make_room(self._id, reader.missing_bytes)
+        return None
+
+    def _serve(self, message: bytes) -> None:
+        self._metrics.received(len(message))
+        self._running.hold(self, len(message))
+        method, caller = self._head.method, self._head.caller
+        request = decoded(method, message)
+        if method.start is None or not method.start(request, caller, self):
+            self._start_task(self._ask, request)
+
+    async def _ask(self, request: Any) -> None:
+        self._respond(await self._head.method.handler(request, self._head.caller))
+
+    # For a service that needs no task, see calls.DirectCall
+
+    def answer(self, outcome: Any) -> None:
+        if isinstance(outcome, Exception):
+            self._on_exception(outcome)
+        else:
+            self._respond(outcome)
+
+    def has_ended(self) -> bool:
+        return self._is_over
+
+    def _respond(self, reply: Any) -> None:
+        data = reply.SerializeToString()
+        if not self._is_over:
+            self._metrics.sent(len(data))
+            self._connection.send(
+                self._id, headers=heads.HEADERS, data=framed(data), trailers=heads.OK
+            )
+            self._end(Status.OK)
+
+
+class StreamCall(Call):
+    """A call with a stream of messages, in one direction or in both."""
+
+    __slots__ = ("_arrived", "_flushed", "_is_complete", "_messages", "_method", "_reader")
+
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self._method = self._head.method
+        self._reader = MessageReader(self._head.encoding)
+        self._messages: deque[bytes] = deque()  # not read by the service yet
+        self._is_complete = False  # the request
+        self._arrived: asyncio.Future[None] | None = None  # done when a message has arrived
+        self._flushed: asyncio.Future[None] | None = None  # done when all data has been sent
+        if self._method.takes_stream:
+            self._start_task(self._serve, self._requests())
+
+    # From the connection
+
+    def receive(self, data: bytes, is_complete: bool) -> None:
+        if self._is_over:
+            return
+        self._is_complete = is_complete
+        try:
+            messages = self._reader.take(data) if data else ()
+            for message in messages:
+                self._metrics.received(len(message))
+            if self._method.takes_stream:
+                self._messages.extend(messages)
+                self._wake_reader()
+            elif messages and self._task is None:
+                self._running.hold(self, len(messages[0]))
+                self._start_task(self._serve, decoded(self._method, messages[0]))
+            elif is_complete and self._task is None:
+                raise ApiError(Status.UNKNOWN, NO_MESSAGE)
+            if not self._method.takes_stream and (missing := self._reader.missing_bytes):
+                self._running.hold(self, self._reader.expected_bytes)
+                self._connection.make_room(self._id, missing)
+            elif not self._messages:
+                self._make_room_for_next()
+        except ApiError as fault:
+            self.fail(fault)
+
+    def lacks_request(self) -> bool:
+        return self._task is None
+
+    def on_flushed(self) -> None:
+        if self._flushed is not None and not self._flushed.done():
+            self._flushed.set_result(None)
+
+    # Serving
+
+    async def _serve(self, request: Any) -> None:
+        # The generator is closed with the call, so a watch ends as soon as its client disconnects.
+        async with aclosing(self._method.handler(request, self._head.caller)) as replies:
+            count = 0
+            async for reply in replies:
+                await self._write(reply.SerializeToString())
+                count += 1
+                if count % MESSAGES_AT_ONCE == 0:
+                    await asyncio.sleep(0)  # one stream must not stop all others
+        headers = b"" if self._has_headers else heads.HEADERS
+        self._connection.send(self._id, headers=headers, trailers=heads.OK)
+        self._end(Status.OK)
+
+    async def _write(self, data: bytes) -> None:
+        """Sends one message. Returns when the next message can be sent."""
+        self._metrics.sent(len(data))
+        headers = b"" if self._has_headers else heads.HEADERS
+        self._has_headers = True
+        if not self._connection.send(self._id, headers=headers, data=framed(data)):
+            self._flushed = asyncio.get_running_loop().create_future()
+            await self._flushed
+        await self._connection.until_writable()
+
+    async def _requests(self) -> AsyncIterator[Any]:
+        """Yields the messages of the client. An invalid message ends the call, even if the service
+        reads in another task and ignores the error."""
+        count = 0
+        while True:
+            while self._messages:
+                count += 1
+                if count % MESSAGES_AT_ONCE == 0:
+                    await asyncio.sleep(0)  # one stream must not stop all others
+                try:
+                    request = decoded(self._method, self._messages.popleft())
+                except ApiError as fault:
+                    self.fail(fault)
+                    raise
+                yield request
+            if self._is_complete:
+                return
+            self._make_room_for_next()
+            self._arrived = asyncio.get_running_loop().create_future()
+            await self._arrived
+
+    def _make_room_for_next(self) -> None:
+        """Lets the client send more of a stream. While the service has unread messages, the client
+        must wait."""
+        if self._method.takes_stream and not self._is_complete:
+            size = max(self._reader.missing_bytes, WINDOW_DEFAULT // 2)
+            self._connection.make_room(self._id, size)
+
+    def _wake_reader(self) -> None:
+        if self._arrived is not None and not self._arrived.done():
+            self._arrived.set_result(None)

@@ -6,11 +6,10 @@ A request has a method, a caller, a deadline and an encoding. A response has a s
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
-from metastore.etcd.calls import ApiError, Caller, Method, Status
+from metastore.etcd.calls import ApiError, Caller, Method, Peer, Status
 from metastore.etcd.grpc.framing import ENCODINGS, IDENTITY
 from metastore.etcd.http2.fields import Field, write_fields
 from metastore.etcd.http2.requests import Request, read_request
-from metastore.etcd.listener.peers import Peer
 
 _CONTENT_TYPE = b"application/grpc"
 _TIMEOUT_DIGITS_MAX = 8
@@ -27,7 +26,7 @@ class Head(NamedTuple):
     timeout_s: float  # 0.0 if the client has set no deadline
 
 
-class Refusal(NamedTuple):
+class InvalidCall(NamedTuple):
     """The error of an invalid call, and the HTTP status of its response."""
 
     fault: ApiError
@@ -58,18 +57,18 @@ class Methods:
 
 def head_reader(
     methods: Methods, peer: Peer
-) -> Callable[[Sequence[Field]], Head | Refusal | Request]:
+) -> Callable[[Sequence[Field]], Head | InvalidCall | Request]:
     """Returns the function that reads the requests of a connection from `peer`. The function
     returns a Request if the request is not gRPC."""
 
-    def read(fields: Sequence[Field]) -> Head | Refusal | Request:
+    def read(fields: Sequence[Field]) -> Head | InvalidCall | Request:
         request = read_request(fields)
         texts = dict(reversed(request.fields))  # the first of repeated fields counts
         if not texts.get(b"content-type", b"").startswith(_CONTENT_TYPE):
             return request
         if request.method != b"POST":
             text = f"http2: invalid method {request.method.decode(errors='replace')!r}"
-            return Refusal(ApiError(Status.INTERNAL, text), b"405")
+            return InvalidCall(ApiError(Status.INTERNAL, text), b"405")
         try:
             method = methods.find(request.path)
             encoding = texts.get(b"grpc-encoding", IDENTITY)
@@ -78,7 +77,7 @@ def head_reader(
                 raise ApiError(Status.UNIMPLEMENTED, text)
             timeout_s = _timeout_of(texts.get(b"grpc-timeout"))
         except ApiError as fault:
-            return Refusal(fault)
+            return InvalidCall(fault)
         return Head(method, _caller_of(texts, peer), encoding, timeout_s)
 
     return read

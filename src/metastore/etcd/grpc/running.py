@@ -26,7 +26,7 @@ class RunningCall(Protocol):
         ...
 
 
-class Running:
+class RunningCalls:
     """All running calls. `has_leader` is the last state that the node reported."""
 
     def __init__(

@@ -9,20 +9,19 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, Protocol
 
-from metastore.etcd.calls import ApiError
-from metastore.etcd.grpc.call import Connection
-from metastore.etcd.grpc.running import Running
+from metastore.etcd.calls import ApiError, Peer
+from metastore.etcd.grpc.call import CallConnection
+from metastore.etcd.grpc.running import RunningCalls
 from metastore.etcd.http2.fields import Field, write_fields
 from metastore.etcd.http2.frames import WINDOW_DEFAULT, ErrorCode
 from metastore.etcd.http2.requests import FORBIDDEN_FIELDS, Request
 from metastore.etcd.http2.sending import NO_TRAILERS
-from metastore.etcd.listener.peers import Peer
 
 _NOT_PASSED_ON = (b"content-length", b"te")  # the body is passed on in chunks
 _WITHOUT_BODY = (b"204", b"304")
 
 
-class WebConnection(Connection, Protocol):
+class WebConnection(CallConnection, Protocol):
     """The parts of a connection that a request for the HTTP server uses."""
 
     peer: Peer
@@ -45,7 +44,7 @@ class WebRequest(asyncio.Transport):
         connection: WebConnection,
         stream_id: int,
         request: Request,
-        running: Running,
+        running: RunningCalls,
         make_protocol: Callable[[], asyncio.Protocol],
     ) -> None:
         """Raises ApiError if the request must not start."""

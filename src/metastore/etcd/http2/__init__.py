@@ -3,12 +3,9 @@
     frames      constants, and the encoding of a frame (RFC 9113)
     huffman     the decoder of Huffman-coded strings (RFC 7541)
     fields      HPACK: decodes and encodes header fields (RFC 7541)
-    requests    checks of the header fields of a request
-    blocks      header fields that span several frames, and a cache of repeated requests
-    streams     one request and its response, with flow control
-    sending     the frames of responses, and the windows of the client
-    events      what ServerConnection.receive returns
-    connection  the connection itself, with all limits
+    requests    assembles, checks and caches the header fields of requests
+    sending     streams, the frames of their responses, and the windows of the client
+    connection  the connection itself, with its events and all limits
 
 No module here waits, reads the system clock or depends on gRPC.
 """

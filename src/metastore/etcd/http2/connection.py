@@ -7,10 +7,8 @@ because a client with many cancelled calls may also have watches there.
 
 import struct
 from collections.abc import Callable, Sequence
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
 
-from metastore.etcd.http2.blocks import Blocks
-from metastore.etcd.http2.events import Abandoned, Event, Failed, Flushed, Opened, Received
 from metastore.etcd.http2.fields import EMPTY_TABLE, TABLE_BYTES_DEFAULT, Field
 from metastore.etcd.http2.frames import (
     FRAME_BYTES_DEFAULT,
@@ -29,9 +27,10 @@ from metastore.etcd.http2.frames import (
     read_header,
     unpadded,
 )
-from metastore.etcd.http2.requests import RequestMalformed
-from metastore.etcd.http2.sending import Sending, reset
-from metastore.etcd.http2.streams import Stream
+from metastore.etcd.http2.requests import Blocks, RequestMalformed
+from metastore.etcd.http2.sending import Sending, Stream, reset
+
+T = TypeVar("T")
 
 # Frames without a request that a client may send in one second. Each frame costs some microseconds,
 # so a flood of them costs a few per cent of a core.
@@ -52,7 +51,43 @@ _PADDED, _PRIORITY, _ACK = int(Flag.PADDED), int(Flag.PRIORITY), int(Flag.ACK)
 _U32 = struct.Struct(">I")
 _SETTING = struct.Struct(">HI")
 
-T = TypeVar("T")
+
+class Opened(NamedTuple, Generic[T]):
+    """A request began. If `is_complete` is true, the request has no content."""
+
+    stream_id: int
+    request: T
+    is_complete: bool
+
+
+class Received(NamedTuple):
+    """A part of the content of a request. The last part has `is_complete` and may be empty."""
+
+    stream_id: int
+    data: bytes
+    is_complete: bool
+
+
+class Abandoned(NamedTuple):
+    """The stream was reset. Nothing can be sent on it any more."""
+
+    stream_id: int
+
+
+class Flushed(NamedTuple):
+    """All data of a response has been sent, after some of the data had to wait."""
+
+    stream_id: int
+
+
+class Failed(NamedTuple):
+    """The client broke a rule of HTTP/2. The caller writes the output and closes the connection."""
+
+    code: ErrorCode
+    reason: str
+
+
+Event: TypeAlias = Opened[T] | Received | Abandoned | Flushed | Failed
 
 
 class ServerConnection(Generic[T]):

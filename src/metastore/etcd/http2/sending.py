@@ -18,13 +18,68 @@ from metastore.etcd.http2.frames import (
     encode_frame,
     write_header,
 )
-from metastore.etcd.http2.streams import Stream
 
 _DATA, _HEADERS = int(FrameType.DATA), int(FrameType.HEADERS)
 _CONTINUATION = int(FrameType.CONTINUATION)
 _END_STREAM, _END_HEADERS = int(Flag.END_STREAM), int(Flag.END_HEADERS)
 _U32 = struct.Struct(">I")
 NO_TRAILERS = b"\x80"  # ends a response like trailers do; no valid block has these bytes
+
+
+class Stream:
+    """One request and its response, with flow control (RFC 9113, sections 5 and 6.9).
+
+    is_receiving: the client has not ended its request yet.
+    unsent: data that waits for the client's window, or None. `trailers` are sent after these data.
+    is_awaited: the event Flushed must follow when `unsent` is empty.
+    is_queued: the stream waits for its turn to use the connection's window.
+    """
+
+    __slots__ = (
+        "_sent_bytes",
+        "id",
+        "is_awaited",
+        "is_queued",
+        "is_receiving",
+        "opened_s",
+        "receive_window",
+        "send_window",
+        "trailers",
+        "unsent",
+    )
+
+    def __init__(
+        self, stream_id: int, receive_window: int, send_window: int, opened_s: float
+    ) -> None:
+        self.id = stream_id
+        self.opened_s = opened_s
+        self.is_receiving = True
+        self.is_queued = False
+        self.is_awaited = False
+        self.receive_window = receive_window
+        self.send_window = send_window
+        self.unsent: deque[bytes] | None = None
+        self.trailers = b""
+        self._sent_bytes = 0  # bytes of the first piece of `unsent` that were sent
+
+    def keep(self, data: bytes) -> None:
+        """Adds data to `unsent`."""
+        if self.unsent is None:
+            self.unsent = deque()
+        self.unsent.append(data)
+
+    def take(self, size: int) -> bytes:
+        """Removes and returns up to `size` bytes of the first piece in `unsent`."""
+        if not self.unsent:
+            return b""
+        piece, start = self.unsent[0], self._sent_bytes
+        end = start + size
+        if end >= len(piece):
+            self.unsent.popleft()
+            self._sent_bytes = 0
+        else:
+            self._sent_bytes = end
+        return piece[start:end]
 
 
 class Sending:

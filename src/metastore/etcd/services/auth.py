@@ -28,7 +28,7 @@ PERMISSION_UNKNOWN = "metastore: unknown type of permission"
 _PERMISSIONS = frozenset(map(int, Permission))
 
 
-class Auth:
+class AuthService:
     """Implements `etcdserverpb.Auth`. The link identifies callers with the same `authenticator`."""
 
     def __init__(self, link: NodeClient, authenticator: Authenticator) -> None:

@@ -8,8 +8,8 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 from metastore.base import clock
-from metastore.etcd.calls import ApiError, Caller, Starting, Status
-from metastore.etcd.failures import AnswerTooLarge
+from metastore.etcd.calls import ApiError, Caller, DirectCall, Status
+from metastore.etcd.failures import ResultTooLarge
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.protocol.messages import rpc
 from metastore.etcd.services import ranges
@@ -52,7 +52,7 @@ _RANGE = validation.RANGE
 _COUNT_ONLY = int(Flag.COUNT_ONLY)
 
 
-class Kv:
+class KvService:
     """Implements `etcdserverpb.KV`."""
 
     def __init__(self, link: NodeClient) -> None:
@@ -81,7 +81,7 @@ class Kv:
 
         try:
             return await ask(operation)
-        except AnswerTooLarge:
+        except ResultTooLarge:
             return await ranges.collect_sorted(ask, operation)
 
     async def _range_in_pages(
@@ -121,7 +121,7 @@ class Kv:
         self._link.fill_header(last.range_response.header, held[1])
         yield last
 
-    def start_range(self, request: Any, caller: Caller, call: Starting) -> bool:
+    def start_range(self, request: Any, caller: Caller, call: DirectCall) -> bool:
         """Starts the read of one key."""
         operation = to_range(request)
         is_single = operation[0] == _RANGE and not operation[2]
@@ -143,7 +143,7 @@ class Kv:
         level = ReadLevel.LOCAL if request.serializable else ReadLevel.LINEARIZABLE
         return self._link.ask_shared(caller, operation, take, call.has_ended, level=level)
 
-    def start_put(self, request: Any, caller: Caller, call: Starting) -> bool:
+    def start_put(self, request: Any, caller: Caller, call: DirectCall) -> bool:
         """Starts a small put that returns no previous value."""
         operation = to_put(request)
         if operation[4] or len(operation[1]) + len(operation[2]) > SHARED_BYTES_MAX:

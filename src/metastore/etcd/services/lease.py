@@ -23,7 +23,7 @@ RENEWALS_TOGETHER_MAX = 1000  # in one request
 CHOSEN_MIN, CHOSEN_MAX = 1 << 53, (1 << 63) - 1
 
 
-class Lease:
+class LeaseService:
     """Implements `etcdserverpb.Lease`."""
 
     def __init__(self, link: NodeClient) -> None:

@@ -35,7 +35,7 @@ _VERSION = re.compile(r"(0|[1-9]\d*)\.(0|[1-9]\d*)(\.(0|[1-9]\d*))?")
 Snapshots = Callable[[Caller], AsyncIterator[Any]]
 
 
-class Maintenance:
+class MaintenanceService:
     """Implements `etcdserverpb.Maintenance`. `snapshots` returns the messages of one snapshot.
     `moves_need_root` is for a cluster with a secret. etcd lets everybody move the leader."""
 

@@ -11,7 +11,7 @@ from operator import itemgetter
 from typing import Any
 
 from metastore.etcd.calls import ApiError, Status
-from metastore.etcd.failures import AnswerTooLarge
+from metastore.etcd.failures import ResultTooLarge
 from metastore.transport.protocol import validation
 from metastore.transport.protocol.schema import Flag, Operation, Result, SortOrder, SortTarget
 
@@ -49,7 +49,7 @@ async def pages(
     while True:
         try:
             part = await ask((validation.RANGE, key, range_end, page_limit, revision, flags))
-        except AnswerTooLarge:
+        except ResultTooLarge:
             if page_limit == 1:
                 raise
             page_limit = max(1, page_limit // 8)

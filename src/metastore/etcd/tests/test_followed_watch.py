@@ -11,7 +11,7 @@ from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.followed_watch import FollowedWatch
 from metastore.etcd.node_client import NodeClient, WatchCompacted
 from metastore.etcd.protocol.messages import rpc
-from metastore.etcd.services.watch.subscription import Held, Subscription, Wanted
+from metastore.etcd.services.watch.subscription import BufferedBytes, Subscription, WatchSpec
 from metastore.etcd.tests.scripted_link import READ, cluster_of, eventually, play
 from metastore.node.services import watch_service
 from metastore.transport.protocol import member_ops, schema, watch_frames
@@ -225,8 +225,8 @@ def test_a_watch_on_a_replacement_cluster_starts_at_the_revision_of_that_cluster
         cluster.revision = 5
         cluster.sessions.clear()
         cluster[1].break_connections()
-        wanted = Wanted.from_request(rpc.WatchCreateRequest(key=b"k"))
-        watcher = Subscription(link, 0, wanted, Held(), lambda _: None)
+        wanted = WatchSpec.from_request(rpc.WatchCreateRequest(key=b"k"))
+        watcher = Subscription(link, 0, wanted, BufferedBytes(), lambda _: None)
         await eventually(lambda: watcher.created_revision > 0)
         assert (watcher.created_revision, watcher.next_revision) == (5, 6)
         assert link.revision == 0  # no reply of the new cluster yet

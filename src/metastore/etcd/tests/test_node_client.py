@@ -9,7 +9,7 @@ from metastore.client.connections import routing
 from metastore.etcd import failures
 from metastore.etcd import node_client as link_module
 from metastore.etcd.calls import ApiError, Status
-from metastore.etcd.node_client import AnswerTooLarge, NodeClient
+from metastore.etcd.node_client import NodeClient, ResultTooLarge
 from metastore.etcd.tests.scripted_link import CALLER, PLAY_S, PUT, READ, cluster_of, play
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ReadLevel
@@ -260,7 +260,7 @@ def test_a_too_large_reply_raises_answer_too_large(monkeypatch: pytest.MonkeyPat
 
     async def body(link: NodeClient) -> None:
         await link.ask(CALLER, schema.put(b"k", bytes(2000)))
-        with pytest.raises(AnswerTooLarge):
+        with pytest.raises(ResultTooLarge):
             await link.ask(CALLER, READ)
 
     with cluster_of(1) as cluster:

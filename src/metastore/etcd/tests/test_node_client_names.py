@@ -8,8 +8,7 @@ import pytest
 
 from metastore.client.tests.fake_cluster import FakeCluster
 from metastore.etcd import node_client as link_module
-from metastore.etcd.access.identity import Identity
-from metastore.etcd.calls import ApiError, Caller
+from metastore.etcd.calls import ApiError, Caller, Identity
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.tests.scripted_link import CALLER, PUT, READ, cluster_of, eventually, play
 from metastore.transport.protocol import auth_ops, schema

@@ -1,40 +1,151 @@
 """The HTTP/1.1 server: the JSON gateway for the table of methods, and the pages for operators.
 
 The listener passes the connections to this server, each with its own protocol. An unknown path
-returns 404 with plain text, as in etcd.
+returns 404 with plain text, as in etcd. A service reports errors as ApiError. Every other exception
+is a bug: it is logged, and ends only its call.
 """
 
 import asyncio
 import logging
 import posixpath
-from collections.abc import Awaitable, Callable, Iterable, MutableMapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, MutableMapping
+from contextlib import aclosing, contextmanager
+from functools import partial
 from typing import Any
 
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
-from metastore.etcd.calls import ApiError, Caller, Method
-from metastore.etcd.grpc.running import Running
+from metastore.etcd.calls import ApiError, Caller, Method, Status
+from metastore.etcd.grpc.call import FAILED, TOO_LATE
+from metastore.etcd.grpc.running import RunningCalls
 from metastore.etcd.metrics import Metrics
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.web import limits
-from metastore.etcd.web.answers import (
+from metastore.etcd.web.browsers import BrowserRules
+from metastore.etcd.web.health import HealthPages, Page
+from metastore.etcd.web.incoming import BadRequest, Incoming, caller_of, timeout_s_of
+from metastore.etcd.web.outgoing import (
     HEADERS,
     NOT_FOUND,
     NOT_FOUND_OF_CALLS,
     WRONG_METHOD,
+    Outgoing,
+    WebSocket,
     plain,
     refusal,
 )
-from metastore.etcd.web.browsers import BrowserRules
-from metastore.etcd.web.call_headers import caller_of
-from metastore.etcd.web.calls import Handler, handler_of
-from metastore.etcd.web.health import Health, Page
 from metastore.etcd.web.paths import PATHS, PREFIXES
+
+Handler = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]
+Serve = Callable[[Method, Incoming, Outgoing, Caller], Awaitable[web.StreamResponse]]
 
 CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 
 _log = logging.getLogger("metastore.etcd.web")
+
+
+def handler_of(method: Method, metrics: Metrics, running: RunningCalls) -> Handler:
+    """Returns the handler of a method. The handler counts the call, limits its time, and always
+    returns a response, unless the client has left."""
+    serve: Serve = _serve_stream if method.sends_stream else _serve_once
+    is_stream = method.is_stream
+    counts = metrics.of(method)
+
+    async def handle(request: web.BaseRequest) -> web.StreamResponse:
+        socket = None if request.method == "POST" else WebSocket(request, metrics)
+        if socket is not None and not (method.takes_stream and socket.is_valid):
+            return plain(WRONG_METHOD + "\n", 405)
+        outgoing = (
+            Outgoing(request, metrics, is_stream=method.sends_stream) if socket is None else socket
+        )
+        call = None
+        counts.begin()
+        try:
+            caller = caller_of(request)
+            timeout_s = timeout_s_of(request.headers)
+            call = _WebCall(is_stream, caller.requires_leader)
+            with _registered(running, call):
+                read = None if socket is None else socket.read
+                incoming = Incoming(method, request, metrics, partial(running.hold, call), read)
+                response = await _in_time(timeout_s, serve(method, incoming, outgoing, caller))
+            counts.end(Status.OK)
+            return response
+        except ApiError as error:
+            fault = error
+        except asyncio.CancelledError:
+            if call is None or call.fault is None:
+                counts.end(Status.CANCELLED)
+                raise  # the client has left, so no response is needed
+            fault = call.fault
+        except Exception as error:
+            if isinstance(error, ConnectionError) and outgoing.is_cut:
+                counts.end(Status.CANCELLED)
+                raise
+            _log.exception("a call failed", extra={"method": method.path})
+            fault = ApiError(Status.INTERNAL, FAILED)
+        counts.end(fault.code)
+        return await outgoing.refuse(fault, is_answered_once=isinstance(fault, BadRequest))
+
+    return handle
+
+
+class _WebCall:
+    """Implements running.RunningCall for the current task. `fault` is the error that ended the
+    call."""
+
+    def __init__(self, is_stream: bool, requires_leader: bool) -> None:
+        self.is_stream = is_stream
+        self.requires_leader = requires_leader
+        self.held_bytes = 0
+        self.fault: ApiError | None = None
+        self._task = asyncio.current_task()
+
+    def fail(self, fault: ApiError) -> None:
+        if self.fault is None and self._task is not None:
+            self.fault = fault
+            self._task.cancel()
+
+
+@contextmanager
+def _registered(running: RunningCalls, call: _WebCall) -> Iterator[None]:
+    """Registers the call while the block runs. Raises ApiError if the call may not begin."""
+    running.begin(call)
+    try:
+        yield
+    finally:
+        running.ended(call)
+
+
+async def _in_time(
+    timeout_s: float | None, serving: Awaitable[web.StreamResponse]
+) -> web.StreamResponse:
+    """Raises ApiError if the time limit of the caller is exceeded."""
+    try:
+        async with asyncio.timeout(timeout_s) as timeout:
+            return await serving
+    except TimeoutError:
+        if not timeout.expired():
+            raise
+        raise ApiError(Status.DEADLINE_EXCEEDED, TOO_LATE) from None
+
+
+async def _serve_once(
+    method: Method, incoming: Incoming, outgoing: Outgoing, caller: Caller
+) -> web.StreamResponse:
+    return outgoing.reply(await method.handler(await incoming.message(), caller))
+
+
+async def _serve_stream(
+    method: Method, incoming: Incoming, outgoing: Outgoing, caller: Caller
+) -> web.StreamResponse:
+    requests = await (incoming.messages() if method.takes_stream else incoming.message())
+    # The generator is closed with the call, not by the garbage collector. So a watch ends when its
+    # client leaves.
+    async with aclosing(method.handler(requests, caller)) as replies:
+        async for reply in replies:
+            await outgoing.send(reply)
+    return await outgoing.finish()
 
 
 class WebApp:
@@ -55,13 +166,13 @@ class WebApp:
         """`dashboard` is a path, and the handler for this path and all paths below it. `admit`
         raises ApiError if a caller may not read the metrics."""
         self._admit = admit
-        self._running = Running(limits.CALLS_MAX, bodies_bytes_max)
+        self._running = RunningCalls(limits.CALLS_MAX, bodies_bytes_max)
         self._calls: dict[str, Handler] = {}
         for method in methods:
             handler = handler_of(method, metrics, self._running)
             for path in PATHS.get((method.service, method.name), ()):
                 self._calls.update((prefix + path, handler) for prefix in PREFIXES)
-        health = Health(link, metrics)
+        health = HealthPages(link, metrics)
         self._pages = health.pages()
         self._metrics_page = health.metrics
         self._rules = rules or BrowserRules()

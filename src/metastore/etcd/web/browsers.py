@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 from aiohttp import web
 
 from metastore.etcd.calls import ApiError, Status
-from metastore.etcd.web.call_headers import caller_of
+from metastore.etcd.web.incoming import caller_of
 
 FOREIGN_PAGE = "metastore: requests of web pages from other origins are refused"
 UNSAFE_NAME = (

@@ -11,8 +11,8 @@ from aiohttp import web
 from metastore.etcd.calls import ApiError
 from metastore.etcd.metrics import Metrics
 from metastore.etcd.node_client import NodeClient
-from metastore.etcd.web.answers import HEADERS, answer, json_bytes, plain
 from metastore.etcd.web.limits import CHECK_S
+from metastore.etcd.web.outgoing import HEADERS, answer, json_bytes, plain
 from metastore.health.statuses import is_on
 from metastore.health.verdict import ALL_ALARMS, why_not_alive, why_unhealthy
 from metastore.metrics.node_metrics import CONTENT_TYPE
@@ -25,7 +25,7 @@ Check = Callable[[], Awaitable[str]]  # returns the reason for a failure, or "" 
 Page = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]
 
 
-class Health:
+class HealthPages:
     """The handlers of GET requests."""
 
     def __init__(self, link: NodeClient, metrics: Metrics) -> None:

@@ -1,32 +1,39 @@
-"""Reads the messages of one request from its body, and no more of the body than necessary.
+"""Reads the headers and the messages of one request, and no more of its body than necessary.
 
-Used by calls.py.
+etcd's gateway converts the headers to gRPC metadata: `Authorization` keeps its name, and
+`Grpc-Metadata-X` becomes `x`.
 """
 
 import asyncio
 import codecs
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from typing import Any
 
 from aiohttp import web
 from aiohttp.web_protocol import RequestPayloadError
 
-from metastore.etcd.calls import ApiError, Method, Status
+from metastore.etcd.calls import ApiError, Caller, Method, Peer, Status
 from metastore.etcd.grpc.call import UNFINISHED
 from metastore.etcd.grpc.limits import MESSAGE_BYTES_MAX
 from metastore.etcd.metrics import Metrics
 from metastore.etcd.web import limits
-from metastore.etcd.web.json_messages import to_message
-from metastore.etcd.web.json_text import JsonStream, Malformed, first_value, text_of
+from metastore.etcd.web.json_messages import JsonStream, Malformed, first_value, text_of, to_message
 from metastore.etcd.web.limits import BODY_BYTES_MAX
 
 _NO_MORE = object()
 
+TIMEOUT = "Grpc-Timeout"
+_METADATA = "Grpc-Metadata-"
+TOKEN, TOKEN_OF_HTTP, HAS_LEADER = "token", "authorization", "hasleader"
+_UNITS_S = {"H": 3600.0, "M": 60.0, "S": 1.0, "m": 1e-3, "u": 1e-6, "n": 1e-9}
+_DIGITS_MAX = 8  # as in gRPC
+_UNKNOWN_PEER = Peer("")
+
 _log = logging.getLogger("metastore.etcd.web")
 
 
-class RequestRefused(ApiError):
+class BadRequest(ApiError):
     """Raised for an invalid request, whose call never begins."""
 
 
@@ -50,22 +57,22 @@ class Incoming:
         self._metrics = metrics
 
     async def message(self) -> Any:
-        """Returns the only message of the body. Raises RequestRefused."""
+        """Returns the only message of the body. Raises BadRequest."""
         try:
             return self._decoded(await read_json(self._request, self._hold))
         except Malformed as error:
-            raise RequestRefused(Status.INVALID_ARGUMENT, str(error)) from None
+            raise BadRequest(Status.INVALID_ARGUMENT, str(error)) from None
 
     async def messages(self) -> AsyncIterator[Any]:
         """Waits for the first message of the body, and returns an iterator of all messages. The
-        client may keep the body open as long as it likes. Raises RequestRefused."""
+        client may keep the body open as long as it likes. Raises BadRequest."""
         values = self._values()
         try:
             first = await anext(values, _NO_MORE)
             first_messages = [] if first is _NO_MORE else [self._decoded(first)]
         except (Malformed, RequestPayloadError) as error:
             # etcd gives this error no code of its own.
-            raise RequestRefused(Status.UNKNOWN, str(error)) from None
+            raise BadRequest(Status.UNKNOWN, str(error)) from None
         return self._all(first_messages, values)
 
     async def _all(self, first: list[Any], values: AsyncIterator[Any]) -> AsyncIterator[Any]:
@@ -104,7 +111,7 @@ class Incoming:
 
 async def read_json(request: web.BaseRequest, hold: Callable[[int], None]) -> Any:
     """Returns the first JSON value of the body, or None if the body is empty. `hold` is described
-    in Incoming. Raises RequestRefused."""
+    in Incoming. Raises BadRequest."""
     if (request.content_length or 0) > BODY_BYTES_MAX:
         raise _too_large(request.content_length or 0)
     pieces, size, deadline = [], 0, _deadline()
@@ -117,7 +124,7 @@ async def read_json(request: web.BaseRequest, hold: Callable[[int], None]) -> An
             pieces.append(piece)
         return first_value(text_of(b"".join(pieces)))
     except (Malformed, RequestPayloadError) as error:
-        raise RequestRefused(Status.INVALID_ARGUMENT, str(error)) from None
+        raise BadRequest(Status.INVALID_ARGUMENT, str(error)) from None
 
 
 def _deadline() -> float:
@@ -129,20 +136,52 @@ async def _next_piece(
     deadline: float | None,
     read: Callable[[], Awaitable[bytes]] | None = None,
 ) -> bytes:
-    """Returns more of the body, or b"" at its end. Raises RequestRefused at `deadline`."""
+    """Returns more of the body, or b"" at its end. Raises BadRequest at `deadline`."""
     if read is None and request.content.is_eof():  # avoids the cost of a timer
         return await request.content.readany()
     try:
         async with asyncio.timeout_at(deadline):
             return await (read or request.content.readany)()
     except TimeoutError:
-        raise RequestRefused(Status.DEADLINE_EXCEEDED, UNFINISHED) from None
+        raise BadRequest(Status.DEADLINE_EXCEEDED, UNFINISHED) from None
 
 
-def _too_large(size: int) -> RequestRefused:
+def _too_large(size: int) -> BadRequest:
     """Returns the error for a message that is too large. `size` is the size of the message, or of
     the body if the body was not read to the end of a message."""
-    return RequestRefused(
+    return BadRequest(
         Status.RESOURCE_EXHAUSTED,
         f"grpc: received message larger than max ({size} vs. {MESSAGE_BYTES_MAX})",
     )
+
+
+def caller_of(request: web.BaseRequest) -> Caller:
+    """Returns the caller. A token of Authenticate has no word like `Bearer` before it."""
+    headers = request.headers
+    token = headers.get(_METADATA + TOKEN)
+    if token is None:
+        token = headers.get(TOKEN_OF_HTTP)
+    if token is None:
+        token = headers.get(_METADATA + TOKEN_OF_HTTP, "")
+    transport = request.transport  # None if the client has left
+    peer = getattr(transport and transport.get_protocol(), "peer", _UNKNOWN_PEER)
+    return Caller(
+        token=token,
+        certificate_name=peer.certificate_name,
+        has_certificate=peer.has_certificate,
+        requires_leader=headers.get(_METADATA + HAS_LEADER) == "true",
+        address=request.remote or "",
+    )
+
+
+def timeout_s_of(headers: Mapping[str, str]) -> float | None:
+    """Returns the time limit in seconds, or None if there is no limit. Raises ApiError if the
+    header is not a valid time."""
+    text = headers.get(TIMEOUT, "")
+    if not text:
+        return None
+    digits, unit = text[:-1], text[-1]
+    is_number = digits.isascii() and digits.isdigit() and len(digits) <= _DIGITS_MAX
+    if not is_number or unit not in _UNITS_S:
+        raise ApiError(Status.INVALID_ARGUMENT, f"invalid grpc-timeout: {text}")
+    return int(digits) * _UNITS_S[unit] or None

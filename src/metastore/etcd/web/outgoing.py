@@ -1,25 +1,105 @@
-"""Sends the response of one call: a single message, or a stream of lines.
-
-Used by calls.py.
-"""
+"""HTTP responses in the format of etcd's JSON gateway: messages, streams of lines, and errors."""
 
 import asyncio
+import json
+from http import HTTPStatus
 from typing import Any
 
-from aiohttp import HttpVersion11, web
+from aiohttp import HttpVersion11, WSMsgType, web
 
-from metastore.etcd.calls import ApiError
+from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.metrics import Metrics
-from metastore.etcd.web.answers import (
-    HEADERS,
-    JSON,
-    answer,
-    last_line_of,
-    line_of,
-    refusal,
-    refusal_of_stream,
-)
 from metastore.etcd.web.json_messages import to_json
+from metastore.etcd.web.limits import BODY_BYTES_MAX
+
+JSON = "application/json"
+NOT_FOUND = "404 page not found"
+NOT_FOUND_OF_CALLS = "Not Found"  # etcd's text for unknown paths of calls
+WRONG_METHOD = "Method Not Allowed"
+
+# Headers of all responses. The pages that may use the API can come from another gateway of the
+# cluster. Requests of all other pages are refused before they are carried out (browsers.py).
+HEADERS = {
+    "Access-Control-Allow-Methods": "POST, GET, OPTIONS, PUT, DELETE",
+    "Access-Control-Allow-Origin": "*",
+    "Access-Control-Allow-Headers": "accept, content-type, authorization",
+    "Server": "metastore",
+}
+HTTP_STATUS = {
+    Status.OK: 200,
+    Status.CANCELLED: 408,
+    Status.UNKNOWN: 500,
+    Status.INVALID_ARGUMENT: 400,
+    Status.DEADLINE_EXCEEDED: 504,
+    Status.NOT_FOUND: 404,
+    Status.ALREADY_EXISTS: 409,
+    Status.PERMISSION_DENIED: 403,
+    Status.RESOURCE_EXHAUSTED: 429,
+    Status.FAILED_PRECONDITION: 400,
+    Status.ABORTED: 409,
+    Status.OUT_OF_RANGE: 400,
+    Status.UNIMPLEMENTED: 501,
+    Status.INTERNAL: 500,
+    Status.UNAVAILABLE: 503,
+    Status.DATA_LOSS: 500,
+    Status.UNAUTHENTICATED: 401,
+}
+
+
+def json_bytes(value: Any) -> bytes:
+    return json.dumps(value, separators=(",", ":"), ensure_ascii=False).encode()
+
+
+def answer(value: Any, status: int = 200) -> web.Response:
+    return web.Response(body=json_bytes(value), status=status, headers=HEADERS, content_type=JSON)
+
+
+def plain(text: str, status: int = 200, allow: str = "") -> web.Response:
+    """Returns a text for people and health probes, like Go's `http.Error`. `allow` is the HTTP
+    method that is allowed."""
+    headers = {**HEADERS, "X-Content-Type-Options": "nosniff"}
+    if allow:
+        headers["Allow"] = allow
+    return web.Response(text=text, status=status, headers=headers, content_type="text/plain")
+
+
+def refusal(error: ApiError) -> web.Response:
+    """Returns the error of a call with a single response, or of an invalid request."""
+    body = refusal_line(error)
+    return web.Response(
+        body=body, status=HTTP_STATUS[error.code], headers=HEADERS, content_type=JSON
+    )
+
+
+def refusal_line(error: ApiError) -> bytes:
+    return json_bytes({"error": error.message, "code": int(error.code), "message": error.message})
+
+
+def refusal_of_stream(error: ApiError) -> web.Response:
+    """Returns the error of a stream that has not sent anything yet."""
+    return web.Response(
+        body=last_line_of(error),
+        status=HTTP_STATUS[error.code],
+        headers=HEADERS,
+        content_type=JSON,
+    )
+
+
+def line_of(value: Any) -> bytes:
+    """Returns the line for one message of a stream."""
+    return json_bytes({"result": value}) + b"\n"
+
+
+def last_line_of(error: ApiError) -> bytes:
+    """Returns the last line of a stream that failed after it had begun."""
+    status = HTTP_STATUS[error.code]
+    inner = {
+        "grpc_code": int(error.code),
+        "http_code": status,
+        "message": error.message,
+        "http_status": HTTPStatus(status).phrase,
+    }
+    return json_bytes({"error": inner}) + b"\n"
 
 
 class Outgoing:
@@ -74,3 +154,51 @@ class Outgoing:
                 self._stream.enable_chunked_encoding()
             await self._stream.prepare(self._request)
         return self._stream
+
+
+class WebSocket(Outgoing):
+    """A stream over a WebSocket, as in etcd. Each message of the client is a part of the body. Each
+    line of the response is one message of the server."""
+
+    def __init__(self, request: web.BaseRequest, metrics: Metrics) -> None:
+        super().__init__(request, metrics, is_stream=True)
+        self._socket = web.WebSocketResponse(max_msg_size=BODY_BYTES_MAX, compress=False)
+
+    @property
+    def is_valid(self) -> bool:
+        """Whether the request opens a WebSocket."""
+        return self._request.method == "GET" and self._socket.can_prepare(self._request).ok
+
+    async def read(self) -> bytes:
+        """Returns the next message of the client, or b"" after the last one."""
+        await self._open()
+        message = await self._socket.receive()
+        if message.type not in (WSMsgType.TEXT, WSMsgType.BINARY):
+            return b""
+        data: bytes = message.data.encode() if isinstance(message.data, str) else message.data
+        return data + b"\n"
+
+    async def send(self, message: Any) -> None:
+        self._metrics.sent(message.ByteSize())
+        await self._send_line(line_of(to_json(message)))
+        await asyncio.sleep(0)  # a service with many messages at hand must not stop all others
+
+    async def finish(self) -> web.StreamResponse:
+        await self._socket.close()
+        return self._socket
+
+    async def refuse(self, error: ApiError, *, is_answered_once: bool) -> web.StreamResponse:
+        await self._open()
+        await self._send_line(refusal_line(error) if is_answered_once else last_line_of(error))
+        return await self.finish()
+
+    @property
+    def is_cut(self) -> bool:
+        return self._socket.closed or super().is_cut
+
+    async def _open(self) -> None:
+        if not self._socket.prepared:
+            await self._socket.prepare(self._request)
+
+    async def _send_line(self, line: bytes) -> None:
+        await self._socket.send_str(line.decode().removesuffix("\n"))

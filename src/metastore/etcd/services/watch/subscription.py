@@ -1,13 +1,13 @@
 """One watch of a client: its position, and its next responses.
 
-Read after watch_messages.py. A watcher mainly consists of the next revision that it needs. So it
+Read after messages.py. A watcher mainly consists of the next revision that it needs. So it
 can close its watch on the node at any time, drop the waiting events, and continue later.
-watch_stream.py decides when events are taken and sent.
+service.py decides when events are taken and sent.
 """
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any
@@ -18,8 +18,8 @@ from metastore.etcd.failures import WatchCompacted
 from metastore.etcd.followed_watch import FollowedWatch
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.protocol.messages import rpc
-from metastore.etcd.services.watch import watch_messages
-from metastore.etcd.services.watch.watch_messages import FRAGMENT_BYTES_MAX, EventEncoder
+from metastore.etcd.services.watch import messages
+from metastore.etcd.services.watch.messages import FRAGMENT_BYTES_MAX, EventEncoder
 from metastore.transport.protocol.etcd_options import PROGRESS_MS
 from metastore.transport.protocol.watch_frames import WatchEvent, WatchFlag
 
@@ -32,11 +32,14 @@ SLICE_BYTES = 64 << 10  # of a response with more events
 HELD_BYTES_MAX = 64 << 20
 FILTERS = {0: WatchFlag.NO_PUT, 1: WatchFlag.NO_DELETE}  # WatchCreateRequest.FilterType
 
+ASKED_MAX = 32  # progress reports that one stream requests at the same time
+ASK_AGAIN_S = 0.1  # pause before the next request to a node that has not reached the revision
 
-class Held:
+
+class BufferedBytes:
     """Counts the bytes that watchers hold for their reader, in one stream and in `all_streams`."""
 
-    def __init__(self, all_streams: "Held | None" = None) -> None:
+    def __init__(self, all_streams: "BufferedBytes | None" = None) -> None:
         self.bytes = 0
         self._all_streams = all_streams
 
@@ -47,10 +50,10 @@ class Held:
 
 
 @dataclass(slots=True)
-class Shared:
+class WatchResources:
     """The data and limits that all streams of a gateway share."""
 
-    held: Held = field(default_factory=Held)
+    held: BufferedBytes = field(default_factory=BufferedBytes)
     held_bytes_max: int = HELD_BYTES_MAX
     encoder: EventEncoder = field(default_factory=EventEncoder)
     notice_s: float = PROGRESS_MS / 1000  # between two progress notifications
@@ -59,7 +62,7 @@ class Shared:
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class WatchSpec:
     """The request of a client, with etcd's special cases resolved."""
 
     key: bytes
@@ -71,7 +74,7 @@ class Wanted:
     asked_revision: int  # the start revision as the client gave it; can be negative
 
     @classmethod
-    def from_request(cls, request: Any) -> "Wanted":
+    def from_request(cls, request: Any) -> "WatchSpec":
         """Converts a WatchCreateRequest. As in etcd, an empty key means the smallest key."""
         flags = int(WatchFlag.PREV_KV) if request.prev_kv else 0
         for kind in request.filters:
@@ -101,13 +104,13 @@ class Subscription:
         self,
         link: NodeClient,
         watch_id: int,
-        wanted: Wanted,
-        held: Held,
+        spec: WatchSpec,
+        held: BufferedBytes,
         on_news: Callable[["Subscription"], None],
     ) -> None:
         self.watch_id = watch_id
-        self.wanted = wanted
-        self.next_revision = wanted.start_revision  # 0: not known yet
+        self.spec = spec
+        self.next_revision = spec.start_revision  # 0: not known yet
         self.created_revision = 0  # 0: no node has accepted the watch yet
         self.sent_revision = 0  # up to which the client has got events
         self.is_announced = False  # the client got the `created` response
@@ -127,7 +130,7 @@ class Subscription:
         self._compacted: WatchCompacted | None = None
         # The own node may not have applied a compaction that this gateway has already confirmed.
         compacted = link.compact_revision or NEVER_COMPACTED
-        if wanted.asked_revision and wanted.asked_revision < compacted:
+        if spec.asked_revision and spec.asked_revision < compacted:
             self._compacted = WatchCompacted(compacted)
             self.created_revision = link.revision
         else:
@@ -135,15 +138,15 @@ class Subscription:
 
     def open(self) -> None:
         """Opens a watch on the node at the current position. Raises ApiError."""
-        wanted = self.wanted
+        spec = self.spec
         self.node_watch = self._link.follow_watch(
-            wanted.key, wanted.range_end, self.next_revision, wanted.flags, self._on_news
+            spec.key, spec.range_end, self.next_revision, spec.flags, self._on_news
         )
 
     @property
     def first_revision(self) -> int:
         """The first revision whose events the client gets, once a node has accepted the watch."""
-        return self.wanted.start_revision or self.created_revision + 1
+        return self.spec.start_revision or self.created_revision + 1
 
     @property
     def held_bytes(self) -> int:
@@ -161,7 +164,7 @@ class Subscription:
         return bool(self.created_revision or self.refusal or self.has_ended or self.error)
 
     @property
-    def is_sign_next(self) -> bool:
+    def is_report_next(self) -> bool:
         """Returns whether the first waiting batch is a progress report."""
         watch = self.node_watch
         return watch is not None and bool(watch.waiting) and not watch.waiting[0].events
@@ -170,7 +173,7 @@ class Subscription:
     def error(self) -> ApiError | None:
         return self._compacted if self.node_watch is None else self.node_watch.error
 
-    def let_go(self, *, keeps_first: bool = False) -> FollowedWatch | None:
+    def release(self, *, keeps_first: bool = False) -> FollowedWatch | None:
         """Drops the waiting batches, and returns the watch on the node. The caller must close this
         watch. If `keeps_first` is true, the first batch is kept, and must be taken before the next
         `open`."""
@@ -227,7 +230,7 @@ class Subscription:
         # If the node is behind, a watch without a start revision gets events that its client may
         # have seen already.
         created_revision = self.created_revision
-        if self.wanted.start_revision or not events or events[0][0][3] > created_revision:
+        if self.spec.start_revision or not events or events[0][0][3] > created_revision:
             return events
         return [(kv, previous) for kv, previous in events if kv[3] > created_revision]
 
@@ -235,17 +238,17 @@ class Subscription:
         self, events: Sequence[WatchEvent], encoder: EventEncoder, fragment_bytes_max: int
     ) -> Sequence[tuple[bytes, bool]]:
         encoded = encoder.encode(events)
-        if self.wanted.in_fragments and watch_messages.is_too_large(encoded, fragment_bytes_max):
-            return list(watch_messages.split(events, fragment_bytes_max))
+        if self.spec.in_fragments and messages.is_too_large(encoded, fragment_bytes_max):
+            return list(messages.split(events, fragment_bytes_max))
         return [(encoded, False)]
 
     async def _in_slices(
         self, revision: int, events: Sequence[WatchEvent], fragment_bytes_max: int
     ) -> AsyncIterator[Any]:
-        in_fragments = self.wanted.in_fragments
+        in_fragments = self.spec.in_fragments
         whole = self._response(revision)
         bytes_max = fragment_bytes_max if in_fragments else SLICE_BYTES
-        for encoded, is_fragment in watch_messages.split(events, bytes_max):
+        for encoded, is_fragment in messages.split(events, bytes_max):
             if in_fragments:
                 yield self._response(revision, encoded, is_fragment)
             else:
@@ -272,7 +275,125 @@ class Subscription:
             self.created_revision = max(watch.accepted_revision, known_revision)
             self.next_revision = self.next_revision or self.created_revision + 1
         for batch in islice(watch.waiting, len(self._sizes), None):
-            size = watch_messages.events_bytes(batch.events)
+            size = messages.events_bytes(batch.events)
             self._sizes.append(size)
             self._held.add(size)
         self._report_news(self)
+
+
+class ProgressRequests:
+    """Requests progress reports for many watches, a few at a time. Each report is a separate
+    message. If the socket had no room for them, they would delay the events behind them."""
+
+    def __init__(self, link: NodeClient) -> None:
+        self._link = link
+        self._waiting: dict[Subscription, None] = {}
+        self._requested: set[Subscription] = set()
+
+    def ask(self, watchers: Iterable[Subscription]) -> None:
+        self._waiting.update(dict.fromkeys(watchers))
+        self._request_next()
+
+    def on_report(self, watcher: Subscription) -> None:
+        """Called when the progress report of a watcher has arrived. Also called if no report will
+        arrive, because the watch on the node has ended."""
+        self._requested.discard(watcher)
+        if len(self._requested) * 2 <= ASKED_MAX:
+            self._request_next()
+
+    def close(self) -> None:
+        self._waiting.clear()
+
+    def _request_next(self) -> None:
+        watches = []
+        while self._waiting and len(self._requested) < ASKED_MAX:
+            watcher = next(iter(self._waiting))
+            del self._waiting[watcher]
+            if watcher.node_watch is not None:
+                self._requested.add(watcher)
+                watches.append(watcher.node_watch)
+        if watches:
+            self._link.ask_progress(watches)
+
+
+class StreamProgress:
+    """The progress of one stream. `announced()` returns the watchers whose creation was reported to
+    the client. `answer(revision, count)` is called when `count` requests can be answered.
+
+    A response means that all events up to its revision have been sent. So every watcher must first
+    reach this revision, by its events or by a progress report of the node. Go's client resumes all
+    watches behind it, so it must not lie below the start of a watch, or below a sent event."""
+
+    def __init__(
+        self,
+        link: NodeClient,
+        reports: ProgressRequests,
+        announced: Callable[[], Iterable[Subscription]],
+        answer: Callable[[int, int], None],
+    ) -> None:
+        self._link = link
+        self._reports = reports
+        self._announced = announced
+        self._answer = answer
+        self._next_round_count = 0  # requests for the next round
+        self._round_count = 0  # requests of the current round; 0: no round is running
+        self._revision = 0  # the revision that all watchers must reach
+        self._behind: set[Subscription] = set()
+
+    def ask(self) -> None:
+        """Adds one request. A request that arrives during a round is answered by the next round. So
+        each watch on the node gets at most one request at a time, however many requests the client
+        sends."""
+        self._next_round_count += 1
+        if not self._round_count:
+            self._begin()
+
+    def on_moved(self, watcher: Subscription, is_report: bool) -> None:
+        """Called when a watcher has sent events or received a progress report."""
+        if watcher not in self._behind:
+            return
+        if watcher.next_revision > self._revision:
+            self.forget(watcher)
+        elif is_report:
+            asyncio.get_running_loop().call_later(ASK_AGAIN_S, self.ask_again, watcher)
+
+    def ask_again(self, watcher: Subscription) -> None:
+        """Requests the progress report again. This is also necessary if the watcher has opened a
+        new watch on the node, which has not got the request."""
+        if watcher in self._behind:
+            self._reports.ask([watcher])
+
+    def forget(self, watcher: Subscription) -> None:
+        """Removes a watcher that has reached the revision or has ended."""
+        if watcher in self._behind:
+            self._behind.remove(watcher)
+            self._end_if_complete()
+
+    def close(self) -> None:
+        self._behind.clear()
+
+    def _begin(self) -> None:
+        self._round_count, self._next_round_count = self._next_round_count, 0
+        self._wait_for(self._link.revision)  # no client of this gateway can have seen a newer one
+
+    def _wait_for(self, revision: int) -> None:
+        self._revision = revision
+        self._behind = {w for w in self._announced() if w.next_revision <= revision}
+        self._reports.ask(self._behind)
+        self._end_if_complete()
+
+    def _end_if_complete(self) -> None:
+        if self._behind or not self._round_count:
+            return
+        watchers = list(self._announced())
+        lowest = max((max(w.first_revision - 1, w.sent_revision) for w in watchers), default=0)
+        existing = (max(w.created_revision, w.sent_revision) for w in watchers)
+        if lowest <= self._revision:
+            self._answer(self._revision, self._round_count)
+        elif lowest <= max(self._link.revision, *existing):
+            self._wait_for(lowest)  # a watch was created, or has sent events, during the round
+            return
+        # As in etcd, there is no response while a watch starts in the future.
+        self._round_count = 0
+        if self._next_round_count:
+            self._begin()

@@ -7,9 +7,8 @@ from typing import Any
 import pytest
 
 from metastore.etcd.access.authenticator import Authenticator
-from metastore.etcd.access.identity import Identity
 from metastore.etcd.access.passwords import Passwords
-from metastore.etcd.calls import ApiError, Caller, Status
+from metastore.etcd.calls import ApiError, Caller, Identity, Status
 from metastore.etcd.failures import TIMED_OUT
 from metastore.transport.protocol.envelope import ReadLevel
 

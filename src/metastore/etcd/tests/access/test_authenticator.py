@@ -8,9 +8,8 @@ import pytest
 
 from metastore.etcd.access import authenticator
 from metastore.etcd.access.authenticator import AUTH_FAILED, INVALID_TOKEN, NO_PASSWORD
-from metastore.etcd.access.identity import Identity
-from metastore.etcd.access.tokens import Claims, Grounds, SimpleTokens
-from metastore.etcd.calls import Caller
+from metastore.etcd.access.tokens import Claims, SimpleTokens, TokenSubject
+from metastore.etcd.calls import Caller, Identity
 from metastore.etcd.tests.access.access_setup import SECRET, Setup, refused, run
 from metastore.transport.protocol.auth_ops import AUTH_NOT_ENABLED
 
@@ -127,7 +126,7 @@ def test_a_modified_token_is_refused(how: str) -> None:
 
 
 def test_a_token_of_another_cluster_is_refused() -> None:
-    token = SimpleTokens().issue(Grounds("ann", 6, 6, b"another secret"), 1000.0)
+    token = SimpleTokens().issue(TokenSubject("ann", 6, 6, b"another secret"), 1000.0)
     assert SimpleTokens().read_or_none(token, SECRET) is None
 
 
@@ -203,7 +202,7 @@ def test_a_token_for_a_new_password_is_accepted_by_a_gateway_that_cached_the_old
 
 
 def test_a_token_with_an_inserted_line_break_is_refused() -> None:
-    token = SimpleTokens().issue(Grounds("ann", 6, 6, SECRET), 1000.0)
+    token = SimpleTokens().issue(TokenSubject("ann", 6, 6, SECRET), 1000.0)
     assert SimpleTokens().read_or_none(token, SECRET) is not None
     assert SimpleTokens().read_or_none(f"{token[:9]}\n{token[9:]}", SECRET) is None
 
@@ -309,5 +308,5 @@ def test_a_token_does_not_match_a_newer_password_or_a_missing_user(
 
 def test_a_simple_token_that_is_too_long_is_not_read() -> None:
     for length, is_read in ((4000, True), (8000, False)):
-        token = SimpleTokens().issue(Grounds("n" * length, 6, 6, SECRET), 1000.0)
+        token = SimpleTokens().issue(TokenSubject("n" * length, 6, 6, SECRET), 1000.0)
         assert (SimpleTokens().read_or_none(token, SECRET) is not None) == is_read

@@ -12,8 +12,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 from cryptography.x509.oid import NameOID
 
-from metastore.etcd.access.authenticator import INVALID_TOKEN
-from metastore.etcd.access.token_spec import read_spec
+from metastore.etcd.access.authenticator import INVALID_TOKEN, read_spec
 from metastore.etcd.access.tokens import Tokens, TokenSpecInvalid
 from metastore.etcd.tests.access.access_setup import Setup, refused, run
 

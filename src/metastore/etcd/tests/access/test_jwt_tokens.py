@@ -10,8 +10,7 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
-from metastore.etcd.access.authenticator import INVALID_TOKEN
-from metastore.etcd.access.token_spec import read_spec
+from metastore.etcd.access.authenticator import INVALID_TOKEN, read_spec
 from metastore.etcd.access.tokens import TokenSpecInvalid
 from metastore.etcd.calls import Caller
 from metastore.etcd.tests.access.access_setup import Setup, refused, run
@@ -104,5 +103,5 @@ def test_an_invalid_token_spec_is_refused_with_the_reason(spec: str, message: st
 
 def test_a_gateway_without_jwts_does_not_load_their_libraries() -> None:
     """The JWT libraries take 11 MB."""
-    code = "import sys, metastore.etcd.process; sys.exit('jwt' in sys.modules)"
+    code = "import sys, metastore.gateway.process; sys.exit('jwt' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0

@@ -7,7 +7,7 @@ import pytest
 
 from metastore.etcd.access.authenticator import INVALID_TOKEN, NO_SECRET, Authenticator
 from metastore.etcd.access.passwords import Passwords
-from metastore.etcd.access.tokens import Grounds, SimpleTokens
+from metastore.etcd.access.tokens import SimpleTokens, TokenSubject
 from metastore.etcd.calls import ApiError, Caller
 from metastore.transport.protocol.auth_ops import SECRET_BYTES, AuthAction
 
@@ -54,7 +54,7 @@ def test_a_restored_cluster_gets_a_token_secret_at_the_first_successful_login() 
         passwords = Passwords(CHEAP)
         cluster: Any = RestoredCluster(await passwords.hash("right"))
         gateway = Authenticator(cluster, "simple", passwords=passwords, clock=lambda: 1000.0)
-        forged = SimpleTokens().issue(Grounds("ann", 5, 5, b""), 1000.0)
+        forged = SimpleTokens().issue(TokenSubject("ann", 5, 5, b""), 1000.0)
         with pytest.raises(ApiError) as caught:
             await gateway.identity_of(Caller(forged))
         assert caught.value.message == INVALID_TOKEN

@@ -1,8 +1,7 @@
 """Identifies callers without a leader: for local reads, the data of the own node suffice."""
 
 from metastore.etcd.access.authenticator import INVALID_TOKEN
-from metastore.etcd.access.identity import Identity
-from metastore.etcd.calls import Caller
+from metastore.etcd.calls import Caller, Identity
 from metastore.etcd.failures import TIMED_OUT
 from metastore.etcd.tests.access.access_setup import Setup, refused, run
 from metastore.transport.protocol.envelope import ReadLevel

@@ -9,9 +9,8 @@ from typing import Any
 
 import grpc
 
-from metastore.etcd.calls import ApiError, Caller, Method, Starting, Status
+from metastore.etcd.calls import ApiError, Caller, DirectCall, Method, Peer, Status
 from metastore.etcd.grpc.server import GrpcServer
-from metastore.etcd.listener.peers import Peer
 from metastore.etcd.protocol.messages import rpc
 
 KV, WATCH = "etcdserverpb.KV", "etcdserverpb.Watch"
@@ -27,7 +26,7 @@ class Echo:
     def __init__(self) -> None:
         self.callers: list[Caller] = []
         self.ended: list[str] = []
-        self.unanswered: list[Starting] = []  # of calls that `start_range` has started
+        self.unanswered: list[DirectCall] = []  # of calls that `start_range` has started
         self.begun = asyncio.Event()
         self.finished = asyncio.Event()
 
@@ -46,7 +45,7 @@ class Echo:
     async def range(self, request: Any, caller: Caller) -> Any:
         return rpc.RangeResponse(kvs=[{"key": request.key, "value": bytes(request.limit)}])
 
-    def start_range(self, request: Any, caller: Caller, call: Starting) -> bool:
+    def start_range(self, request: Any, caller: Caller, call: DirectCall) -> bool:
         """Serves requests whose key begins with "start"."""
         if not request.key.startswith(b"start"):
             return False

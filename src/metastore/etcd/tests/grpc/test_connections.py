@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from metastore.etcd.grpc import connection, limits
+from metastore.etcd.grpc import limits
 from metastore.etcd.grpc.framing import framed
-from metastore.etcd.grpc.server import GrpcServer
+from metastore.etcd.grpc.server import GrpcConnection, GrpcServer
 from metastore.etcd.http2 import connection as http2_connection
 from metastore.etcd.http2.fields import write_fields
 from metastore.etcd.http2.frames import PREFACE, FrameType, encode_frame
@@ -64,13 +64,13 @@ def test_the_server_stops_reading_from_a_client_that_reads_no_responses(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     paused = []
-    pause = connection.GrpcConnection.pause_writing
+    pause = GrpcConnection.pause_writing
 
-    def pausing(one: connection.GrpcConnection) -> None:
+    def pausing(one: GrpcConnection) -> None:
         pause(one)
         paused.append(one)
 
-    monkeypatch.setattr(connection.GrpcConnection, "pause_writing", pausing)
+    monkeypatch.setattr(GrpcConnection, "pause_writing", pausing)
     count = 50_000
 
     async def ask() -> None:

@@ -2,23 +2,22 @@
 
 import pytest
 
-from metastore.etcd.calls import ApiError, Status
+from metastore.etcd.calls import ApiError, Peer, Status
 from metastore.etcd.grpc.heads import (
     Head,
+    InvalidCall,
     Methods,
-    Refusal,
     _timeout_of,
     failure_block,
     head_reader,
     refusal_block,
 )
 from metastore.etcd.http2.fields import Field, FieldReader
-from metastore.etcd.listener.peers import Peer
 
 PUT = "/etcdserverpb.KV/Put"
 
 
-def read(*more: Field, method: bytes = b"POST") -> Head | Refusal:
+def read(*more: Field, method: bytes = b"POST") -> Head | InvalidCall:
     fields = [(b":method", method), (b":scheme", b"http"), (b":path", PUT.encode())]
     return head_reader(Methods(()), Peer("a:1"))(
         [*fields, (b"content-type", b"application/grpc"), *more]
@@ -33,9 +32,9 @@ def read(*more: Field, method: bytes = b"POST") -> Head | Refusal:
     ],
 )
 def test_a_wrong_http_method_or_service_is_refused(
-    given: Head | Refusal, status: bytes, text: str
+    given: Head | InvalidCall, status: bytes, text: str
 ) -> None:
-    assert isinstance(given, Refusal)
+    assert isinstance(given, InvalidCall)
     assert given.http_status == status
     assert text in given.fault.message
 

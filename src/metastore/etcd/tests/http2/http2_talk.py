@@ -8,8 +8,7 @@ import h2.config
 import h2.connection
 import h2.events
 
-from metastore.etcd.http2.connection import ServerConnection
-from metastore.etcd.http2.events import Event, Opened, Received
+from metastore.etcd.http2.connection import Event, Opened, Received, ServerConnection
 from metastore.etcd.http2.fields import write_fields
 from metastore.etcd.http2.frames import PREFACE, FrameType, encode_frame
 from metastore.etcd.http2.requests import Request, read_request

@@ -4,8 +4,14 @@ import struct
 
 import pytest
 
-from metastore.etcd.http2.connection import CONTROL_FRAMES_PER_S, RESET_COST
-from metastore.etcd.http2.events import Abandoned, Failed, Flushed, Received
+from metastore.etcd.http2.connection import (
+    CONTROL_FRAMES_PER_S,
+    RESET_COST,
+    Abandoned,
+    Failed,
+    Flushed,
+    Received,
+)
 from metastore.etcd.http2.fields import write_fields
 from metastore.etcd.http2.frames import PREFACE, ErrorCode, FrameType, encode_frame
 from metastore.etcd.tests.http2.http2_talk import (

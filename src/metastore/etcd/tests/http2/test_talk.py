@@ -6,7 +6,7 @@ import h2.events
 import h2.settings
 import pytest
 
-from metastore.etcd.http2.events import Abandoned, Flushed, Opened
+from metastore.etcd.http2.connection import Abandoned, Flushed, Opened
 from metastore.etcd.http2.fields import write_fields
 from metastore.etcd.http2.frames import WINDOW_DEFAULT
 from metastore.etcd.tests.http2.http2_talk import FIELDS, HEADERS, TRAILERS, Talk

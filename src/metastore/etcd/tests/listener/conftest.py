@@ -6,5 +6,6 @@ from certificates import Authority
 
 @pytest.fixture(scope="session")
 def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
-    """Signs the certificates of all tests. It is shared, because creating keys takes long."""
+    """ProgressRequests the certificates of all tests. It is shared, because creating keys takes
+    long."""
     return Authority(tmp_path_factory.mktemp("authority"))

@@ -12,7 +12,7 @@ from aiohttp import web
 
 from metastore.base.tls import TlsFiles
 from metastore.etcd.grpc.server import GrpcServer
-from metastore.etcd.listener.listener import Listener
+from metastore.etcd.listener import Listener
 from metastore.etcd.protocol.messages import rpc
 from metastore.etcd.tests.grpc.grpc_serving import LIMIT_S, PUT, Echo, served
 

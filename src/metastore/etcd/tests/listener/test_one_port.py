@@ -8,8 +8,8 @@ import aiohttp
 import grpc
 import pytest
 
+from metastore.etcd import listener
 from metastore.etcd.grpc import limits as grpc_limits
-from metastore.etcd.listener import limits, protocol_detection
 from metastore.etcd.protocol.messages import rpc
 from metastore.etcd.tests.grpc.grpc_serving import LIMIT_S, STREAM, WATCHING, status_of
 from metastore.etcd.tests.listener.fronting import PREFACE, REQUEST, ask_put, fronted
@@ -77,7 +77,7 @@ def test_a_client_that_sends_neither_http_nor_grpc_is_disconnected(first: bytes)
 def test_a_client_that_does_not_finish_its_first_bytes_is_disconnected(
     first: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(protocol_detection, "FIRST_BYTES_S", 0.05)
+    monkeypatch.setattr(listener, "FIRST_BYTES_S", 0.05)
     monkeypatch.setattr(grpc_limits, "UNFINISHED_S", 0.05)
 
     async def ask() -> None:
@@ -173,7 +173,7 @@ def test_requests_are_served_while_a_thousand_connections_are_idle() -> None:
     async def ask() -> None:
         async with fronted() as fronted_:
             settings = b"\x00\x00\x00\x04\x00\x00\x00\x00\x00"
-            limits.connections_possible(2 * fronted_.front.connections_max)
+            listener.connections_possible(2 * fronted_.front.connections_max)
             opened = []
             for number in range(1000):
                 pair = await asyncio.open_connection("127.0.0.1", fronted_.port)

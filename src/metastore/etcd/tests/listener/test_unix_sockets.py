@@ -11,7 +11,7 @@ from aiohttp import web
 from certificates import Authority
 
 from metastore.base.tls import TlsFiles
-from metastore.etcd.listener.listener import Listener
+from metastore.etcd.listener import Listener
 from metastore.etcd.tests.grpc.grpc_serving import served
 from metastore.etcd.tests.listener.fronting import ask_put, secure_channel
 from metastore.transport.addresses import check_listening

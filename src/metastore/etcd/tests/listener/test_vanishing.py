@@ -10,8 +10,8 @@ import pytest
 from aiohttp import web
 
 from metastore.base.system import _TCP_INFO
-from metastore.etcd.listener import limits
-from metastore.etcd.listener.listener import Listener
+from metastore.etcd import listener
+from metastore.etcd.listener import Listener
 from metastore.etcd.tests.listener.fronting import no_grpc
 
 pytestmark = pytest.mark.linux  # only Linux has filters for sockets
@@ -33,8 +33,8 @@ def drop_all_packets(client: socket.socket) -> None:
 def test_a_client_that_acknowledges_no_data_is_disconnected_but_a_slow_reader_is_not(
     monkeypatch: pytest.MonkeyPatch, has_vanished: bool
 ) -> None:
-    monkeypatch.setattr(limits, "UNACKNOWLEDGED_S", SILENCE_S)
-    monkeypatch.setattr(limits, "UNACKNOWLEDGED_LOOK_S", 0.01)
+    monkeypatch.setattr(listener, "UNACKNOWLEDGED_S", SILENCE_S)
+    monkeypatch.setattr(listener, "UNACKNOWLEDGED_LOOK_S", 0.01)
     served: list[Any] = []
     client = socket.socket()
 

@@ -16,10 +16,10 @@ from certificates import Authority
 from metastore.base.tls import TlsFiles
 from metastore.etcd.grpc.server import GrpcServer
 from metastore.etcd.grpc.web_request import ResponseReader
-from metastore.etcd.listener.listener import Listener
+from metastore.etcd.listener import Listener
 from metastore.etcd.tests.grpc.grpc_serving import LIMIT_S
 from metastore.etcd.tests.listener.fronting import client_context
-from metastore.etcd.web.call_headers import caller_of
+from metastore.etcd.web.incoming import caller_of
 
 LINE = b"x" * 9_999 + b"\n"
 

@@ -9,7 +9,7 @@ from metastore.etcd.access.passwords import Passwords
 from metastore.etcd.calls import ApiError, Caller
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.protocol.messages import rpc
-from metastore.etcd.services.auth import Auth
+from metastore.etcd.services.auth import AuthService
 from metastore.etcd.tests.services.engine_link import PLAY_S, EngineLink
 from metastore.transport.protocol.schema import Operation
 
@@ -40,7 +40,7 @@ class Gateway:
         self.link = link
         self.access = Authenticator(link, passwords=Passwords(CHEAP))
         link.access = self.access
-        self.service = Auth(link, self.access)
+        self.service = AuthService(link, self.access)
 
     def other(self) -> "Gateway":
         link = AuthLink()

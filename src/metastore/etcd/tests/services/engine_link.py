@@ -12,7 +12,7 @@ from metastore.engines.contract import LogRecord
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.state import State
 from metastore.etcd.calls import ApiError, Caller, Status
-from metastore.etcd.failures import AnswerTooLarge
+from metastore.etcd.failures import ResultTooLarge
 from metastore.etcd.protocol.messages import rpc
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ReadLevel
@@ -49,7 +49,7 @@ class EngineLink:
             raise ApiError(Status(result[0]), result[1])
         is_range = operation[0] in (Op.RANGE, Op.FILTERED_RANGE)
         if is_range and len(result[2]) > self.answer_keys_max:
-            raise AnswerTooLarge("too many bytes for one")
+            raise ResultTooLarge("too many bytes for one")
         return result
 
     def ask_shared(

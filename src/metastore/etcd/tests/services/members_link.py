@@ -9,7 +9,7 @@ from typing import Any
 
 from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.protocol.messages import rpc
-from metastore.etcd.services.cluster import Cluster
+from metastore.etcd.services.cluster import ClusterService
 from metastore.transport.protocol.auth_ops import PERMISSION_DENIED, Need
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.member_ops import (
@@ -89,10 +89,10 @@ class MembersLink:
             )
 
 
-def play(link: MembersLink, body: Callable[[Cluster], Coroutine[Any, Any, Any]]) -> Any:
+def play(link: MembersLink, body: Callable[[ClusterService], Coroutine[Any, Any, Any]]) -> Any:
     async def main() -> Any:
         async with asyncio.timeout(PLAY_S):
-            return await body(Cluster(link, draw_id=lambda: NEW_ID))  # type: ignore[arg-type]
+            return await body(ClusterService(link, draw_id=lambda: NEW_ID))  # type: ignore[arg-type]
 
     return asyncio.run(main())
 

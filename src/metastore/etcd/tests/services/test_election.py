@@ -8,23 +8,23 @@ import pytest
 from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.failures import WatchCompacted
 from metastore.etcd.protocol.messages import election
-from metastore.etcd.services.election import Election
+from metastore.etcd.services.concurrency import ElectionService
 from metastore.etcd.tests.services.line_link import CALLER, LineLink, cancelled, eventually, play
 from metastore.transport.protocol import schema
 
 
-def standing(service: Election, lease: int, value: bytes = b"v") -> "asyncio.Future[Any]":
+def standing(service: ElectionService, lease: int, value: bytes = b"v") -> "asyncio.Future[Any]":
     request = election.CampaignRequest(name=b"e", lease=lease, value=value)
     return asyncio.ensure_future(service.campaign(request, CALLER))
 
 
-async def leading(service: Election) -> bytes:
+async def leading(service: ElectionService) -> bytes:
     found = await service.leader(election.LeaderRequest(name=b"e"), CALLER)
     return bytes(found.kv.value)
 
 
 def test_candidates_lead_one_after_the_other() -> None:
-    async def body(link: LineLink, service: Election) -> None:
+    async def body(link: LineLink, service: ElectionService) -> None:
         link.lease(7), link.lease(8)
         first = await standing(service, 7, b"first")
         second = standing(service, 8, b"second")
@@ -35,11 +35,11 @@ def test_candidates_lead_one_after_the_other() -> None:
         assert (won.leader.key, won.leader.lease, won.leader.name) == (b"e/8", 8, b"e")
         assert await leading(service) == b"second"
 
-    play(Election, body)
+    play(ElectionService, body)
 
 
 def test_an_election_ignores_the_candidates_of_an_election_with_a_longer_name() -> None:
-    async def body(link: LineLink, service: Election) -> None:
+    async def body(link: LineLink, service: ElectionService) -> None:
         link.lease(7), link.lease(8)
         link.apply(schema.put(b"e/eu/7", b"the leader of e/eu", lease=7))
         with pytest.raises(ApiError, match="election: no leader"):
@@ -52,22 +52,22 @@ def test_an_election_ignores_the_candidates_of_an_election_with_a_longer_name() 
         await eventually(lambda: spectator.values == [b"first"])
         await spectator.close()
 
-    play(Election, body)
+    play(ElectionService, body)
 
 
 def test_a_repeated_campaign_with_another_value_proclaims_that_value() -> None:
-    async def body(link: LineLink, service: Election) -> None:
+    async def body(link: LineLink, service: ElectionService) -> None:
         link.lease(7)
         first = await standing(service, 7, b"1")
         again = await standing(service, 7, b"2")
         assert again.leader == first.leader
         assert await leading(service) == b"2"
 
-    play(Election, body)
+    play(ElectionService, body)
 
 
 def test_a_cancelled_campaign_removes_its_candidate_from_the_queue() -> None:
-    async def body(link: LineLink, service: Election) -> None:
+    async def body(link: LineLink, service: ElectionService) -> None:
         link.lease(7), link.lease(8)
         await standing(service, 7)
         waiting = standing(service, 8)
@@ -81,7 +81,7 @@ def test_a_cancelled_campaign_removes_its_candidate_from_the_queue() -> None:
         link.slow_txns.set()
         await eventually(lambda: link.keys() == [b"e/7"])
 
-    play(Election, body)
+    play(ElectionService, body)
 
 
 def test_a_candidate_whose_lease_ends_is_not_elected() -> None:
@@ -89,7 +89,7 @@ def test_a_candidate_whose_lease_ends_is_not_elected() -> None:
     gone.
     """
 
-    async def body(link: LineLink, service: Election) -> None:
+    async def body(link: LineLink, service: ElectionService) -> None:
         link.lease(7), link.lease(8)
         await standing(service, 7)
         waiting = standing(service, 8)
@@ -99,11 +99,11 @@ def test_a_candidate_whose_lease_ends_is_not_elected() -> None:
             await waiting
         assert caught.value.code is Status.UNKNOWN
 
-    play(Election, body)
+    play(ElectionService, body)
 
 
 def test_a_leader_that_was_replaced_cannot_proclaim() -> None:
-    async def body(link: LineLink, service: Election) -> None:
+    async def body(link: LineLink, service: ElectionService) -> None:
         link.lease(7)
         old = (await standing(service, 7)).leader
         link.apply(schema.delete_range(old.key))
@@ -115,11 +115,11 @@ def test_a_leader_that_was_replaced_cannot_proclaim() -> None:
         await service.resign(election.ResignRequest(leader=old), CALLER)  # has no effect
         assert await leading(service) == b"new"
 
-    play(Election, body)
+    play(ElectionService, body)
 
 
 class Spectator:
-    def __init__(self, service: Election) -> None:
+    def __init__(self, service: ElectionService) -> None:
         self.seen: list[tuple[bytes, int]] = []
         self._responses = service.observe(election.LeaderRequest(name=b"e"), CALLER)
         self._task = asyncio.ensure_future(self._look())
@@ -137,7 +137,7 @@ class Spectator:
 
 
 def test_an_observer_receives_every_leader_and_every_proclaimed_value() -> None:
-    async def body(link: LineLink, service: Election) -> None:
+    async def body(link: LineLink, service: ElectionService) -> None:
         link.lease(7), link.lease(8)
         spectator = Spectator(service)
         await eventually(lambda: len(link.watches) == 1)
@@ -156,11 +156,11 @@ def test_an_observer_receives_every_leader_and_every_proclaimed_value() -> None:
         assert revisions == sorted(revisions)
         await spectator.close()
 
-    play(Election, body)
+    play(ElectionService, body)
 
 
 def test_an_observer_continues_after_a_compaction() -> None:
-    async def body(link: LineLink, service: Election) -> None:
+    async def body(link: LineLink, service: ElectionService) -> None:
         link.lease(7)
         await standing(service, 7, b"1")
         spectator = Spectator(service)
@@ -169,11 +169,11 @@ def test_an_observer_continues_after_a_compaction() -> None:
         await eventually(lambda: spectator.values == [b"1", b"1"])
         await spectator.close()
 
-    play(Election, body)
+    play(ElectionService, body)
 
 
 def test_an_observer_receives_the_error_that_ended_its_watch() -> None:
-    async def body(link: LineLink, service: Election) -> None:
+    async def body(link: LineLink, service: ElectionService) -> None:
         responses = service.observe(election.LeaderRequest(name=b"e"), CALLER)
         first = asyncio.ensure_future(anext(responses))  # type: ignore[arg-type]
         await eventually(lambda: len(link.watches) == 1)
@@ -181,11 +181,11 @@ def test_an_observer_receives_the_error_that_ended_its_watch() -> None:
         with pytest.raises(ApiError, match="server stopped"):
             await first
 
-    play(Election, body)
+    play(ElectionService, body)
 
 
 def test_a_proclaim_or_resign_without_a_leader_key_is_refused() -> None:
-    async def body(_link: LineLink, service: Election) -> None:
+    async def body(_link: LineLink, service: ElectionService) -> None:
         for leader, text in ((None, '"leader" field must'), (election.LeaderKey(), "key is not")):
             for call in (
                 service.proclaim(election.ProclaimRequest(leader=leader), CALLER),
@@ -197,4 +197,4 @@ def test_a_proclaim_or_resign_without_a_leader_key_is_refused() -> None:
         with pytest.raises(ApiError, match="election: no leader"):
             await leading(service)
 
-    play(Election, body)
+    play(ElectionService, body)

@@ -7,7 +7,7 @@ import pytest
 from metastore.etcd.calls import ApiError
 from metastore.etcd.failures import TOO_LARGE
 from metastore.etcd.protocol.messages import mvcc, rpc
-from metastore.etcd.services.kv import SHARED_BYTES_MAX, Kv
+from metastore.etcd.services.kv import SHARED_BYTES_MAX, KvService
 from metastore.etcd.services.translation import MESSAGE_BYTES_MAX
 from metastore.etcd.tests.services.engine_link import CALLER, EngineLink, fill, header, play
 from metastore.transport.protocol import schema
@@ -20,27 +20,27 @@ def put(key: bytes, value: bytes = b"", **options: Any) -> Any:
 
 
 def test_a_put_returns_a_header_and_on_request_the_previous_value() -> None:
-    async def body(link: EngineLink, service: Kv) -> None:
+    async def body(link: EngineLink, service: KvService) -> None:
         assert await service.put(put(b"a", b"1"), CALLER) == rpc.PutResponse(header=header(2))
         reply = await service.put(put(b"a", b"2", prev_kv=True), CALLER)
         before = mvcc.KeyValue(key=b"a", value=b"1", create_revision=2, mod_revision=2, version=1)
         assert reply == rpc.PutResponse(header=header(3), prev_kv=before)
         assert (await service.put(put(b"b", prev_kv=True), CALLER)).HasField("prev_kv") is False
 
-    play(Kv, body)
+    play(KvService, body)
 
 
 def test_a_put_with_an_unknown_lease_returns_not_found() -> None:
-    async def body(link: EngineLink, service: Kv) -> None:
+    async def body(link: EngineLink, service: KvService) -> None:
         with pytest.raises(ApiError) as caught:
             await service.put(put(b"a", lease=9), CALLER)
         assert (caught.value.code, caught.value.message) == (5, schema.LEASE_NOT_FOUND)
 
-    play(Kv, body)
+    play(KvService, body)
 
 
 def test_a_delete_returns_the_number_and_the_previous_values_of_the_deleted_keys() -> None:
-    async def body(link: EngineLink, service: Kv) -> None:
+    async def body(link: EngineLink, service: KvService) -> None:
         fill(link, 3)
         request = rpc.DeleteRangeRequest(key=b"k", range_end=b"l", prev_kv=True)
         reply = await service.delete_range(request, CALLER)
@@ -50,11 +50,11 @@ def test_a_delete_returns_the_number_and_the_previous_values_of_the_deleted_keys
             header=header(5)
         )
 
-    play(Kv, body)
+    play(KvService, body)
 
 
 def test_only_serializable_reads_use_the_local_read_level() -> None:
-    async def body(link: EngineLink, service: Kv) -> None:
+    async def body(link: EngineLink, service: KvService) -> None:
         await service.range(rpc.RangeRequest(key=b"a", serializable=True), CALLER)
         await service.range(rpc.RangeRequest(key=b"a"), CALLER)
         await service.range(rpc.RangeRequest(key=b"k", range_end=b"l", serializable=True), CALLER)
@@ -65,11 +65,11 @@ def test_only_serializable_reads_use_the_local_read_level() -> None:
         local, newest = ReadLevel.LOCAL, ReadLevel.LINEARIZABLE
         assert [level for _, _, level in link.asked] == [local, newest, local, local, newest]
 
-    play(Kv, body)
+    play(KvService, body)
 
 
 def test_headers_in_a_transaction_have_only_a_revision_and_those_of_nested_ones_are_empty() -> None:
-    async def body(link: EngineLink, service: Kv) -> None:
+    async def body(link: EngineLink, service: KvService) -> None:
         inner = rpc.TxnRequest(success=[rpc.RequestOp(request_put=put(b"b", b"1"))])
         request = rpc.TxnRequest(
             success=[
@@ -94,11 +94,11 @@ def test_headers_in_a_transaction_have_only_a_revision_and_those_of_nested_ones_
         assert (read.response_range.header, read.response_range.count) == (at_two, 1)
         assert [kv.key for kv in read.response_range.kvs] == [b"a"]
 
-    play(Kv, body)
+    play(KvService, body)
 
 
 def test_a_failed_transaction_returns_the_results_of_its_failure_branch() -> None:
-    async def body(link: EngineLink, service: Kv) -> None:
+    async def body(link: EngineLink, service: KvService) -> None:
         request = rpc.TxnRequest(
             compare=[rpc.Compare(key=b"a", target=0, version=5)],
             success=[rpc.RequestOp(request_put=put(b"a"))],
@@ -108,7 +108,7 @@ def test_a_failed_transaction_returns_the_results_of_its_failure_branch() -> Non
         assert not reply.succeeded
         assert reply.responses[0].WhichOneof("response") == "response_range"
 
-    play(Kv, body)
+    play(KvService, body)
 
 
 @pytest.mark.parametrize(
@@ -127,20 +127,20 @@ def test_a_failed_transaction_returns_the_results_of_its_failure_branch() -> Non
 def test_comparisons_with_unknown_operators_or_targets_are_evaluated_as_in_etcd(
     result: int, target: int, is_there: bool, expected: bool
 ) -> None:
-    async def body(link: EngineLink, service: Kv) -> None:
+    async def body(link: EngineLink, service: KvService) -> None:
         if is_there:
             link.apply(schema.put(b"a", b""))
         comparison = rpc.Compare(key=b"a", result=result, target=target, version=99)
         reply = await service.txn(rpc.TxnRequest(compare=[comparison]), CALLER)
         assert reply.succeeded is expected
 
-    play(Kv, body)
+    play(KvService, body)
 
 
 def test_the_size_limit_of_transactions_applies_to_writes_but_not_to_reads() -> None:
     half = bytes(MESSAGE_BYTES_MAX // 2)
 
-    async def body(link: EngineLink, service: Kv) -> None:
+    async def body(link: EngineLink, service: KvService) -> None:
         writes = [rpc.RequestOp(request_put=put(key, half)) for key in (b"a", b"b")]
         with pytest.raises(ApiError) as caught:
             await service.txn(rpc.TxnRequest(success=writes), CALLER)
@@ -150,17 +150,17 @@ def test_the_size_limit_of_transactions_applies_to_writes_but_not_to_reads() -> 
         ]
         assert (await service.txn(rpc.TxnRequest(success=reads), CALLER)).succeeded
 
-    play(Kv, body)
+    play(KvService, body)
 
 
 def test_a_compaction_returns_the_newest_revision() -> None:
-    async def body(link: EngineLink, service: Kv) -> None:
+    async def body(link: EngineLink, service: KvService) -> None:
         fill(link, 5)
         request = rpc.CompactionRequest(revision=3, physical=True)
         assert await service.compact(request, CALLER) == rpc.CompactionResponse(header=header(6))
         assert link.asked[-1][1] == (Op.COMPACT, 3, True)
 
-    play(Kv, body)
+    play(KvService, body)
 
 
 class Call:
@@ -177,7 +177,7 @@ class Call:
 
 
 def test_a_small_put_and_the_read_of_one_key_are_served_without_a_task() -> None:
-    async def body(link: EngineLink, service: Kv) -> None:
+    async def body(link: EngineLink, service: KvService) -> None:
         call = Call()
         assert service.start_put(put(b"a", b"1"), CALLER, call)
         assert service.start_range(rpc.RangeRequest(key=b"a"), CALLER, call)
@@ -193,11 +193,11 @@ def test_a_small_put_and_the_read_of_one_key_are_served_without_a_task() -> None
         service.start_put(put(b"a", lease=9), CALLER, call)
         assert call.outcomes[-1].message == schema.LEASE_NOT_FOUND
 
-    play(Kv, body)
+    play(KvService, body)
 
 
 def test_only_small_operations_are_served_without_a_task() -> None:
-    async def body(link: EngineLink, service: Kv) -> None:
+    async def body(link: EngineLink, service: KvService) -> None:
         call, large = Call(), bytes(SHARED_BYTES_MAX + 1)
         for request in (put(b"a", prev_kv=True), put(b"a", large)):
             assert not service.start_put(request, CALLER, call)
@@ -206,14 +206,14 @@ def test_only_small_operations_are_served_without_a_task() -> None:
             assert not service.start_range(request, CALLER, call)
         assert link.asked == []
 
-    play(Kv, body)
+    play(KvService, body)
 
 
 def test_after_the_read_of_a_large_value_reads_share_no_request_for_a_while() -> None:
-    async def body(link: EngineLink, service: Kv) -> None:
+    async def body(link: EngineLink, service: KvService) -> None:
         call = Call()
         link.apply(schema.put(b"large", bytes(SHARED_BYTES_MAX + 1)))
         assert service.start_range(rpc.RangeRequest(key=b"large"), CALLER, call)
         assert not service.start_range(rpc.RangeRequest(key=b"large"), CALLER, call)
 
-    play(Kv, body)
+    play(KvService, body)

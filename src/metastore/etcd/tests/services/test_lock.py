@@ -8,18 +8,18 @@ import pytest
 from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.failures import WatchCompacted
 from metastore.etcd.protocol.messages import lock
-from metastore.etcd.services.lock import Lock
+from metastore.etcd.services.concurrency import LockService
 from metastore.etcd.tests.services.line_link import CALLER, LineLink, cancelled, eventually, play
 from metastore.transport.protocol import schema
 
 
-def asking(service: Lock, lease: int) -> "asyncio.Future[Any]":
+def asking(service: LockService, lease: int) -> "asyncio.Future[Any]":
     request = lock.LockRequest(name=b"n", lease=lease)
     return asyncio.ensure_future(service.lock(request, CALLER))
 
 
 def test_the_oldest_key_has_the_lock_and_the_others_follow_in_order() -> None:
-    async def body(link: LineLink, service: Lock) -> None:
+    async def body(link: LineLink, service: LockService) -> None:
         holders = [link.lease(lease) for lease in (7, 5, 6)]
         calls = []
         for number, lease in enumerate(holders):
@@ -32,11 +32,11 @@ def test_the_oldest_key_has_the_lock_and_the_others_follow_in_order() -> None:
             assert [call.done() for call in calls[number + 1 :]].count(True) == 0
             await service.unlock(lock.UnlockRequest(key=answer.key), CALLER)
 
-    play(Lock, body)
+    play(LockService, body)
 
 
 def test_a_lock_ignores_keys_under_its_name_that_are_not_queue_entries() -> None:
-    async def body(link: LineLink, service: Lock) -> None:
+    async def body(link: LineLink, service: LockService) -> None:
         link.lease(7), link.lease(8)
         for key, lease in ((b"n/last-run", 0), (b"n/7/8", 8), (b"n/a", 7), (b"n/0", 0)):
             link.apply(schema.put(key, b"", lease=lease))
@@ -47,11 +47,11 @@ def test_a_lock_ignores_keys_under_its_name_that_are_not_queue_entries() -> None
         await cancelled(call)
         await eventually(lambda: len(link.keys()) == 5)
 
-    play(Lock, body)
+    play(LockService, body)
 
 
 def test_a_lock_request_fails_if_its_queue_entry_exists_as_a_plain_key() -> None:
-    async def body(link: LineLink, service: Lock) -> None:
+    async def body(link: LineLink, service: LockService) -> None:
         link.lease(7)
         link.apply(schema.put(b"n/7", b"precious"))
         with pytest.raises(ApiError, match="use another lease"):
@@ -59,29 +59,29 @@ def test_a_lock_request_fails_if_its_queue_entry_exists_as_a_plain_key() -> None
         await eventually(lambda: not service._waiters._leaving)
         assert link.keys() == [b"n/7"]
 
-    play(Lock, body)
+    play(LockService, body)
 
 
 def test_a_repeated_lock_request_of_the_holder_succeeds() -> None:
-    async def body(link: LineLink, service: Lock) -> None:
+    async def body(link: LineLink, service: LockService) -> None:
         link.lease(7)
         first = await asking(service, 7)
         assert (await asking(service, 7)).key == first.key
 
-    play(Lock, body)
+    play(LockService, body)
 
 
 def test_a_lock_request_without_a_lease_gets_a_new_one() -> None:
-    async def body(link: LineLink, service: Lock) -> None:
+    async def body(link: LineLink, service: LockService) -> None:
         answer = await asking(service, 0)
         (lease,) = link.apply((schema.Op.LEASES,))[0][2]
         assert answer.key == b"n/%x" % lease
 
-    play(Lock, body)
+    play(LockService, body)
 
 
 def test_a_cancelled_lock_request_is_removed_from_the_queue() -> None:
-    async def body(link: LineLink, service: Lock) -> None:
+    async def body(link: LineLink, service: LockService) -> None:
         link.lease(7), link.lease(8)
         await asking(service, 7)
         call = asking(service, 8)
@@ -89,11 +89,11 @@ def test_a_cancelled_lock_request_is_removed_from_the_queue() -> None:
         await cancelled(call)
         await eventually(lambda: link.keys() == [b"n/7"])
 
-    play(Lock, body)
+    play(LockService, body)
 
 
 def test_a_lock_request_cancelled_before_its_entry_was_confirmed_leaves_no_entry() -> None:
-    async def body(link: LineLink, service: Lock) -> None:
+    async def body(link: LineLink, service: LockService) -> None:
         link.lease(7)
         link.slow_txns = asyncio.Event()
         call = asking(service, 7)
@@ -102,11 +102,11 @@ def test_a_lock_request_cancelled_before_its_entry_was_confirmed_leaves_no_entry
         link.slow_txns.set()
         await eventually(lambda: link.keys() == [])
 
-    play(Lock, body)
+    play(LockService, body)
 
 
 def test_a_cancelled_repeated_lock_request_does_not_release_the_lock() -> None:
-    async def body(link: LineLink, service: Lock) -> None:
+    async def body(link: LineLink, service: LockService) -> None:
         link.lease(7)
         await asking(service, 7)
         link.slow_txns = asyncio.Event()
@@ -118,11 +118,11 @@ def test_a_cancelled_repeated_lock_request_does_not_release_the_lock() -> None:
         await eventually(lambda: not service._waiters._leaving)
         assert link.keys() == [b"n/7"]
 
-    play(Lock, body)
+    play(LockService, body)
 
 
 def test_a_cancelled_lock_request_leaves_its_entry_to_the_next_request_with_its_lease() -> None:
-    async def body(link: LineLink, service: Lock) -> None:
+    async def body(link: LineLink, service: LockService) -> None:
         link.lease(7)
         link.slow_txns = asyncio.Event()
         first = asking(service, 7)
@@ -135,11 +135,11 @@ def test_a_cancelled_lock_request_leaves_its_entry_to_the_next_request_with_its_
         await eventually(lambda: not service._waiters._leaving)
         assert link.keys() == [b"n/7"]
 
-    play(Lock, body)
+    play(LockService, body)
 
 
 def test_a_queue_entry_is_removed_when_all_requests_with_its_lease_are_cancelled() -> None:
-    async def body(link: LineLink, service: Lock) -> None:
+    async def body(link: LineLink, service: LockService) -> None:
         link.lease(7)
         link.slow_txns = asyncio.Event()
         for count in (1, 2, 3):
@@ -151,11 +151,11 @@ def test_a_queue_entry_is_removed_when_all_requests_with_its_lease_are_cancelled
         assert link.keys() == []
         assert not service._waiters._calls
 
-    play(Lock, body)
+    play(LockService, body)
 
 
 def test_a_cancelled_lock_request_does_not_end_another_one_with_the_same_lease() -> None:
-    async def body(link: LineLink, service: Lock) -> None:
+    async def body(link: LineLink, service: LockService) -> None:
         link.lease(7), link.lease(8)
         await asking(service, 7)
         call, repeated = asking(service, 8), asking(service, 8)
@@ -166,14 +166,14 @@ def test_a_cancelled_lock_request_does_not_end_another_one_with_the_same_lease()
         assert (await call).key == b"n/8"
         assert link.keys() == [b"n/8"]
 
-    play(Lock, body)
+    play(LockService, body)
 
 
 @pytest.mark.parametrize("how", ["revoked", "unlocked", "made anew"])
 def test_a_waiting_lock_request_fails_immediately_if_its_queue_entry_is_deleted(how: str) -> None:
     """etcd reports this only when it is the caller's turn."""
 
-    async def body(link: LineLink, service: Lock) -> None:
+    async def body(link: LineLink, service: LockService) -> None:
         link.lease(7), link.lease(8)
         await asking(service, 7)
         call = asking(service, 8)
@@ -188,11 +188,11 @@ def test_a_waiting_lock_request_fails_immediately_if_its_queue_entry_is_deleted(
             await call
         assert caught.value.code is Status.UNKNOWN
 
-    play(Lock, body)
+    play(LockService, body)
 
 
 def test_a_waiting_lock_request_continues_after_a_compaction() -> None:
-    async def body(link: LineLink, service: Lock) -> None:
+    async def body(link: LineLink, service: LockService) -> None:
         link.lease(7), link.lease(8)
         await asking(service, 7)
         call = asking(service, 8)
@@ -203,7 +203,7 @@ def test_a_waiting_lock_request_continues_after_a_compaction() -> None:
         link.revoke(7)
         assert (await call).key == b"n/8"
 
-    play(Lock, body)
+    play(LockService, body)
 
 
 @pytest.mark.parametrize(
@@ -218,7 +218,7 @@ def test_a_waiting_lock_request_continues_after_a_compaction() -> None:
 def test_only_unavailable_and_unauthenticated_errors_keep_their_status_code(
     failure: Status, shown: Status
 ) -> None:
-    async def body(link: LineLink, service: Lock) -> None:
+    async def body(link: LineLink, service: LockService) -> None:
         link.failure = ApiError(failure, "why")
         unlock = service.unlock(lock.UnlockRequest(key=b"n/7"), CALLER)
         for call in (asking(service, 7), unlock):
@@ -226,11 +226,11 @@ def test_only_unavailable_and_unauthenticated_errors_keep_their_status_code(
                 await call
             assert caught.value.code is shown
 
-    play(Lock, body)
+    play(LockService, body)
 
 
 def test_a_waiting_lock_request_fails_when_its_watch_fails() -> None:
-    async def body(link: LineLink, service: Lock) -> None:
+    async def body(link: LineLink, service: LockService) -> None:
         link.lease(7), link.lease(8)
         await asking(service, 7)
         call = asking(service, 8)
@@ -240,20 +240,20 @@ def test_a_waiting_lock_request_fails_when_its_watch_fails() -> None:
             await call
         await eventually(lambda: link.keys() == [b"n/7"])
 
-    play(Lock, body)
+    play(LockService, body)
 
 
 def test_unlocking_needs_a_key() -> None:
-    async def body(_link: LineLink, service: Lock) -> None:
+    async def body(_link: LineLink, service: LockService) -> None:
         with pytest.raises(ApiError, match="key is not provided") as caught:
             await service.unlock(lock.UnlockRequest(), CALLER)
         assert caught.value.code is Status.UNKNOWN
 
-    play(Lock, body)
+    play(LockService, body)
 
 
 def test_a_failed_lock_request_removes_the_queue_entry_of_an_earlier_cancelled_one() -> None:
-    async def body(link: LineLink, service: Lock) -> None:
+    async def body(link: LineLink, service: LockService) -> None:
         link.lease(7), link.lease(8)
         await asking(service, 7)
         first = asking(service, 8)
@@ -275,15 +275,15 @@ def test_a_failed_lock_request_removes_the_queue_entry_of_an_earlier_cancelled_o
             await second
         await eventually(lambda: link.keys() == [b"n/7"])
 
-    play(Lock, body)
+    play(LockService, body)
 
 
 def test_a_request_given_up_at_one_gateway_leaves_the_entry_to_another_gateway() -> None:
     """Otherwise the entry of a holder is deleted, and the next client gets the lock as well."""
 
-    async def body(link: LineLink, service: Lock) -> None:
+    async def body(link: LineLink, service: LockService) -> None:
         link.lease(7), link.lease(8)
-        other = Lock(link)  # a gateway has its own service, but all use the same store
+        other = LockService(link)  # a gateway has its own service, but all use the same store
         await asking(service, 8)
         first = asking(service, 7)
         await eventually(lambda: len(link.watches) == 2)
@@ -295,13 +295,13 @@ def test_a_request_given_up_at_one_gateway_leaves_the_entry_to_another_gateway()
         await service.unlock(lock.UnlockRequest(key=b"n/8"), CALLER)
         assert (await again).key == b"n/7"
 
-    play(Lock, body)
+    play(LockService, body)
 
 
 def test_a_late_request_leaves_the_entry_to_a_later_one_at_another_gateway() -> None:
-    async def body(link: LineLink, service: Lock) -> None:
+    async def body(link: LineLink, service: LockService) -> None:
         link.lease(7), link.lease(8)
-        other = Lock(link)
+        other = LockService(link)
         await asking(other, 8)
         again = asking(other, 7)
         await eventually(lambda: len(link.watches) == 2)
@@ -315,4 +315,4 @@ def test_a_late_request_leaves_the_entry_to_a_later_one_at_another_gateway() -> 
         await other.unlock(lock.UnlockRequest(key=b"n/8"), CALLER)
         assert (await again).key == b"n/7"
 
-    play(Lock, body)
+    play(LockService, body)

@@ -11,7 +11,7 @@ from metastore.etcd.access.authenticator import INVALID_TOKEN
 from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.failures import TIMED_OUT
 from metastore.etcd.protocol.messages import rpc
-from metastore.etcd.services.maintenance import Maintenance
+from metastore.etcd.services.maintenance import MaintenanceService
 from metastore.transport.protocol import member_ops
 from metastore.transport.protocol.auth_ops import PERMISSION_DENIED, USER_EMPTY, Need
 from metastore.transport.protocol.envelope import ReadLevel
@@ -88,7 +88,7 @@ async def two_pieces(caller: Caller) -> AsyncIterator[Any]:
 
 
 def ask(link: Link, name: str, request: Any) -> Any:
-    service: Any = Maintenance(link, two_pieces)  # type: ignore[arg-type]
+    service: Any = MaintenanceService(link, two_pieces)  # type: ignore[arg-type]
     return asyncio.run(getattr(service, name)(request, CALLER))
 
 
@@ -214,7 +214,7 @@ def test_a_defragment_response_has_no_header() -> None:
 
 def test_a_snapshot_is_streamed_in_pieces_to_callers_with_permission() -> None:
     async def collect(link: Link) -> list[bytes]:
-        service: Any = Maintenance(link, two_pieces)  # type: ignore[arg-type]
+        service: Any = MaintenanceService(link, two_pieces)  # type: ignore[arg-type]
         return [one.blob async for one in service.snapshot(rpc.SnapshotRequest(), CALLER)]
 
     link = Link()

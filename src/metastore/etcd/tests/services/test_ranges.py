@@ -5,10 +5,10 @@ from typing import Any
 import pytest
 
 from metastore.etcd.calls import ApiError, Status
-from metastore.etcd.failures import AnswerTooLarge
+from metastore.etcd.failures import ResultTooLarge
 from metastore.etcd.protocol.messages import rpc
 from metastore.etcd.services import kv, ranges
-from metastore.etcd.services.kv import Kv
+from metastore.etcd.services.kv import KvService
 from metastore.etcd.tests.services.engine_link import CALLER, EngineLink, fill, header, play
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.schema import Op
@@ -27,7 +27,7 @@ def all_keys(**options: Any) -> Any:
 
 @pytest.mark.usefixtures("small_pages")
 def test_a_range_of_many_keys_is_read_in_pages_as_of_one_revision() -> None:
-    async def body(link: EngineLink, service: Kv) -> None:
+    async def body(link: EngineLink, service: KvService) -> None:
         fill(link, 50)
         # A write between the pages: it must not be seen, neither in the keys nor in the header.
         link.before_ask = [lambda: None, lambda: link.apply(schema.put(b"k049", b"later"))]
@@ -40,44 +40,44 @@ def test_a_range_of_many_keys_is_read_in_pages_as_of_one_revision() -> None:
         assert counts == [True] + [False] * (len(counts) - 1)
         assert len(link.asked) > 2
 
-    play(Kv, body)
+    play(KvService, body)
 
 
 @pytest.mark.usefixtures("small_pages")
 @pytest.mark.parametrize("limit", [1, 6, 7, 8, 20, 49, 50, 51])
 def test_a_limit_applies_to_all_pages_together(limit: int) -> None:
-    async def body(link: EngineLink, service: Kv) -> None:
+    async def body(link: EngineLink, service: KvService) -> None:
         fill(link, 50)
         reply = await service.range(all_keys(limit=limit), CALLER)
         assert [kv.key for kv in reply.kvs] == [b"k%03d" % n for n in range(min(limit, 50))]
         assert (reply.count, reply.more) == (50, limit < 50)
 
-    play(Kv, body)
+    play(KvService, body)
 
 
 def test_a_page_that_is_too_large_for_a_reply_is_requested_again_with_fewer_keys() -> None:
-    async def body(link: EngineLink, service: Kv) -> None:
+    async def body(link: EngineLink, service: KvService) -> None:
         fill(link, 50)
         link.answer_keys_max = 3
         reply = await service.range(all_keys(), CALLER)
         assert len(reply.kvs) == reply.count == 50
 
-    play(Kv, body)
+    play(KvService, body)
 
 
 def test_a_single_key_that_is_too_large_for_a_reply_raises_an_error() -> None:
-    async def body(link: EngineLink, service: Kv) -> None:
+    async def body(link: EngineLink, service: KvService) -> None:
         fill(link, 2)
         link.answer_keys_max = 0
-        with pytest.raises(AnswerTooLarge):
+        with pytest.raises(ResultTooLarge):
             await service.range(all_keys(), CALLER)
 
-    play(Kv, body)
+    play(KvService, body)
 
 
 @pytest.mark.usefixtures("small_pages")
 def test_a_range_is_read_again_after_a_compaction_between_its_pages() -> None:
-    async def body(link: EngineLink, service: Kv) -> None:
+    async def body(link: EngineLink, service: KvService) -> None:
         fill(link, 50)
 
         def compact() -> None:
@@ -89,12 +89,12 @@ def test_a_range_is_read_again_after_a_compaction_between_its_pages() -> None:
         assert [kv.key for kv in reply.kvs] == [b"k%03d" % number for number in range(50)]
         assert (reply.header.revision, reply.kvs[0].value) == (52, b"new")
 
-    play(Kv, body)
+    play(KvService, body)
 
 
 @pytest.mark.usefixtures("small_pages")
 def test_a_range_at_a_requested_revision_fails_if_that_revision_is_compacted() -> None:
-    async def body(link: EngineLink, service: Kv) -> None:
+    async def body(link: EngineLink, service: KvService) -> None:
         fill(link, 50)
         link.apply(schema.put(b"k000", b"new"))
         link.before_ask = [lambda: None, lambda: link.apply((Op.COMPACT, 52, True))]
@@ -103,12 +103,12 @@ def test_a_range_at_a_requested_revision_fails_if_that_revision_is_compacted() -
         assert caught.value.message == schema.COMPACTED
         assert len(link.asked) == 2
 
-    play(Kv, body)
+    play(KvService, body)
 
 
 @pytest.mark.usefixtures("small_pages")
 def test_a_range_fails_after_too_many_compactions() -> None:
-    async def body(link: EngineLink, service: Kv) -> None:
+    async def body(link: EngineLink, service: KvService) -> None:
         fill(link, 50)
 
         def compact() -> None:
@@ -121,7 +121,7 @@ def test_a_range_fails_after_too_many_compactions() -> None:
         assert caught.value.message == schema.COMPACTED
         assert len(link.asked) == 2 * ranges.ATTEMPTS_MAX
 
-    play(Kv, body)
+    play(KvService, body)
 
 
 SORTED = [
@@ -137,7 +137,7 @@ SORTED = [
 def test_sorting_in_the_gateway_returns_the_same_result_as_sorting_in_the_node(
     options: dict[str, Any],
 ) -> None:
-    async def body(link: EngineLink, service: Kv) -> None:
+    async def body(link: EngineLink, service: KvService) -> None:
         fill(link, 60)
         by_node = await service.range(all_keys(**options), CALLER)
         asked_before = len(link.asked)
@@ -146,11 +146,11 @@ def test_sorting_in_the_gateway_returns_the_same_result_as_sorting_in_the_node(
         assert here == by_node
         assert len(link.asked) > asked_before + 1
 
-    play(Kv, body)
+    play(KvService, body)
 
 
 def test_a_large_sorted_range_is_read_again_after_a_compaction() -> None:
-    async def body(link: EngineLink, service: Kv) -> None:
+    async def body(link: EngineLink, service: KvService) -> None:
         fill(link, 30)
         link.answer_keys_max = 5
         link.before_ask = [
@@ -160,10 +160,10 @@ def test_a_large_sorted_range_is_read_again_after_a_compaction() -> None:
         reply = await service.range(all_keys(sort_order=2), CALLER)
         assert [kv.key for kv in reply.kvs] == [b"k%03d" % n for n in reversed(range(30))]
 
-    play(Kv, body)
+    play(KvService, body)
 
 
-async def stream(service: Kv, request: Any) -> list[Any]:
+async def stream(service: KvService, request: Any) -> list[Any]:
     return [part.range_response async for part in service.range_stream(request, CALLER)]
 
 
@@ -177,7 +177,7 @@ def merged(parts: list[Any]) -> Any:
 @pytest.mark.usefixtures("small_pages")
 @pytest.mark.parametrize("options", [{}, {"limit": 30}, {"count_only": True}, {"keys_only": True}])
 def test_the_merged_parts_of_a_range_stream_equal_the_range(options: dict[str, Any]) -> None:
-    async def body(link: EngineLink, service: Kv) -> None:
+    async def body(link: EngineLink, service: KvService) -> None:
         fill(link, 50)
         parts = await stream(service, all_keys(**options))
         assert merged(parts) == await service.range(all_keys(**options), CALLER)
@@ -186,14 +186,14 @@ def test_the_merged_parts_of_a_range_stream_equal_the_range(options: dict[str, A
         assert [part.HasField("header") for part in parts] == [*[False] * (len(parts) - 1), True]
         assert [part.count for part in parts[:-1]] == [0] * (len(parts) - 1)
 
-    play(Kv, body)
+    play(KvService, body)
 
 
 def test_a_stream_of_an_empty_range_has_one_part() -> None:
-    async def body(link: EngineLink, service: Kv) -> None:
+    async def body(link: EngineLink, service: KvService) -> None:
         assert await stream(service, all_keys()) == [rpc.RangeResponse(header=header(1))]
 
-    play(Kv, body)
+    play(KvService, body)
 
 
 @pytest.mark.parametrize(
@@ -206,18 +206,18 @@ def test_a_stream_of_an_empty_range_has_one_part() -> None:
     ],
 )
 def test_a_range_stream_refuses_sorting_and_filtering(options: dict[str, int], text: str) -> None:
-    async def body(link: EngineLink, service: Kv) -> None:
+    async def body(link: EngineLink, service: KvService) -> None:
         with pytest.raises(ApiError) as caught:
             await stream(service, all_keys(**options))
         assert (caught.value.code, caught.value.message) == (Status.UNIMPLEMENTED, text)
 
-    play(Kv, body)
+    play(KvService, body)
 
 
 @pytest.mark.parametrize("options", [{"sort_order": 1}, {"sort_target": 3}])
 def test_a_range_stream_accepts_a_request_for_key_order(options: dict[str, int]) -> None:
-    async def body(link: EngineLink, service: Kv) -> None:
+    async def body(link: EngineLink, service: KvService) -> None:
         fill(link, 3)
         assert merged(await stream(service, all_keys(**options))).count == 3
 
-    play(Kv, body)
+    play(KvService, body)

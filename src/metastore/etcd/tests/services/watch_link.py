@@ -13,9 +13,8 @@ from metastore.client.connections.watch_state import Batch
 from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.failures import TIMED_OUT
 from metastore.etcd.protocol.messages import rpc
-from metastore.etcd.services.watch.subscription import Shared
-from metastore.etcd.services.watch.watch import Watch
-from metastore.etcd.services.watch.watch_stream import WatchStream
+from metastore.etcd.services.watch.service import WatchService, WatchStream
+from metastore.etcd.services.watch.subscription import WatchResources
 from metastore.transport.protocol.envelope import ReadLevel
 
 PLAY_S = 20.0
@@ -80,7 +79,7 @@ class WatchLink:
         self.check_gate: asyncio.Event | None = None
         self.watches: list[LinkedWatch] = []  # all watches ever opened
         self.closings: list[int] = []  # number of watches closed by each call
-        self.signs_asked: list[list[LinkedWatch]] = []
+        self.reports_asked: list[list[LinkedWatch]] = []
         self.checks_count = 0
         self.follow_error: ApiError | None = None
         self.trouble = ApiError(Status.UNAVAILABLE, TIMED_OUT)  # if no node accepts a watch
@@ -99,7 +98,7 @@ class WatchLink:
         return self.watches[-1]
 
     def ask_progress(self, watches: Iterable[LinkedWatch]) -> None:
-        self.signs_asked.append(list(watches))
+        self.reports_asked.append(list(watches))
 
     def close_watches(self, watches: Iterable[LinkedWatch]) -> None:
         closed = list(watches)
@@ -125,7 +124,7 @@ class WatchLink:
 class Reader:
     """One stream. `link` contains its watches."""
 
-    def __init__(self, link: WatchLink, service: Watch) -> None:
+    def __init__(self, link: WatchLink, service: WatchService) -> None:
         self.link, self.service = link, service
         self._requests: asyncio.Queue[Any] = asyncio.Queue()
         self.responses = service.watch(self._sent(), Caller())
@@ -211,7 +210,7 @@ def play(
 
     async def main() -> WatchLink:
         link: Any = WatchLink()
-        service = Watch(link, shared=Shared(**shared))
+        service = WatchService(link, shared=WatchResources(**shared))
         readers = [Reader(link, service) for _ in range(readers_count)]
         async with asyncio.timeout(PLAY_S):
             try:

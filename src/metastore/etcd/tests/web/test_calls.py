@@ -13,7 +13,7 @@ from metastore.etcd.metrics import Metrics
 from metastore.etcd.node_client import STOPPED
 from metastore.etcd.protocol.messages import mvcc, rpc
 from metastore.etcd.tests.web.web_serving import LIMIT_S, Fakes, Served, served
-from metastore.etcd.web.incoming import Incoming, RequestRefused
+from metastore.etcd.web.incoming import BadRequest, Incoming
 from metastore.etcd.web.limits import BODY_BYTES_MAX
 
 RANGE, PUT = "/v3/kv/range", "/v3/kv/put"
@@ -199,7 +199,7 @@ def test_a_body_with_a_broken_chunk_is_refused(is_stream: bool) -> None:
     async def main() -> None:
         method = Fakes().methods()[0]
         incoming = Incoming(method, Broken(), Metrics(), print)  # type: ignore[arg-type]
-        with pytest.raises(RequestRefused, match="not a chunk"):
+        with pytest.raises(BadRequest, match="not a chunk"):
             await (incoming.messages() if is_stream else incoming.message())
 
     asyncio.run(main())

@@ -6,8 +6,7 @@ from typing import Any
 import pytest
 
 from metastore.etcd.protocol.messages import mvcc, rpc
-from metastore.etcd.web.json_messages import DEPTH_MAX, to_json, to_message
-from metastore.etcd.web.json_text import Malformed, first_value
+from metastore.etcd.web.json_messages import DEPTH_MAX, Malformed, first_value, to_json, to_message
 
 
 def ranged(text: str) -> Any:

@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from metastore.etcd.web import json_text
-from metastore.etcd.web.json_text import (
+from metastore.etcd.web import json_messages
+from metastore.etcd.web.json_messages import (
     UNFINISHED,
     Fraction,
     JsonStream,
@@ -118,8 +118,8 @@ class CountingPattern:
 
 
 def test_a_long_value_in_small_pieces_is_read_only_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    marks = CountingPattern(json_text._MARKS)
-    monkeypatch.setattr(json_text, "_MARKS", marks)
+    marks = CountingPattern(json_messages._MARKS)
+    monkeypatch.setattr(json_messages, "_MARKS", marks)
     stream = JsonStream()
     assert values_of(stream, '{"a":"', *["x" * 10] * 1000) == []
     assert marks.characters == stream.size == 10_006

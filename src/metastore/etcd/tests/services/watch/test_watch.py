@@ -4,7 +4,7 @@ import pytest
 
 from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.failures import STOPPED, TIMED_OUT, WatchCompacted
-from metastore.etcd.services.watch import watch_stream
+from metastore.etcd.services.watch import service
 from metastore.etcd.tests.services.watch_link import PLAY_S, Reader, play, turns
 
 
@@ -141,7 +141,7 @@ def test_a_compacted_watch_sends_its_earlier_events_and_keeps_its_id_until_it_is
         assert (last.canceled, last.compact_revision, last.header.revision) == (True, 8, 0)
         assert not last.cancel_reason
         reader.create(watch_id=5)
-        assert (await reader.next()).watch_id == watch_stream.INVALID_WATCH_ID
+        assert (await reader.next()).watch_id == service.INVALID_WATCH_ID
         reader.cancel(5)
         assert (await reader.next()).canceled
         await reader.created(watch_id=5)

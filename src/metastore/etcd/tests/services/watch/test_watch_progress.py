@@ -3,7 +3,7 @@
 import pytest
 
 from metastore.etcd.failures import WatchCompacted
-from metastore.etcd.services.watch import watch_progress
+from metastore.etcd.services.watch import subscription
 from metastore.etcd.tests.services.watch_link import Reader, play
 
 
@@ -33,7 +33,7 @@ def test_progress_is_reported_only_after_all_watches_have_reached_the_revision()
         reader.link.newest = 12
         reader.ask_progress()
         await reader.quiet()
-        assert reader.link.signs_asked == [[first, second]] or reader.link.signs_asked == [
+        assert reader.link.reports_asked == [[first, second]] or reader.link.reports_asked == [
             [second, first]
         ]
         first.send_events(12)
@@ -45,7 +45,7 @@ def test_progress_is_reported_only_after_all_watches_have_reached_the_revision()
 
 
 def test_progress_is_requested_again_from_a_lagging_node(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(watch_progress, "ASK_AGAIN_S", 0.0)
+    monkeypatch.setattr(subscription, "ASK_AGAIN_S", 0.0)
 
     async def body(reader: Reader) -> None:
         watch = await reader.created()
@@ -54,7 +54,7 @@ def test_progress_is_requested_again_from_a_lagging_node(monkeypatch: pytest.Mon
         await reader.quiet()
         watch.send_events(11)
         await reader.quiet()
-        assert reader.link.signs_asked == [[watch], [watch]]
+        assert reader.link.reports_asked == [[watch], [watch]]
         watch.send_events(12)
         assert (await reader.next()).header.revision == 12
 
@@ -137,11 +137,11 @@ def test_progress_requests_that_arrive_during_another_one_share_the_next_round()
         reader.link.newest = 13
         reader.ask_progress(2)
         await reader.quiet()
-        assert len(reader.link.signs_asked) == 1
+        assert len(reader.link.reports_asked) == 1
         watch.send_events(12)
         assert (await reader.next()).header.revision == 12
         await reader.quiet()
-        assert len(reader.link.signs_asked) == 2
+        assert len(reader.link.reports_asked) == 2
         watch.send_events(13)
         assert [(await reader.next()).header.revision for _ in range(2)] == [13, 13]
 
@@ -184,7 +184,7 @@ def test_progress_is_requested_for_a_limited_number_of_watches_at_a_time(
     """Otherwise the reports could fill the node's socket to the gateway, because they arrive one by
     one.
     """
-    monkeypatch.setattr(watch_progress, "ASKED_MAX", 4)
+    monkeypatch.setattr(subscription, "ASKED_MAX", 4)
 
     async def body(reader: Reader) -> None:
         for _ in range(10):
@@ -194,7 +194,7 @@ def test_progress_is_requested_for_a_limited_number_of_watches_at_a_time(
         answered = 0
         while answered < 10:
             await reader.quiet()
-            asked = [watch for asking in reader.link.signs_asked for watch in asking]
+            asked = [watch for asking in reader.link.reports_asked for watch in asking]
             assert len(asked) - answered <= 4
             asked[answered].send_events(12)
             answered += 1
@@ -207,18 +207,18 @@ def test_progress_is_requested_for_a_limited_number_of_watches_at_a_time(
 def test_a_cancelled_watch_frees_its_slot_for_the_progress_request_of_another_watch(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(watch_progress, "ASKED_MAX", 1)
+    monkeypatch.setattr(subscription, "ASKED_MAX", 1)
 
     async def body(reader: Reader) -> None:
         watches = [await reader.created() for _ in range(2)]
         reader.link.newest = 12
         reader.ask_progress()
         await reader.quiet()
-        ((asked,),) = reader.link.signs_asked
+        ((asked,),) = reader.link.reports_asked
         reader.cancel(watches.index(asked))
         assert (await reader.next()).canceled
         await reader.quiet()
-        assert sum(map(len, reader.link.signs_asked)) == 2
+        assert sum(map(len, reader.link.reports_asked)) == 2
 
     play(body)
 
@@ -227,9 +227,9 @@ def test_only_an_idle_watch_with_progress_notify_receives_progress_reports() -> 
     async def body(reader: Reader) -> None:
         quiet = await reader.created(progress_notify=True)
         await reader.created()
-        while not reader.link.signs_asked:
+        while not reader.link.reports_asked:
             await reader.quiet()
-        assert reader.link.signs_asked[0] == [quiet]
+        assert reader.link.reports_asked[0] == [quiet]
         quiet.send_events(15)
         response = await reader.next()
         assert (response.watch_id, response.header.revision) == (0, 15)
@@ -245,11 +245,11 @@ def test_a_watch_with_recent_events_receives_no_progress_report() -> None:
         busy.put(11)
         await reader.next()
         reader.stream._request_notices()
-        assert reader.link.signs_asked == [[quiet]]
+        assert reader.link.reports_asked == [[quiet]]
         quiet.send_events(12)
         assert (await reader.next()).watch_id == 1
         reader.stream._request_notices()
-        assert reader.link.signs_asked[1] == [busy, quiet]  # `busy` had no new events
+        assert reader.link.reports_asked[1] == [busy, quiet]  # `busy` had no new events
 
     play(body)
 
@@ -262,7 +262,7 @@ def test_no_progress_is_reported_for_a_revision_that_the_client_already_has() ->
         watch = reader.link.watches[0]
         watch.accept(17)
         assert (await reader.next()).created
-        while not reader.link.signs_asked:
+        while not reader.link.reports_asked:
             await reader.quiet()
         watch.put(18)
         await reader.quiet()

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from metastore.etcd.services.watch import subscription, watch_progress, watch_stream
-from metastore.etcd.services.watch.watch_messages import EventEncoder, events_bytes, split
+from metastore.etcd.services.watch import service, subscription
+from metastore.etcd.services.watch.messages import EventEncoder, events_bytes, split
 from metastore.etcd.tests.services.watch_link import Reader, play, turns
 
 VALUE = b"v" * 1000
@@ -24,7 +24,7 @@ async def revisions_read(reader: Reader, until: int) -> list[int]:
 def test_the_watch_of_a_slow_reader_is_closed_and_reopened_without_losing_events(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(watch_stream, "HELD_BYTES_FREE", 3000)
+    monkeypatch.setattr(service, "HELD_BYTES_FREE", 3000)
 
     async def body(reader: Reader) -> None:
         watch = await reader.created()
@@ -54,7 +54,7 @@ def test_a_closed_watch_is_reopened_at_its_first_unread_event(
 ) -> None:
     """The revisions before this event may be compacted. Without a change of the watched key, the
     reader does not need them."""
-    monkeypatch.setattr(watch_stream, "HELD_BYTES_FREE", 3000)
+    monkeypatch.setattr(service, "HELD_BYTES_FREE", 3000)
 
     async def body(reader: Reader) -> None:
         watch = await reader.created()
@@ -68,7 +68,7 @@ def test_a_closed_watch_is_reopened_at_its_first_unread_event(
 
 
 def test_the_watch_of_a_fast_reader_is_not_closed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(watch_stream, "HELD_BYTES_FREE", 0)
+    monkeypatch.setattr(service, "HELD_BYTES_FREE", 0)
 
     async def body(reader: Reader) -> None:
         watch = await reader.created()
@@ -84,7 +84,7 @@ def test_the_watch_of_a_fast_reader_is_not_closed(monkeypatch: pytest.MonkeyPatc
 def test_a_slow_reader_does_not_close_the_watches_of_other_streams(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(watch_stream, "HELD_BYTES_FREE", 3000)
+    monkeypatch.setattr(service, "HELD_BYTES_FREE", 3000)
 
     async def body(slow: Reader, other: Reader) -> None:
         watch = await slow.created()
@@ -109,7 +109,7 @@ def test_no_watch_is_closed_while_all_buffers_together_are_below_the_limit() -> 
 
 
 def test_closed_watches_are_reopened_one_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(watch_stream, "HELD_BYTES_FREE", 0)
+    monkeypatch.setattr(service, "HELD_BYTES_FREE", 0)
 
     async def body(reader: Reader) -> None:
         watches = [await reader.created() for _ in range(3)]
@@ -134,7 +134,7 @@ def test_closed_watches_are_reopened_one_at_a_time(monkeypatch: pytest.MonkeyPat
 def test_a_reopened_watch_without_missed_events_does_not_keep_others_closed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(watch_stream, "HELD_BYTES_FREE", 0)
+    monkeypatch.setattr(service, "HELD_BYTES_FREE", 0)
 
     async def body(reader: Reader) -> None:
         quiet, busy = await reader.created(b"quiet"), await reader.created(b"busy")
@@ -152,9 +152,9 @@ def test_a_reopened_watch_without_missed_events_does_not_keep_others_closed(
         await reader.quiet()
         last = link.watches[-1]
         assert (last.key, last.start) == (b"quiet", 12)
-        link.signs_asked.clear()
+        link.reports_asked.clear()
         last.accept()
-        assert link.signs_asked == [[last]]
+        assert link.reports_asked == [[last]]
         await reader.quiet()
         busy.put(13)
         assert await revisions_read(reader, 13) == [13]
@@ -172,22 +172,22 @@ def test_a_reopened_watch_without_missed_events_does_not_keep_others_closed(
 def test_progress_is_reported_only_after_a_reopened_watch_has_caught_up(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(watch_stream, "HELD_BYTES_FREE", 0)
+    monkeypatch.setattr(service, "HELD_BYTES_FREE", 0)
     # The lost request for progress must also be repeated.
-    monkeypatch.setattr(watch_progress, "ASKED_MAX", 1)
+    monkeypatch.setattr(subscription, "ASKED_MAX", 1)
 
     async def body(reader: Reader) -> None:
         watch = await reader.created()
         reader.link.newest = 15
         reader.ask_progress()
         await reader.quiet()
-        assert reader.link.signs_asked == [[watch]]
+        assert reader.link.reports_asked == [[watch]]
         watch.put(11, value=VALUE)
         watch.put(12, value=VALUE)  # before the reader reads
         assert watch.is_closed
         await reader.quiet()
         again = reader.link.watches[-1]
-        assert reader.link.signs_asked[1:] == [[again]]
+        assert reader.link.reports_asked[1:] == [[again]]
         again.put(11, 12)
         assert await revisions_read(reader, 12) == [11, 12]
         again.send_events(15)
@@ -199,7 +199,7 @@ def test_progress_is_reported_only_after_a_reopened_watch_has_caught_up(
 def test_a_watch_that_is_cancelled_after_it_was_closed_to_save_memory_is_not_reopened(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(watch_stream, "HELD_BYTES_FREE", 0)
+    monkeypatch.setattr(service, "HELD_BYTES_FREE", 0)
 
     async def body(reader: Reader) -> None:
         watch = await reader.created()
@@ -214,7 +214,7 @@ def test_a_watch_that_is_cancelled_after_it_was_closed_to_save_memory_is_not_reo
 
 
 def test_a_watch_without_buffered_events_is_not_closed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(watch_stream, "HELD_BYTES_FREE", 0)
+    monkeypatch.setattr(service, "HELD_BYTES_FREE", 0)
 
     async def body(reader: Reader) -> None:
         large = await reader.created()
@@ -233,7 +233,7 @@ def test_a_reopened_watch_starts_after_the_last_event_that_was_sent(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The new node may be behind the previous one."""
-    monkeypatch.setattr(watch_stream, "HELD_BYTES_FREE", 0)
+    monkeypatch.setattr(service, "HELD_BYTES_FREE", 0)
 
     async def body(reader: Reader) -> None:
         watch = await reader.created(start_revision=3)

@@ -8,8 +8,7 @@ import pytest
 from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.failures import TIMED_OUT
 from metastore.etcd.protocol.messages import rpc
-from metastore.etcd.services.watch import watch as watch_module
-from metastore.etcd.services.watch import watch_stream
+from metastore.etcd.services.watch import service
 from metastore.etcd.tests.services.watch_link import Reader, play, turns
 
 
@@ -82,7 +81,7 @@ def test_an_unexpected_exception_while_a_watch_is_created_ends_the_stream(
         raise ValueError("bad")
 
     async def body(reader: Reader) -> None:
-        monkeypatch.setattr(watch_stream.WatchStream, "create", create)
+        monkeypatch.setattr(service.WatchStream, "create", create)
         reader.create()
         with pytest.raises(ValueError, match="bad"):
             await reader.next()
@@ -94,8 +93,8 @@ def test_a_stream_stops_reading_requests_while_its_client_reads_no_responses(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Otherwise a client that sends requests but reads no responses could fill the memory."""
-    monkeypatch.setattr(watch_stream, "ANSWERS_MAX", 3)
-    monkeypatch.setattr(watch_module, "REQUESTS_MAX", 2)
+    monkeypatch.setattr(service, "ANSWERS_MAX", 3)
+    monkeypatch.setattr(service, "REQUESTS_MAX", 2)
 
     async def body(reader: Reader) -> None:
         await reader.created()
@@ -111,7 +110,7 @@ def test_a_stream_stops_reading_requests_while_its_client_reads_no_responses(
 def test_permission_checks_are_cancelled_when_their_stream_is_closed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(watch_module, "REQUESTS_MAX", 2)
+    monkeypatch.setattr(service, "REQUESTS_MAX", 2)
 
     async def body(reader: Reader) -> None:
         reader.link.access, reader.link.check_gate = object(), asyncio.Event()

@@ -1,4 +1,4 @@
-"""Waits in the queue of a lock or an election, for lock.py and election.py.
+"""etcd's Lock and Election services, whose callers wait in a queue.
 
 The queue is the one of the client library (client/recipes/lock_queue.py). So users of this library,
 clients of etcd, and callers of these services exclude each other. This module reads and changes the
@@ -6,17 +6,18 @@ queue through NodeClient, as the user of the caller.
 """
 
 import asyncio
+import math
 from collections import deque
-from collections.abc import Sequence
-from contextlib import suppress
-from dataclasses import dataclass
+from collections.abc import AsyncIterator, Sequence
+from contextlib import aclosing, suppress
+from dataclasses import astuple, dataclass
 from typing import Any
 
 from metastore.base import clock
 from metastore.client import errors, ops
 from metastore.client.comparisons import Comparison, create_revision, mod_revision
 from metastore.client.errors import LeaseLost, RequestRefused, WrongVersion
-from metastore.client.recipes.lock_queue import LockQueue
+from metastore.client.recipes.lock_queue import LockQueue, observe
 from metastore.client.results import (
     BatchResult,
     KeyValue,
@@ -27,13 +28,27 @@ from metastore.client.results import (
 )
 from metastore.client.watch import Event
 from metastore.etcd.calls import ApiError, Caller, Status
-from metastore.etcd.failures import AnswerTooLarge, WatchCompacted, translated
+from metastore.etcd.failures import ResultTooLarge, WatchCompacted, translated
 from metastore.etcd.node_client import NodeClient
+from metastore.etcd.protocol.messages import election, lock
+from metastore.etcd.services.watch.messages import key_value
 from metastore.transport.protocol import validation
-from metastore.transport.protocol.schema import COMPACTED, Operation
+from metastore.transport.protocol.schema import (
+    COMPACTED,
+    KEY_NOT_PROVIDED,
+    Operation,
+    delete_range,
+    put,
+)
 from metastore.transport.protocol.watch_frames import WatchEvent, WatchFlag
 
 LEASE_TTL_S = 60  # of the lease for a caller that has none; this lease is not kept alive
+
+SESSION_EXPIRED = "mutex: session is expired"
+
+NO_LEADER = "election: no leader"
+NOT_LEADER = "election: not leader"
+NO_LEADER_KEY = '"leader" field must be provided'
 
 
 class LinkSteps:
@@ -62,7 +77,7 @@ class LinkSteps:
     async def _ask(self, operation: Operation) -> BatchResult:
         try:
             return decode_result(operation, await self._link.ask(self._caller, operation))
-        except AnswerTooLarge as error:
+        except ResultTooLarge as error:
             raise errors.AnswerTooLarge(error.message) from None
         except ApiError as error:
             if error.message == COMPACTED:
@@ -109,7 +124,7 @@ class LinkWatch:
         self._link.close_watches(self._watches)
 
 
-class Place:
+class QueuePosition:
     """One entry in a queue, attached to one lease."""
 
     def __init__(self, queue: LockQueue, lease_id: int) -> None:
@@ -194,14 +209,16 @@ class Waiters:
         self._calls: dict[bytes, _Calls] = {}  # by the key of the entry
         self._leaving: set[asyncio.Task[None]] = set()
 
-    async def wait_for_front(self, caller: Caller, name: bytes, lease: int, value: bytes) -> Place:
+    async def wait_for_front(
+        self, caller: Caller, name: bytes, lease: int, value: bytes
+    ) -> QueuePosition:
         """Returns the place of the caller when it is the first in the queue. If the call ends
         earlier, the place is removed. Raises ApiError, and LeaseLost if the key or the lease is
         gone."""
         if not lease:
             granted = await self._link.ask(caller, (validation.LEASE_GRANT, 0, LEASE_TTL_S))
             lease = int(granted[2])
-        place = Place(LockQueue(LinkSteps(self._link, caller), name), lease)
+        place = QueuePosition(LockQueue(LinkSteps(self._link, caller), name), lease)
         calls = self._calls.setdefault(place.key, _Calls())
         calls.count += 1
         entering = asyncio.ensure_future(place.enter(value))
@@ -220,7 +237,7 @@ class Waiters:
         self._end(place, calls)
         return place
 
-    async def _wait_for_deletion(self, place: Place, previous: KeyValue) -> None:
+    async def _wait_for_deletion(self, place: QueuePosition, previous: KeyValue) -> None:
         """Returns when the entry `previous` or the caller's own entry may have been deleted."""
         ranges = [(previous.key, b""), (place.key, b"")]
         try:
@@ -230,7 +247,9 @@ class Waiters:
         except errors.Compacted:
             return
 
-    async def _leave(self, entering: "asyncio.Future[None]", place: Place, calls: _Calls) -> None:
+    async def _leave(
+        self, entering: "asyncio.Future[None]", place: QueuePosition, calls: _Calls
+    ) -> None:
         """Deletes the entry if no other call uses it. Keeps it if the lease was already first in
         the queue before the calls, as in etcd."""
         has_entered = entering.done()
@@ -256,7 +275,7 @@ class Waiters:
                 await place.queue.steps.txn(is_latest, [ops.delete(place.key)])
         self._end(place, calls)
 
-    def _end(self, place: Place, calls: _Calls) -> None:
+    def _end(self, place: QueuePosition, calls: _Calls) -> None:
         calls.count -= 1
         if not calls.count:
             del self._calls[place.key]
@@ -271,3 +290,117 @@ def as_concurrency_error(error: ApiError | errors.MetastoreError) -> ApiError:
     if error.code in (Status.UNAVAILABLE, Status.UNAUTHENTICATED):
         return error
     return ApiError(Status.UNKNOWN, error.message)
+
+
+class LockService:
+    """Implements `v3lockpb.Lock`, for one event loop. A lock is held as long as its lease
+    exists, even if the call ends or this gateway fails."""
+
+    def __init__(self, link: NodeClient) -> None:
+        self._link = link
+        self._waiters = Waiters(link)
+
+    async def lock(self, request: Any, caller: Caller) -> Any:
+        """Returns when the lease holds the lock. Raises ApiError with the code Unknown, as etcd
+        does. If the lease ends while the call waits, the call fails immediately. etcd notices this
+        only at the front of the queue."""
+        try:
+            place = await self._waiters.wait_for_front(caller, request.name, request.lease, b"")
+        except LeaseLost:
+            raise ApiError(Status.UNKNOWN, SESSION_EXPIRED) from None
+        except (ApiError, RequestRefused) as error:
+            raise as_concurrency_error(error) from None
+        return lock.LockResponse(header=self._link.header(place.seen_revision), key=place.key)
+
+    async def unlock(self, request: Any, caller: Caller) -> Any:
+        """Deletes the key, even if it belongs to another client, as etcd does."""
+        if not request.key:
+            raise ApiError(Status.UNKNOWN, KEY_NOT_PROVIDED)
+        try:
+            result = await self._link.ask(caller, delete_range(request.key))
+        except ApiError as error:
+            raise as_concurrency_error(error) from None
+        return lock.UnlockResponse(header=self._link.header(result[1]))
+
+
+class ElectionService:
+    """Implements `v3electionpb.Election`, for one event loop. All methods raise ApiError, mostly
+    with the code Unknown, as in etcd.
+
+    The first candidate of the queue leads. It is identified by its key and by the revision that
+    created the key. The caller stores both, and sends them again in later calls."""
+
+    def __init__(self, link: NodeClient) -> None:
+        self._link = link
+        self._waiters = Waiters(link)
+
+    async def campaign(self, request: Any, caller: Caller) -> Any:
+        """Returns when the candidate is the leader. Fails if the lease of the candidate ends
+        earlier. In this case etcd would reply that the candidate leads."""
+        name = request.name
+        try:
+            place = await self._waiters.wait_for_front(caller, name, request.lease, request.value)
+        except LeaseLost:
+            raise ApiError(Status.UNKNOWN, NOT_LEADER) from None
+        except (ApiError, RequestRefused) as error:
+            raise as_concurrency_error(error) from None
+        leader = election.LeaderKey(
+            name=name, key=place.key, rev=place.revision, lease=place.lease_id
+        )
+        header = self._link.header(place.entered_revision)
+        return election.CampaignResponse(header=header, leader=leader)
+
+    async def proclaim(self, request: Any, caller: Caller) -> Any:
+        leader = _leader_of(request)
+        write = put(leader.key, request.value, lease=leader.lease)
+        done = await self._do_as_leader(caller, leader, write)
+        if not done.succeeded:
+            raise ApiError(Status.UNKNOWN, NOT_LEADER)
+        return election.ProclaimResponse(header=self._link.header(done.revision))
+
+    async def resign(self, request: Any, caller: Caller) -> Any:
+        """Withdraws a candidate. Succeeds even if the candidate was not the leader, as in etcd."""
+        leader = _leader_of(request)
+        done = await self._do_as_leader(caller, leader, delete_range(leader.key))
+        return election.ResignResponse(header=self._link.header(done.revision))
+
+    async def leader(self, request: Any, caller: Caller) -> Any:
+        queue = LockQueue(LinkSteps(self._link, caller), request.name)
+        try:
+            revision, found = await queue.first()
+        except ApiError as error:
+            raise as_concurrency_error(error) from None
+        if found is None:
+            raise ApiError(Status.UNKNOWN, NO_LEADER)
+        return self._leader_response(revision, found)
+
+    async def observe(self, request: Any, caller: Caller) -> AsyncIterator[Any]:
+        """Yields the current leader, if there is one, and then every new leader. Yields a leader
+        again when its value changes."""
+        queue = LockQueue(LinkSteps(self._link, caller), request.name)
+        try:
+            async with aclosing(observe(queue, math.inf)) as leaders:
+                async for revision, leader in leaders:
+                    yield self._leader_response(revision, leader)
+        except ApiError as error:
+            raise as_concurrency_error(error) from None
+
+    async def _do_as_leader(self, caller: Caller, leader: Any, operation: Operation) -> TxnResult:
+        """Performs the operation only if the key still belongs to this leader."""
+        is_leader = create_revision(leader.key) == leader.rev
+        try:
+            return await LinkSteps(self._link, caller).txn(is_leader, [operation])
+        except ApiError as error:
+            raise as_concurrency_error(error) from None
+
+    def _leader_response(self, revision: int, found: KeyValue) -> Any:
+        header = self._link.header(revision)
+        return election.LeaderResponse(header=header, kv=key_value(astuple(found)))
+
+
+def _leader_of(request: Any) -> Any:
+    if not request.HasField("leader"):
+        raise ApiError(Status.UNKNOWN, NO_LEADER_KEY)
+    if not request.leader.key:
+        raise ApiError(Status.UNKNOWN, KEY_NOT_PROVIDED)
+    return request.leader

@@ -1,6 +1,6 @@
 """Runs the gateway as a process: options, signals and exit codes.
 
-This is the outermost module of api/. `python -m metastore.etcd` and `metastore gateway` call
+`python -m metastore.gateway` and `metastore gateway` call
 `main`. The gateway stores no lasting data, so it stops quickly. At its end, the gateway accepts no
 new connections, ends its streams, and gives running calls a moment to finish.
 """
@@ -22,8 +22,8 @@ from metastore.base.service_manager import WATCHDOG_SHARE, ServiceManager
 from metastore.client.errors import InvalidRequest
 from metastore.etcd.access.tokens import TokenSpecInvalid
 from metastore.etcd.calls import ApiError
-from metastore.etcd.gateway import Gateway
-from metastore.etcd.settings import GatewaySettings, GatewaySettingsInvalid, options
+from metastore.gateway.server import Gateway
+from metastore.gateway.settings import GatewaySettings, GatewaySettingsInvalid, options
 from metastore.transport.errors import TlsFilesInvalid
 
 EXIT_OK, EXIT_CONFIGURATION, EXIT_NETWORK = 0, 2, 5  # the same codes as the node's

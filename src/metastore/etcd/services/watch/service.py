@@ -1,42 +1,55 @@
-"""One stream of watches: accepts requests in order, and creates responses for the reader.
+"""etcd's Watch service: accepts the requests of a stream, and creates responses for its reader.
 
-Read after subscription.py and watch_progress.py. If the reader is slow, events wait in the
-watchers. Waiting events use up the credit of the watches on the node, and Held limits the memory
-for all watchers together. Responses to requests have the order of the requests. The events of a
-watch follow its `created` response, and never follow its `canceled` response. A watch needs no task
-and no timer of its own.
+Read after subscription.py. If the reader is slow, events wait in the watchers. They use up the
+credit of the watches on the node, and BufferedBytes limits the memory for all watchers together.
+Responses to requests have the order of the requests. The events of a watch follow its `created`
+response, and never follow its `canceled` response. A watch needs no task and no timer of its own.
 """
 
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Iterable
+from contextlib import suppress
 from types import AsyncGeneratorType
 from typing import Any
 
-from metastore.etcd.calls import ApiError
+from metastore.etcd.calls import ApiError, Caller
 from metastore.etcd.failures import WatchCompacted
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.protocol.messages import rpc
-from metastore.etcd.services.watch.subscription import Held, Shared, Subscription, Wanted
-from metastore.etcd.services.watch.watch_messages import (
+from metastore.etcd.services.watch.messages import (
     DUPLICATE_ID,
     EMPTY_RANGE,
     INVALID_WATCH_ID,
     as_reason,
     refusal,
 )
-from metastore.etcd.services.watch.watch_progress import Progress, Signs
+from metastore.etcd.services.watch.subscription import (
+    BufferedBytes,
+    ProgressRequests,
+    StreamProgress,
+    Subscription,
+    WatchResources,
+    WatchSpec,
+)
+from metastore.transport.protocol.auth_ops import Need
+from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.schema import range_
 
 ANSWERS_MAX = 1024  # responses to requests that wait for the reader or for the node
 # Each stream may hold this much, even while all streams together hold too much.
 HELD_BYTES_FREE = 256 << 10
+
+REQUESTS_MAX = 64  # requests of one stream whose permissions are checked at the same time
+# A read of one key, which normally does not exist; the result has the revision.
+_NOTHING = range_(b"\0")
 
 
 class WatchStream:
     """A stream for one event loop. The caller must always call `close`, which ends all watches on
     the node."""
 
-    def __init__(self, link: NodeClient, shared: Shared) -> None:
+    def __init__(self, link: NodeClient, shared: WatchResources) -> None:
         self._link = link
         self._shared = shared
         self._loop = asyncio.get_running_loop()
@@ -56,11 +69,11 @@ class WatchStream:
         self._news = asyncio.Event()
         self._room = asyncio.Event()
         self._is_reader_waiting = False
-        self._held = Held(shared.held)
+        self._held = BufferedBytes(shared.held)
         self._opening_timer: asyncio.TimerHandle | None = None
         self._notice_timer: asyncio.TimerHandle | None = None
-        self._signs = Signs(link)
-        self._progress = Progress(link, self._signs, self._announced, self._answer_progress)
+        self._reports = ProgressRequests(link)
+        self._progress = StreamProgress(link, self._reports, self._announced, self._answer_progress)
 
     @property
     def watches_count(self) -> int:
@@ -77,15 +90,15 @@ class WatchStream:
     def create(self, request: Any, denial: str = "") -> None:
         """Handles a WatchCreateRequest. `denial` is the reason if the caller may not watch the
         range."""
-        wanted = Wanted.from_request(request)
+        spec = WatchSpec.from_request(request)
         watch_id = request.watch_id or self._free_id()
-        denial = denial or (EMPTY_RANGE if wanted.is_empty else "")
+        denial = denial or (EMPTY_RANGE if spec.is_empty else "")
         denial = denial or (DUPLICATE_ID if watch_id in self._watchers else "")
         if denial:
             self._answer(refusal(self._link, denial))
             return
         try:
-            watcher = Subscription(self._link, watch_id, wanted, self._held, self._on_news)
+            watcher = Subscription(self._link, watch_id, spec, self._held, self._on_news)
         except ApiError as error:
             self._answer(refusal(self._link, as_reason(error)))
             return
@@ -95,7 +108,7 @@ class WatchStream:
         self._answer(watcher)
         if self._opening_timer is None:
             self._opening_timer = self._loop.call_later(self._shared.opening_s_max, self._give_up)
-        if wanted.wants_notices and self._notice_timer is None:
+        if spec.wants_notices and self._notice_timer is None:
             self._notice_timer = self._loop.call_later(self._shared.notice_s, self._request_notices)
 
     def cancel(self, watch_id: int) -> None:
@@ -188,11 +201,11 @@ class WatchStream:
     def _take(self, watcher: Subscription) -> None:
         if self._resuming is watcher:
             self._resuming = None
-        is_sign = watcher.is_sign_next
+        is_report = watcher.is_report_next
         self._pieces += watcher.take(self._shared.encoder, self._shared.fragment_bytes_max)
-        if is_sign:
-            self._signs.on_sign(watcher)
-        self._progress.on_moved(watcher, is_sign)
+        if is_report:
+            self._reports.on_report(watcher)
+        self._progress.on_moved(watcher, is_report)
         if watcher.error is not None:
             self._end_with_error(watcher, watcher.error)
         elif watcher.has_news:
@@ -227,7 +240,7 @@ class WatchStream:
         elif watcher is self._resuming:
             # A node has accepted the reopened watch. Perhaps the watch has missed no events. Then
             # only a progress report lets the next closed watcher continue.
-            self._signs.ask([watcher])
+            self._reports.ask([watcher])
         is_slow = not self._is_reader_waiting and self._held.bytes > HELD_BYTES_FREE
         if is_slow and self._shared.held.bytes > self._shared.held_bytes_max:
             self._suspend(watcher)
@@ -241,10 +254,10 @@ class WatchStream:
             return
         # After a watcher was opened again, its first batch is kept. Otherwise it might never make
         # progress.
-        watch = watcher.let_go(keeps_first=watcher is self._resuming)
+        watch = watcher.release(keeps_first=watcher is self._resuming)
         if watch is not None:
             self._link.close_watches([watch])
-        self._signs.on_sign(watcher)
+        self._reports.on_report(watcher)
         if not watcher.has_news:
             self._ready.pop(watcher, None)
         if self._resuming is watcher:
@@ -269,12 +282,12 @@ class WatchStream:
         watches = []
         for watcher in watchers:
             watcher.has_ended = True
-            watches.append(watcher.let_go())
+            watches.append(watcher.release())
             self._ready.pop(watcher, None)
             self._suspended.pop(watcher, None)
             if self._resuming is watcher:
                 self._resuming = None
-            self._signs.on_sign(watcher)
+            self._reports.on_report(watcher)
             self._progress.forget(watcher)
         self._link.close_watches(watch for watch in watches if watch is not None)
 
@@ -304,19 +317,135 @@ class WatchStream:
     def _request_notices(self) -> None:
         """Implements etcd's progress_notify: watches without events since the last check report
         their progress."""
-        with_notices = [watcher for watcher in self._announced() if watcher.wanted.wants_notices]
+        with_notices = [watcher for watcher in self._announced() if watcher.spec.wants_notices]
         quiet = [watcher for watcher in with_notices if watcher.is_quiet]
         for watcher in with_notices:
             watcher.is_quiet = True
         for watcher in quiet:
             watcher.is_notice_due = True
-        self._signs.ask(quiet)
+        self._reports.ask(quiet)
         self._notice_timer = self._loop.call_later(self._shared.notice_s, self._request_notices)
 
     def close(self) -> None:
         for timer in filter(None, (self._opening_timer, self._notice_timer)):
             timer.cancel()
-        self._signs.close()
+        self._reports.close()
         self._progress.close()
         self._end(list(self._watchers.values()))
         self._watchers.clear()
+
+
+class WatchService:
+    """Implements `etcdserverpb.Watch`, for one event loop. `shared` contains what all streams
+    share, with the limits that tests change."""
+
+    def __init__(self, link: NodeClient, *, shared: WatchResources | None = None) -> None:
+        self._link = link
+        self._shared = shared or WatchResources()
+        self._streams: set[WatchStream] = set()
+
+    @property
+    def streams_count(self) -> int:
+        return len(self._streams)
+
+    @property
+    def watches_count(self) -> int:
+        """The number of watches on all streams, for metrics."""
+        return sum(stream.watches_count for stream in self._streams)
+
+    async def watch(self, requests: AsyncIterator[Any], caller: Caller) -> AsyncIterator[Any]:
+        """Receives WatchRequests and yields WatchResponses until the caller ends the call. As in
+        etcd, the end of the requests does not end the stream. Raises ApiError. Streams that require
+        a leader are ended by the server."""
+        stream = WatchStream(self._link, self._shared)
+        requested: asyncio.Queue[_Request] = asyncio.Queue(REQUESTS_MAX)
+        begin = asyncio.get_running_loop().create_task
+        tasks = [
+            begin(self._take_in(requests, caller, requested, stream)),
+            begin(self._carry_out(requested, stream)),
+        ]
+        self._streams.add(stream)
+        try:
+            async for response in stream.responses():
+                yield response
+        finally:
+            self._streams.discard(stream)
+            stream.close()
+            for task in tasks:
+                task.cancel()
+            while not requested.empty():
+                requested.get_nowait().cancel()
+
+    async def _take_in(
+        self,
+        requests: AsyncIterator[Any],
+        caller: Caller,
+        requested: "asyncio.Queue[_Request]",
+        stream: WatchStream,
+    ) -> None:
+        try:
+            async for message in requests:
+                request = _Request(message)
+                if request.kind == "create_request" and self._link.access is not None:
+                    request.check(self._link, caller)
+                try:
+                    await requested.put(request)
+                except asyncio.CancelledError:
+                    request.cancel()
+                    raise
+        except Exception as error:  # the stream raises every error
+            stream.fail(error)
+
+    async def _carry_out(self, requested: "asyncio.Queue[_Request]", stream: WatchStream) -> None:
+        """Carries out the requests in the order of their arrival."""
+        try:
+            while True:
+                request = await requested.get()
+                await stream.has_room()
+                if request.kind == "create_request":
+                    stream.create(request.body, await request.denial())
+                elif request.kind == "cancel_request":
+                    stream.cancel(request.body.watch_id)
+                elif request.kind == "progress_request":
+                    await self._look_at_revision()
+                    stream.ask_progress()
+                # Other requests are ignored, as in etcd.
+        except Exception as error:
+            stream.fail(error)
+
+    async def _look_at_revision(self) -> None:
+        """Reads the current revision of the own node. The progress response is then as new as this
+        node, also for writes of other clients."""
+        with suppress(ApiError):
+            await self._link.ask_as_gateway(_NOTHING, level=ReadLevel.LOCAL)
+
+
+class _Request:
+    """A WatchRequest until it has been carried out."""
+
+    def __init__(self, message: Any) -> None:
+        self.kind: str | None = message.WhichOneof("request_union")
+        self.body: Any = getattr(message, self.kind) if self.kind else None
+        self._check: asyncio.Future[None] | None = None
+
+    def check(self, link: NodeClient, caller: Caller) -> None:
+        """Starts to check whether the caller may read the range. As in etcd, the own node decides.
+        So a watch can start without a leader, and continues when there is one."""
+        body = self.body
+        key = body.key or b"\0"
+        check = link.check(caller, Need.READ, key, body.range_end, level=ReadLevel.LOCAL)
+        self._check = asyncio.ensure_future(check)
+
+    async def denial(self) -> str:
+        """Returns the reason why the caller may not watch the range, or "" if it may. Raises
+        ApiError if no node can check the permission."""
+        if self._check is not None:
+            try:
+                await self._check
+            except ApiError as error:
+                return as_reason(error)
+        return ""
+
+    def cancel(self) -> None:
+        if self._check is not None:
+            self._check.cancel()

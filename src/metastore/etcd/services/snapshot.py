@@ -3,10 +3,14 @@
 As in etcd, the snapshot is that of the member which received the call, and the cluster needs no
 leader. If there is a leader, the snapshot contains everything that was acknowledged before the
 call. Backup and snapshot are temporary files, and only one piece at a time is in memory.
+
+Only the code of the node may read a backup (docs/decisions/0017). So `metastore convert` makes the
+file, on another core and in its own memory, while the gateway continues to serve.
 """
 
 import asyncio
 import os
+import sys
 import tempfile
 import threading
 from collections.abc import AsyncIterator, Iterator
@@ -22,15 +26,45 @@ from metastore.client.connections.client_keys import ClientSecurity
 from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.protocol.messages import rpc
-from metastore.etcd.snapshot.conversion import ConversionFailed, convert
 from metastore.transport.protocol.schema import range_
+
+COMMAND = ("-m", "metastore.cli.main", "convert")
+OUTPUT_BYTES_MAX = 4096  # of the command's error output
 
 VERSION = "3.5.0"  # of the storage format of the file
 BLOB_BYTES = 256 << 10
 HASH_BYTES = 32
 AT_ONCE_MAX = 2  # snapshots of one gateway; a node also makes only two backups at a time
 LEADER_S = 2.0  # without a reply in this time, the cluster counts as one without a leader
-PATIENCE_S = 60.0  # for the node to make its backup
+BACKUP_TIMEOUT_S = 60.0  # for the node to make its backup
+
+
+class ConversionFailed(Exception):
+    """Raised if the conversion failed. The message is that of the command."""
+
+
+async def convert(backup: Path, target: Path) -> None:
+    """Converts `backup` and writes the result to `target`. Raises ConversionFailed or OSError. If
+    the call is cancelled, the process has ended before the call returns."""
+    process = await asyncio.create_subprocess_exec(
+        sys.executable,
+        *COMMAND,
+        str(backup),
+        str(target),
+        stdin=asyncio.subprocess.DEVNULL,
+        stdout=asyncio.subprocess.DEVNULL,
+        stderr=asyncio.subprocess.PIPE,
+    )
+    try:
+        _, error_output = await process.communicate()
+    except BaseException:
+        if process.returncode is None:
+            process.kill()  # no cleanup is needed, because the folder of its files will be removed
+        await asyncio.shield(process.wait())
+        raise
+    if process.returncode:
+        text = " ".join(error_output[-OUTPUT_BYTES_MAX:].decode(errors="replace").split())
+        raise ConversionFailed(text or f"the conversion ended with {process.returncode}")
 
 
 class _ClientLeft(Exception):
@@ -112,7 +146,7 @@ class SnapshotFiles:
             backup,
             check=lambda path: None,  # the conversion reads and checks the whole backup
             is_current=is_current,
-            patience_s=PATIENCE_S,
+            patience_s=BACKUP_TIMEOUT_S,
             progress=look,
             security=self._security,
             private_id=self._link.private_id,

@@ -16,9 +16,8 @@ from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.snapshots.snapshot_format import SnapshotHeader, write_snapshot
 from metastore.engines.state import State
 from metastore.etcd.calls import ApiError, Caller, Status
-from metastore.etcd.snapshot import conversion, snapshot_files
-from metastore.etcd.snapshot.conversion import ConversionFailed, convert
-from metastore.etcd.snapshot.snapshot_files import BLOB_BYTES, SnapshotFiles
+from metastore.etcd.services import snapshot
+from metastore.etcd.services.snapshot import BLOB_BYTES, ConversionFailed, SnapshotFiles, convert
 from metastore.node.member_record import Membership
 from metastore.node.offline.etcd.bolt_reader import BoltReader
 
@@ -69,7 +68,7 @@ def asked(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, Any]]:
         found.append({"endpoint": endpoint} | options)
         write_backup(target)
 
-    monkeypatch.setattr(snapshot_files, "fetch_backup", fetch)
+    monkeypatch.setattr(snapshot, "fetch_backup", fetch)
     return found
 
 
@@ -123,7 +122,7 @@ def test_a_failed_backup_returns_the_reason_and_leaves_no_files(
     def fetch(*_: Any, **__: Any) -> None:
         raise error
 
-    monkeypatch.setattr(snapshot_files, "fetch_backup", fetch)
+    monkeypatch.setattr(snapshot, "fetch_backup", fetch)
     with pytest.raises(ApiError) as caught:
         asyncio.run(collect(files_of(tmp_path)))
     assert caught.value.code == status
@@ -135,7 +134,7 @@ def test_a_failed_conversion_returns_the_error_text_of_the_conversion_command(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
-        snapshot_files, "fetch_backup", lambda c, e, target, **_: target.write_bytes(b"no backup")
+        snapshot, "fetch_backup", lambda c, e, target, **_: target.write_bytes(b"no backup")
     )
     with pytest.raises(ApiError, match=r"nothing was converted: .* the file ends too early"):
         asyncio.run(collect(files_of(tmp_path)))
@@ -155,7 +154,7 @@ def test_a_cancelled_snapshot_call_stops_fetching_the_backup(
         finally:
             ended.set()
 
-    monkeypatch.setattr(snapshot_files, "fetch_backup", fetch)
+    monkeypatch.setattr(snapshot, "fetch_backup", fetch)
 
     async def scenario() -> None:
         task = asyncio.ensure_future(collect(files_of(tmp_path)))
@@ -174,12 +173,12 @@ def test_a_snapshot_call_that_ends_between_two_pieces_frees_its_slot(
 ) -> None:
     async def scenario() -> None:
         files = files_of(tmp_path)
-        for _ in range(snapshot_files.AT_ONCE_MAX + 1):
+        for _ in range(snapshot.AT_ONCE_MAX + 1):
             messages = files.messages(Caller())
             async for _ in messages:
                 break
             await messages.aclose()  # type: ignore[attr-defined]
-        assert len(asked) == snapshot_files.AT_ONCE_MAX + 1
+        assert len(asked) == snapshot.AT_ONCE_MAX + 1
 
     asyncio.run(scenario())
 
@@ -189,13 +188,13 @@ def test_at_most_two_snapshots_are_created_at_a_time(
 ) -> None:
     async def scenario() -> None:
         files = files_of(tmp_path)
-        under_way = [files.messages(Caller()) for _ in range(snapshot_files.AT_ONCE_MAX)]
+        under_way = [files.messages(Caller()) for _ in range(snapshot.AT_ONCE_MAX)]
         for messages in under_way:
             await anext(messages)
         third = asyncio.ensure_future(collect(files))
         for _ in range(20):
             await asyncio.sleep(0)
-        assert len(asked) == snapshot_files.AT_ONCE_MAX
+        assert len(asked) == snapshot.AT_ONCE_MAX
         await under_way[0].aclose()  # type: ignore[attr-defined]
         assert len(await third) > 10
         await under_way[1].aclose()  # type: ignore[attr-defined]
@@ -206,7 +205,7 @@ def test_at_most_two_snapshots_are_created_at_a_time(
 def test_a_conversion_that_is_cancelled_leaves_no_process(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(conversion, "COMMAND", ("-c", "import time; time.sleep(600)"))
+    monkeypatch.setattr(snapshot, "COMMAND", ("-c", "import time; time.sleep(600)"))
     started: list[Any] = []
     create = asyncio.create_subprocess_exec
 
@@ -231,6 +230,6 @@ def test_a_conversion_that_is_cancelled_leaves_no_process(
 def test_a_conversion_that_fails_without_output_is_reported_with_its_exit_code(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(conversion, "COMMAND", ("-c", "raise SystemExit(9)"))
+    monkeypatch.setattr(snapshot, "COMMAND", ("-c", "raise SystemExit(9)"))
     with pytest.raises(ConversionFailed, match="ended with 9"):
         asyncio.run(convert(tmp_path / "backup", tmp_path / "snapshot"))

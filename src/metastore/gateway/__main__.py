@@ -1,4 +1,4 @@
-"""Runs `python -m metastore.etcd`, which serves the etcd API of one node. See process.py."""
+"""Runs `python -m metastore.gateway`, which serves the etcd API of one node. See process.py."""
 
 import gc
 import os
@@ -31,7 +31,7 @@ if __name__ == "__main__":
     gc.disable()  # modules contain no garbage, so each collection would only delay the start
     _import_aiohttp()
 
-    from metastore.etcd.process import main
+    from metastore.gateway.process import main
 
     gc.freeze()
     gc.enable()

@@ -21,14 +21,21 @@ from metastore.etcd.access.guard import Guard
 from metastore.etcd.access.passwords import Passwords
 from metastore.etcd.calls import ApiError, methods
 from metastore.etcd.grpc.server import GrpcServer
-from metastore.etcd.listener.listener import Listener
+from metastore.etcd.listener import Listener
 from metastore.etcd.metrics import Metrics
 from metastore.etcd.node_client import NodeClient
-from metastore.etcd.service_table import services_of
-from metastore.etcd.settings import GatewaySettings, check
-from metastore.etcd.snapshot.snapshot_files import SnapshotFiles
+from metastore.etcd.services.auth import AuthService
+from metastore.etcd.services.cluster import ClusterService
+from metastore.etcd.services.concurrency import ElectionService, LockService
+from metastore.etcd.services.kv import KvService
+from metastore.etcd.services.lease import LeaseService
+from metastore.etcd.services.maintenance import MaintenanceService, Snapshots
+from metastore.etcd.services.snapshot import SnapshotFiles
+from metastore.etcd.services.watch.service import WatchService
+from metastore.etcd.services.watch.subscription import WatchResources
 from metastore.etcd.web.app import WebApp
 from metastore.etcd.web.browsers import BrowserRules
+from metastore.gateway.settings import GatewaySettings, check
 from metastore.transport.addresses import parse_node_address
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import range_
@@ -42,6 +49,29 @@ LEADER_ANSWER_S = 6.0
 LEADERLESS_S = 3.0  # as long as etcd waits
 
 _log = logging.getLogger("metastore.etcd")
+
+
+def services_of(
+    link: NodeClient, authenticator: Authenticator, snapshots: Snapshots, settings: GatewaySettings
+) -> Sequence[tuple[str, object]]:
+    """Returns (full name, object) pairs for calls.methods."""
+    maintenance = MaintenanceService(
+        link,
+        snapshots,
+        moves_need_root=authenticator.needs_credential,
+        version=settings.etcd_version,
+    )
+    watches = WatchResources(notice_s=settings.watch_progress_ms / 1000)
+    return (
+        ("etcdserverpb.KV", KvService(link)),
+        ("etcdserverpb.Watch", WatchService(link, shared=watches)),
+        ("etcdserverpb.Lease", LeaseService(link)),
+        ("etcdserverpb.Cluster", ClusterService(link, learners_max=settings.learners_max)),
+        ("etcdserverpb.Maintenance", maintenance),
+        ("etcdserverpb.Auth", AuthService(link, authenticator)),
+        ("v3lockpb.Lock", LockService(link)),
+        ("v3electionpb.Election", ElectionService(link)),
+    )
 
 
 class Gateway:

@@ -1,19 +1,61 @@
-"""Server reflection: lists the services and messages of the gateway for tools.
+"""The health and reflection services of gRPC, which tools use.
 
-The service has two versions, v1alpha and v1, with the same encoding. etcd does not offer
-reflection.
+Health is SERVING while the node has a leader, for the whole server and, unlike in etcd, for each
+service. Reflection has two versions with the same encoding. etcd does not offer it.
 """
 
+import asyncio
 from collections.abc import AsyncIterator, Iterable
 from typing import Any
 
 from google.protobuf import descriptor_pb2
 
-from metastore.etcd.calls import Caller, Status
-from metastore.etcd.protocol.messages import pool, reflection
+from metastore.etcd.calls import ApiError, Caller, Status
+from metastore.etcd.protocol.messages import health, pool, reflection
 
-SERVICES = ("grpc.reflection.v1.ServerReflection", "grpc.reflection.v1alpha.ServerReflection")
+HEALTH = "grpc.health.v1.Health"
+UNKNOWN_SERVICE = "unknown service"
+_Response = health.HealthCheckResponse
+
+REFLECTIONS = ("grpc.reflection.v1.ServerReflection", "grpc.reflection.v1alpha.ServerReflection")
 NOT_FOUND = "Symbol not found."
+
+
+class HealthService:
+    """For one event loop."""
+
+    def __init__(self, services: Iterable[str], is_serving: bool = True) -> None:
+        self._services = {"", HEALTH, *services}
+        self._is_serving = is_serving
+        self._changed = asyncio.Event()
+
+    def set_serving(self, is_serving: bool) -> None:
+        if is_serving is not self._is_serving:
+            self._is_serving = is_serving
+            self._changed.set()
+            self._changed = asyncio.Event()
+
+    async def check(self, request: Any, caller: Caller) -> Any:
+        if request.service not in self._services:
+            raise ApiError(Status.NOT_FOUND, UNKNOWN_SERVICE)
+        return _Response(status=self._status_of(request.service))
+
+    async def watch(self, request: Any, caller: Caller) -> AsyncIterator[Any]:
+        """Yields the current status, and then each status that differs from the previous one."""
+        sent = None
+        while True:
+            changed = self._changed
+            status = self._status_of(request.service)
+            if status != sent:
+                yield _Response(status=status)
+                sent = status
+            if changed is self._changed:
+                await changed.wait()
+
+    def _status_of(self, service: str) -> Any:
+        if service not in self._services:
+            return _Response.SERVICE_UNKNOWN
+        return _Response.SERVING if self._is_serving else _Response.NOT_SERVING
 
 
 class Reflection:
