@@ -39,7 +39,7 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: no majority of the nodes runs"
           description: "Only {{ $value }} nodes answer. Without a majority, no client can write."
-          action: "Start the missing nodes. Only if their disks are lost for good, see docs/operations/recover.md."
+          action: "Start the missing nodes. Only if their disks are lost for good, see docs/operations/runbooks/lost-quorum.md."
 
       - alert: MetaStoreJobVanished
         expr: >

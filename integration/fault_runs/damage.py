@@ -1,5 +1,5 @@
 """Flips a bit in the log of a stopped node. The node must refuse to start and report the damage.
-Then the node is replaced as described in docs/operations/members.md.
+Then the node is replaced as described in docs/operations/runbooks/replace-a-node.md.
 """
 
 import shutil

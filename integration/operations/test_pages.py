@@ -104,17 +104,10 @@ def test_one_remaining_node_continues_after_a_majority_was_lost(cluster: Operate
     assert cluster.check("ops", "metastore --endpoints c get key --level local") == "value"
 
 
-def test_backups_are_made_by_the_service_and_by_cron(cluster: OperatedCluster) -> None:
+def test_a_backup_is_scheduled_tested_and_restored_with_its_tokens(
+    cluster: OperatedCluster,
+) -> None:
     cluster.check("a", "mkdir /etc/cron.d")
-    play("../backups.md", cluster)
-    cluster.check("a", "rm /var/lib/metastore-backups/*")
-    entries = cluster.check("a", "cat /etc/cron.d/metastore-backup")
-    ((user, line),) = re.findall(r"^0 2 \* \* \* +(\w+) +(.*)", entries, re.MULTILINE)
-    assert cluster.run("a", installed(line).replace(r"\%", "%"), user) == []
-    assert cluster.check("a", "ls /var/lib/metastore-backups").endswith("day")
-
-
-def test_a_backup_is_tested_and_restored_with_its_tokens(cluster: OperatedCluster) -> None:
     url = cluster.check("ops", "metastore token create web --read config/").splitlines()[-1]
     cluster.check("ops", "metastore put config/a saved; metastore backup ../a/monday.backup")
     cluster.check("ops", "metastore del config/a")
@@ -124,6 +117,12 @@ def test_a_backup_is_tested_and_restored_with_its_tokens(cluster: OperatedCluste
         cluster.run("a", "kill $(cat rehearsal.pid)")
         raise
     assert cluster.check("d", f"METASTORE_URL={url} metastore get config/a") == "saved"
+
+    cluster.check("a", "rm /var/lib/metastore-backups/*")
+    entries = cluster.check("a", "cat /etc/cron.d/metastore-backup")
+    ((user, line),) = re.findall(r"^0 2 \* \* \* +(\w+) +(.*)", entries, re.MULTILINE)
+    assert cluster.run("a", installed(line).replace(r"\%", "%"), user) == []
+    assert cluster.check("a", "ls /var/lib/metastore-backups").endswith("day")
 
 
 def test_a_node_continues_when_its_disk_has_space_again(site: OperatedCluster) -> None:

@@ -15,7 +15,7 @@ from metastore.cli.terminal.printing import progress_bar
 @click.command(
     epilog="Exit codes: 0 recovered; 1 refused, not confirmed or failed (the last line says "
     "whether the node is recovered nevertheless); 3 a node uses the directory, it is no "
-    "data directory, or its engine is not installed. See docs/operations/recover.md."
+    "data directory, or its engine is not installed. See docs/operations/runbooks/lost-quorum.md."
 )
 @click.argument("data_dir", type=click.Path(exists=True, file_okay=False, path_type=Path))
 @click.option(
