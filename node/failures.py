@@ -7,7 +7,7 @@ from metastore.engines.contract import StorageDamaged, StorageFailed
 from metastore.node.exit_codes import ExitCode
 from metastore.node.raft.model import LeaderLacksEntries, LogLost, RaftFailed
 from metastore.node.settings.schema import NetworkMissing, SettingsInvalid
-from metastore.node.storage.identity_errors import (
+from metastore.node.storage.identity import (
     DataDirectoryForeign,
     DataDirectoryLocked,
     DataDirectoryUnusable,

@@ -13,7 +13,8 @@ from typing import Any
 import msgpack
 
 from metastore.base.quick_dataclass import quick_dataclass
-from metastore.engines.contract import EntryUnreadable
+from metastore.engines.contract import EntryUnreadable, LogEntry, SnapshotMeta, StorageDamaged
+from metastore.node.raft.changes import Changer, ChangeRefused, restore
 from metastore.node.raft.model import ConfigurationChange, ConfigurationState, Entry
 from metastore.transport.peers.peer_handshake import UNNAMED, BootstrapId
 from metastore.transport.protocol.member_ops import MemberInfo, MemberState, Role
@@ -333,3 +334,33 @@ def _ids(values: Any) -> tuple[int, ...]:
     if type(values) is not tuple or any(type(value) is not int for value in values):
         raise RecordDamaged("ids are numbers")
     return values
+
+
+def membership_of(meta: SnapshotMeta, where: object) -> Membership:
+    """Decodes the member list of a snapshot or log base. Raises StorageDamaged if the list is
+    damaged; the message begins with `where`."""
+    try:
+        return Membership.decode(meta.configuration)
+    except RecordDamaged as error:
+        raise StorageDamaged(f"{where}: {error}") from None
+
+
+def membership_after(membership: Membership, entry: LogEntry) -> Membership:
+    """Returns the member list after a configuration entry. An entry that cannot be applied changes
+    nothing, as on every node."""
+    try:
+        change = ConfigurationChange.decode(entry.data)
+        put, removed = decode_edits(change.context)
+        configuration, progress = restore(membership.configuration, entry.index, 1)
+        changer = Changer(configuration, progress, entry.index, 1)
+        after = changer.make(change)[0].to_state()
+    except (ChangeRefused, RecordDamaged, ValueError):
+        return membership
+    return membership.changed(after, put=put, removed=removed, index=entry.index)
+
+
+def shown_members(membership: Membership) -> list[dict[str, Any]]:
+    """Returns the members as plain values. Directory ids are in hexadecimal, as elsewhere."""
+    return [
+        info._asdict() | {"directory_id": f"{info.directory_id:x}"} for info in membership.infos()
+    ]

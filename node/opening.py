@@ -12,15 +12,10 @@ from metastore import __version__
 from metastore.engines.contract import DurableLog, Store
 from metastore.node import gc_tuning, logs
 from metastore.node.access.node_keys import NodeSecurity, read_security
-from metastore.node.etcd_gateway import (
-    Gateway,
-    check_installed,
-    command_of,
-    environment_of,
-)
+from metastore.node.etcd_gateway import Gateway, check_installed, command_of, environment_of
 from metastore.node.member_record import MemberRecord
 from metastore.node.membership.enrollment import alone_or_none
-from metastore.node.settings.placement import with_node_id
+from metastore.node.settings.checks import with_node_id
 from metastore.node.settings.schema import PackageMissing, Settings, SettingsInvalid
 from metastore.node.storage.identity import IDENTITY_FILE, DataDirectory, open_data_directory
 from metastore.transport.addresses import check_listening

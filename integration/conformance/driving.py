@@ -13,8 +13,8 @@ from conformance.datadriven import Directive
 from conformance.environment import Environment, Node
 from conformance.text import describe_message, describe_ready
 
-from metastore.node.raft.errors import RaftError
 from metastore.node.raft.messages import Message, StorageAppend, StorageApply
+from metastore.node.raft.model import RaftError
 
 # A healthy cluster is idle after a few passes. If a core never becomes idle, the file fails.
 STABILIZE_PASSES_MAX = 1000

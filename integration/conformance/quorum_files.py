@@ -1,4 +1,4 @@
-"""Runs the directives `committed` and `vote` of quorum files against the functions of quorum.py.
+"""Runs the directives `committed` and `vote` of quorum files against configuration.py.
 
 Every result is computed again in other ways (counting instead of sorting, swapped halves). A
 difference is printed below the result, so that the output cannot match the expected text.
@@ -9,14 +9,14 @@ from typing import TypeVar
 
 from conformance.datadriven import Directive
 
-from metastore.node.raft.model import NO_LIMIT
-from metastore.node.raft.quorum import (
+from metastore.node.raft.configuration import (
     VoteResult,
     joint_commit,
     joint_vote,
     majority_commit,
     majority_vote,
 )
+from metastore.node.raft.model import NO_LIMIT
 
 _T = TypeVar("_T")
 _VOTES = {"y": True, "n": False}

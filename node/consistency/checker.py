@@ -16,7 +16,7 @@ from metastore.node.consistency import reports
 from metastore.node.consistency.comparison import Answer, Comparison, replicas_of, with_members
 from metastore.node.consistency.reports import Report, Wish
 from metastore.node.member_record import Membership
-from metastore.node.membership.presence import Presence
+from metastore.node.membership.manager import Presence
 from metastore.node.raft.model import Role
 from metastore.node.raft.node import RaftCore
 from metastore.node.replies import Replies, Waiter

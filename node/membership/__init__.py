@@ -2,8 +2,8 @@
 
     member_record         the member list, and how log entries change it
     manager               maintains the list, and handles requests on the leader
-    planning              plans a change: drafts.py describes it, and validation.py checks it
-    promotion             chooses learners to promote, and the next leader; uses presence.py
+    planning              plans a change; drafts.py describes and checks it
+    promotion             chooses learners to promote, and the next leader
     leadership_transfer   transfers the leadership
     follower_reports      reports which nodes must not lead yet, and which have watches
     address_book          the addresses of all members; member_connections.py connects to them

@@ -1,8 +1,7 @@
 """Plans a requested change of the members: a change for the log, a refusal, or nothing to do.
 
-manager.py calls `plan`. This module has no side effects and proposes nothing. The input is the
-member list and the leader's current information about other members. This module contains the rules
-for each kind of change. validation.py contains the checks that apply to all changes.
+This module has the rules for each kind of change, and no side effects. Its input is the member list
+and what the leader knows about the other members. drafts.py has the checks for all changes.
 """
 
 from collections.abc import Callable, Collection, Sequence
@@ -10,8 +9,12 @@ from dataclasses import replace
 from typing import Any
 
 from metastore.node.member_record import MemberRecord, Membership
-from metastore.node.membership.drafts import Draft, Nothing, Plan, Refusal, Refused
-from metastore.node.membership.validation import (
+from metastore.node.membership.drafts import (
+    Draft,
+    Nothing,
+    Plan,
+    Refusal,
+    Refused,
     check_addresses,
     check_client_urls,
     check_places,

@@ -25,7 +25,7 @@ from metastore.node import logs
 from metastore.node.membership.enrollment import Enrolled
 from metastore.node.membership.registration_frames import Application, shortened
 from metastore.node.membership.registration_frames import Registered as Registered
-from metastore.node.storage.identity_errors import IdentityRefused, JoinRefused, OtherBootstrap
+from metastore.node.storage.identity import IdentityRefused, JoinRefused, OtherBootstrap
 from metastore.node.wake_queue import WakeQueue
 from metastore.transport.addresses import address_for_client
 from metastore.transport.encryption.curve_keys import CurveClient

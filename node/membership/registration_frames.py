@@ -11,7 +11,7 @@ from metastore.base.quick_dataclass import quick_dataclass
 from metastore.node.member_record import MemberRecord
 from metastore.node.membership.enrollment import Applicant, Enrolled, list_digest, place_or_none
 from metastore.node.settings.values import NODE_ID_MAX
-from metastore.node.storage.identity_errors import (
+from metastore.node.storage.identity import (
     JoinRefused,
     LostData,
     OtherBootstrap,

@@ -10,8 +10,7 @@ from contextlib import suppress
 from metastore.engines.contract import Store
 from metastore.node.monitoring.health import STALLED_SYNC_S
 from metastore.node.monitoring.status_board import StatusBoard
-from metastore.node.raft.errors import ProposalDropped
-from metastore.node.raft.model import Role
+from metastore.node.raft.model import ProposalDropped, Role
 from metastore.node.raft.node import RaftCore
 from metastore.node.runtime.environment import Disk
 

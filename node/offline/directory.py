@@ -8,9 +8,12 @@ takes an exclusive lock with `alone`.
 import fcntl
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from pathlib import Path
 
+from metastore.engines.contract import StorageDamaged, StorageFailed
+from metastore.engines.rocksdb.binding import EngineMissing
+from metastore.node.offline.contents import Contents, MemoryContents, Progress
 from metastore.node.storage.identity import (
     IDENTITY_FILE,
     LOCK_FILE,
@@ -23,6 +26,9 @@ from metastore.node.storage.identity import (
 
 LOG_FOLDERS = {"memory": "wal", "rocksdb": "rocksdb"}
 _LOGS = {"memory": "wal", "rocksdb": "rocksdb/database"}  # the snapshots beside it are no log
+# Raised before any data are read.
+NOT_READ = (DataDirectoryLocked, DataDirectoryUnusable, EngineMissing)
+BAD = (DataDirectoryForeign, StorageDamaged, StorageFailed, OSError, MemoryError)
 
 
 @contextmanager
@@ -83,3 +89,28 @@ def _open_lock_or_none(path: Path, *, create: bool) -> int | None:
         return None
     except OSError as error:
         raise DataDirectoryUnusable(f"{path}: {error.strerror or error}") from None
+
+
+def open_contents(path: Path, engine: str, progress: Progress) -> AbstractContextManager[Contents]:
+    """Opens the contents of a data directory that no node uses. Raises what the methods of Contents
+    raise, and EngineMissing if the binding for RocksDB is not installed."""
+    if engine == "rocksdb":
+        from metastore.node.offline.rocksdb_contents import open_rocksdb
+
+        return open_rocksdb(path / "rocksdb", progress)
+    return nullcontext(MemoryContents(path, progress))
+
+
+def is_damage(error: BaseException) -> bool:
+    """Returns whether the data are damaged or incomplete. Other causes return False: missing
+    permissions, a failing disk, a full temporary folder, or too little memory."""
+    if isinstance(error.__context__, MemoryError):  # the engines also report this as damage
+        return False
+    return isinstance(error, StorageDamaged | DataDirectoryForeign | FileNotFoundError)
+
+
+def text_of(error: BaseException) -> str:
+    """Returns what went wrong, with the name of the file."""
+    if isinstance(error, OSError) and error.strerror and error.filename:
+        return f"{error.filename}: {error.strerror}"
+    return str(error) or type(error).__name__

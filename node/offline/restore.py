@@ -29,13 +29,12 @@ from metastore.engines.snapshots.snapshot_format import (
     write_snapshot,
 )
 from metastore.engines.state import State
-from metastore.node.member_record import MemberRecord, Membership, first_membership
+from metastore.node.member_record import MemberRecord, Membership, first_membership, membership_of
 from metastore.node.membership.address_book import to_record
-from metastore.node.offline.contents.read_only_files import Progress, ReadingFiles
+from metastore.node.offline.contents import Progress, ReadingFiles
 from metastore.node.offline.directory import LOG_FOLDERS
 from metastore.node.offline.etcd.adoption import adopt_snapshot
 from metastore.node.offline.etcd.snapshot_file import check_hash, is_etcd_snapshot
-from metastore.node.offline.members import membership_of
 from metastore.node.raft.model import NO_NODE
 from metastore.node.settings.values import NODE_ID_MAX, number_from, parse_member, split_list
 from metastore.node.storage.identity import Identity, new_data_directory

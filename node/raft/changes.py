@@ -1,8 +1,7 @@
 """Computes simple and joint configuration changes (paper §6; dissertation §4).
 
-A simple change adds or removes at most one voter. This module uses configuration.py; membership.py
-uses this module. New configurations are computed on copies, so a refused change has no effect. A
-new configuration takes effect only when the caller installs it.
+A simple change adds or removes at most one voter. New configurations are computed on copies, so a
+refused change has no effect. They take effect only when the caller installs them (proposals.py).
 """
 
 from collections.abc import Iterable

@@ -4,6 +4,7 @@ A candidate sends its own vote to itself as a message. This vote counts only aft
 like the votes of other nodes.
 """
 
+from metastore.node.raft.configuration import VoteResult
 from metastore.node.raft.events import EventKind
 from metastore.node.raft.messages import (
     Campaign,
@@ -15,7 +16,6 @@ from metastore.node.raft.messages import (
     TimeoutNow,
 )
 from metastore.node.raft.model import NO_NODE, Entry, EntryType, Role
-from metastore.node.raft.quorum import VoteResult
 from metastore.node.raft.replication import broadcast_append
 from metastore.node.raft.state import RaftState
 from metastore.node.raft.witnesses import is_backed

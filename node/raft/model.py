@@ -1,6 +1,6 @@
 """Data types of Raft: log entries, configurations, hard and soft state, snapshots (Figure 2).
 
-This module contains plain values without decision logic.
+This module contains plain values and the errors of the core, without decision logic.
 """
 
 from collections.abc import Sequence
@@ -17,6 +17,33 @@ NO_LIMIT = (1 << 63) - 1
 # Overhead of one entry on disk and on the wire, in addition to its data. With this overhead, even
 # an empty entry has a positive size.
 ENTRY_OVERHEAD_BYTES = 12
+
+
+class RaftError(Exception):
+    """Raised if the core refuses an input. Its state is then unchanged."""
+
+    sentence = "raft error"
+
+    def __init__(self) -> None:
+        super().__init__(self.sentence)
+
+
+class ProposalDropped(RaftError):
+    """Neither appended nor forwarded (no leader, a transfer, a limit). The caller can retry."""
+
+    sentence = "raft proposal dropped"
+
+
+class PeerNotFound(RaftError):
+    """A reply came from a node outside the configuration. The caller can ignore it."""
+
+    sentence = "raft: cannot step as peer not found"
+
+
+class LocalMessageRefused(RaftError):
+    """A local message came from another node, which is faulty."""
+
+    sentence = "raft: cannot step raft local message"
 
 
 class RaftFailed(Exception):

@@ -13,7 +13,6 @@ from metastore.node.raft import messages as m
 from metastore.node.raft import reads, replication, succession
 from metastore.node.raft.config import RaftConfig
 from metastore.node.raft.configuration import Configuration
-from metastore.node.raft.errors import LocalMessageRefused, PeerNotFound, ProposalDropped
 from metastore.node.raft.model import (
     APPEND_THREAD,
     APPLY_THREAD,
@@ -22,6 +21,9 @@ from metastore.node.raft.model import (
     ConfigurationState,
     Entry,
     EntryType,
+    LocalMessageRefused,
+    PeerNotFound,
+    ProposalDropped,
     Role,
     invariant,
 )

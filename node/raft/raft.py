@@ -9,13 +9,12 @@ from enum import Enum
 from typing import Any, TypeAlias
 
 from metastore.node.raft import (
-    durability,
     elections,
     heartbeats,
     leadership,
-    membership,
     proposals,
     reads,
+    ready,
     replication,
     snapshotting,
     succession,
@@ -65,8 +64,8 @@ EVERY_ROLE: dict[type[m.Message], Handler] = {
     m.Campaign: elections.on_campaign,
     m.RequestVote: elections.on_vote_request,
     m.RequestPreVote: succession.on_pre_vote_request,
-    m.StorageAppendReply: durability.on_storage_append_reply,
-    m.StorageApplyReply: durability.on_storage_apply_reply,
+    m.StorageAppendReply: ready.on_storage_append_reply,
+    m.StorageApplyReply: ready.on_storage_apply_reply,
 }
 FOLLOWER: dict[type[m.Message], Handler] = EVERY_ROLE | {
     m.AppendEntries: recognise_leader(replication.on_append_entries),
@@ -151,7 +150,7 @@ class Raft(RaftState):
         """Applies a committed configuration change and returns the new configuration.
 
         Raises ChangeRefused if the change is not possible."""
-        return membership.apply_change(self, change)
+        return proposals.apply_change(self, change)
 
     # The term rule (§5.1): how a node handles a message with a lower or higher term than its own.
 
@@ -190,7 +189,7 @@ class Raft(RaftState):
             # Without a reply, a cluster that is migrating to PreVote could deadlock.
             elections.refuse_vote(self, message)
         elif isinstance(message, m.StorageAppendReply):
-            durability.on_stale_storage_append_reply(self, message)
+            ready.on_stale_storage_append_reply(self, message)
         else:
             self.emit(
                 EventKind.LOWER_TERM_IGNORED,

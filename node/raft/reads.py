@@ -7,10 +7,10 @@ leader must also prove that it still leads, by the heartbeat replies of a quorum
 from dataclasses import replace
 
 from metastore.node.raft.config import ReadOnly
+from metastore.node.raft.configuration import joint_commit
 from metastore.node.raft.heartbeats import broadcast_heartbeats, on_send_heartbeats
 from metastore.node.raft.messages import HeartbeatReply, ReadIndex, ReadIndexReply, SendHeartbeats
 from metastore.node.raft.model import NO_NODE, ReadState, Role
-from metastore.node.raft.quorum import joint_commit
 from metastore.node.raft.state import RaftState
 
 LEASE_WANTED_TIMEOUTS = 2  # election timeouts for which a leader renews an unused lease

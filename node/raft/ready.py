@@ -1,10 +1,11 @@
-"""Ready: the work that the driver must do for the core, and the order of this work.
+"""Ready: the work that the driver must do for the core, and the replies when that work is done.
 
-Not part of the reading order; read it after raft.py. Some messages may be sent only after certain
-data is on disk. This module only describes the work and does no input or output.
+Some messages may be sent only after certain data is on disk. This module only describes the work
+and its order, and does no input or output.
 """
 
 from metastore.base.quick_dataclass import quick_dataclass
+from metastore.node.raft.events import EventKind
 from metastore.node.raft.messages import (
     Message,
     StorageAppend,
@@ -20,9 +21,11 @@ from metastore.node.raft.model import (
     ReadState,
     Snapshot,
     SoftState,
+    payload_bytes,
     total_bytes,
 )
-from metastore.node.raft.raft import Raft
+from metastore.node.raft.proposals import maybe_leave_joint
+from metastore.node.raft.state import RaftState
 
 
 @quick_dataclass(frozen=True, slots=True)
@@ -62,7 +65,7 @@ class Ready:
 class ReadyMaker:
     """Creates Ready objects. Stores the last reported states, so that only changes are reported."""
 
-    def __init__(self, raft: Raft) -> None:
+    def __init__(self, raft: RaftState) -> None:
         self._raft = raft
         self._async = raft.config.async_storage_writes
         self._soft_state = raft.soft_state
@@ -221,3 +224,43 @@ class ReadyMaker:
                 total_bytes(ready.committed),
                 not self._async,
             )
+
+
+# Replies of the storage threads. In sync mode, they come from advance().
+
+
+def on_storage_append_reply(raft: RaftState, reply: StorageAppendReply) -> None:
+    if reply.index:
+        raft.log.unstable.stable_to(reply.index, reply.log_term)
+    if reply.snapshot is not None:
+        _on_snapshot_stable(raft, reply.snapshot)
+
+
+def on_stale_storage_append_reply(raft: RaftState, reply: StorageAppendReply) -> None:
+    """Handles a reply from an earlier term. The written entries are not marked stable, because
+    other entries with the same index and term may have replaced them (an ABA problem). A snapshot
+    is accepted, because its state is committed."""
+    if reply.index:
+        raft.emit(EventKind.STALE_APPEND_REPLY_IGNORED, own_term=raft.term, term=reply.term)
+    if reply.snapshot is not None:
+        _on_snapshot_stable(raft, reply.snapshot)
+
+
+def on_storage_apply_reply(raft: RaftState, reply: StorageApplyReply) -> None:
+    if not reply.entries:
+        return
+    _on_applied(raft, reply.entries[-1].index, total_bytes(reply.entries))
+    # uncommitted_bytes does not include entries of earlier terms, so the difference can be
+    # negative.
+    raft.uncommitted_bytes = max(raft.uncommitted_bytes - payload_bytes(reply.entries), 0)
+
+
+def _on_snapshot_stable(raft: RaftState, snapshot: Snapshot) -> None:
+    raft.log.unstable.stable_snapshot_to(snapshot.index)
+    _on_applied(raft, snapshot.index, 0)
+
+
+def _on_applied(raft: RaftState, index: int, size_bytes: int) -> None:
+    # A snapshot may have moved last_applied past entries that were still being applied.
+    raft.log.applied_to(max(index, raft.log.last_applied), size_bytes)
+    maybe_leave_joint(raft)

@@ -10,7 +10,6 @@ from typing import Any
 from metastore.node.raft.changes import Changer, restore
 from metastore.node.raft.config import RaftConfig, ReadOnly
 from metastore.node.raft.configuration import Configuration, Tracker
-from metastore.node.raft.errors import ProposalDropped
 from metastore.node.raft.events import EventKind
 from metastore.node.raft.log import RaftLog
 from metastore.node.raft.messages import (
@@ -26,6 +25,7 @@ from metastore.node.raft.model import (
     ConfigurationState,
     Entry,
     HardState,
+    ProposalDropped,
     RaftFailed,
     ReadState,
     Role,
@@ -330,6 +330,6 @@ class RaftState:
     def install_configuration(
         self, configuration: Configuration, progress: dict[int, Progress]
     ) -> None:
-        """Makes `configuration` the current one. See membership.py for the leader's next steps."""
+        """Makes `configuration` the current one. See proposals.py for the leader's next steps."""
         self.tracker.install(configuration, progress)
         self.emit(EventKind.CONFIGURATION_SWITCHED, configuration=configuration)

@@ -9,8 +9,7 @@ from metastore.engines.admission import READ_BYTES_MAX, READ_KEYS_MAX
 from metastore.engines.contract import Store
 from metastore.node.membership.manager import MembershipManager
 from metastore.node.monitoring.request_times import HEADERS, SEVERAL, Groups
-from metastore.node.raft.errors import ProposalDropped
-from metastore.node.raft.model import Entry, Role
+from metastore.node.raft.model import Entry, ProposalDropped, Role
 from metastore.node.raft.node import RaftCore
 from metastore.node.replies import Replies
 from metastore.node.requests.pending_proposals import PendingProposals, Request, split_by_size

@@ -17,14 +17,13 @@ from metastore.engines.contract import SnapshotMeta, Store
 from metastore.engines.mvcc import DELETED_AT_ONCE
 from metastore.engines.records import Sliced
 from metastore.metrics.histogram import DURATION_BOUNDS_S, Histogram
-from metastore.node.raft.errors import RaftError
 from metastore.node.raft.messages import (
     InstallSnapshot,
     RequestVote,
     StorageAppend,
     StorageApply,
 )
-from metastore.node.raft.model import Entry, EntryType, HardState, RaftFailed, invariant
+from metastore.node.raft.model import Entry, EntryType, HardState, RaftError, RaftFailed, invariant
 from metastore.node.raft.node import RaftCore
 from metastore.node.requests.request_handler import RequestHandler
 from metastore.node.runtime.environment import Disk

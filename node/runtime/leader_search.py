@@ -22,8 +22,7 @@ from metastore.node.raft.node import RaftCore
 from metastore.node.runtime.environment import AllSockets, Environment, Inbox, Registering
 from metastore.node.runtime.voting_rules import LoneVoter
 from metastore.node.settings.schema import Settings
-from metastore.node.storage.identity import Identity
-from metastore.node.storage.identity_errors import OtherBootstrap
+from metastore.node.storage.identity import Identity, OtherBootstrap
 from metastore.node.storage.recovery import BOOTSTRAP_TERM
 from metastore.transport.addresses import parse_bind_address
 from metastore.transport.peers.contract import PeerCarrier

@@ -21,16 +21,15 @@ from metastore.node.membership import follower_reports
 from metastore.node.membership.enrollment import Enrolled
 from metastore.node.membership.registration import Asked, RefusedForGood
 from metastore.node.membership.registration_frames import Registered
-from metastore.node.raft.errors import RaftError
 from metastore.node.raft.messages import HeartbeatReply, InstallSnapshot
-from metastore.node.raft.model import Role
+from metastore.node.raft.model import RaftError, Role
 from metastore.node.requests.backups import Done
 from metastore.node.requests.read_requests import Hashed
 from metastore.node.runtime.node import Node
 from metastore.node.runtime.status import DetailsWanted, StatusPublisher
 from metastore.node.runtime.system_environment import ThreadDied
 from metastore.node.storage.disk import DiskFailed, Durable
-from metastore.node.storage.identity_errors import RemovedByRecovery, RemovedFromCluster
+from metastore.node.storage.identity import RemovedByRecovery, RemovedFromCluster
 from metastore.node.storage.snapshots import Received, Saved, Sent, Unusable
 from metastore.node.ticks import AT_ONCE_MAX
 from metastore.transport.client_socket import ClientMessage

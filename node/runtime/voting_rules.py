@@ -17,7 +17,7 @@ from metastore.node.raft.messages import (
 )
 from metastore.node.raft.model import NO_NODE
 from metastore.node.raft.node import RaftCore
-from metastore.node.storage.identity_errors import IdentityRefused
+from metastore.node.storage.identity import IdentityRefused
 from metastore.node.ticks import Ticks
 
 ELECTIONS = (RequestVote, RequestPreVote, TimeoutNow)

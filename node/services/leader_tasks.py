@@ -8,8 +8,7 @@ refuses the entry.
 from collections.abc import Callable, Sequence
 
 from metastore.engines.contract import Store
-from metastore.node.raft.errors import ProposalDropped
-from metastore.node.raft.model import Role
+from metastore.node.raft.model import ProposalDropped, Role
 from metastore.node.raft.node import RaftCore
 from metastore.node.services.lease_clock import LeaseClock
 from metastore.node.services.space import Space

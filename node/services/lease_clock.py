@@ -18,8 +18,7 @@ from heapq import heapify, heappop, heappush
 
 from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.contract import Store
-from metastore.node.raft.errors import ProposalDropped
-from metastore.node.raft.model import Role
+from metastore.node.raft.model import ProposalDropped, Role
 from metastore.node.raft.node import RaftCore
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.schema import Op, Operation, Stamp

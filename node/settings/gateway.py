@@ -9,7 +9,6 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from metastore.node.settings.declaration import setting
 from metastore.node.settings.values import (
     MEMBERS_MAX,
     Choice,
@@ -17,6 +16,7 @@ from metastore.node.settings.values import (
     parse_flag,
     parse_path,
     parse_path_or_nothing,
+    setting,
 )
 from metastore.transport.addresses import socket_path_or_none
 from metastore.transport.errors import BadAddress, TlsFilesInvalid

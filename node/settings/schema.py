@@ -9,10 +9,7 @@ from dataclasses import Field, dataclass, fields
 from pathlib import Path
 from typing import Any, TypeAlias
 
-from metastore.node.settings.comparison import CheckingSettings
-from metastore.node.settings.declaration import setting as _setting
-from metastore.node.settings.gateway import EtcdSettings
-from metastore.node.settings.metrics import MetricsSettings
+from metastore.node.settings.gateway import EtcdSettings, parse_listen_urls
 from metastore.node.settings.values import (
     DEFAULT_CLUSTER,
     NODE_ID_MAX,
@@ -26,6 +23,7 @@ from metastore.node.settings.values import (
     parse_name,
     parse_path,
     parse_path_or_nothing,
+    setting,
 )
 from metastore.node.settings.values import Member as Member
 from metastore.node.settings.values import parse_cluster_id as parse_cluster_id
@@ -39,6 +37,57 @@ from metastore.transport.encryption.tokens import without_tokens
 from metastore.transport.limits import CONNECTIONS_MAX
 from metastore.transport.protocol.member_ops import Role
 from metastore.transport.urls import parse_listen_url
+
+WEEK_MS = 7 * 24 * 60 * 60 * 1000
+
+
+@dataclass(frozen=True, kw_only=True)
+class CheckingSettings:
+    """How often the replicas are compared, and whether a node requests a comparison after its
+    start."""
+
+    corruption_check_ms: int = setting(
+        number_from(0, WEEK_MS),
+        "The interval between two comparisons of all replicas. A replica that differs from the "
+        "majority stops serving clients until it is replaced. 0 means that only `metastore check` "
+        "starts a comparison. The value of the leader applies.",
+        "With a short interval, the nodes read all their data very often. With a long one or 0, a "
+        "damaged replica serves clients for longer.",
+        600_000,
+    )
+    corruption_check_at_start: bool = setting(
+        parse_flag,
+        "Requests a comparison of all replicas when this node has caught up after its start.",
+        "With large data, every start of a node makes all nodes read all their data once.",
+        False,
+    )
+
+
+@dataclass(frozen=True, kw_only=True)
+class MetricsSettings:
+    """The node serves metrics only if `metrics` is not empty."""
+
+    metrics: tuple[str, ...] = setting(
+        parse_listen_urls,
+        "The URLs at which this node serves /metrics for Prometheus and /health for probes, each as"
+        " http://HOST:PORT or https://HOST:PORT. This needs no gateway.",
+        "If the port is in use, the node does not start and names the address.",
+        (),
+        item="URL",
+    )
+    metrics_cert_file: Path | None = setting(  # noqa: RUF009 - returns a field
+        parse_path_or_nothing,
+        "The certificate for `metrics` with https. The node reads it again when it changes.",
+        "Clients that do not trust the certificate cannot connect.",
+        None,
+    )
+    metrics_key_file: Path | None = setting(  # noqa: RUF009 - returns a field
+        parse_path_or_nothing,
+        "The private key of this certificate.",
+        "See `metrics_cert_file`.",
+        None,
+    )
+
 
 # The election timeout must be longer than several heartbeats. Otherwise one delayed packet would
 # cause an election.
@@ -91,7 +140,7 @@ def invalid(origins: Origins, key: str, value: object, expected: str) -> Setting
 class Settings(CheckingSettings, MetricsSettings, EtcdSettings):
     """The checked settings of one node. Times are in milliseconds, sizes in bytes."""
 
-    node_id: int = _setting(
+    node_id: int = setting(
         number_from(1, NODE_ID_MAX),
         "The id of this node. It is rarely needed: the first members have their places in "
         "`members` as ids, the cluster numbers later ones, and the data directory keeps the id. "
@@ -100,13 +149,13 @@ class Settings(CheckingSettings, MetricsSettings, EtcdSettings):
         "directory accepts only its own id.",
         0,
     )
-    name: str = _setting(
+    name: str = setting(
         parse_name,
         "A name for people. `metastore member list` and etcd clients show it.",
         "Duplicate names do no harm to the cluster, but confuse operators.",
         "",
     )
-    data_dir: Path = _setting(  # noqa: RUF009 - returns a field
+    data_dir: Path = setting(  # noqa: RUF009 - returns a field
         parse_path,
         "The directory for the log, the snapshots and the identity of this node. The node creates "
         "it if it is missing.",
@@ -114,28 +163,28 @@ class Settings(CheckingSettings, MetricsSettings, EtcdSettings):
         "others. Never put back an older copy of the directory, which lacks acknowledged writes. "
         "A directory that another node uses is locked.",
     )
-    cluster_id: int = _setting(
+    cluster_id: int = setting(
         parse_cluster_id,
         "The name or number of the cluster. It is the same on every node.",
         "Nodes with different cluster ids refuse each other. A data directory accepts only its own"
         " cluster id.",
         parse_cluster_id(DEFAULT_CLUSTER),
     )
-    cluster_name: str = _setting(
+    cluster_name: str = setting(
         parse_name,
         "The name under which the dashboard shows the cluster, such as `production`. If it is "
         "empty, a name in `cluster_id` is used. You can change it at any time.",
         "If the nodes have different names, the dashboard shows only one of them.",
         "",
     )
-    engine: str = _setting(
+    engine: str = setting(
         Choice("memory", "rocksdb"),
         "The storage engine: `memory` (write-ahead log and snapshots) or `rocksdb`.",
         "A node does not start with a data directory of the other engine. `memory` needs memory "
         "for all data.",
         "memory",
     )
-    members: tuple[Member, ...] = _setting(
+    members: tuple[Member, ...] = setting(
         parse_members,
         "The addresses of the first members, separated by commas: `a,b,c`. The list is the same on "
         "every node, and each node finds itself in it by the name and the addresses of its "
@@ -149,7 +198,7 @@ class Settings(CheckingSettings, MetricsSettings, EtcdSettings):
         (),
         item="ADDRESS,...",
     )
-    join: tuple[str, ...] = _setting(  # the client sockets of these nodes
+    join: tuple[str, ...] = setting(  # the client sockets of these nodes
         parse_join,
         "Addresses of nodes of the cluster to join, separated by commas. With this setting, the "
         "node never bootstraps a cluster. It is right at every start.",
@@ -157,7 +206,7 @@ class Settings(CheckingSettings, MetricsSettings, EtcdSettings):
         (),
         item="ADDRESS,...",
     )
-    role: str = _setting(
+    role: str = setting(
         Choice(*Role),
         "The role at the first start: `voter`, `learner` (has all data, does not vote) or "
         "`witness` (votes, has no data). Later, use `metastore member` to change the role.",
@@ -165,7 +214,7 @@ class Settings(CheckingSettings, MetricsSettings, EtcdSettings):
         "stops the cluster.",
         Role.VOTER.value,
     )
-    address: str = _setting(
+    address: str = setting(
         parse_address_or_nothing,
         "The address at which others reach this node. Set it if the node cannot find itself in "
         "`members`, for example with several nodes on one machine. Without this setting, the "
@@ -174,7 +223,7 @@ class Settings(CheckingSettings, MetricsSettings, EtcdSettings):
         "With a wrong address, nothing reaches the node, although it runs.",
         "",
     )
-    listen: str = _setting(
+    listen: str = setting(
         parse_address_or_nothing,
         "Where the node listens, if that differs from its address, as behind NAT or in a "
         "container. `*` means all interfaces. Without a port, the ports are those of the address. "
@@ -184,7 +233,7 @@ class Settings(CheckingSettings, MetricsSettings, EtcdSettings):
         "reach the address, the node looks stopped.",
         "",
     )
-    dial: tuple[tuple[int, str], ...] = _setting(
+    dial: tuple[tuple[int, str], ...] = setting(
         parse_dial,
         "Where this node reaches the peer sockets of some members, for example through a tunnel, "
         "each as `ID=HOST:PORT`, separated by commas.",
@@ -192,7 +241,7 @@ class Settings(CheckingSettings, MetricsSettings, EtcdSettings):
         (),
         item="ID=ADDRESS",
     )
-    secret_file: Path | None = _setting(  # noqa: RUF009 - returns a field
+    secret_file: Path | None = setting(  # noqa: RUF009 - returns a field
         parse_path_or_nothing,
         "The file with the secret of the cluster (`metastore secret create`). With a secret, all "
         "connections are encrypted, and clients need a token. The node reads the file again when "
@@ -201,14 +250,14 @@ class Settings(CheckingSettings, MetricsSettings, EtcdSettings):
         "another secret.",
         None,
     )
-    insecure: bool = _setting(
+    insecure: bool = setting(
         parse_flag,
         "Allows addresses that other machines can reach without a `secret_file`, although nothing "
         "is encrypted.",
         "On an open network, everybody can then read, write and vote.",
         False,
     )
-    insecure_plaintext: bool = _setting(
+    insecure_plaintext: bool = setting(
         parse_flag,
         "Allows what etcd allows with http URLs: an `etcd` URL with http that other machines can "
         "reach, and without a `secret_file` unencrypted traffic between the nodes. Unlike with "
@@ -217,20 +266,20 @@ class Settings(CheckingSettings, MetricsSettings, EtcdSettings):
         "Everybody who can read the traffic sees the data, the passwords and the tokens in it.",
         False,
     )
-    connections_max: int = _setting(
+    connections_max: int = setting(
         number_from(1, 1_000_000),
         "The maximum number of clients. The node refuses further connections with an error.",
         "If the value is too small, clients are refused. If it is too large, the node can run out "
         "of descriptors or memory.",
         CONNECTIONS_MAX,
     )
-    heartbeat_ms: int = _setting(
+    heartbeat_ms: int = setting(
         number_from(1, 60_000),
         "The interval between the heartbeats of the leader.",
         "Short intervals cost processor time. Long intervals need a longer election timeout.",
         200,
     )
-    election_timeout_ms: int = _setting(
+    election_timeout_ms: int = setting(
         number_from(10, 600_000),
         "The time without a heartbeat after which the followers replace the leader. If the process "
         "of the leader ends, they do not wait for it. The value is at least "
@@ -239,14 +288,14 @@ class Settings(CheckingSettings, MetricsSettings, EtcdSettings):
         "long after the leader has lost its power or its network.",
         1000,
     )
-    tick_ms: int = _setting(
+    tick_ms: int = setting(
         number_from(0, 60_000),
         "The resolution of `heartbeat_ms` and `election_timeout_ms`, at most one heartbeat. 0 "
         "means 100, or one heartbeat if that is shorter.",
         "A smaller value spreads elections better and wakes the idle node more often.",
         0,
     )
-    sync: str = _setting(
+    sync: str = setting(
         Choice("always", "interval", "never"),
         "When the log is synced to disk: before every acknowledgement (`always`), every "
         "`sync_interval_ms` (`interval`), or when the operating system writes it (`never`).",
@@ -255,26 +304,26 @@ class Settings(CheckingSettings, MetricsSettings, EtcdSettings):
         "Replicas can then differ.",
         "always",
     )
-    sync_interval_ms: int = _setting(
+    sync_interval_ms: int = setting(
         number_from(1, 60_000),
         "The time between two syncs with `sync = interval`.",
         "With a longer interval, a power loss can lose more acknowledged writes.",
         100,
     )
-    snapshot_entries: int = _setting(
+    snapshot_entries: int = setting(
         number_from(100, 1_000_000_000),
         "The number of log entries after which the node makes a new snapshot.",
         "Small values make the disk busy. Large values need more memory and a longer start.",
         100_000,
     )
-    snapshot_bytes: int = _setting(
+    snapshot_bytes: int = setting(
         number_from(1 << 16, 1 << 46),
         "The size of the log after which the node makes a new snapshot, even with fewer than "
         "`snapshot_entries` entries.",
         "See `snapshot_entries`.",
         64 << 20,
     )
-    snapshot_trailing_entries: int = _setting(
+    snapshot_trailing_entries: int = setting(
         number_from(0, 1_000_000_000),
         "The number of log entries that the node keeps below a snapshot, for followers that are "
         "slightly behind. The node keeps fewer if they take more than a quarter of "
@@ -283,7 +332,7 @@ class Settings(CheckingSettings, MetricsSettings, EtcdSettings):
         "needs more memory.",
         5_000,
     )
-    quota_bytes: int = _setting(
+    quota_bytes: int = setting(
         number_from(0, 1 << 50),
         "The maximum size of the keys and values. Above it, writes that add data are refused until "
         "the size is below 90 % of this value. The history is compacted to fit into the rest. 0 "
@@ -292,7 +341,7 @@ class Settings(CheckingSettings, MetricsSettings, EtcdSettings):
         "space. If it is too large, a node can run out of memory or disk space and stop.",
         2 << 30,
     )
-    auto_compact_revisions: int = _setting(
+    auto_compact_revisions: int = setting(
         number_from(0, 1 << 50),
         "The number of revisions that the history keeps if they fit into the quota. When there are "
         "twice as many, the leader compacts the history to this length. 0 turns the compaction "
@@ -301,7 +350,7 @@ class Settings(CheckingSettings, MetricsSettings, EtcdSettings):
         "short interruption. With 0, old versions count against the quota, and fill it.",
         100_000,
     )
-    auto_compact_ms: int = _setting(
+    auto_compact_ms: int = setting(
         number_from(0, 1 << 50),
         "The age at which the history is compacted, as with etcd's periodic compaction. Revisions "
         "stay up to a tenth longer, and ages count from the start of the node. To keep all younger "
@@ -310,33 +359,33 @@ class Settings(CheckingSettings, MetricsSettings, EtcdSettings):
         "See `auto_compact_revisions`.",
         0,
     )
-    rocksdb_driver: str = _setting(
+    rocksdb_driver: str = setting(
         Choice("rocksdict", "rocksdb"),
         "The Python binding of the `rocksdb` engine.",
         "If the binding is not installed, the node does not start and prints how to install it.",
         "rocksdict",
     )
-    rocksdb_cache_bytes: int = _setting(
+    rocksdb_cache_bytes: int = setting(
         number_from(1 << 20, 1 << 46),
         "The cache of the `rocksdb` engine for blocks that were read.",
         "With a small cache, reads wait for the disk. With a large one, the machine can run out of"
         " memory.",
         64 << 20,
     )
-    rocksdb_write_buffer_bytes: int = _setting(
+    rocksdb_write_buffer_bytes: int = setting(
         number_from(1 << 16, 1 << 40),
         "The memory of the `rocksdb` engine for recent writes, for each kind of data.",
         "Small buffers create many small files, which RocksDB has to merge. Large buffers need "
         "more memory.",
         16 << 20,
     )
-    log_level: str = _setting(
+    log_level: str = setting(
         Choice("debug", "info", "warning", "error"),
         "The lowest level of events that are logged.",
         "`debug` logs every dropped message. `error` hides elections.",
         "info",
     )
-    log_format: str = _setting(
+    log_format: str = setting(
         Choice("console", "json"),
         "The format of the log on standard error: `console` for people, or `json` with one object "
         "per line.",

@@ -1,7 +1,7 @@
 """Finds the names of this machine, and the address at which other machines reach it.
 
 These functions use the host name, the resolver and the routes of the machine. They send nothing to
-other nodes. placement.py uses them.
+other nodes. checks.py uses them.
 """
 
 import errno

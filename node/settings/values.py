@@ -7,8 +7,9 @@ the setting are not available here.
 
 import hashlib
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import MISSING, dataclass, field
 from pathlib import Path
+from typing import Any
 
 from metastore.transport.addresses import NodeAddress, parse_listen_address, parse_node_address
 from metastore.transport.errors import BadAddress
@@ -170,3 +171,12 @@ def parse_members(value: object) -> tuple[Member, ...]:
     if twice:
         raise ValueError(f"four ports of its own for each member; {twice[0]} is used twice")
     return members
+
+
+def setting(
+    parse: Callable[[object], Any], help: str, wrong: str, default: Any = MISSING, item: str = ""
+) -> Any:
+    """Returns a dataclass field for a setting. `wrong` describes what a wrong value does. `item` is
+    the format of one item if the setting is a list. The flag of a list can be repeated."""
+    metadata = {"parse": parse, "help": help, "wrong": wrong, "item": item}
+    return field(default=default, metadata=metadata)

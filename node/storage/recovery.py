@@ -23,8 +23,8 @@ from metastore.node.member_record import (
     Membership,
     RecordDamaged,
     first_membership,
+    membership_after,
 )
-from metastore.node.offline.members import membership_after
 from metastore.node.raft.model import NO_NODE, Entry, EntryType, HardState, Snapshot
 from metastore.node.raft.storage import MemoryStorage
 from metastore.transport.peers.peer_handshake import BootstrapId

@@ -9,7 +9,7 @@ import pytest
 
 from metastore.node.member_record import MemberRecord
 from metastore.node.offline.etcd import buckets
-from metastore.node.offline.etcd.bolt_writer import BoltWriter
+from metastore.node.offline.etcd.bolt import BoltWriter
 from metastore.node.offline.etcd.messages import encode, encode_key_value, encode_lease
 from metastore.node.offline.restore import Restored, new_identity, restore
 from metastore.node.tests.bootstrap import initial_members

@@ -8,15 +8,9 @@ from pathlib import Path
 
 from metastore.engines.contract import LogRecord, Store
 from metastore.node.member_record import MemberRecord, encode_edits
-from metastore.node.offline.recover import Done, open_recovery
-from metastore.node.offline.recovery_plan import INDEX_MARGIN, Plan
+from metastore.node.offline.recover import INDEX_MARGIN, Done, Plan, open_recovery
 from metastore.node.offline.restore import opened_engine
-from metastore.node.raft.model import (
-    Change,
-    ChangeType,
-    ConfigurationChange,
-    EntryType,
-)
+from metastore.node.raft.model import Change, ChangeType, ConfigurationChange, EntryType
 from metastore.node.storage.identity import open_data_directory, read_identity
 from metastore.node.storage.recovery import Recovered, recover
 from metastore.node.tests.bootstrap import initial_members

@@ -6,7 +6,7 @@
     buckets        the buckets of etcd, and the encoding of a revision
     messages       encodes and decodes the protobuf messages, without an extra package
     auth           users and roles
-    bolt_pages     the layout of a bbolt file; bolt_reader.py and bolt_writer.py use it
+    bolt           reads and writes a bbolt file
 
 This code reads and writes the state of the engines, so it belongs to the offline tools of the node.
 The gateway must not import it. The gateway runs `metastore convert` as a separate process instead.

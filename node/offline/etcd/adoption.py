@@ -33,10 +33,10 @@ from metastore.engines.records import (
 from metastore.engines.snapshots.snapshot_format import Fact, Order, SnapshotHeader, write_snapshot
 from metastore.engines.state import State
 from metastore.node.member_record import Membership
-from metastore.node.offline.contents.read_only_files import Progress
+from metastore.node.offline.contents import Progress
 from metastore.node.offline.etcd import buckets
 from metastore.node.offline.etcd.auth import read_auth
-from metastore.node.offline.etcd.bolt_reader import BoltReader
+from metastore.node.offline.etcd.bolt import BoltReader
 from metastore.node.offline.etcd.messages import BadMessage, decode_key_value, decode_lease
 
 _PROGRESS_CHANGES = 1000

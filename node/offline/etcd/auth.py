@@ -13,8 +13,7 @@ from collections.abc import Iterable, Iterator
 
 from metastore.engines.auth.tables import FIRST_AUTH_REVISION, AuthTables, Grant, User
 from metastore.node.offline.etcd import buckets
-from metastore.node.offline.etcd.bolt_reader import BoltReader
-from metastore.node.offline.etcd.bolt_writer import BoltWriter
+from metastore.node.offline.etcd.bolt import BoltReader, BoltWriter
 from metastore.node.offline.etcd.messages import BadMessage, decode, encode, fields
 from metastore.transport.protocol.auth_ops import Permission
 

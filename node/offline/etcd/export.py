@@ -18,10 +18,10 @@ from metastore.engines.records import VALUE, KeyValue, is_tombstone
 from metastore.engines.sessions import REPLY_FACT, SESSION_FACT
 from metastore.engines.snapshots.snapshot_format import Fact, Order, SnapshotHeader, SnapshotReader
 from metastore.engines.state import State
-from metastore.node.offline.contents.read_only_files import Progress, ReadingFiles
+from metastore.node.offline.contents import Progress, ReadingFiles
 from metastore.node.offline.etcd import buckets
 from metastore.node.offline.etcd.auth import write_auth
-from metastore.node.offline.etcd.bolt_writer import BoltWriter
+from metastore.node.offline.etcd.bolt import BoltWriter
 from metastore.node.offline.etcd.messages import encode, encode_key_value, encode_lease
 from metastore.node.offline.etcd.snapshot_file import new_snapshot_file
 

@@ -12,9 +12,13 @@ from typing import BinaryIO
 
 from metastore.base.atomic_files import written_aside
 from metastore.engines.contract import StorageDamaged
-from metastore.node.offline.contents.read_only_files import Progress
-from metastore.node.offline.etcd.bolt_pages import META_BYTES, PAGE_BYTES_MAX, PAGE_BYTES_MIN
-from metastore.node.offline.etcd.bolt_pages import decode_meta_or_none as decode_meta
+from metastore.node.offline.contents import Progress
+from metastore.node.offline.etcd.bolt import (
+    META_BYTES,
+    PAGE_BYTES_MAX,
+    PAGE_BYTES_MIN,
+    decode_meta_or_none,
+)
 
 HASH_BYTES = 32
 _BLOCK_BYTES = 512  # the size of a database is a multiple of this; etcdctl detects the hash by it
@@ -29,7 +33,7 @@ def is_etcd_snapshot(path: Path) -> bool:
     offsets = [0]
     while offsets[-1] < PAGE_BYTES_MAX:
         offsets.append(max(offsets[-1] * 2, PAGE_BYTES_MIN))
-    return any(decode_meta(start[offset : offset + META_BYTES]) for offset in offsets)
+    return any(decode_meta_or_none(start[offset : offset + META_BYTES]) for offset in offsets)
 
 
 def check_hash(path: Path, progress: Progress) -> None:

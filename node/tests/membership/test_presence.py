@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from metastore.node.member_record import MemberRecord, Membership
-from metastore.node.membership.presence import Presence
+from metastore.node.membership.manager import Presence
 from metastore.node.raft.model import ConfigurationState, Role
 
 MEMBERSHIP = Membership(ConfigurationState(voters=(1, 2, 3), learners=(4,)))

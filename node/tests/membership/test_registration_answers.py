@@ -6,7 +6,7 @@ import pytest
 
 from metastore.node.membership import registration
 from metastore.node.membership.registration import RefusedForGood, Registered
-from metastore.node.storage.identity_errors import (
+from metastore.node.storage.identity import (
     JoinRefused,
     LostData,
     OtherBootstrap,

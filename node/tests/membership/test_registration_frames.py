@@ -13,7 +13,7 @@ from metastore.node.membership.registration_frames import (
     encode_join,
     final_error_or_none,
 )
-from metastore.node.storage.identity_errors import JoinRefused
+from metastore.node.storage.identity import JoinRefused
 from metastore.transport.protocol.member_ops import decode_member_request
 
 PLACES = ("tcp://d:1", "tcp://d:2", "tcp://d:3", "tcp://d:4")

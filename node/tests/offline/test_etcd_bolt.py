@@ -9,17 +9,17 @@ from struct import pack_into, unpack_from
 import pytest
 
 from metastore.engines.contract import StorageDamaged
-from metastore.node.offline.etcd import bolt_reader
-from metastore.node.offline.etcd.bolt_pages import (
+from metastore.node.offline.etcd import bolt
+from metastore.node.offline.etcd.bolt import (
     BRANCH,
     PAGE_BYTES,
+    BoltReader,
+    BoltWriter,
     Meta,
     decode_meta_or_none,
     encode_meta,
     fnv_1a,
 )
-from metastore.node.offline.etcd.bolt_reader import BoltReader
-from metastore.node.offline.etcd.bolt_writer import BoltWriter
 
 Items = list[tuple[bytes, bytes]]
 
@@ -171,7 +171,7 @@ def test_a_branch_page_that_contains_itself_is_damage(tmp_path: Path) -> None:
 def test_a_tree_deeper_than_the_limit_is_damage(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(bolt_reader, "DEPTH_MAX", 1)
+    monkeypatch.setattr(bolt, "DEPTH_MAX", 1)
     assert "deeper than 1" in damaged(tmp_path, lambda data, meta: None)
 
 
@@ -190,7 +190,7 @@ def test_pages_beyond_the_end_of_the_file_are_damage(tmp_path: Path) -> None:
 def test_a_page_of_too_many_bytes_is_not_read(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(bolt_reader, "PAGE_RUN_BYTES_MAX", PAGE_BYTES - 1)
+    monkeypatch.setattr(bolt, "PAGE_RUN_BYTES_MAX", PAGE_BYTES - 1)
     assert "too many" in damaged(tmp_path, lambda data, meta: None)
 
 
@@ -264,7 +264,7 @@ def test_a_page_with_more_elements_than_fit_is_damage(tmp_path: Path) -> None:
 def test_more_buckets_than_etcd_has_are_damage(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(bolt_reader, "BUCKETS_MAX", 1)
+    monkeypatch.setattr(bolt, "BUCKETS_MAX", 1)
     assert "more buckets" in damaged(tmp_path, lambda data, meta: None)
 
 

@@ -22,7 +22,7 @@ from metastore.engines.state import State
 from metastore.node.member_record import Membership
 from metastore.node.offline.etcd import adoption, buckets, export
 from metastore.node.offline.etcd.adoption import adopt_snapshot
-from metastore.node.offline.etcd.bolt_reader import BoltReader
+from metastore.node.offline.etcd.bolt import BoltReader
 from metastore.node.offline.etcd.export import export_snapshot
 from metastore.node.offline.etcd.messages import encode
 from metastore.node.offline.etcd.snapshot_file import check_hash

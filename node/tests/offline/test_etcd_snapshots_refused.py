@@ -7,7 +7,7 @@ import pytest
 
 from metastore.engines.contract import StorageDamaged
 from metastore.node.offline.etcd import adoption, buckets
-from metastore.node.offline.etcd.bolt_writer import BoltWriter
+from metastore.node.offline.etcd.bolt import BoltWriter
 from metastore.node.offline.etcd.messages import encode
 from metastore.node.offline.etcd.snapshot_file import is_etcd_snapshot
 from metastore.node.offline.restore import Refused

@@ -8,8 +8,14 @@ import pytest
 from metastore.engines.contract import LogRecord
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.node.member_record import MemberRecord, encode_edits
-from metastore.node.offline.formatting import BYTES_SHOWN_MAX, in_words, requests_of, shown
-from metastore.node.offline.inspection import Wanted, inspect_directory
+from metastore.node.offline.inspection import (
+    BYTES_SHOWN_MAX,
+    Wanted,
+    in_words,
+    inspect_directory,
+    requests_of,
+    shown,
+)
 from metastore.node.raft.model import Change, ChangeType, ConfigurationChange, EntryType
 from metastore.node.storage.identity import open_data_directory
 from metastore.node.tests.data_directories import (
@@ -175,9 +181,9 @@ def test_an_operation_is_described_in_words(operation: schema.Operation, words: 
 
 
 def test_every_type_of_operation_has_a_description() -> None:
-    from metastore.node.offline import formatting
+    from metastore.node.offline import inspection
 
-    assert set(formatting._WORDS) == set(schema.Op) - {schema.Op.TXN} | {schema.Op.TXN}
+    assert set(inspection._WORDS) == set(schema.Op) - {schema.Op.TXN} | {schema.Op.TXN}
 
 
 def test_a_long_value_is_truncated_and_shown_with_its_length() -> None:

@@ -13,8 +13,7 @@ from metastore.base.system import short_path
 from metastore.engines.contract import LogRecord
 from metastore.node.etcd_gateway import TEMPORARY_FOLDER
 from metastore.node.member_record import Membership, encode_edits
-from metastore.node.offline.recover import open_recovery
-from metastore.node.offline.recovery_plan import INDEX_MARGIN, Refused
+from metastore.node.offline.recover import INDEX_MARGIN, Refused, open_recovery
 from metastore.node.offline.restore import opened_engine
 from metastore.node.raft.model import (
     Change,
@@ -23,8 +22,12 @@ from metastore.node.raft.model import (
     ConfigurationState,
     EntryType,
 )
-from metastore.node.storage.identity import DataDirectoryLocked, open_data_directory, read_identity
-from metastore.node.storage.identity_errors import RemovedByRecovery
+from metastore.node.storage.identity import (
+    DataDirectoryLocked,
+    RemovedByRecovery,
+    open_data_directory,
+    read_identity,
+)
 from metastore.node.storage.recovery import recover
 from metastore.node.tests.bootstrap import initial_members
 from metastore.node.tests.data_directories import (

@@ -8,8 +8,8 @@ from metastore.engines.contract import SnapshotMeta, StorageDamaged
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.records import KeyValue
 from metastore.engines.state import State
-from metastore.node.offline.contents.data_directory import Held
-from metastore.node.offline.state_check import check_state
+from metastore.node.offline.contents import Held
+from metastore.node.offline.verify import check_state
 from metastore.node.tests.data_directories import quiet
 
 A: KeyValue = (b"a", b"1", 2, 2, 1, 0)

@@ -4,8 +4,8 @@ import resource
 from pathlib import Path
 
 from metastore.engines.contract import LogRecord
-from metastore.node.offline.contents.rocksdb_contents import open_rocksdb
 from metastore.node.offline.restore import opened_engine
+from metastore.node.offline.rocksdb_contents import open_rocksdb
 from metastore.node.offline.verify import Verdict
 from metastore.node.storage.identity import open_data_directory
 from metastore.node.tests.data_directories import (

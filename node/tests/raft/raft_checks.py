@@ -9,9 +9,8 @@ from collections.abc import Iterable
 from functools import lru_cache
 from itertools import combinations
 
-from metastore.node.raft.configuration import Configuration
+from metastore.node.raft.configuration import Configuration, VoteResult, joint_vote
 from metastore.node.raft.model import Entry, EntryType
-from metastore.node.raft.quorum import VoteResult, joint_vote
 from metastore.node.raft.storage import Compacted
 from metastore.node.tests.raft.raft_server import Server
 

@@ -22,13 +22,14 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
-from metastore.node.raft.errors import ProposalDropped, RaftError
 from metastore.node.raft.messages import InstallSnapshot, Message
 from metastore.node.raft.model import (
     ConfigurationChange,
     ConfigurationState,
     EntryType,
     HardState,
+    ProposalDropped,
+    RaftError,
     Snapshot,
     Transition,
 )

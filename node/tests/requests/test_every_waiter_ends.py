@@ -13,9 +13,8 @@ from typing import Any
 
 import pytest
 
-from metastore.node.raft.errors import RaftError
 from metastore.node.raft.messages import AppendEntries, AppendEntriesReply, HeartbeatReply
-from metastore.node.raft.model import RaftFailed, Role
+from metastore.node.raft.model import RaftError, RaftFailed, Role
 from metastore.node.requests.read_requests import READ_TIMEOUT_TICKS, ReadRequests
 from metastore.node.requests.request_handler import RequestHandler
 from metastore.node.runtime.loop import NodeLoop

@@ -6,7 +6,7 @@ import pytest
 
 from metastore.node.raft.model import Role
 from metastore.node.runtime.voting_rules import LoneVoter
-from metastore.node.storage.identity_errors import OtherBootstrap
+from metastore.node.storage.identity import OtherBootstrap
 from metastore.node.tests.driven_node import Runtime
 
 MakeRuntime = Callable[..., Runtime]

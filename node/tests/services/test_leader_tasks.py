@@ -7,8 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from metastore.engines.contract import SnapshotMeta
-from metastore.node.raft.errors import ProposalDropped
-from metastore.node.raft.model import Role
+from metastore.node.raft.model import ProposalDropped, Role
 from metastore.node.services.leader_tasks import (
     COMPACT_SLICE_CHANGES,
     EXPIRATIONS_MAX,

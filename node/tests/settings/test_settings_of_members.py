@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from metastore.node.settings.placement import with_node_id
+from metastore.node.settings.checks import with_node_id
 from metastore.node.settings.schema import Member, Settings, SettingsInvalid
 from metastore.node.settings.sources import load
 

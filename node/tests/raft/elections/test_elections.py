@@ -8,7 +8,6 @@ from collections.abc import Sequence
 
 import pytest
 
-from metastore.node.raft.errors import ProposalDropped
 from metastore.node.raft.messages import (
     AppendEntries,
     Heartbeat,
@@ -18,7 +17,7 @@ from metastore.node.raft.messages import (
     RequestVote,
     RequestVoteReply,
 )
-from metastore.node.raft.model import Entry, HardState, Role
+from metastore.node.raft.model import Entry, HardState, ProposalDropped, Role
 from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server
 from metastore.node.tests.raft.roles import put_in_role

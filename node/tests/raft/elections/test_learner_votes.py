@@ -2,10 +2,9 @@
 
 import pytest
 
-from metastore.node.raft.configuration import Tracker
+from metastore.node.raft.configuration import Tracker, VoteResult
 from metastore.node.raft.messages import RequestVoteReply
 from metastore.node.raft.model import Transition
-from metastore.node.raft.quorum import VoteResult
 from metastore.node.tests.raft.raft_checks import LOST, Broken
 from metastore.node.tests.raft.raft_network import Network
 

@@ -6,7 +6,6 @@ from typing import Any
 
 import pytest
 
-from metastore.node.raft.errors import ProposalDropped
 from metastore.node.raft.messages import (
     AppendEntriesReply,
     InstallSnapshot,
@@ -21,6 +20,7 @@ from metastore.node.raft.model import (
     ChangeType,
     ConfigurationChange,
     ConfigurationState,
+    ProposalDropped,
     Role,
     Transition,
 )

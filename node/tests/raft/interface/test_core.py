@@ -3,13 +3,14 @@
 import pytest
 
 from metastore.node.raft import messages as m
-from metastore.node.raft.errors import LocalMessageRefused, PeerNotFound
 from metastore.node.raft.invariants import check_invariants
 from metastore.node.raft.model import (
     APPEND_THREAD,
     ConfigurationState,
     Entry,
     HardState,
+    LocalMessageRefused,
+    PeerNotFound,
     ReadState,
     Role,
     Snapshot,

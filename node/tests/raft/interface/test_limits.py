@@ -7,14 +7,13 @@ from collections.abc import Sequence
 
 import pytest
 
-from metastore.node.raft.errors import ProposalDropped
 from metastore.node.raft.messages import (
     AppendEntriesReply,
     RequestVoteReply,
     StorageAppend,
     StorageApply,
 )
-from metastore.node.raft.model import NO_LIMIT, Entry, HardState
+from metastore.node.raft.model import NO_LIMIT, Entry, HardState, ProposalDropped
 from metastore.node.raft.storage import MemoryStorage
 from metastore.node.tests.raft.raft_server import Server
 

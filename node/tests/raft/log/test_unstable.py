@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 from metastore.node.raft.events import EventKind
+from metastore.node.raft.log import Unstable
 from metastore.node.raft.model import Entry, RaftFailed, Snapshot
-from metastore.node.raft.unstable import Unstable
 
 
 def entries(first: int, *terms: int) -> list[Entry]:

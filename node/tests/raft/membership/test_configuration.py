@@ -2,7 +2,13 @@
 
 import pytest
 
-from metastore.node.raft.configuration import Configuration, Tracker, is_same_state
+from metastore.node.raft.configuration import (
+    INFINITE_INDEX,
+    Configuration,
+    Tracker,
+    VoteResult,
+    is_same_state,
+)
 from metastore.node.raft.model import (
     Change,
     ChangeType,
@@ -11,7 +17,6 @@ from metastore.node.raft.model import (
     Transition,
 )
 from metastore.node.raft.progress import Inflights, Progress
-from metastore.node.raft.quorum import INFINITE_INDEX, VoteResult
 
 
 def configuration(

@@ -3,7 +3,6 @@
 import pytest
 
 from metastore.node.raft.changes import ChangeRefused
-from metastore.node.raft.errors import ProposalDropped
 from metastore.node.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
@@ -18,6 +17,7 @@ from metastore.node.raft.model import (
     Entry,
     EntryType,
     HardState,
+    ProposalDropped,
     Role,
     Transition,
 )

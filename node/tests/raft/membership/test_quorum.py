@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from metastore.node.raft.quorum import (
+from metastore.node.raft.configuration import (
     INFINITE_INDEX,
     VoteResult,
     joint_commit,

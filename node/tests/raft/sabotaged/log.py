@@ -9,14 +9,9 @@ from collections.abc import Sequence
 
 import pytest
 
-from metastore.node.raft import (
-    durability,
-    raft,
-    reads,
-    replication,
-    snapshotting,
-)
 from metastore.node.raft import messages as m
+from metastore.node.raft import raft, reads, replication, snapshotting
+from metastore.node.raft import ready as durability
 from metastore.node.raft.log import RaftLog
 from metastore.node.raft.model import Entry, Snapshot
 from metastore.node.raft.raft import Raft

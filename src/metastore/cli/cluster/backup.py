@@ -108,7 +108,7 @@ def _from_the_first_that_can(
 
 def _check(path: Path) -> None:
     """Reads and verifies the backup. Raises Unavailable if the backup is damaged."""
-    from metastore.node.offline.failures import BAD, is_damage
+    from metastore.node.offline.directory import BAD, is_damage
     from metastore.node.offline.restore import check_backup
 
     try:

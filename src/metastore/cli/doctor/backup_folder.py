@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from metastore.engines.contract import StorageDamaged
 from metastore.engines.snapshots.snapshot_format import SnapshotReader
-from metastore.node.offline.contents.read_only_files import ReadingFiles
+from metastore.node.offline.contents import ReadingFiles
 from metastore.node.offline.etcd.snapshot_file import is_etcd_snapshot
 
 

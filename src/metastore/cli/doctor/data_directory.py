@@ -4,8 +4,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from metastore.health.findings import ERROR, NOTE, Finding
-from metastore.node.offline.directory import identity_of
-from metastore.node.offline.failures import NOT_READ, text_of
+from metastore.node.offline.directory import NOT_READ, identity_of, text_of
 from metastore.node.offline.verify import Verdict, verify_directory
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.identity import IDENTITY_FILE, DataDirectoryForeign, DataDirectoryLocked

@@ -37,8 +37,8 @@ def convert(ctx: click.Context, backup: Path, target: Path) -> None:
     `etcdutl snapshot restore` creates an etcd from it. TARGET is created when it is complete. With
     -, the command writes to the standard output.
     """
+    from metastore.node.offline.directory import BAD, is_damage, text_of
     from metastore.node.offline.etcd.export import export_snapshot
-    from metastore.node.offline.failures import BAD, is_damage, text_of
 
     with output_path(target) as path:
         try:

@@ -48,7 +48,7 @@ def inspect(
     \b
     metastore inspect /var/lib/metastore --from 1200 --keys
     """
-    from metastore.node.offline.failures import BAD, NOT_READ, is_damage, text_of
+    from metastore.node.offline.directory import BAD, NOT_READ, is_damage, text_of
     from metastore.node.offline.inspection import Wanted, inspect_directory
 
     try:
@@ -122,7 +122,7 @@ def verify(
     metastore verify /var/lib/metastore
     metastore verify monday.backup
     """
-    from metastore.node.offline.failures import NOT_READ, text_of
+    from metastore.node.offline.directory import NOT_READ, text_of
     from metastore.node.offline.verify import Verdict, verify_directory, verify_file
     from metastore.node.settings.schema import parse_cluster_id
 

@@ -42,9 +42,8 @@ def recover(ctx: click.Context, data_dir: Path, node_id: int, force: bool, yes: 
     Writes that are not on this disk are lost. All other members are removed permanently.
     Afterwards, start the node and add new members.
     """
-    from metastore.node.offline.failures import BAD, NOT_READ
-    from metastore.node.offline.recover import EndMissing, open_recovery
-    from metastore.node.offline.recovery_plan import Refused
+    from metastore.node.offline.directory import BAD, NOT_READ
+    from metastore.node.offline.recover import EndMissing, Refused, open_recovery
 
     try:
         with (

@@ -124,7 +124,7 @@ def restore(
     that watches and caches of the old cluster fail clearly. FILE can also be an etcd snapshot
     (`etcdctl snapshot save`). Then revision and history are kept.
     """
-    from metastore.node.offline.failures import BAD, NOT_READ, is_damage, text_of
+    from metastore.node.offline.directory import BAD, NOT_READ, is_damage, text_of
     from metastore.node.offline.restore import Refused, initial_members_in, new_identity, restore
     from metastore.node.settings.schema import parse_cluster_id
 
@@ -153,7 +153,7 @@ def restore(
 
 def _target(ctx: click.Context, flags: Mapping[str, Any]) -> _Target:
     """Combines the flags that were given with the settings. Raises click.UsageError."""
-    from metastore.node.settings.placement import placed
+    from metastore.node.settings.checks import placed
     from metastore.node.settings.schema import Settings, SettingsInvalid
     from metastore.node.settings.sources import parse_sources, stored
 

@@ -14,7 +14,7 @@ from metastore.node.raft.invariants import check_invariants
 from metastore.node.raft.messages import StorageAppend
 from metastore.node.raft.model import Entry, LogLost, RaftFailed, Role
 from metastore.node.storage.disk import Append
-from metastore.node.storage.identity_errors import LostData, RemovedFromCluster
+from metastore.node.storage.identity import LostData, RemovedFromCluster
 from metastore.testing.simulator.machine.node import SimulatedNode
 from metastore.testing.simulator.simulation import Violation as Violation
 

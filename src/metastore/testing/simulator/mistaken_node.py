@@ -14,7 +14,7 @@ from typing import Any
 from metastore.client import ops
 from metastore.node.raft.model import Role
 from metastore.node.settings.values import Member
-from metastore.node.storage.identity_errors import LostData, OtherBootstrap, RemovedFromCluster
+from metastore.node.storage.identity import LostData, OtherBootstrap, RemovedFromCluster
 from metastore.testing.simulator.client_network import ClientNetwork
 from metastore.testing.simulator.cluster import SimulatedCluster, member_of
 from metastore.testing.simulator.machine.environment import Networks

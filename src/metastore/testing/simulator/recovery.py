@@ -11,7 +11,7 @@ from itertools import product
 
 from metastore.engines.contract import StorageDamaged
 from metastore.node.raft.model import LogLost, Role
-from metastore.node.storage.identity_errors import LostData, RemovedFromCluster
+from metastore.node.storage.identity import LostData, RemovedFromCluster
 from metastore.testing.simulator.checkers import Violation
 from metastore.testing.simulator.cluster import SimulatedCluster
 from metastore.testing.simulator.machine.node import SimulatedNode

@@ -19,7 +19,7 @@ from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.services import snapshot
 from metastore.etcd.services.snapshot import BLOB_BYTES, ConversionFailed, SnapshotFiles, convert
 from metastore.node.member_record import Membership
-from metastore.node.offline.etcd.bolt_reader import BoltReader
+from metastore.node.offline.etcd.bolt import BoltReader
 
 REVISION = 40
 

@@ -29,8 +29,7 @@ from metastore.node.runtime.environment import Inbox, Prepare
 from metastore.node.runtime.system_environment import RECEIVED_FOLDER
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.disk import Append, Compact, DiskFailed, DiskWriter, Durable
-from metastore.node.storage.identity import Identity
-from metastore.node.storage.identity_errors import IdentityRefused, OtherBootstrap
+from metastore.node.storage.identity import Identity, IdentityRefused, OtherBootstrap
 from metastore.node.storage.snapshots import Received
 from metastore.testing.simulator.client_network import (
     ClientChannel,

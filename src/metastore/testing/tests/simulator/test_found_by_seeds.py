@@ -1,7 +1,7 @@
 """Defects that the simulator found in MetaStore, each as the smallest scenario that shows it."""
 
 from metastore.client import ops
-from metastore.node.storage.identity_errors import RemovedFromCluster
+from metastore.node.storage.identity import RemovedFromCluster
 from metastore.testing.simulator.cluster import SimulatedCluster
 from metastore.testing.simulator.nemesis import Harm, ask_leader
 from metastore.testing.simulator.simulation import Simulation

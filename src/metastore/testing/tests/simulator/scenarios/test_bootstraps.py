@@ -6,7 +6,7 @@ from collections.abc import Callable
 import pytest
 
 from metastore.client import ops
-from metastore.node.storage.identity_errors import OtherBootstrap
+from metastore.node.storage.identity import OtherBootstrap
 from metastore.testing.simulator.cluster import SimulatedCluster
 from metastore.testing.simulator.mistaken_node import MistakenNode
 from metastore.testing.simulator.nemesis import Harm, ask_leader
