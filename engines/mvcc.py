@@ -9,7 +9,6 @@ from collections.abc import Iterator, Sequence
 from typing import Protocol
 
 from metastore.engines import transactions
-from metastore.engines.atomic_operations import Cursors
 from metastore.engines.contract import Event, KeySpan, StorageDamaged
 from metastore.engines.error_results import (
     COMPACTED_AWAY,
@@ -35,6 +34,7 @@ from metastore.engines.records import (
     Sliced,
     record_bytes,
 )
+from metastore.engines.transactions import Cursors
 from metastore.transport.protocol.schema import Flag, Op, Operation, Result
 
 FIRST_REVISION = 1  # the revision of an empty store; the first write has revision 2

@@ -25,10 +25,10 @@ from metastore.engines.auth.operations import AuthOperations
 from metastore.engines.auth.tables import ADMINISTRATOR, AUTH_FACT, AuthTables
 from metastore.engines.contract import EntryUnreadable, LeaseChange, LogEntry, StorageDamaged
 from metastore.engines.leases import LEASE_FACT, LEASED_FACT, LeaseOperations, Leases
+from metastore.engines.meta_rows import SCALARS_FACT, Scalars, decode_scalars
 from metastore.engines.mvcc import KeySpace
-from metastore.engines.reading.encoded_records import encode_read_results
+from metastore.engines.reading.ranges import encode_read_results
 from metastore.engines.records import Records, Sliced, at_once
-from metastore.engines.scalars import SCALARS_FACT, Scalars, decode_scalars
 from metastore.engines.sessions import REPLY_FACT, SESSION_FACT, Sessions
 from metastore.transport.protocol.auth_ops import AS_TOKEN, USER_HEADERS
 from metastore.transport.protocol.schema import (

@@ -18,8 +18,12 @@ from metastore.transport.encryption.curve_keys import CurveServer, Keys
 from metastore.transport.errors import Malformed
 from metastore.transport.limits import LARGE_ANSWER_BYTES, UNSENT_BYTES_MAX
 from metastore.transport.poller import PolledSocket
-from metastore.transport.protocol.envelope import ClientFrame, decode_client_frame, encode_error
-from metastore.transport.protocol.framing import ErrorCode
+from metastore.transport.protocol.envelope import (
+    ClientFrame,
+    ErrorCode,
+    decode_client_frame,
+    encode_error,
+)
 from metastore.transport.sockets import (
     NOBLOCK,
     NOBLOCK_MORE,

@@ -21,9 +21,15 @@ from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.errors import Malformed
 from metastore.transport.limits import ANSWER_FRAME_BYTES_MAX
 from metastore.transport.protocol import envelope
-from metastore.transport.protocol.backup_frames import NodeBackupFrame, decode_node_backup_frame
-from metastore.transport.protocol.envelope import Error, ReadLevel, Results, Welcome
-from metastore.transport.protocol.framing import decode_array
+from metastore.transport.protocol.envelope import (
+    Error,
+    NodeBackupFrame,
+    ReadLevel,
+    Results,
+    Welcome,
+    decode_array,
+    decode_node_backup_frame,
+)
 from metastore.transport.sockets import (
     HANDSHAKE_FAILURES,
     Context,

@@ -21,11 +21,13 @@ from metastore.engines.contract import (
     StorageFailed,
 )
 from metastore.engines.files import Files
-from metastore.engines.memory.loading import Loaded, empty_state, load_state
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.memory.snapshot_files import (
+    Loaded,
     adopt_snapshot,
+    empty_state,
     find_snapshots,
+    load_state,
     make_durable,
     remove_old_snapshots,
     remove_unfinished_snapshots,
@@ -34,9 +36,9 @@ from metastore.engines.memory.snapshot_files import (
 from metastore.engines.mvcc import KeySpace
 from metastore.engines.records import Sliced
 from metastore.engines.snapshots.background import BackgroundWork, Work
-from metastore.engines.snapshots.hash_replies import hash_reply
+from metastore.engines.snapshots.digests import hash_reply
 from metastore.engines.snapshots.snapshot_format import SnapshotHeader, check_bytes, write_snapshot
-from metastore.engines.state_store import StateStore
+from metastore.engines.store import StateStore
 
 # The pause after each block of a slow snapshot. A block takes about a millisecond, so the writer
 # leaves more than nine tenths of the time to the loop.

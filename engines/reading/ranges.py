@@ -4,14 +4,50 @@ Used by mvcc.py and transactions.py. This module never writes. The caller must c
 revision first.
 """
 
+from collections.abc import Callable, Iterable, Sequence
 from operator import itemgetter
 from typing import Any
 
-from metastore.engines.reading.encoded_records import EncodedRecords
+import msgpack
+
+from metastore.engines.contract import StorageDamaged
 from metastore.engines.reading.range_counts import OldCounts
 from metastore.engines.reading.response_budget import Kept, ReadUnfinished, ResponseBudget
 from metastore.engines.records import CREATE, KEY, MOD, VALUE, VERSION, KeyValue, Records
 from metastore.transport.protocol.schema import Flag, Op, Operation, Result, SortOrder, SortTarget
+
+_RECORD_START = {0x96}  # the first byte of a msgpack array with six elements
+_packer = msgpack.Packer()  # shared, as in schema.py; no other thread can run during a call
+_pack: Callable[[object], bytes] = _packer.pack
+_array_start: Callable[[int], bytes] = _packer.pack_array_header
+
+
+class EncodedRecords(list[bytes]):
+    """Takes the place of the list of records in the result of a RANGE."""
+
+    def add(self, records: Sequence[bytes]) -> None:
+        """Raises StorageDamaged if one of `records` does not begin like an encoded record. RocksDB
+        verifies the checksums of its data, so this check finds data of another program."""
+        if records and set(map(itemgetter(0), records)) != _RECORD_START:
+            raise StorageDamaged("the database holds no record where one belongs")
+        self += records
+
+
+def encode_read_results(results: Sequence[Result]) -> bytes:
+    """Returns the same as schema.encode_results. The results may contain EncodedRecords."""
+    pieces = [_array_start(len(results))]
+    for result in results:
+        pieces += _pieces(result)
+    return b"".join(pieces)
+
+
+def _pieces(result: Result) -> Iterable[bytes]:
+    if len(result) < 3 or type(result[2]) is not EncodedRecords:
+        return (_pack(result),)
+    status, revision, records, *rest = result
+    start = (_array_start(len(result)), _pack(status), _pack(revision), _array_start(len(records)))
+    return (*start, *records, *map(_pack, rest))
+
 
 NO_END = b"\x00"  # as range_end, this selects all keys from `key` on
 # The number of records that are read at once if a ResponseBudget limits the read. The number is

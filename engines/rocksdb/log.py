@@ -25,7 +25,7 @@ from metastore.engines.contract import (
     StorageDamaged,
     StorageFailed,
 )
-from metastore.engines.log_validation import TermRuns, check_order
+from metastore.engines.durable_log import TermRuns, check_order
 from metastore.engines.rocksdb.binding import Binding, Write
 
 LOG_FAMILY = "log"

@@ -20,8 +20,7 @@ from typing import NamedTuple
 
 from metastore.engines.contract import SnapshotMeta, StorageDamaged, StorageFailed
 from metastore.engines.files import Files
-from metastore.engines.rocksdb.binding import Binding, Row
-from metastore.engines.rocksdb.open_iterators import OpenIterator
+from metastore.engines.rocksdb.binding import Binding, OpenIterator, Row
 from metastore.engines.rocksdb.records import RocksRecords
 from metastore.engines.snapshots.background import Work
 from metastore.engines.snapshots.snapshot_format import (

@@ -32,21 +32,27 @@ from metastore.engines.rocksdb.binding import (
     CACHE_BYTES,
     WRITE_BUFFER_BYTES,
     Binding,
+    OpenIterators,
     Write,
     closing_if_it_fails,
 )
 from metastore.engines.rocksdb.encoding import StoreMeta
-from metastore.engines.rocksdb.generations import Generations, stored_generation
-from metastore.engines.rocksdb.loading import UNFINISHED_FACT, Prepared, load_snapshot, open_state
+from metastore.engines.rocksdb.loading import (
+    UNFINISHED_FACT,
+    Generations,
+    Prepared,
+    load_snapshot,
+    open_state,
+    stored_generation,
+)
 from metastore.engines.rocksdb.log import RocksLog
-from metastore.engines.rocksdb.open_iterators import OpenIterators
 from metastore.engines.rocksdb.opening import open_database
 from metastore.engines.rocksdb.records import RocksRecords, family_names
 from metastore.engines.rocksdb.snapshots import Frozen, Snapshots
 from metastore.engines.snapshots.background import BackgroundWork, Work
-from metastore.engines.snapshots.hash_replies import hash_reply, reply_or_refusal
+from metastore.engines.snapshots.digests import hash_reply, reply_or_refusal
 from metastore.engines.snapshots.snapshot_format import SnapshotHeader, WritingStopped
-from metastore.engines.state_store import StateStore
+from metastore.engines.store import StateStore
 
 _DATABASE, _SNAPSHOTS = "database", "snapshots"  # names in the store's directory
 _WRITER, _HASHER = "snapshot-writer", "hasher"

@@ -12,15 +12,54 @@ other threads.
 import hashlib
 import time
 from collections.abc import Callable, Iterable, Iterator
+from zlib import crc32
 
 import msgpack
 
 from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.contract import SnapshotMeta, StorageDamaged, StorageFailed
-from metastore.engines.records import KeyValue
-from metastore.engines.scalars import SCALARS_FACT, Scalars, decode_scalars
+from metastore.engines.error_results import COMPACTED_AWAY, IN_THE_FUTURE
+from metastore.engines.meta_rows import SCALARS_FACT, Scalars, decode_scalars
+from metastore.engines.records import KEY, MOD, VERSION, KeyValue
 from metastore.engines.snapshots.background import PAUSE_S
-from metastore.engines.snapshots.hashing import visible
+from metastore.transport.protocol.schema import Code, Result, encode_results
+
+
+def visible(versions: Iterable[KeyValue], compacted: int, revision: int) -> Iterator[KeyValue]:
+    """Yields the versions that are readable from `compacted` to `revision`.
+
+    For each key, these are the newest version at `compacted` and all later versions up to
+    `revision`. If the newest version at `compacted` is a tombstone from an earlier revision, it is
+    left out. `versions` must be in the order of Records.versions. The function holds at most two
+    versions in memory, because all versions of the store can belong to one key."""
+    # The newest version of the current key at `compacted`, among the versions read so far.
+    oldest: KeyValue | None = None
+    for record in versions:
+        changed = record[MOD]
+        if oldest is not None and (changed > compacted or record[KEY] != oldest[KEY]):
+            yield oldest
+            oldest = None
+        if changed > revision:
+            continue
+        if changed > compacted:
+            yield record
+        else:
+            oldest = record if record[VERSION] or changed == compacted else None
+    if oldest is not None:
+        yield oldest
+
+
+def hash_versions(versions: Iterable[KeyValue], compacted: int, revision: int) -> int:
+    """Returns a 32-bit hash over the versions that are readable from `compacted` to `revision`.
+
+    `versions` must be as returned by Records.versions. Any thread may call this function, because
+    it reads only its arguments."""
+    pack = msgpack.Packer().pack
+    value = crc32(pack((compacted, revision)))
+    for record in visible(versions, compacted, revision):
+        value = crc32(pack(record), value)
+    return value
+
 
 DIGEST_BYTES = 16
 DIGEST_FORMAT = 1  # must increase whenever the same state gives another digest; see `digest_of`
@@ -106,3 +145,60 @@ def _together(parts: Iterator[bytes]) -> Iterator[bytes]:
             yield b"".join(group)
             group, size = [], 0
     yield b"".join(group)
+
+
+CLOSED: Result = (int(Code.FAILED_PRECONDITION), "metastore: the store was closed meanwhile")
+
+_OK = int(Code.OK)
+_VERSIONS_AT_ONCE = 256  # hashed before other threads may run; takes well under a millisecond
+_NEVER_COMPACTED = -1  # the compact revision that etcd returns if there was no compaction
+
+
+class _Stopped(Exception):
+    pass
+
+
+def reply_or_refusal(work: Callable[[], bytes]) -> bytes:
+    """Returns the reply that `work` computes from a database, or an encoded error.
+
+    The error is returned if the database is damaged, or is closed during the computation."""
+    try:
+        return work()
+    except (StorageDamaged, StorageFailed) as error:
+        return encode_results(((int(Code.FAILED_PRECONDITION), str(error)),))
+
+
+def hash_reply(
+    versions: Iterable[KeyValue],
+    asked_revision: int,
+    compacted: int,
+    revision: int,
+    stopped: Callable[[], bool] = lambda: False,
+    pause: Callable[[float], None] = lambda seconds: None,
+) -> bytes:
+    """Returns the encoded reply to a HASH at `asked_revision`; 0 means the newest revision.
+
+    `versions` are all records of the state, as returned by Records.versions. `revision` is the
+    newest revision of the state. `compacted` is its compacted revision, or 0 if it was never
+    compacted. If the hash cannot be computed, the reply contains an error."""
+    hashed = asked_revision if asked_revision > 0 else revision
+    if hashed < compacted:
+        return encode_results((COMPACTED_AWAY,))
+    if hashed > revision:
+        return encode_results((IN_THE_FUTURE,))
+    try:
+        value = hash_versions(_in_turns(versions, stopped, pause), compacted, hashed)
+    except _Stopped:
+        return encode_results((CLOSED,))
+    return encode_results(((_OK, revision, value, compacted or _NEVER_COMPACTED, hashed),))
+
+
+def _in_turns(
+    versions: Iterable[KeyValue], stopped: Callable[[], bool], pause: Callable[[float], None]
+) -> Iterator[KeyValue]:
+    for place, record in enumerate(versions):
+        if place % _VERSIONS_AT_ONCE == 0:
+            if stopped():
+                raise _Stopped
+            pause(PAUSE_S)
+        yield record

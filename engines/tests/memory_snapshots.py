@@ -8,8 +8,7 @@ from typing import Any
 
 from metastore.engines.contract import SnapshotMeta
 from metastore.engines.files import Files
-from metastore.engines.memory.loading import empty_state
-from metastore.engines.memory.snapshot_files import snapshot_name
+from metastore.engines.memory.snapshot_files import empty_state, snapshot_name
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.snapshots.snapshot_format import SnapshotHeader, write_snapshot
 

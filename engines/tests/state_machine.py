@@ -9,7 +9,7 @@ from typing import Any
 from metastore.engines.contract import LogRecord
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.records import KEY, MOD, KeyValue
-from metastore.engines.snapshots.hashing import visible
+from metastore.engines.snapshots.digests import visible
 from metastore.engines.state import State
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import SECRET_BYTES, AuthAction, as_token, as_user, auth

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from metastore.client import ops
-from metastore.engines import atomic_operations, leases
+from metastore.engines import leases, transactions
 from metastore.engines.contract import LogRecord
 from metastore.engines.error_results import (
     KEY_TWICE,
@@ -136,7 +136,7 @@ def test_cursors_never_change_the_result_of_a_claim(
     store: Any, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A replica that has just started has no cursors, and must still agree with the others."""
-    monkeypatch.setattr(atomic_operations, "CURSOR_SKIPS_MIN", 0)
+    monkeypatch.setattr(transactions, "CURSOR_SKIPS_MIN", 0)
     chance, restarted = random.Random(seed), Machine()
     for index in range(1, 600):
         name = chance.randrange(40)

@@ -14,7 +14,7 @@ from metastore.engines import sessions
 from metastore.engines import state as state_module
 from metastore.engines.contract import EntryUnreadable, StorageDamaged
 from metastore.engines.memory.records import MemoryRecords
-from metastore.engines.scalars import SCALARS_FACT
+from metastore.engines.meta_rows import SCALARS_FACT
 from metastore.engines.state import Fact, State
 from metastore.engines.tests.state_machine import TERM, Machine, random_entries, visible_versions
 from metastore.transport.protocol import schema

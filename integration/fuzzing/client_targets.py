@@ -10,16 +10,15 @@ from fuzzing.mutation import Parts
 from fuzzing.targets import Target, each, of_one
 
 from metastore.engines.contract import EntryUnreadable, LogRecord
-from metastore.engines.memory.loading import empty_state
+from metastore.engines.memory.snapshot_files import empty_state
 from metastore.node.access.token_frames import translate
-from metastore.transport import status_socket
-from metastore.transport.encryption import zap
+from metastore.transport import handshakes, status_socket
 from metastore.transport.errors import Malformed
 from metastore.transport.limits import ANSWER_FRAME_BYTES_MAX
-from metastore.transport.protocol import auth_ops, backup_frames, envelope, member_ops, schema
-from metastore.transport.protocol import watch_frames as watches
+from metastore.transport.protocol import auth_ops, envelope, member_ops, schema
+from metastore.transport.protocol import envelope as watches
 from metastore.transport.protocol.auth_ops import AuthAction, auth
-from metastore.transport.protocol.framing import decode_array
+from metastore.transport.protocol.envelope import decode_array
 from metastore.transport.protocol.member_ops import ChangeKind, MemberRequest, Role
 
 KV = (b"a", b"value", 3, 4, 2, 0)
@@ -105,8 +104,8 @@ CLIENT_FRAMES = (
     watches.encode_credit(5, 3),
     watches.encode_progress_request(5),
     watches.encode_cancel(5),
-    backup_frames.encode_backup_request(6),
-    backup_frames.encode_fetch(7, 6, 0, 1000),
+    envelope.encode_backup_request(6),
+    envelope.encode_fetch(7, 6, 0, 1000),
 )
 _EVENTS = watches.encode_event_list(((KV, None), ((b"b", b"", 0, 5, 0, 0), KV)))
 NODE_FRAMES = (
@@ -118,8 +117,8 @@ NODE_FRAMES = (
     watches.encode_canceled(5, 4, "compacted"),
 )
 _BACKUPS = (
-    backup_frames.encode_backup_ready(6, 1000, 5, 9, b"\x11" * 32),
-    backup_frames.encode_fetched(7, b"piece"),
+    envelope.encode_backup_ready(6, 1000, 5, 9, b"\x11" * 32),
+    envelope.encode_fetched(7, b"piece"),
 )
 QUESTIONS = tuple(
     msgpack.packb({"method": name}) for name in ("status", "raft_status", "no such thing")
@@ -132,16 +131,16 @@ _ENCODERS: dict[type, Any] = {
     watches.Credit: watches.encode_credit,
     watches.Cancel: watches.encode_cancel,
     watches.ProgressRequest: watches.encode_progress_request,
-    backup_frames.BackupRequest: backup_frames.encode_backup_request,
-    backup_frames.Fetch: backup_frames.encode_fetch,
+    envelope.BackupRequest: envelope.encode_backup_request,
+    envelope.Fetch: envelope.encode_fetch,
     envelope.Welcome: envelope.encode_welcome,
     envelope.Results: envelope.encode_results_frame,
     envelope.Error: envelope.encode_error,
     watches.Watched: watches.encode_watched,
     watches.Events: watches.encode_events,
     watches.Canceled: watches.encode_canceled,
-    backup_frames.BackupReady: backup_frames.encode_backup_ready,
-    backup_frames.Fetched: backup_frames.encode_fetched,
+    envelope.BackupReady: envelope.encode_backup_ready,
+    envelope.Fetched: envelope.encode_fetched,
 }
 
 
@@ -150,7 +149,7 @@ def _encoded(frame: Any) -> Parts:
 
 
 def _backup_answer(data: bytes) -> Any:
-    frame = backup_frames.decode_node_backup_frame(decode_array(data, ANSWER_FRAME_BYTES_MAX))
+    frame = envelope.decode_node_backup_frame(decode_array(data, ANSWER_FRAME_BYTES_MAX))
     if frame is None:
         raise Malformed("of another kind")
     return frame
@@ -207,12 +206,12 @@ def _is_readable(request: bytes) -> bool:
         return False
 
 
-class _Zap(zap.ZapHandler):
+class _Zap(handshakes.ZapHandler):
     """The handler without its socket and its thread."""
 
     def __init__(self) -> None:
         self._allow = lambda domain, key: "" if key.startswith("a") else "not you"
-        self._refusals = zap.Refusals()
+        self._refusals = handshakes.Refusals()
 
     def asked(self, parts: Parts) -> list[bytes] | None:
         return self._answer_or_none(parts)

@@ -22,9 +22,9 @@ from fuzzing.targets import Target, each, of_one
 from metastore.engines.contract import SnapshotMeta, StorageDamaged
 from metastore.engines.files import Files
 from metastore.engines.memory import segments
-from metastore.engines.memory.loading import load_state
 from metastore.engines.memory.recovery import read_segments
 from metastore.engines.memory.segments import Kind, SegmentStart
+from metastore.engines.memory.snapshot_files import load_state
 from metastore.engines.rocksdb import encoding, wal_check
 from metastore.engines.rocksdb.log import (
     HARD_STATE_KEY,
@@ -33,8 +33,7 @@ from metastore.engines.rocksdb.log import (
     SNAPSHOT_KEY,
     RocksLog,
 )
-from metastore.engines.snapshots.snapshot_blocks import FORMAT_VERSION
-from metastore.engines.snapshots.snapshot_format import verify
+from metastore.engines.snapshots.snapshot_format import FORMAT_VERSION, verify
 from metastore.engines.state import SCALARS_FACT
 from metastore.node.settings.schema import SettingsInvalid
 from metastore.node.settings.sources import load

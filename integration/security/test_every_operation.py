@@ -15,10 +15,9 @@ from tenants import RawConnection, add_token
 
 from metastore.testing import LocalCluster
 from metastore.transport.encryption.curve_keys import new_keys
-from metastore.transport.protocol import backup_frames, envelope, member_ops, schema, watch_frames
+from metastore.transport.protocol import envelope, member_ops, schema
 from metastore.transport.protocol.auth_ops import AuthAction, Need, as_token, as_user, auth
-from metastore.transport.protocol.envelope import ErrorCode, ReadLevel
-from metastore.transport.protocol.framing import Kind
+from metastore.transport.protocol.envelope import ErrorCode, Kind, ReadLevel
 from metastore.transport.protocol.schema import Op, Operation, put, range_
 from metastore.transport.protocol.validation import INTERNAL_SHAPES, SHAPES
 
@@ -96,12 +95,12 @@ FRAMES: dict[Kind, Rule] = {
     Kind.HELLO: Rule(envelope.encode_hello(1), USERS),
     Kind.REQUEST: Rule(envelope.encode_request_frame(1, 0, _GET), READERS),
     Kind.FORWARD: Rule(envelope.encode_request_frame(1, 0, _GET, True), READERS),
-    Kind.WATCH: Rule(watch_frames.encode_watch(1, KEY), READERS),
-    Kind.CREDIT: Rule(watch_frames.encode_credit(1, 1), USERS),
-    Kind.CANCEL: Rule(watch_frames.encode_cancel(1), USERS),
-    Kind.PROGRESS: Rule(watch_frames.encode_progress_request(1), USERS),
-    Kind.BACKUP: Rule(backup_frames.encode_backup_request(1), NOBODY),
-    Kind.FETCH: Rule(backup_frames.encode_fetch(1, 1, 0, 1), NOBODY),
+    Kind.WATCH: Rule(envelope.encode_watch(1, KEY), READERS),
+    Kind.CREDIT: Rule(envelope.encode_credit(1, 1), USERS),
+    Kind.CANCEL: Rule(envelope.encode_cancel(1), USERS),
+    Kind.PROGRESS: Rule(envelope.encode_progress_request(1), USERS),
+    Kind.BACKUP: Rule(envelope.encode_backup_request(1), NOBODY),
+    Kind.FETCH: Rule(envelope.encode_fetch(1, 1, 0, 1), NOBODY),
 }
 
 

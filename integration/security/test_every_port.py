@@ -42,7 +42,7 @@ from metastore.transport.encryption.curve_keys import Keys, new_keys
 from metastore.transport.encryption.secret import create_secret_file, read_secret_file
 from metastore.transport.encryption.tokens import Token, format_url
 from metastore.transport.peers.peer_handshake import Header, encode_header
-from metastore.transport.protocol import backup_frames, envelope, member_ops, schema, watch_frames
+from metastore.transport.protocol import envelope, member_ops, schema
 from metastore.transport.snapshots.snapshot_frames import encode_offer
 from metastore.transport.sockets import HANDSHAKE_FAILURES
 
@@ -301,8 +301,8 @@ def test_the_client_socket_serves_only_the_reader(node: Started) -> None:
 
     read = request(schema.range_(b"a/hidden-key"))
     others = [request(schema.put(b"a/k", b""), is_forwarded) for is_forwarded in (False, True)]
-    others += [request(member_ops.move_leader()), backup_frames.encode_backup_request(1)]
-    others += [watch_frames.encode_watch(1, b"c"), request(member_ops.member_change([(4, 1)]))]
+    others += [request(member_ops.move_leader()), envelope.encode_backup_request(1)]
+    others += [envelope.encode_watch(1, b"c"), request(member_ops.member_change([(4, 1)]))]
     for caller in ALL:
         reply = exchange(node, node.sockets.client, caller, read) or b""
         assert (HIDDEN.encode() in reply) == (caller == "reader" and node.secret_file is not None)

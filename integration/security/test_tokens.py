@@ -13,8 +13,7 @@ from metastore.testing.waiting import eventually
 from metastore.transport.encryption.curve_keys import new_keys
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import AuthAction, auth
-from metastore.transport.protocol.envelope import ErrorCode, encode_hello
-from metastore.transport.protocol.framing import Kind
+from metastore.transport.protocol.envelope import ErrorCode, Kind, encode_hello
 
 WAIT_S = 10
 

@@ -22,8 +22,7 @@ from metastore.node.runtime.loop import NodeLoop
 from metastore.node.runtime.node import Node
 from metastore.node.storage.disk import DiskWriter
 from metastore.transport import socket_thread
-from metastore.transport.encryption.handshake_monitor import HandshakeMonitor
-from metastore.transport.encryption.zap import ZapHandler
+from metastore.transport.handshakes import HandshakeMonitor, ZapHandler
 from metastore.transport.peers import peer_connection
 from metastore.transport.protocol import schema, validation, versions
 from metastore.transport.protocol.envelope import ReadLevel

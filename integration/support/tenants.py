@@ -11,8 +11,7 @@ from metastore.transport.encryption.curve_keys import Keys, new_keys
 from metastore.transport.encryption.secret import read_secret_file
 from metastore.transport.encryption.tokens import Token, format_url
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.envelope import encode_request_frame
-from metastore.transport.protocol.framing import Kind, decode_array
+from metastore.transport.protocol.envelope import Kind, decode_array, encode_request_frame
 
 REPLY_MS = 10_000
 

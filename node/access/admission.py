@@ -18,10 +18,16 @@ from metastore.node.forwarding.forwarded import is_forwarded
 from metastore.node.member_record import Membership
 from metastore.transport.client_socket import OWN_GATEWAY, ClientMessage
 from metastore.transport.protocol.auth_ops import UNKNOWN_TOKEN, as_token
-from metastore.transport.protocol.envelope import ClientFrame, encode_error
-from metastore.transport.protocol.framing import ErrorCode
+from metastore.transport.protocol.envelope import (
+    Cancel,
+    ClientFrame,
+    Credit,
+    ErrorCode,
+    ProgressRequest,
+    WatchRequest,
+    encode_error,
+)
 from metastore.transport.protocol.schema import MalformedRequest, Operation
-from metastore.transport.protocol.watch_frames import Cancel, Credit, ProgressRequest, Watch
 
 IDLE_MS_MAX: Final = 60_000  # a connection without frames for this long is no longer counted
 LOOKED_AT: Final = 256  # minimum number of connections that one tick checks for idleness
@@ -45,7 +51,7 @@ _CODES = {
 }
 # The watch service answers these frames directly. All other frames get exactly one answer through
 # the replies of the loop.
-_WATCH_FRAMES = frozenset((Watch, Credit, Cancel, ProgressRequest))
+_WATCH_FRAMES = frozenset((WatchRequest, Credit, Cancel, ProgressRequest))
 
 T = TypeVar("T")
 

@@ -11,8 +11,7 @@ from typing import Final
 from metastore.engines.contract import Store
 from metastore.node.raft.node import RaftCore
 from metastore.transport.client_socket import ClientMessage
-from metastore.transport.protocol.envelope import Request
-from metastore.transport.protocol.watch_frames import Watch
+from metastore.transport.protocol.envelope import Request, WatchRequest
 
 HELD_BYTES_MAX: Final = 16 << 20
 FRAME_BYTES: Final = 1 << 10  # the memory of a frame without its request or keys, generously
@@ -43,7 +42,7 @@ class HeldFrames:
         frame, size_bytes = message.frame, self._size_bytes + FRAME_BYTES
         if isinstance(frame, Request):
             size_bytes += len(frame.request)
-        elif isinstance(frame, Watch):
+        elif isinstance(frame, WatchRequest):
             size_bytes += len(frame.key) + len(frame.range_end)
         can_confirm = self._core.hears_leader and self._has_data()
         if size_bytes > HELD_BYTES_MAX or not can_confirm:

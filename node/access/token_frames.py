@@ -10,8 +10,15 @@ from collections.abc import Sequence
 from metastore.node.requests.pending_proposals import is_about_members, is_member_list, may_be_read
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import AuthAction, Need, as_token, auth
-from metastore.transport.protocol.envelope import ClientFrame, Hello, Request
-from metastore.transport.protocol.watch_frames import Cancel, Credit, ProgressRequest, Watch
+from metastore.transport.protocol.envelope import (
+    Cancel,
+    ClientFrame,
+    Credit,
+    Hello,
+    ProgressRequest,
+    Request,
+    WatchRequest,
+)
 
 _AS_ROOT = (auth(AuthAction.CHECK, int(Need.ADMIN), b"", b""),)
 
@@ -28,7 +35,7 @@ def translate(key: str, frame: ClientFrame) -> tuple[Sequence[schema.Operation],
         return operations, Request(
             frame.request_id, frame.read_level, request, frame.may_be_forwarded
         )
-    if isinstance(frame, Watch):
+    if isinstance(frame, WatchRequest):
         return reading(frame.key, frame.range_end), frame
     # A greeting and the frames about an existing watch need only a known token.
     return () if isinstance(frame, Hello | Credit | Cancel | ProgressRequest) else _AS_ROOT, frame

@@ -23,7 +23,7 @@ from metastore.node.replies import Replies, Waiter
 from metastore.node.services.leader_tasks import LeaderProposals
 from metastore.node.settings.schema import Settings
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.framing import ErrorCode
+from metastore.transport.protocol.envelope import ErrorCode
 from metastore.transport.protocol.schema import Alarm, Code, Op, Operation
 
 PATIENCE_MS = 60_000  # for the answers of the replicas; longer if this node's own digest takes long

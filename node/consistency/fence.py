@@ -15,9 +15,14 @@ from metastore.node.requests.pending_proposals import (
     may_be_read,
     single_operation,
 )
-from metastore.transport.protocol.backup_frames import BackupRequest, Fetch
-from metastore.transport.protocol.envelope import ClientFrame, Request, encode_error
-from metastore.transport.protocol.framing import ErrorCode
+from metastore.transport.protocol.envelope import (
+    BackupRequest,
+    ClientFrame,
+    ErrorCode,
+    Fetch,
+    Request,
+    encode_error,
+)
 from metastore.transport.protocol.schema import Op
 
 _ALARMS = int(Op.ALARMS)

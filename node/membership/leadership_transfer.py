@@ -13,7 +13,7 @@ from metastore.node.raft.model import Role as RaftRole
 from metastore.node.raft.node import RaftCore
 from metastore.node.replies import Replies, Waiter
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.framing import ErrorCode
+from metastore.transport.protocol.envelope import ErrorCode
 from metastore.transport.protocol.member_ops import NO_SUCH_MEMBER, Role
 from metastore.transport.protocol.schema import Code
 

@@ -32,7 +32,7 @@ from metastore.node.raft.node import RaftCore
 from metastore.node.replies import Replies, Waiter
 from metastore.node.settings.values import MEMBERS_MAX
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.framing import ErrorCode
+from metastore.transport.protocol.envelope import ErrorCode
 from metastore.transport.protocol.member_ops import (
     CHECK_REPLICAS,
     JOINS,

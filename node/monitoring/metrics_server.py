@@ -21,8 +21,7 @@ from metastore.base.tls import Tls
 from metastore.health.verdict import why_not_alive, why_unhealthy
 from metastore.metrics.node_metrics import CONTENT_TYPE, of_status, to_text
 from metastore.node.monitoring.status_board import StatusBoard
-from metastore.transport.addresses import Address, listen
-from metastore.transport.urls import parse_listen_url
+from metastore.transport.addresses import Address, listen, parse_listen_url
 
 CONNECTIONS_MAX = 16  # Prometheus and a probe need one each; a further one closes the oldest
 CONNECTION_S = 10.0  # the default timeout of Prometheus

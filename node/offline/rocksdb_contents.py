@@ -17,8 +17,7 @@ from typing import TypeAlias
 from metastore.base.private_files import temporary_folder
 from metastore.engines.contract import RecoveredLog, SnapshotMeta, StorageDamaged, StorageFailed
 from metastore.engines.rocksdb.binding import Binding, OnGap, Row, Write, count_rows, read_rows
-from metastore.engines.rocksdb.generations import META, Generations, stored_generation
-from metastore.engines.rocksdb.loading import open_state
+from metastore.engines.rocksdb.loading import META, Generations, open_state, stored_generation
 from metastore.engines.rocksdb.log import RocksLog
 from metastore.engines.rocksdb.opening import open_database
 from metastore.engines.rocksdb.records import RocksRecords, family_names

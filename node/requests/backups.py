@@ -17,15 +17,15 @@ from metastore.engines.contract import SnapshotMeta, Store
 from metastore.engines.files import Files
 from metastore.engines.snapshots.background import BackgroundWork
 from metastore.engines.snapshots.snapshot_format import SnapshotReader
-from metastore.transport.protocol.backup_frames import (
+from metastore.transport.protocol.envelope import (
     BackupRequest,
     ClientBackupFrame,
+    ErrorCode,
     Fetch,
     encode_backup_ready,
+    encode_error,
     encode_fetched,
 )
-from metastore.transport.protocol.envelope import encode_error
-from metastore.transport.protocol.framing import ErrorCode
 
 BACKUPS_MAX = 2  # at the same time; each one keeps a file open and uses the disk
 PIECES_MAX = 8  # of one backup, read at the same time

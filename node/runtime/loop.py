@@ -34,8 +34,7 @@ from metastore.node.storage.snapshots import Received, Saved, Sent, Unusable
 from metastore.node.ticks import AT_ONCE_MAX
 from metastore.transport.client_socket import ClientMessage
 from metastore.transport.poller import Poller
-from metastore.transport.protocol.backup_frames import BackupRequest, Fetch
-from metastore.transport.protocol.envelope import Hello, Request
+from metastore.transport.protocol.envelope import BackupRequest, Fetch, Hello, Request
 
 HANDOVER_S = 1.0  # the longest time that a stopping leader waits for its successor
 DISK_CLOSE_S = 0.5

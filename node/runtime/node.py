@@ -61,8 +61,7 @@ from metastore.node.storage.recovery import recover
 from metastore.node.storage.snapshots import SnapshotManager
 from metastore.node.ticks import Ticks
 from metastore.transport.limits import REQUESTS_IN_FLIGHT_MAX
-from metastore.transport.protocol.backup_frames import ClientBackupFrame
-from metastore.transport.protocol.framing import ErrorCode
+from metastore.transport.protocol.envelope import ClientBackupFrame, ErrorCode
 from metastore.transport.protocol.member_ops import Role
 
 APPEND_BYTES_MAX = 1 << 20

@@ -1,7 +1,7 @@
 """Serves the watches of this node's clients.
 
 The loop passes requests of clients to this module and calls it in every turn.
-engines/watches/watch_table.py decides which events each watch gets. watch_connections.py records
+engines/watches.py decides which events each watch gets. watch_connections.py records
 which clients have room for more frames. Each client gets events as fast as it can take them.
 
 Every frame with events costs one credit. A watch falls behind if it has no credit or its client has
@@ -13,22 +13,29 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final, TypeAlias
 
 from metastore.engines.contract import Store
-from metastore.engines.watches.range_index import Range, normal_range_or_none
-from metastore.engines.watches.watch_table import PendingEvents, Position, View, WatchTable
+from metastore.engines.watches import (
+    PendingEvents,
+    Position,
+    Range,
+    View,
+    WatchTable,
+    normal_range_or_none,
+)
 from metastore.engines.watches.watch_table import Watch as TableWatch
 from metastore.transport.client_socket import Delivery
-from metastore.transport.protocol.envelope import ErrorCode, encode_error
-from metastore.transport.protocol.watch_frames import (
+from metastore.transport.protocol.envelope import (
     Cancel,
     Credit,
+    ErrorCode,
     ProgressRequest,
-    Watch,
     WatchFlag,
+    WatchRequest,
     encode_canceled,
-    encode_event_list,
+    encode_error,
     encode_events,
     encode_watched,
 )
+from metastore.transport.protocol.watch_frames import encode_event_list
 
 ANSWERS_WAITING_MAX: Final = 40_000  # stored answers for one client without room
 SEND_FRAMES_MAX: Final = 1_024  # frames with events, in one publish or one flush
@@ -186,7 +193,7 @@ EMPTY_RANGE = "mvcc: watcher range is empty"
 TOO_MANY = "metastore: too many watches"
 DUPLICATE_ID = "the id is that of another watch of this connection"
 
-Frame: TypeAlias = Watch | Credit | Cancel | ProgressRequest
+Frame: TypeAlias = WatchRequest | Credit | Cancel | ProgressRequest
 
 
 class WatchService:
@@ -232,7 +239,7 @@ class WatchService:
         """Handles a frame from a client. Never raises: an invalid request is answered with an error
         or a cancellation."""
         self.publish()
-        if isinstance(frame, Watch):
+        if isinstance(frame, WatchRequest):
             self._on_watch(identity, frame)
             return
         client = self._clients.get(identity)
@@ -250,7 +257,7 @@ class WatchService:
             owned.wants_progress = True
             self._maybe_send_progress(owned)
 
-    def _on_watch(self, identity: bytes, frame: Watch) -> None:
+    def _on_watch(self, identity: bytes, frame: WatchRequest) -> None:
         client = self._clients.take(identity)
         request_id = frame.request_id
         if request_id in client.watches:

@@ -22,15 +22,17 @@ from metastore.node.settings.schema import (
 )
 from metastore.transport.addresses import (
     DEFAULT_ADDRESS,
+    TLS_SCHEMES,
     Address,
     NodeAddress,
     parse_bind_address,
     parse_listen_address,
+    parse_listen_url,
     socket_path_or_none,
+    split_urls,
 )
 from metastore.transport.errors import BadAddress
 from metastore.transport.protocol.member_ops import TEXT_CHARACTERS_MAX, Role
-from metastore.transport.urls import TLS_SCHEMES, parse_listen_url, split_urls
 
 TICK_MS = 100  # unless `tick_ms` or a shorter heartbeat is set
 

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
+from metastore.base import etcd_options
 from metastore.node.settings.values import (
     MEMBERS_MAX,
     Choice,
@@ -18,10 +19,13 @@ from metastore.node.settings.values import (
     parse_path_or_nothing,
     setting,
 )
-from metastore.transport.addresses import socket_path_or_none
+from metastore.transport.addresses import (
+    parse_listen_url,
+    parse_url,
+    socket_path_or_none,
+    split_urls,
+)
 from metastore.transport.errors import BadAddress, TlsFilesInvalid
-from metastore.transport.protocol import etcd_options
-from metastore.transport.urls import parse_listen_url, parse_url, split_urls
 
 URLS_MAX = 16
 

@@ -31,12 +31,12 @@ from metastore.transport.addresses import (
     DEFAULT_ADDRESS,
     NodeAddress,
     parse_listen_address,
+    parse_listen_url,
     socket_path_or_none,
 )
 from metastore.transport.encryption.tokens import without_tokens
 from metastore.transport.limits import CONNECTIONS_MAX
 from metastore.transport.protocol.member_ops import Role
-from metastore.transport.urls import parse_listen_url
 
 WEEK_MS = 7 * 24 * 60 * 60 * 1000
 

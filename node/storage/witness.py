@@ -11,7 +11,7 @@ from pathlib import Path
 
 from metastore.engines.contract import SnapshotMeta
 from metastore.engines.files import Files
-from metastore.engines.memory.loading import empty_state
+from metastore.engines.memory.snapshot_files import empty_state
 from metastore.engines.snapshots.snapshot_format import UNFINISHED, SnapshotHeader, write_snapshot
 from metastore.node.raft.messages import AppendEntries, Message
 from metastore.node.raft.model import Entry, EntryType

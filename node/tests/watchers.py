@@ -13,11 +13,16 @@ from metastore.engines.contract import LogRecord
 from metastore.engines.memory.store import MemoryStore
 from metastore.node.services.watch_service import WatchService
 from metastore.transport.client_socket import Delivery
-from metastore.transport.protocol import watch_frames
+from metastore.transport.protocol import envelope
 from metastore.transport.protocol.envelope import (
+    Canceled,
     Error,
+    Events,
     NodeFrame,
+    Watched,
+    WatchEvent,
     decode_client_frame,
+    decode_event_list,
     decode_node_frame,
 )
 from metastore.transport.protocol.schema import (
@@ -26,13 +31,6 @@ from metastore.transport.protocol.schema import (
     decode_results,
     encode_batch,
     encode_request,
-)
-from metastore.transport.protocol.watch_frames import (
-    Canceled,
-    Events,
-    Watched,
-    WatchEvent,
-    decode_event_list,
 )
 
 PROGRESS_TICKS = 3
@@ -91,17 +89,17 @@ class Bench:
         credit: int = PLENTY,
         client: bytes = b"A",
     ) -> None:
-        frame = watch_frames.encode_watch(request_id, key, range_end, start, flags, credit)
+        frame = envelope.encode_watch(request_id, key, range_end, start, flags, credit)
         self.ask(frame, client)
 
     def credit(self, request_id: int, count: int, client: bytes = b"A") -> None:
-        self.ask(watch_frames.encode_credit(request_id, count), client)
+        self.ask(envelope.encode_credit(request_id, count), client)
 
     def cancel(self, request_id: int, client: bytes = b"A") -> None:
-        self.ask(watch_frames.encode_cancel(request_id), client)
+        self.ask(envelope.encode_cancel(request_id), client)
 
     def ask_progress(self, request_id: int, client: bytes = b"A") -> None:
-        self.ask(watch_frames.encode_progress_request(request_id), client)
+        self.ask(envelope.encode_progress_request(request_id), client)
 
     def ask(self, frame: bytes, client: bytes) -> None:
         decoded: Any = decode_client_frame(frame)

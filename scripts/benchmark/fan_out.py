@@ -10,7 +10,7 @@ from collections.abc import Sequence
 import zmq
 from benchmark import load
 
-from metastore.transport.protocol import envelope, watch_frames
+from metastore.transport.protocol import envelope
 
 WATCHERS = 100
 CREDIT = 64  # frames that the node may send before the watcher returns credit
@@ -23,7 +23,7 @@ class Watcher:
         self.socket = context.socket(zmq.DEALER)
         self.socket.linger = 0
         self.socket.connect(endpoint)
-        self.socket.send(watch_frames.encode_watch(1, b"bench/", b"bench0", 0, 0, CREDIT))
+        self.socket.send(envelope.encode_watch(1, b"bench/", b"bench0", 0, 0, CREDIT))
         self.events_count = 0
         self.revision = 0
         self._due_credit = 0
@@ -32,11 +32,11 @@ class Watcher:
         for data in self.socket.recv_multipart():
             frame = envelope.decode_node_frame(data)
             self.revision = getattr(frame, "revision", self.revision)
-            if isinstance(frame, watch_frames.Events):
-                self.events_count += len(watch_frames.decode_event_list(frame.events))
+            if isinstance(frame, envelope.Events):
+                self.events_count += len(envelope.decode_event_list(frame.events))
                 self._due_credit += 1
         if self._due_credit >= CREDIT // 2:
-            self.socket.send(watch_frames.encode_credit(1, self._due_credit))
+            self.socket.send(envelope.encode_credit(1, self._due_credit))
             self._due_credit = 0
 
 

@@ -19,7 +19,7 @@ from benchmark.workload import BEAT_KEY, KINDS, Kind, Workload
 
 from metastore import MetastoreError
 from metastore.testing import LocalCluster
-from metastore.transport.protocol import envelope, schema, watch_frames
+from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ErrorCode
 
 AGAIN_S = 0.02  # delay before a refused request is repeated
@@ -199,17 +199,17 @@ class Soak:
         socket = self._context.socket(zmq.DEALER)
         socket.linger = 0
         socket.connect(self._endpoints[0])
-        socket.send(watch_frames.encode_watch(1, BEAT_KEY, credit=WATCH_CREDIT))
+        socket.send(envelope.encode_watch(1, BEAT_KEY, credit=WATCH_CREDIT))
         self._poller.register(socket, zmq.POLLIN)
         return socket
 
     def _take_events(self, socket: "zmq.Socket[bytes]") -> None:
         for data in socket.recv_multipart():
             frame = envelope.decode_node_frame(data)
-            if isinstance(frame, watch_frames.Events):
-                for event in watch_frames.decode_event_list(frame.events):
+            if isinstance(frame, envelope.Events):
+                for event in envelope.decode_event_list(frame.events):
                     self.times["event of a watch"].add(time.monotonic() - float(event[0][1]))
-                socket.send(watch_frames.encode_credit(1, 1))
+                socket.send(envelope.encode_credit(1, 1))
 
     def _line(self, seconds: float) -> str:
         slowest = max(self.times, key=lambda name: self.times[name].slowest_s)

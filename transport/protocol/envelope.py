@@ -17,30 +17,381 @@ those replies, and it decodes them with backup_frames.py.
 """
 
 import struct
-from collections.abc import Iterable
-from enum import IntEnum
+from collections.abc import Callable, Iterable, Sequence
+from enum import IntEnum, IntFlag, StrEnum
 from typing import Any, NamedTuple, TypeAlias
 
+import msgpack
+
 from metastore.transport.errors import Malformed
-from metastore.transport.limits import ANSWER_FRAME_BYTES_MAX, CLIENT_FRAME_BYTES_MAX
-from metastore.transport.protocol.backup_frames import ClientBackupFrame, decode_client_backup_frame
-from metastore.transport.protocol.framing import PROTOCOL_VERSION as PROTOCOL_VERSION
-from metastore.transport.protocol.framing import REQUEST_ID_MAX as REQUEST_ID_MAX
-from metastore.transport.protocol.framing import (
-    SECOND_VERSION,
-    Kind,
-    check_shape,
-    decode_array,
-    pack,
+from metastore.transport.limits import (
+    ANSWER_FRAME_BYTES_MAX,
+    BACKUP_PIECE_BYTES_MAX,
+    CLIENT_FRAME_BYTES_MAX,
 )
-from metastore.transport.protocol.framing import ErrorCode as ErrorCode
 from metastore.transport.protocol.schema import REQUEST_BYTES_MAX
-from metastore.transport.protocol.watch_frames import (
-    ClientWatchFrame,
-    NodeWatchFrame,
-    decode_client_watch_frame,
-    decode_node_watch_frame,
-)
+
+PROTOCOL_VERSION = 1
+# The version of the frame kinds that a later release added. A node of an earlier release refuses
+# such a frame as `wrong_version`. This error shows the client that the node does not support it.
+SECOND_VERSION = 2
+REQUEST_ID_MAX = (1 << 64) - 1
+
+
+class Kind(IntEnum):
+    HELLO = 1  # from a node: WELCOME, the reply
+    REQUEST = 2  # from a node: RESULTS, the reply
+    WATCH = 3  # from a node: WATCHED, the reply
+    CREDIT = 4  # from a node: EVENTS, which use up the credit
+    CANCEL = 5  # from a node: CANCELED
+    PROGRESS = 6
+    BACKUP = 7
+    FETCH = 8
+    ERROR = 9
+    FORWARD = 10  # like REQUEST, but with SECOND_VERSION
+
+
+class ErrorCode(StrEnum):
+    NOT_LEADER = "not_leader"
+    UNAVAILABLE = "unavailable"
+    OUTCOME_UNKNOWN = "outcome_unknown"
+    INVALID = "invalid"
+    TOO_LARGE = "too_large"  # the results do not fit a reply; a part of them may fit
+    WRONG_CLUSTER = "wrong_cluster"
+    WRONG_VERSION = "wrong_version"
+    PERMISSION_DENIED = "permission_denied"  # not applied; the same request will fail again
+    CORRUPT = "corrupt"  # not applied, because this node's data are unreliable; use another node
+
+
+pack: Callable[[object], bytes] = msgpack.packb
+
+
+def decode_array(data: bytes, bytes_max: int) -> tuple[Any, ...]:
+    """Returns the fields of a frame. The first three are version, kind and request id.
+
+    Raises Malformed if the frame has more than `bytes_max` bytes, if it is not an array, or if one
+    of the first three fields is wrong."""
+    if len(data) > bytes_max:
+        raise Malformed(f"frame over {bytes_max} bytes")
+    try:
+        fields = msgpack.unpackb(data, use_list=False)
+    except Exception as error:  # the decoder's exceptions have no common base class
+        raise Malformed(f"not msgpack: {type(error).__name__}") from None
+    if type(fields) is not tuple or not fields or type(fields[0]) is not int:
+        raise Malformed("a frame is an array that starts with the protocol version")
+    request_id = fields[2] if len(fields) > 2 and type(fields[2]) is int else 0
+    if not 0 <= request_id <= REQUEST_ID_MAX:
+        raise Malformed("a request id is not negative")
+    is_second = len(fields) > 1 and fields[1] == Kind.FORWARD
+    if fields[0] != (SECOND_VERSION if is_second else PROTOCOL_VERSION):
+        raise Malformed(
+            f"protocol version {fields[0]}, this node speaks {PROTOCOL_VERSION}",
+            request_id,
+            ErrorCode.WRONG_VERSION,
+        )
+    if len(fields) < 3 or type(fields[1]) is not int or type(fields[2]) is not int:
+        raise Malformed("a frame is an array [version, kind, request id, ...]", request_id)
+    return fields
+
+
+def check_shape(fields: tuple[Any, ...], shape: tuple[type, ...]) -> None:
+    """Raises Malformed if the types of the fields after the request id differ from `shape`."""
+    if len(fields) != 3 + len(shape):
+        raise Malformed(f"kind {fields[1]} has {3 + len(shape)} fields", fields[2])
+    for value, expected in zip(fields[3:], shape, strict=True):
+        # Not isinstance, which would accept a bool as an int.
+        if type(value) is not expected:
+            found = type(value).__name__
+            raise Malformed(f"{found} where {expected.__name__} belongs", fields[2])
+
+
+INT_64_MAX = (1 << 63) - 1
+
+KeyValue: TypeAlias = tuple[bytes, bytes, int, int, int, int]
+WatchEvent: TypeAlias = tuple[KeyValue, KeyValue | None]
+"""(kv, previous kv), as in schema.py. A kv with version 0 means that the key was deleted. The
+previous kv is None if the key was new or if the watch does not have the flag PREV_KV."""
+
+
+class WatchFlag(IntFlag):
+    PREV_KV = 1
+    NO_PUT = 2
+    NO_DELETE = 4
+    PROGRESS = 8  # the client passes progress reports on to its user
+    CURRENT = 16  # a node that no longer gets the changes of its cluster ends or refuses the watch
+
+
+ALL_FLAGS = sum(map(int, WatchFlag))
+
+
+class WatchRequest(NamedTuple):
+    request_id: int
+    key: bytes
+    range_end: bytes  # as in a RANGE operation
+    start_revision: int  # 0 means only future changes
+    flags: int  # WatchFlag values, or'ed
+    credit: int
+
+
+class Credit(NamedTuple):
+    request_id: int
+    credit: int  # number of additional EVENTS frames
+
+
+class Cancel(NamedTuple):
+    request_id: int
+
+
+class ProgressRequest(NamedTuple):
+    request_id: int
+
+
+class Watched(NamedTuple):
+    request_id: int
+    revision: int
+
+
+class Events(NamedTuple):
+    request_id: int
+    revision: int
+    events: bytes  # still encoded, see decode_event_list; b"" if there are none
+    is_fragment: bool
+
+
+class Canceled(NamedTuple):
+    request_id: int
+    compact_revision: int  # 0 if a compaction was not the reason
+    reason: str
+
+
+ClientWatchFrame: TypeAlias = WatchRequest | Credit | Cancel | ProgressRequest
+NodeWatchFrame: TypeAlias = Watched | Events | Canceled
+
+# encode_events writes the msgpack bytes itself. Many watches share one encoded event list, and only
+# the head before the list differs.
+_EVENTS_HEAD = struct.Struct(">BBBBQBQBI")
+_ARRAY_6, _UINT_64, _BIN_32 = 0x96, 0xCF, 0xC6
+_FALSE, _TRUE = b"\xc2", b"\xc3"
+
+
+def encode_watch(
+    request_id: int,
+    key: bytes,
+    range_end: bytes = b"",
+    start_revision: int = 0,
+    flags: int = 0,
+    credit: int = 0,
+) -> bytes:
+    fields = (request_id, key, range_end, start_revision, int(flags), credit)
+    return pack((PROTOCOL_VERSION, Kind.WATCH, *fields))
+
+
+def encode_credit(request_id: int, count: int) -> bytes:
+    return pack((PROTOCOL_VERSION, Kind.CREDIT, request_id, count))
+
+
+def encode_cancel(request_id: int) -> bytes:
+    return pack((PROTOCOL_VERSION, Kind.CANCEL, request_id))
+
+
+def encode_progress_request(request_id: int) -> bytes:
+    return pack((PROTOCOL_VERSION, Kind.PROGRESS, request_id))
+
+
+def encode_watched(request_id: int, revision: int) -> bytes:
+    return pack((PROTOCOL_VERSION, Kind.WATCH, request_id, revision))
+
+
+def encode_events(
+    request_id: int, revision: int, events: bytes = b"", is_fragment: bool = False
+) -> bytes:
+    head = _EVENTS_HEAD.pack(
+        _ARRAY_6,
+        PROTOCOL_VERSION,
+        Kind.CREDIT,
+        _UINT_64,
+        request_id,
+        _UINT_64,
+        revision,
+        _BIN_32,
+        len(events),
+    )
+    return b"".join((head, events, _TRUE if is_fragment else _FALSE))
+
+
+def encode_canceled(request_id: int, compact_revision: int = 0, reason: str = "") -> bytes:
+    return pack((PROTOCOL_VERSION, Kind.CANCEL, request_id, compact_revision, reason))
+
+
+def encode_event_list(events: Sequence[WatchEvent]) -> bytes:
+    return pack(events)
+
+
+def decode_event_list(data: bytes) -> Sequence[WatchEvent]:
+    """Returns the events of an EVENTS frame; b"" means no events. Raises Malformed if `data` is not
+    a valid event list."""
+    if not data:
+        return ()
+    try:
+        events = msgpack.unpackb(data, use_list=False)
+    except Exception as error:  # the decoder's own errors have no common base
+        raise Malformed(f"events: not msgpack: {type(error).__name__}") from None
+    if type(events) is not tuple:
+        raise Malformed("events are an array")
+    for event in events:
+        if type(event) is not tuple or len(event) != 2:
+            raise Malformed("an event is [kv, prev]")
+        _check_record(event[0])
+        if event[1] is not None:
+            _check_record(event[1])
+    return events
+
+
+_RECORD = (bytes, bytes, int, int, int, int)
+
+
+def _check_record(record: Any) -> None:
+    if type(record) is not tuple or tuple(map(type, record)) != _RECORD:
+        raise Malformed("a kv is [key, value, create, mod, version, lease]")
+
+
+def decode_client_watch_frame(fields: tuple[Any, ...]) -> ClientWatchFrame | None:
+    """Decodes the result of framing.decode_array for a frame from a client. Returns None if the
+    frame does not belong to a watch. Raises Malformed if the fields are not valid."""
+    kind, request_id = fields[1], fields[2]
+    if kind == Kind.CREDIT:
+        check_shape(fields, (int,))
+        _check_number(fields[3], request_id)
+        return Credit(request_id, fields[3])
+    if kind == Kind.WATCH:
+        check_shape(fields, (bytes, bytes, int, int, int))
+        for number in fields[5:]:
+            _check_number(number, request_id)
+        if fields[6] > ALL_FLAGS:
+            raise Malformed(f"unknown flags {fields[6]}", request_id)
+        return WatchRequest(*fields[2:])
+    if kind == Kind.CANCEL:
+        check_shape(fields, ())
+        return Cancel(request_id)
+    if kind == Kind.PROGRESS:
+        check_shape(fields, ())
+        return ProgressRequest(request_id)
+    return None
+
+
+def decode_node_watch_frame(fields: tuple[Any, ...]) -> NodeWatchFrame | None:
+    """Decodes the result of framing.decode_array for a frame from a node. Returns None if the frame
+    does not belong to a watch. Raises Malformed if the fields are not valid."""
+    kind, request_id = fields[1], fields[2]
+    if kind == Kind.CREDIT:
+        check_shape(fields, (int, bytes, bool))
+        _check_number(fields[3], request_id)
+        return Events(*fields[2:])
+    if kind == Kind.WATCH:
+        check_shape(fields, (int,))
+        _check_number(fields[3], request_id)
+        return Watched(request_id, fields[3])
+    if kind == Kind.CANCEL:
+        check_shape(fields, (int, str))
+        _check_number(fields[3], request_id)
+        return Canceled(*fields[2:])
+    return None
+
+
+def _check_number(number: int, request_id: int) -> None:
+    if not 0 <= number <= INT_64_MAX:
+        raise Malformed(f"{number} is negative or does not fit 64 bits", request_id)
+
+
+SHA256_BYTES = 32
+_INT_64_MAX = (1 << 63) - 1
+
+
+class BackupRequest(NamedTuple):
+    request_id: int
+
+
+class Fetch(NamedTuple):
+    request_id: int
+    backup_id: int
+    at: int  # offset in the backup, in bytes
+    length: int
+
+
+class BackupReady(NamedTuple):
+    """The description of a backup that can be fetched.
+
+    The backup contains the node's state after the entry `snapshot_index`. `revision` is the store's
+    revision at that entry."""
+
+    request_id: int
+    size_bytes: int
+    revision: int
+    snapshot_index: int
+    sha256: bytes
+
+
+class Fetched(NamedTuple):
+    request_id: int
+    data: bytes
+
+
+ClientBackupFrame: TypeAlias = BackupRequest | Fetch
+NodeBackupFrame: TypeAlias = BackupReady | Fetched
+
+
+def encode_backup_request(request_id: int) -> bytes:
+    return pack((PROTOCOL_VERSION, Kind.BACKUP, request_id))
+
+
+def encode_fetch(request_id: int, backup_id: int, at: int, length: int) -> bytes:
+    return pack((PROTOCOL_VERSION, Kind.FETCH, request_id, backup_id, at, length))
+
+
+def encode_backup_ready(
+    request_id: int, size_bytes: int, revision: int, index: int, sha256: bytes
+) -> bytes:
+    fields = (request_id, size_bytes, revision, index, sha256)
+    return pack((PROTOCOL_VERSION, Kind.BACKUP, *fields))
+
+
+def encode_fetched(request_id: int, data: bytes) -> bytes:
+    return pack((PROTOCOL_VERSION, Kind.FETCH, request_id, data))
+
+
+def decode_client_backup_frame(fields: tuple[Any, ...]) -> ClientBackupFrame | None:
+    """Decodes a client's frame from the fields that framing.decode_array returned.
+
+    Returns None if the frame is not about backups. Raises Malformed if its fields are wrong."""
+    kind, request_id = fields[1], fields[2]
+    if kind == Kind.BACKUP:
+        check_shape(fields, ())
+        return BackupRequest(request_id)
+    if kind == Kind.FETCH:
+        check_shape(fields, (int, int, int))
+        fetch = Fetch(*fields[2:])
+        if not 0 <= fetch.at <= _INT_64_MAX:
+            raise Malformed(f"{fetch.at} is not a position in a backup", request_id)
+        if not 0 < fetch.length <= BACKUP_PIECE_BYTES_MAX:
+            raise Malformed(f"a piece has 1 to {BACKUP_PIECE_BYTES_MAX} bytes", request_id)
+        return fetch
+    return None
+
+
+def decode_node_backup_frame(fields: tuple[Any, ...]) -> NodeBackupFrame | None:
+    """Decodes a node's frame from the fields that framing.decode_array returned.
+
+    Returns None if the frame is not about backups. Raises Malformed if its fields are wrong."""
+    kind, request_id = fields[1], fields[2]
+    if kind == Kind.BACKUP:
+        check_shape(fields, (int, int, int, bytes))
+        if min(fields[3:6]) < 0 or len(fields[6]) != SHA256_BYTES:
+            raise Malformed("a backup has a size, a revision, an index and a SHA-256", request_id)
+        return BackupReady(*fields[2:])
+    if kind == Kind.FETCH:
+        check_shape(fields, (bytes,))
+        return Fetched(*fields[2:])
+    return None
 
 
 class ReadLevel(IntEnum):

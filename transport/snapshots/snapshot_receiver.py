@@ -7,10 +7,11 @@ This module is independent of Raft: the caller's `accept` decides whether the no
 
 import logging
 import shutil
+import threading
 import zlib
 from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import zmq
 
@@ -27,7 +28,6 @@ from metastore.transport.peers.peer_handshake import (
     encode_header,
 )
 from metastore.transport.snapshots.partial_file import IncomingFile, clean_directory, partial_bytes
-from metastore.transport.snapshots.preparation import Preparation
 from metastore.transport.snapshots.snapshot_frames import (
     Chunk,
     FrameKind,
@@ -36,9 +36,55 @@ from metastore.transport.snapshots.snapshot_frames import (
     encode_body,
 )
 from metastore.transport.snapshots.snapshot_sender import SnapshotSender
-from metastore.transport.snapshots.transfers import Active, Preparing
 from metastore.transport.socket_thread import Died, SocketThread
 from metastore.transport.sockets import Context, Watch, change_server_key, open_router, receive
+
+
+class Preparation:
+    """Starts `work` in a new thread at once.
+
+    When `is_done` is True, `failure` contains the reason of a failure, or "" after a success.
+    """
+
+    def __init__(self, work: Callable[[], None]) -> None:
+        self._work = work
+        self.failure = ""
+        self._thread = threading.Thread(target=self._run, name="snapshot-preparation", daemon=True)
+        self._thread.start()
+
+    @property
+    def is_done(self) -> bool:
+        """Returns whether the work has ended. Does not wait."""
+        return not self._thread.is_alive()
+
+    def wait(self, timeout_s: float) -> None:
+        """Waits until the work has ended, or until `timeout_s` seconds have passed."""
+        self._thread.join(timeout_s)
+
+    def _run(self) -> None:
+        try:
+            self._work()
+        except BaseException as error:  # a bad file must not stop the node; the sender is informed
+            self.failure = f"{type(error).__name__}: {error}"
+
+
+class Active(NamedTuple):
+    """The current transfer. All chunks must come from this connection and have this header."""
+
+    identity: bytes
+    header: bytes
+    sender: int
+    offer: Offer
+    file: IncomingFile
+
+
+class Preparing(NamedTuple):
+    """A completely received file that `work` is preparing for the engine."""
+
+    active: Active
+    path: Path
+    work: Preparation
+
 
 __all__ = ["SnapshotReceiver", "SnapshotSender"]
 

@@ -19,8 +19,8 @@ from metastore.transport.client_socket import (
     Delivery,
 )
 from metastore.transport.encryption.curve_keys import CLIENT_DOMAIN, CurveServer, new_keys
-from metastore.transport.encryption.zap import ZapHandler
 from metastore.transport.errors import BindFailed
+from metastore.transport.handshakes import ZapHandler
 from metastore.transport.protocol.envelope import (
     Error,
     Hello,

@@ -8,7 +8,7 @@ import zmq
 
 from metastore.transport.client_socket import OWN_ID, ClientSocket
 from metastore.transport.encryption.curve_keys import CLIENT_DOMAIN, CurveServer
-from metastore.transport.encryption.zap import ZapHandler
+from metastore.transport.handshakes import ZapHandler
 from metastore.transport.protocol.envelope import Error, decode_node_frame, encode_hello
 from metastore.transport.sockets import open_router
 from metastore.transport.tests import keyed

@@ -12,9 +12,8 @@ from typing import Any
 import pytest
 import zmq
 
-from metastore.transport import host_names
-from metastore.transport.dialing import Dialing, connect_socket
-from metastore.transport.host_names import HostNames
+from metastore.transport import dialing
+from metastore.transport.dialing import Dialing, HostNames, connect_socket
 from metastore.transport.peers.peer_connection import DIAL_PATIENCE_S
 from metastore.transport.peers.peer_transport import PeerTransport
 from metastore.transport.sockets import open_dealer, open_router
@@ -40,8 +39,8 @@ def answers(monkeypatch: pytest.MonkeyPatch) -> dict[str, list[str] | threading.
         return [(0, 0, 0, "", (address, 0)) for address in answer]
 
     monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
-    monkeypatch.setattr(host_names, "FRESH_S", 0.0)
-    monkeypatch.setattr(host_names, "PATIENCE_S", 0.0)
+    monkeypatch.setattr(dialing, "FRESH_S", 0.0)
+    monkeypatch.setattr(dialing, "PATIENCE_S", 0.0)
     return found
 
 

@@ -7,8 +7,7 @@ import pytest
 import zmq
 
 from metastore.transport.errors import Malformed
-from metastore.transport.protocol.envelope import Error, encode_error, encode_hello
-from metastore.transport.protocol.framing import ErrorCode
+from metastore.transport.protocol.envelope import Error, ErrorCode, encode_error, encode_hello
 from metastore.transport.request_client import RequestClient, connect_to_node
 
 DEADLINE_S = 20.0

@@ -12,8 +12,8 @@ import zmq
 
 from metastore.transport import limits
 from metastore.transport.encryption.curve_keys import STATUS_DOMAIN, CurveServer
-from metastore.transport.encryption.zap import ZapHandler
 from metastore.transport.errors import BindFailed
+from metastore.transport.handshakes import ZapHandler
 from metastore.transport.status_socket import StatusServer, UnknownMethod
 from metastore.transport.tests import keyed
 

@@ -2,20 +2,22 @@
 
 import pytest
 
+from metastore.transport.addresses import HttpUrl, parse_url, peer_url, split_urls
 from metastore.transport.errors import BadAddress
-from metastore.transport.urls import Url, parse_url, peer_url, split_urls
 
 
 @pytest.mark.parametrize(
     ("text", "url", "address"),
     [
-        ("http://h4:2380", Url("http", "h4", 2380), "tcp://h4:2380"),
-        ("https://10.0.0.1:1", Url("https", "10.0.0.1", 1), "tcp://10.0.0.1:1"),
-        ("http://[::1]:2380", Url("http", "::1", 2380), "tcp://[::1]:2380"),
-        ("http://0.0.0.0:2379", Url("http", "0.0.0.0", 2379), "tcp://0.0.0.0:2379"),
+        ("http://h4:2380", HttpUrl("http", "h4", 2380), "tcp://h4:2380"),
+        ("https://10.0.0.1:1", HttpUrl("https", "10.0.0.1", 1), "tcp://10.0.0.1:1"),
+        ("http://[::1]:2380", HttpUrl("http", "::1", 2380), "tcp://[::1]:2380"),
+        ("http://0.0.0.0:2379", HttpUrl("http", "0.0.0.0", 2379), "tcp://0.0.0.0:2379"),
     ],
 )
-def test_a_valid_url_is_parsed_into_scheme_host_and_port(text: str, url: Url, address: str) -> None:
+def test_a_valid_url_is_parsed_into_scheme_host_and_port(
+    text: str, url: HttpUrl, address: str
+) -> None:
     assert parse_url(text) == url
     assert str(url.address) == address
 

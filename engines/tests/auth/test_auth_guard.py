@@ -2,8 +2,7 @@
 
 import pytest
 
-from metastore.engines.auth.authorizer import DENIED, NO_NAME, OLD_REVISION
-from metastore.engines.auth.ranges import KeySet
+from metastore.engines.auth.authorizer import DENIED, NO_NAME, OLD_REVISION, KeySet
 from metastore.engines.tests.auth_machine import (
     DISABLE,
     ENABLE,

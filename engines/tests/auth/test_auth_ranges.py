@@ -10,8 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from metastore.engines.auth.authorizer import DENIED
-from metastore.engines.auth.ranges import KeySet
+from metastore.engines.auth.authorizer import DENIED, KeySet
 from metastore.engines.tests.auth_machine import add_user, guarded, one_named
 from metastore.transport.protocol.auth_ops import Permission
 from metastore.transport.protocol.schema import (

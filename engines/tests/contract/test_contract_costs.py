@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from metastore.engines import admission
+from metastore.engines import store as admission
 from metastore.engines.reading import ranges, response_budget
 from metastore.engines.reading.response_budget import (
     FRAMING_BYTES,

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from metastore.engines.contract import LogRecord, RecoveredLog, SnapshotMeta, StorageDamaged
-from metastore.engines.log_validation import TermRuns
+from metastore.engines.durable_log import TermRuns
 from metastore.engines.memory.segments import (
     Kind,
     SegmentStart,

@@ -10,7 +10,7 @@ import pytest
 from metastore.engines.contract import LogEntry, LogRecord, SnapshotMeta, StorageDamaged
 from metastore.engines.files import Files
 from metastore.engines.memory import recovery
-from metastore.engines.memory.replay import Replay
+from metastore.engines.memory.recovery import Replay
 from metastore.engines.memory.wal import WriteAheadLog
 
 HardState = tuple[int, int, int]

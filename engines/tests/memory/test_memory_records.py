@@ -10,9 +10,8 @@ from typing import Any
 import pytest
 from sortedcontainers import SortedList
 
-from metastore.engines.memory import key_order
-from metastore.engines.memory.key_order import KeyOrder
-from metastore.engines.memory.records import MemoryRecords
+from metastore.engines.memory import records as key_order
+from metastore.engines.memory.records import KeyOrder, MemoryRecords
 from metastore.engines.records import MOD, KeyValue, tombstone
 from metastore.engines.tests.record_changes import delete, put, versions
 

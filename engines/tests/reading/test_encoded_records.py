@@ -8,7 +8,7 @@ import pytest
 from metastore.engines.contract import StorageDamaged
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.reading import ranges
-from metastore.engines.reading.encoded_records import EncodedRecords, encode_read_results
+from metastore.engines.reading.ranges import EncodedRecords, encode_read_results
 from metastore.engines.reading.response_budget import AnswerTooLarge, ResponseBudget
 from metastore.engines.rocksdb.store import RocksStore
 from metastore.engines.tests.engines_under_test import run_each

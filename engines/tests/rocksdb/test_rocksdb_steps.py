@@ -16,9 +16,9 @@ from metastore.engines.records import KeyValue
 from metastore.engines.rocksdb import records as records_module
 from metastore.engines.rocksdb import rocksdict_binding
 from metastore.engines.rocksdb.binding import Row
-from metastore.engines.rocksdb.changes import CHANGES_PER_ROW
 from metastore.engines.rocksdb.encoding import decode_record
 from metastore.engines.rocksdb.overlay import GAPS_MAX, Gaps
+from metastore.engines.rocksdb.records import CHANGES_PER_ROW
 from metastore.engines.rocksdb.store import RocksStore
 from metastore.engines.tests.engines_under_test import ALL, read, run
 from metastore.engines.tests.record_changes import delete, put, versions

@@ -11,8 +11,8 @@ import pytest
 
 from metastore.engines.contract import LogRecord, SnapshotMeta, StorageDamaged, StorageFailed
 from metastore.engines.memory.records import MemoryRecords
+from metastore.engines.meta_rows import SCALARS_FACT, Scalars
 from metastore.engines.records import KeyValue, tombstone
-from metastore.engines.scalars import SCALARS_FACT, Scalars
 from metastore.engines.snapshots.background import PAUSE_S
 from metastore.engines.snapshots.digests import (
     PARTS_AT_ONCE,

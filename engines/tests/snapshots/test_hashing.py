@@ -3,7 +3,7 @@
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.mvcc import KeySpace
 from metastore.engines.records import KeyValue, at_once, tombstone
-from metastore.engines.snapshots.hashing import hash_versions, visible
+from metastore.engines.snapshots.digests import hash_versions, visible
 from metastore.engines.tests.key_spaces import empty_keys
 from metastore.transport.protocol.schema import Op, delete_range, put
 

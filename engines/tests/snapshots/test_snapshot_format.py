@@ -13,7 +13,6 @@ from metastore.engines.files import Files
 from metastore.engines.records import KeyValue, record_bytes, tombstone
 from metastore.engines.snapshots import snapshot_format
 from metastore.engines.snapshots.background import PAUSE_S
-from metastore.engines.snapshots.snapshot_blocks import encode_blocks
 from metastore.engines.snapshots.snapshot_format import (
     BLOCK_BYTES,
     BLOCK_ITEMS_MAX,
@@ -22,6 +21,7 @@ from metastore.engines.snapshots.snapshot_format import (
     SnapshotReader,
     WritingStopped,
     check_bytes,
+    encode_blocks,
     shared_revisions,
     verify,
     write_snapshot,

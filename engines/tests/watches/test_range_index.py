@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from metastore.engines.watches import range_index
-from metastore.engines.watches.range_index import (
+from metastore.engines import watches
+from metastore.engines.watches import (
     Range,
     WatchedRanges,
     is_in_range,
@@ -74,7 +74,7 @@ def test_finding_the_ranges_of_a_key_does_not_examine_all_ranges(
         compared.append(watched)
         return is_in_range(key, watched)
 
-    monkeypatch.setattr(range_index, "is_in_range", counting)
+    monkeypatch.setattr(watches, "is_in_range", counting)
     for number in range(1_000):
         another = (b"%s%03d/x" % (prefix, number), b"z")
         ranges.put(another, another)

@@ -7,14 +7,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from metastore.engines import watches
 from metastore.engines.contract import Event
 from metastore.engines.records import tombstone
-from metastore.engines.watches import watch_table
-from metastore.engines.watches.range_index import Range
-from metastore.engines.watches.watch_table import (
+from metastore.engines.watches import (
     PendingEvents,
     Piece,
     Position,
+    Range,
     View,
     WatchTable,
     cut,
@@ -43,7 +43,7 @@ def keys_of(piece: Piece) -> bytes:
 def test_a_piece_contains_whole_revisions_up_to_the_size_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(watch_table, "FRAME_BYTES", 3 * 65)
+    monkeypatch.setattr(watches, "FRAME_BYTES", 3 * 65)
     events = [event(b"a", 2), event(b"b", 3), event(b"c", 3), event(b"d", 4), event(b"e", 9)]
     pieces = cut(events, View(), Position(2), Position(12))[0]
     assert [keys_of(piece) for piece in pieces] == [b"abc", b"de"]
@@ -54,7 +54,7 @@ def test_a_piece_contains_whole_revisions_up_to_the_size_limit(
 def test_a_watch_can_continue_at_the_end_position_of_any_fragment(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(watch_table, "FRAME_BYTES", 2 * 65)
+    monkeypatch.setattr(watches, "FRAME_BYTES", 2 * 65)
     keys = [b"b", b"c", b"d", b"e", b"f"]
     events = [event(b"a", 2), *(event(key, 3) for key in keys), event(b"g", 4)]
     view = View()
@@ -76,7 +76,7 @@ def test_previous_versions_are_included_only_on_request_and_count_towards_the_si
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     events = [event(b"a", 2, old=b"x" * 200), event(b"b", 3, old=b"y" * 200)]
-    monkeypatch.setattr(watch_table, "FRAME_BYTES", 300)
+    monkeypatch.setattr(watches, "FRAME_BYTES", 300)
     (piece,) = cut(events, View(), Position(2), Position(4))[0]
     assert [previous for _, previous in piece.events] == [None, None]
     pieces = cut(events, View(with_previous=True), Position(2), Position(4))[0]
@@ -108,7 +108,7 @@ def test_all_pieces_together_contain_every_event_once(seed: int) -> None:
     seen: list[Event] = []
     start = position = Position(chance.randint(1, 4))
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(watch_table, "FRAME_BYTES", 500)
+        patch.setattr(watches, "FRAME_BYTES", 500)
         while pieces := cut(events, view, position, Position(20))[0]:
             for piece in pieces[: chance.randint(1, 2)]:
                 seen += piece.events
@@ -200,7 +200,7 @@ def test_ready_watches_share_a_slice_of_the_history_and_return_to_the_queue(
 def test_the_number_of_watches_that_share_a_slice_is_limited(
     all_watches: WatchTable, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(watch_table, "TOGETHER_MAX", 3)
+    monkeypatch.setattr(watches, "TOGETHER_MAX", 3)
     for number in range(5):
         watch = all_watches.add(str(number), EVERYTHING, View(), 5, 1)
         all_watches.settle(watch, watch.position)

@@ -12,7 +12,7 @@ from typing import Any
 
 import zmq
 
-from metastore.transport.protocol import envelope, schema, watch_frames
+from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.schema import Op
 
 ANSWER_S = 30
@@ -102,26 +102,24 @@ class Node:
 
     def watch(self, key: bytes, range_end: bytes, first: int, last: int) -> list[Answer]:
         self._next_id += 1
-        watch_id, flags = self._next_id, int(watch_frames.WatchFlag.PREV_KV)
+        watch_id, flags = self._next_id, int(envelope.WatchFlag.PREV_KV)
         self._socket.send(
-            watch_frames.encode_watch(
-                watch_id, key, range_end, self.base + first, flags, credit=1000
-            )
+            envelope.encode_watch(watch_id, key, range_end, self.base + first, flags, credit=1000)
         )
         events: list[Answer] = []
         while not events or events[-1][1][3] < last:
             frames = [envelope.decode_node_frame(frame) for frame in self._socket.recv_multipart()]
             for frame in frames:
-                if isinstance(frame, watch_frames.Canceled):
+                if isinstance(frame, envelope.Canceled):
                     raise AssertionError(f"{self.name} canceled the watch: {frame}")
-                if isinstance(frame, watch_frames.Events):
-                    for kv, previous in watch_frames.decode_event_list(frame.events):
+                if isinstance(frame, envelope.Events):
+                    for kv, previous in envelope.decode_event_list(frame.events):
                         kind = "PUT" if kv[4] else "DELETE"
                         both = (_relative(kv, self.base), _relative(previous, self.base))
                         events.append((kind, *both))
-        self._socket.send(watch_frames.encode_cancel(watch_id))
+        self._socket.send(envelope.encode_cancel(watch_id))
         reply = envelope.decode_node_frame(self._socket.recv())
-        if not isinstance(reply, watch_frames.Canceled):
+        if not isinstance(reply, envelope.Canceled):
             raise AssertionError(f"{self.name} answered a cancel with {reply}")
         return events
 

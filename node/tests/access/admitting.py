@@ -13,8 +13,13 @@ from metastore.node.access.held_frames import HeldFrames
 from metastore.transport.client_socket import ClientMessage
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import AuthAction, auth
-from metastore.transport.protocol.envelope import ClientFrame, Error, Request, decode_node_frame
-from metastore.transport.protocol.framing import ErrorCode
+from metastore.transport.protocol.envelope import (
+    ClientFrame,
+    Error,
+    ErrorCode,
+    Request,
+    decode_node_frame,
+)
 
 NODE, WEB, JOB, STRANGER = (letter * 40 for letter in "abcd")
 A, B, C = b"A", b"B", b"C"

@@ -25,10 +25,13 @@ from metastore.node.tests.access.admitting import (
 from metastore.node.tests.captured_logs import capture_logs
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import UNKNOWN_TOKEN, AuthAction, as_token, auth
-from metastore.transport.protocol.backup_frames import BackupRequest
-from metastore.transport.protocol.envelope import Hello, Request
-from metastore.transport.protocol.framing import ErrorCode
-from metastore.transport.protocol.watch_frames import Watch
+from metastore.transport.protocol.envelope import (
+    BackupRequest,
+    ErrorCode,
+    Hello,
+    Request,
+    WatchRequest,
+)
 
 DENIED, UNAVAILABLE = ErrorCode.PERMISSION_DENIED, ErrorCode.UNAVAILABLE
 
@@ -137,7 +140,7 @@ def test_refusals_are_logged_once_per_user_and_reason(keyed: Admitter) -> None:
     with capture_logs() as lines:
         for number in range(3):
             keyed.comes(A, PUT, WEB)
-            keyed.comes(A, Watch(1, b"other", b"", 0, 0, 1), WEB)
+            keyed.comes(A, WatchRequest(1, b"other", b"", 0, 0, 1), WEB)
             keyed.comes(B, BackupRequest(1), f"stranger {number}")
     assert [(line["who"], line["reason"], line["why"]) for line in lines] == [
         ("web", "permission", "the user 'web' may not write 'app/k'"),

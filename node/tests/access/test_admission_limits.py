@@ -20,9 +20,18 @@ from metastore.node.tests.access.admitting import (
     B,
     C,
 )
-from metastore.transport.protocol.backup_frames import BackupRequest, Fetch
-from metastore.transport.protocol.envelope import ClientFrame, Error, Hello, encode_results_frame
-from metastore.transport.protocol.watch_frames import Cancel, Credit, ProgressRequest, Watch
+from metastore.transport.protocol.envelope import (
+    BackupRequest,
+    Cancel,
+    ClientFrame,
+    Credit,
+    Error,
+    Fetch,
+    Hello,
+    ProgressRequest,
+    WatchRequest,
+    encode_results_frame,
+)
 
 # Requests in flight
 
@@ -39,7 +48,7 @@ def test_the_number_of_pending_requests_is_limited_for_each_connection(
 
 
 @pytest.mark.parametrize(
-    "frame", [Watch(1, b"k", b"", 0, 0, 1), Credit(1, 1), Cancel(1), ProgressRequest(1)]
+    "frame", [WatchRequest(1, b"k", b"", 0, 0, 1), Credit(1, 1), Cancel(1), ProgressRequest(1)]
 )
 def test_watch_frames_do_not_count_as_pending_requests(
     admitter: Admitter, frame: ClientFrame
@@ -48,7 +57,7 @@ def test_watch_frames_do_not_count_as_pending_requests(
     assert admitter.comes(A) is None
 
 
-@pytest.mark.parametrize("frame", [PUT, Watch(1, b"other", b"", 0, 0, 1)])
+@pytest.mark.parametrize("frame", [PUT, WatchRequest(1, b"other", b"", 0, 0, 1)])
 def test_the_reply_to_a_refused_frame_does_not_free_a_pending_request(
     keyed: Admitter, frame: ClientFrame
 ) -> None:

@@ -12,7 +12,7 @@ from metastore.node.settings.schema import Settings
 from metastore.node.tests.checked import OWN_DIRECTORY, Checked
 from metastore.node.tests.driven_node import CLIENT, Runtime, put
 from metastore.transport.protocol import envelope, schema
-from metastore.transport.protocol.framing import ErrorCode
+from metastore.transport.protocol.envelope import ErrorCode
 from metastore.transport.protocol.member_ops import check_replicas, members
 from metastore.transport.protocol.schema import Op
 

@@ -16,7 +16,7 @@ from metastore.node.settings.schema import Settings
 from metastore.node.tests.checked import Checked, digest
 from metastore.node.tests.driven_node import CLIENT, Runtime
 from metastore.transport.protocol import envelope, schema
-from metastore.transport.protocol.framing import ErrorCode
+from metastore.transport.protocol.envelope import ErrorCode
 from metastore.transport.protocol.schema import Op
 
 

@@ -20,7 +20,7 @@ from metastore.node.tests.membership.member_records import bootstrapped, directo
 from metastore.node.tests.raft.raft_network import PROTECTIONS, Network
 from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.framing import ErrorCode
+from metastore.transport.protocol.envelope import ErrorCode
 from metastore.transport.protocol.member_ops import Change, MemberInfo, member_change, move_leader
 from metastore.transport.protocol.schema import Code
 

@@ -12,7 +12,7 @@ from metastore.node.member_record import MemberRecord
 from metastore.node.membership.registration import Asked, Registrar, Report
 from metastore.node.membership.registration_frames import Application
 from metastore.transport.encryption.curve_keys import CurveServer
-from metastore.transport.encryption.zap import ZapHandler
+from metastore.transport.handshakes import ZapHandler
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import Hello, Request
 from metastore.transport.protocol.member_ops import MemberInfo, decode_member_request

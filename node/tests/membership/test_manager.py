@@ -21,7 +21,7 @@ from metastore.node.tests.membership.member_records import (
     remove,
     update,
 )
-from metastore.transport.protocol.framing import ErrorCode
+from metastore.transport.protocol.envelope import ErrorCode
 from metastore.transport.protocol.member_ops import Change, ChangeKind, MemberState, member_change
 from metastore.transport.protocol.schema import Code
 

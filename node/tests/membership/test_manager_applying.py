@@ -27,7 +27,7 @@ from metastore.node.tests.membership.member_records import (
     three,
     update,
 )
-from metastore.transport.protocol.framing import ErrorCode
+from metastore.transport.protocol.envelope import ErrorCode
 from metastore.transport.protocol.member_ops import member_change
 from metastore.transport.protocol.schema import Code
 

@@ -5,7 +5,7 @@ import pytest
 from metastore.node.raft.messages import AppendEntries, AppendEntriesReply, TimeoutNow
 from metastore.node.tests.membership.member_cluster import ELECTION_TIMEOUT_TICKS, MemberCluster
 from metastore.node.tests.membership.member_records import add, record, remove, update
-from metastore.transport.protocol.framing import ErrorCode
+from metastore.transport.protocol.envelope import ErrorCode
 from metastore.transport.protocol.member_ops import member_change, move_leader
 from metastore.transport.protocol.schema import Code
 

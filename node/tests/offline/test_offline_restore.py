@@ -13,7 +13,7 @@ from metastore.engines.contract import LogRecord, RecoveredLog, StorageDamaged, 
 from metastore.engines.files import Files
 from metastore.engines.leases import LEASE_FACT
 from metastore.engines.memory.wal import WriteAheadLog
-from metastore.engines.scalars import SCALARS_FACT
+from metastore.engines.meta_rows import SCALARS_FACT
 from metastore.engines.snapshots.snapshot_format import SnapshotReader, write_snapshot
 from metastore.node.offline.restore import (
     BUMP_REVISION,

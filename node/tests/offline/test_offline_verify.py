@@ -172,7 +172,7 @@ def test_a_state_that_is_too_large_for_the_memory_is_not_reported_as_damaged(
     def run_out_of_memory(*_: object) -> None:
         raise MemoryError
 
-    monkeypatch.setattr("metastore.engines.memory.loading.MemoryRecords", run_out_of_memory)
+    monkeypatch.setattr("metastore.engines.memory.snapshot_files.MemoryRecords", run_out_of_memory)
     found = [f for f in findings(path) if f.verdict is not Verdict.SOUND]
     assert [(f.verdict, f.part) for f in found] == [(Verdict.UNREAD, "state")]
     assert "MemoryError" in found[0].sentence

@@ -17,7 +17,7 @@ from metastore.node.offline.restore import check_backup
 from metastore.node.requests.backups import BACKUPS_MAX, IDLE_MS_MAX, PIECES_MAX, Backups, Done
 from metastore.node.storage.recovery import BOOTSTRAP_INDEX, BOOTSTRAP_TERM
 from metastore.node.tests.data_directories import CONTENTS, LAST_INDEX, REVISION, entries, quiet
-from metastore.transport.protocol.backup_frames import BackupRequest, Fetch
+from metastore.transport.protocol.envelope import BackupRequest, Fetch
 
 TICK_MS = 100
 CLIENT = b"client"

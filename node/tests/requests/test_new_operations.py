@@ -4,7 +4,7 @@ import pytest
 
 from metastore.node.tests.driven_node import Runtime, ask, errors, put, results
 from metastore.transport.protocol import schema, versions
-from metastore.transport.protocol.framing import ErrorCode
+from metastore.transport.protocol.envelope import ErrorCode
 from metastore.transport.protocol.schema import Op, Operation
 
 DELETE = schema.delete_range(b"k1")

@@ -5,12 +5,12 @@ from typing import Any
 
 import pytest
 
-from metastore.engines import admission
+from metastore.engines import store as admission
 from metastore.node.raft.messages import AppendEntriesReply
 from metastore.node.tests.driven_node import Runtime, ask, errors, put, results
 from metastore.node.tests.leader_messages import append, normal
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.framing import ErrorCode
+from metastore.transport.protocol.envelope import ErrorCode
 
 READ_ALL = schema.encode_request([schema.range_(b"\0", b"\0"), schema.put(b"k0", b"")])
 MAX = 3

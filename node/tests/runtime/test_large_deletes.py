@@ -14,9 +14,8 @@ from metastore.node.tests.driven_node import ELECTION_TICKS, Runtime, ask, get, 
 from metastore.node.tests.leader_messages import append, normal
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import AuthAction, as_token, auth
-from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.envelope import ReadLevel, WatchFlag, WatchRequest
 from metastore.transport.protocol.schema import Op
-from metastore.transport.protocol.watch_frames import Watch, WatchFlag
 
 KEYS = 3 * ELECTION_TICKS
 FILL = schema.encode_request([schema.put(b"k%d" % number, b"") for number in range(KEYS)])
@@ -175,7 +174,7 @@ def test_leases_lose_no_time_during_a_delete(deleting: Runtime) -> None:
 
 
 def test_a_node_does_not_end_its_watches_because_a_delete_takes_long(deleting: Runtime) -> None:
-    deleting.watches.on_frame(b"client", Watch(1, b"a", b"", 0, WatchFlag.CURRENT, 1))
+    deleting.watches.on_frame(b"client", WatchRequest(1, b"a", b"", 0, WatchFlag.CURRENT, 1))
     for _ in range(10 * ELECTION_TICKS):
         deleting.staleness.on_tick()
     assert deleting.watches.count == 1

@@ -13,8 +13,13 @@ from metastore.node.runtime.node import Node
 from metastore.node.runtime.system_environment import SystemEnvironment
 from metastore.node.tests.sole_node import DIRECTORY, Bench
 from metastore.transport.protocol import envelope, schema
-from metastore.transport.protocol.backup_frames import BackupRequest
-from metastore.transport.protocol.watch_frames import Canceled, Events, Watch, Watched
+from metastore.transport.protocol.envelope import (
+    BackupRequest,
+    Canceled,
+    Events,
+    Watched,
+    WatchRequest,
+)
 
 
 @pytest.fixture
@@ -31,7 +36,7 @@ def grant(lease: int, ttl_s: int) -> schema.Operation:
 def test_the_keys_of_an_expired_lease_are_deleted_and_a_watch_gets_the_event(bench: Bench) -> None:
     bench.do(grant(7, 10), schema.put(b"k", b"v", lease=7))
     bench.environment.replies.clear()
-    bench.send(Watch(3, b"k", b"", 0, 0, 100))
+    bench.send(WatchRequest(3, b"k", b"", 0, 0, 100))
     bench.tick()
     assert bench.keys() == [b"k"]
     bench.environment.now_s += 10.1
@@ -92,24 +97,24 @@ def test_old_revisions_are_compacted_and_then_physically_deleted(bench: Bench) -
 def test_a_fenced_node_cancels_its_watches_and_refuses_new_ones_until_the_fence_is_lifted(
     bench: Bench,
 ) -> None:
-    bench.send(Watch(1, b"k", b"", 0, 0, 10))
+    bench.send(WatchRequest(1, b"k", b"", 0, 0, 10))
     bench.propose((int(schema.Op.FENCE), 1, DIRECTORY, True))
-    bench.send(Watch(2, b"k", b"", 0, 0, 10))
+    bench.send(WatchRequest(2, b"k", b"", 0, 0, 10))
     ended = [frame for frame in bench.environment.replies if isinstance(frame, Canceled)]
     assert [frame.request_id for frame in ended] == [1, 2]
     assert all("an empty data_dir" in frame.reason for frame in ended)
     bench.propose((int(schema.Op.FENCE), 1, DIRECTORY, False))
-    bench.send(Watch(3, b"k", b"", 0, 0, 10))
+    bench.send(WatchRequest(3, b"k", b"", 0, 0, 10))
     assert isinstance(bench.environment.replies[-1], Watched)
 
 
 def test_a_witness_refuses_watches_and_backups_because_it_has_no_data(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    bench.send(Watch(1, b"k", b"", 0, 0, 10))
+    bench.send(WatchRequest(1, b"k", b"", 0, 0, 10))
     monkeypatch.setattr(Node, "is_witness", True)
     bench.node.on_installed(bench.node.members.membership.encode())
-    bench.send(Watch(2, b"k", b"", 0, 0, 10))
+    bench.send(WatchRequest(2, b"k", b"", 0, 0, 10))
     bench.send(BackupRequest(3))
     bench.loop.turn()
     refused = [

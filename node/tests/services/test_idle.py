@@ -12,8 +12,8 @@ from metastore.metrics.history import STEP_S
 from metastore.node.monitoring import status_board
 from metastore.node.runtime import recent_past
 from metastore.node.tests.sole_node import Bench
+from metastore.transport.protocol.envelope import Canceled, WatchRequest
 from metastore.transport.protocol.member_ops import ChangeKind, member_change
-from metastore.transport.protocol.watch_frames import Canceled, Watch
 
 
 @pytest.fixture
@@ -58,7 +58,7 @@ def test_a_node_keeps_its_recent_past_and_no_more(
 
 
 def test_an_idle_sole_node_has_few_turns_and_loses_no_tick(bench: Bench) -> None:
-    bench.send(Watch(3, b"k", b"", 0, 0, 100))
+    bench.send(WatchRequest(3, b"k", b"", 0, 0, 100))
     ticks = bench.node.ticks.count
     assert idle(bench, 60) <= 40
     assert abs(bench.node.ticks.count - ticks - 600) <= 20

@@ -9,7 +9,7 @@ from metastore.node.services import space
 from metastore.node.settings.schema import Settings
 from metastore.node.tests.driven_node import Runtime, ask, errors, put, results
 from metastore.transport.protocol import envelope, schema
-from metastore.transport.protocol.framing import ErrorCode
+from metastore.transport.protocol.envelope import ErrorCode
 
 LARGE = schema.encode_request([schema.put(b"key", bytes(4_000))])
 

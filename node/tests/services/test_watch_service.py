@@ -4,8 +4,8 @@ import pytest
 
 from metastore.node.services import watch_service
 from metastore.node.tests.watchers import PROGRESS_TICKS, Bench
+from metastore.transport.protocol.envelope import WatchFlag
 from metastore.transport.protocol.schema import delete_range, put, txn
-from metastore.transport.protocol.watch_frames import WatchFlag
 
 ALL = (b"\0", b"\0")
 

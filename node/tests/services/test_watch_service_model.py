@@ -12,14 +12,12 @@ from typing import Any, cast
 
 import pytest
 
-from metastore.engines import mvcc
+from metastore.engines import mvcc, watches
 from metastore.engines.memory.store import MemoryStore
-from metastore.engines.watches import watch_table
-from metastore.engines.watches.range_index import is_in_range
+from metastore.engines.watches import is_in_range
 from metastore.node.services import watch_service
 from metastore.node.tests.watchers import PROGRESS_TICKS, Bench, commit, install
-from metastore.transport.protocol.schema import Op, Operation, delete_range, put, txn
-from metastore.transport.protocol.watch_frames import (
+from metastore.transport.protocol.envelope import (
     Canceled,
     Events,
     Watched,
@@ -30,6 +28,7 @@ from metastore.transport.protocol.watch_frames import (
     encode_credit,
     encode_watch,
 )
+from metastore.transport.protocol.schema import Op, Operation, delete_range, put, txn
 
 KEYS = [b"a", b"b", b"c", b"d"]
 RANGES = [(b"a", b""), (b"c", b""), (b"\0", b"\0"), (b"b", b"d"), (b"b", b"\0"), (b"e", b"f")]
@@ -274,7 +273,7 @@ def same(left: list[WatchEvent], right: list[WatchEvent]) -> bool:
 def test_every_watch_receives_each_event_once_or_is_canceled_by_a_compaction(
     first_seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(watch_table, "FRAME_BYTES", 400)
+    monkeypatch.setattr(watches, "FRAME_BYTES", 400)
     monkeypatch.setattr(watch_service, "FLUSH_EVENTS_MAX", 20)
     monkeypatch.setattr(watch_service, "SLICE_EVENTS_MAX", (1, 2, 5, 5)[first_seed // 10])
     monkeypatch.setattr(mvcc, "EVENTS_MAX", first_seed // 10)

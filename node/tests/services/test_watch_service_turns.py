@@ -5,15 +5,14 @@ from pathlib import Path
 
 import pytest
 
-from metastore.engines import mvcc
+from metastore.engines import mvcc, watches
 from metastore.engines.contract import Event, LogRecord
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.records import MOD, at_once
-from metastore.engines.watches import watch_table
 from metastore.node.services import watch_service
 from metastore.node.tests.watchers import PLENTY, PROGRESS_TICKS, Bench, commit, install
+from metastore.transport.protocol.envelope import encode_event_list
 from metastore.transport.protocol.schema import delete_range, encode_batch, encode_request, put, txn
-from metastore.transport.protocol.watch_frames import encode_event_list
 
 ALL = (b"\0", b"\0")
 
@@ -21,7 +20,7 @@ ALL = (b"\0", b"\0")
 def test_past_events_are_split_into_frames_of_about_the_size_limit(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(watch_table, "FRAME_BYTES", 1_000)
+    monkeypatch.setattr(watches, "FRAME_BYTES", 1_000)
     bench.commit(*(put(b"k", bytes([48 + n]) * 300) for n in range(6)))
     bench.watch(1, start=2)
     bench.flush()
@@ -33,7 +32,7 @@ def test_past_events_are_split_into_frames_of_about_the_size_limit(
 def test_a_revision_above_the_size_limit_is_split_into_fragments(
     bench: Bench, monkeypatch: pytest.MonkeyPatch, start: int, credit: int
 ) -> None:
-    monkeypatch.setattr(watch_table, "FRAME_BYTES", 1_000)
+    monkeypatch.setattr(watches, "FRAME_BYTES", 1_000)
 
     def watch() -> None:
         bench.watch(1, *ALL, start=start, credit=credit)

@@ -14,8 +14,8 @@ from functools import reduce
 from pathlib import Path
 from typing import Any
 
+from metastore.base.etcd_options import TLS_VERSIONS
 from metastore.transport.errors import TlsFilesInvalid
-from metastore.transport.protocol.etcd_options import TLS_VERSIONS
 
 # The first protocol in this list that the client offers, too, is used. A proxy offers both, and can
 # pass on gRPC only over HTTP/2.

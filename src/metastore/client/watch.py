@@ -23,7 +23,7 @@ from metastore.client.errors import ClientClosed, InvalidRequest, MetastoreError
 from metastore.client.namespace import WHOLE_STORE, Namespace
 from metastore.client.process_bound import ForkAware, ProcessBound
 from metastore.client.results import KeyValue
-from metastore.transport.protocol.watch_frames import WatchEvent, WatchFlag
+from metastore.transport.protocol.envelope import WatchEvent, WatchFlag
 
 EventKind: TypeAlias = Literal["put", "delete"]
 

@@ -9,9 +9,9 @@ from typing import Any
 
 from prometheus_client.metrics_core import Metric
 
+from metastore.base.etcd_options import ETCD_VERSION
 from metastore.etcd.calls import Method, Status
 from metastore.metrics.node_metrics import metric, of_status, to_text
-from metastore.transport.protocol.etcd_options import ETCD_VERSION
 
 # Dashboards expect Go's names of the codes: "OK", "InvalidArgument".
 _CODE_NAMES = {

@@ -12,11 +12,14 @@ from urllib.parse import urlsplit
 
 import click
 
-from metastore.base import log_lines
-from metastore.transport.addresses import Address, parse_node_address, socket_path_or_none
+from metastore.base import etcd_options, log_lines
+from metastore.transport.addresses import (
+    TLS_SCHEMES,
+    Address,
+    parse_node_address,
+    socket_path_or_none,
+)
 from metastore.transport.errors import BadAddress
-from metastore.transport.protocol import etcd_options
-from metastore.transport.urls import TLS_SCHEMES
 
 DEFAULT_LISTEN = "http://127.0.0.1:2379"
 SIMPLE_TOKENS = "simple"

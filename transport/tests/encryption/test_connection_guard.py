@@ -10,7 +10,7 @@ from contextlib import ExitStack
 import pytest
 
 from metastore.transport import limits
-from metastore.transport.encryption.connection_guard import (
+from metastore.transport.connection_guard import (
     NO_DESCRIPTORS,
     TOO_MANY_HANDSHAKES,
     UNKNOWN_ADDRESS,

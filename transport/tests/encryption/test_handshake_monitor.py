@@ -9,18 +9,18 @@ from typing import Any
 import pytest
 import zmq
 
-from metastore.transport.encryption.connection_guard import UNKNOWN_ADDRESS
+from metastore.transport.connection_guard import UNKNOWN_ADDRESS
 from metastore.transport.encryption.curve_keys import new_keys
-from metastore.transport.encryption.handshake_monitor import (
+from metastore.transport.handshakes import (
     BROKEN_HANDSHAKE,
     NOT_ZMTP,
     OTHER_SERVER_KEY,
     PLAINTEXT,
     HandshakeMonitor,
+    Refusals,
     WatchedSocket,
+    ZapHandler,
 )
-from metastore.transport.encryption.zap import ZapHandler
-from metastore.transport.refusals import Refusals
 from metastore.transport.sockets import close_router
 from metastore.transport.tests import keyed
 
@@ -82,7 +82,7 @@ def test_a_plaintext_client_is_refused_counted_and_logged_and_the_others_are_ser
     eventually: Eventually,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    caplog.set_level("DEBUG", "metastore.transport.refusals")
+    caplog.set_level("DEBUG", "metastore.transport.handshakes")
     plain = [keyed.connect(context, watching.address, None) for _ in range(3)]
     for client in plain:
         keyed.try_to_send(client, b"in plaintext")
@@ -270,7 +270,7 @@ def test_a_refusal_without_an_address_is_not_logged_after_one_with_an_address(
         watched.on_event(FAILED, MISMATCH, b"")
         watched.on_event(CLOSED, descriptor, b"")
 
-    caplog.set_level("DEBUG", "metastore.transport.refusals")
+    caplog.set_level("DEBUG", "metastore.transport.handshakes")
     listener = tcp.create_server(("127.0.0.1", 0))
     client = tcp.create_connection(listener.getsockname())
     accepted, _ = listener.accept()

@@ -2,12 +2,12 @@
 
 import pytest
 
+from metastore.transport.handshakes import OTHER_REASON, Refusals
 from metastore.transport.limits import (
     REFUSAL_REASONS_MAX,
     STRANGERS_FORGOTTEN_SECONDS,
     STRANGERS_MAX,
 )
-from metastore.transport.refusals import OTHER_REASON, Refusals
 
 
 class Clock:

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import zmq
 
-from metastore.transport.encryption.zap import (
+from metastore.transport.handshakes import (
     BROKEN,
     MALFORMED,
     NOT_CURVE,

@@ -13,7 +13,7 @@ import zmq
 from metastore.transport import limits
 from metastore.transport.encryption.curve_keys import SNAPSHOT_DOMAIN
 from metastore.transport.encryption.secret import new_secret
-from metastore.transport.encryption.zap import ZapHandler
+from metastore.transport.handshakes import ZapHandler
 from metastore.transport.peers.peer_connection import DIAL_PATIENCE_S, PeerConnection
 from metastore.transport.peers.peer_transport import PeerTransport
 from metastore.transport.snapshots.snapshot_receiver import SnapshotSender

@@ -9,16 +9,17 @@ from hypothesis import strategies as st
 
 from metastore.transport.errors import Malformed
 from metastore.transport.limits import BACKUP_PIECE_BYTES_MAX
-from metastore.transport.protocol import backup_frames
-from metastore.transport.protocol.backup_frames import (
+from metastore.transport.protocol import envelope
+from metastore.transport.protocol.envelope import (
+    REQUEST_ID_MAX,
     BackupReady,
     BackupRequest,
     Fetch,
     Fetched,
+    decode_array,
+    decode_client_frame,
     decode_node_backup_frame,
 )
-from metastore.transport.protocol.envelope import REQUEST_ID_MAX, decode_client_frame
-from metastore.transport.protocol.framing import decode_array
 
 IDS = st.integers(0, REQUEST_ID_MAX)
 NUMBERS = st.integers(0, (1 << 63) - 1)
@@ -36,8 +37,8 @@ def decode_answer(frame: bytes) -> Any:
 def test_encoded_client_frames_of_backups_decode_to_the_same_values(
     own: int, backup: int, at: int, size: int
 ) -> None:
-    assert decode_client_frame(backup_frames.encode_backup_request(own)) == BackupRequest(own)
-    frame = backup_frames.encode_fetch(own, backup, at, size)
+    assert decode_client_frame(envelope.encode_backup_request(own)) == BackupRequest(own)
+    frame = envelope.encode_fetch(own, backup, at, size)
     assert decode_client_frame(frame) == Fetch(own, backup, at, size)
     assert msgpack.unpackb(frame) == [1, 8, own, backup, at, size]
 
@@ -46,10 +47,10 @@ def test_encoded_client_frames_of_backups_decode_to_the_same_values(
 def test_encoded_node_frames_of_backups_decode_to_the_same_values(
     own: int, size: int, revision: int, index: int, sha256: bytes, data: bytes
 ) -> None:
-    frame = backup_frames.encode_backup_ready(own, size, revision, index, sha256)
+    frame = envelope.encode_backup_ready(own, size, revision, index, sha256)
     assert decode_answer(frame) == BackupReady(own, size, revision, index, sha256)
     assert msgpack.unpackb(frame) == [1, 7, own, size, revision, index, sha256]
-    assert decode_answer(backup_frames.encode_fetched(own, data)) == Fetched(own, data)
+    assert decode_answer(envelope.encode_fetched(own, data)) == Fetched(own, data)
 
 
 @pytest.mark.parametrize(

@@ -9,24 +9,22 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from metastore.transport.errors import Malformed
-from metastore.transport.protocol import watch_frames
+from metastore.transport.protocol import envelope
 from metastore.transport.protocol.envelope import (
-    REQUEST_ID_MAX,
-    decode_client_frame,
-    decode_node_frame,
-)
-from metastore.transport.protocol.watch_frames import (
     ALL_FLAGS,
     INT_64_MAX,
+    REQUEST_ID_MAX,
     Cancel,
     Canceled,
     Credit,
     Events,
     ProgressRequest,
-    Watch,
     Watched,
     WatchFlag,
+    WatchRequest,
+    decode_client_frame,
     decode_event_list,
+    decode_node_frame,
     encode_event_list,
 )
 
@@ -43,13 +41,15 @@ def pack(*fields: Any) -> bytes:
 def test_encoded_client_frames_of_watches_decode_to_the_same_values(
     request_id: int, key: bytes, range_end: bytes, start: int, flags: int, credit: int
 ) -> None:
-    frame = watch_frames.encode_watch(request_id, key, range_end, start, flags, credit)
-    assert decode_client_frame(frame) == Watch(request_id, key, range_end, start, flags, credit)
+    frame = envelope.encode_watch(request_id, key, range_end, start, flags, credit)
+    assert decode_client_frame(frame) == WatchRequest(
+        request_id, key, range_end, start, flags, credit
+    )
     assert msgpack.unpackb(frame) == [1, 3, request_id, key, range_end, start, flags, credit]
-    frame = watch_frames.encode_credit(request_id, credit)
+    frame = envelope.encode_credit(request_id, credit)
     assert decode_client_frame(frame) == Credit(request_id, credit)
-    assert decode_client_frame(watch_frames.encode_cancel(request_id)) == Cancel(request_id)
-    frame = watch_frames.encode_progress_request(request_id)
+    assert decode_client_frame(envelope.encode_cancel(request_id)) == Cancel(request_id)
+    frame = envelope.encode_progress_request(request_id)
     assert decode_client_frame(frame) == ProgressRequest(request_id)
 
 
@@ -58,18 +58,18 @@ def test_encoded_node_frames_of_watches_decode_to_the_same_values(
     request_id: int, revision: int, events: list[Any], is_fragment: bool
 ) -> None:
     data = encode_event_list(events)
-    frame = watch_frames.encode_events(request_id, revision, data, is_fragment)
+    frame = envelope.encode_events(request_id, revision, data, is_fragment)
     assert decode_node_frame(frame) == Events(request_id, revision, data, is_fragment)
     assert msgpack.unpackb(frame) == [1, 4, request_id, revision, data, is_fragment]
     assert list(decode_event_list(data)) == events
-    frame = watch_frames.encode_watched(request_id, revision)
+    frame = envelope.encode_watched(request_id, revision)
     assert decode_node_frame(frame) == Watched(request_id, revision)
-    frame = watch_frames.encode_canceled(request_id, revision, "a reason")
+    frame = envelope.encode_canceled(request_id, revision, "a reason")
     assert decode_node_frame(frame) == Canceled(request_id, revision, "a reason")
 
 
 def test_a_progress_notification_has_no_events() -> None:
-    frame = decode_node_frame(watch_frames.encode_events(3, 8))
+    frame = decode_node_frame(envelope.encode_events(3, 8))
     assert frame == Events(3, 8, b"", False)
     assert decode_event_list(b"") == ()
 

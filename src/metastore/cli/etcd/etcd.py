@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 import click
 
+from metastore.base.etcd_options import ETCD_VERSION
 from metastore.cli.etcd.etcd_flag_table import (
     PEER_CERTIFICATES,
     REFUSED,
@@ -28,7 +29,6 @@ from metastore.cli.terminal.forwarding import (
 )
 from metastore.client.client import Client
 from metastore.client.errors import Unavailable
-from metastore.transport.protocol.etcd_options import ETCD_VERSION
 
 ASK_S = 15.0
 STATUS_S = 3.0  # a member that is down delays the start by this time

@@ -13,10 +13,10 @@ from urllib.parse import urlsplit
 
 import click
 
+from metastore.base.etcd_options import parse_duration_s
 from metastore.cli.etcd.etcd_flags import EtcdFlags, read_flags
 from metastore.client.cluster.etcd_endpoints import Place as Place
 from metastore.transport.addresses import Address
-from metastore.transport.protocol.etcd_options import parse_duration_s
 
 DEFAULT_CLUSTER = "default=http://localhost:2380"
 _DEFAULT_QUOTA_BYTES = 2 << 30  # the default quota of etcd, which is also the default here

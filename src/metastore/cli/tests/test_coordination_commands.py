@@ -21,7 +21,7 @@ from metastore.cli.terminal import interrupts
 from metastore.client.recipes.lease import Lease
 from metastore.client.tests.real_state import use_real_state
 from metastore.client.tests.scripted_watches import send_events, watches
-from metastore.transport.protocol import schema, watch_frames
+from metastore.transport.protocol import envelope, schema
 
 WAIT_S = 20.0
 Run = Callable[..., Result]
@@ -144,7 +144,7 @@ def test_watch_prints_json_and_reports_a_compaction(cluster: Any) -> None:
             **{"kind": "put", "revision": 3, "key": "a", "value_base64": "/w=="},
             **{"version": 2, "lease": "ff", "previous_value": "1"},
         }
-        node.push(watch_frames.encode_canceled(watches(node)[-1].request_id, 9, "compacted"))
+        node.push(envelope.encode_canceled(watches(node)[-1].request_id, 9, "compacted"))
         assert b"the oldest revision is 9" in errors_of(process)
     assert process.returncode == 1
 

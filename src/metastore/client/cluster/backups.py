@@ -28,13 +28,13 @@ from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.errors import Malformed
 from metastore.transport.limits import BACKUP_PIECE_BYTES_MAX
 from metastore.transport.protocol import envelope, schema
-from metastore.transport.protocol.backup_frames import (
+from metastore.transport.protocol.envelope import (
     BackupReady,
+    ErrorCode,
     Fetched,
     encode_backup_request,
     encode_fetch,
 )
-from metastore.transport.protocol.framing import ErrorCode
 from metastore.transport.request_client import Reply, RequestClient
 from metastore.transport.sockets import HANDSHAKE_FAILURES, use_private_id
 

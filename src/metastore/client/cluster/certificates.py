@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
 
 from metastore.base.certificates import end_of_certificate
-from metastore.transport.urls import parse_url
+from metastore.transport.addresses import parse_url
 
 THREADS_MAX = 16
 

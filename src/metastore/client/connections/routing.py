@@ -52,7 +52,7 @@ from metastore.client.results import Refused, error_of
 from metastore.transport.addresses import address_for_client
 from metastore.transport.errors import Malformed
 from metastore.transport.limits import ANSWER_FRAME_BYTES_MAX
-from metastore.transport.protocol import envelope, schema, watch_frames
+from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ErrorCode, ReadLevel
 
 # Seconds for one attempt to open a session; the waiting calls have their own limits.
@@ -322,9 +322,7 @@ class Router:
     def _on_frame(self, connection: Connection, frame: bytes, now: float) -> None:
         try:
             reply = envelope.decode_node_frame(frame)
-            if isinstance(
-                reply, watch_frames.Events | watch_frames.Watched | watch_frames.Canceled
-            ):
+            if isinstance(reply, envelope.Events | envelope.Watched | envelope.Canceled):
                 self.watching.on_frame(connection, reply, now)
                 return
         except Malformed as error:

@@ -12,9 +12,8 @@ from metastore.client.connections.connection import Connection, PendingRequest, 
 from metastore.client.connections.discovery import ConnectionPool
 from metastore.client.connections.watch_state import Batch, WatchState
 from metastore.client.errors import Compacted, MetastoreError, Unavailable
-from metastore.transport.protocol import envelope, watch_frames
-from metastore.transport.protocol.envelope import ErrorCode
-from metastore.transport.protocol.watch_frames import Canceled, Events, Watched, WatchEvent
+from metastore.transport.protocol import envelope
+from metastore.transport.protocol.envelope import Canceled, ErrorCode, Events, Watched, WatchEvent
 
 LOG = logging.getLogger("metastore.client.watches")
 
@@ -113,7 +112,7 @@ class WatchManager:
         """Lets the node end the watch, if the watch was sent to a node."""
         if (connection := self._connection_or_none(stream)) is not None:
             del connection.streams[stream.request_id]
-            connection.queue_notice(watch_frames.encode_cancel(stream.request_id))
+            connection.queue_notice(envelope.encode_cancel(stream.request_id))
 
     def take(self, stream: WatchState) -> Batch | None:
         batch, credit = stream.take()
@@ -131,7 +130,7 @@ class WatchManager:
     def ask_progress(self, stream: WatchState) -> None:
         stream.ask_sign()
         if (connection := self._connection_or_none(stream)) is not None:
-            connection.queue_notice(watch_frames.encode_progress_request(stream.request_id))
+            connection.queue_notice(envelope.encode_progress_request(stream.request_id))
 
     def resume(self, now: float) -> None:
         """Assigns each watch without a node to a node."""
@@ -167,7 +166,7 @@ class WatchManager:
         stream.heard_at = now
         if isinstance(frame, Watched) and stream.is_outdated:
             del connection.streams[frame.request_id]
-            connection.queue_notice(watch_frames.encode_cancel(frame.request_id))
+            connection.queue_notice(envelope.encode_cancel(frame.request_id))
             text = "the cluster was restored from a backup; read the present state, and watch again"
             self._fail(stream, Compacted(text, frame.revision))
         elif isinstance(frame, Watched):
@@ -190,7 +189,7 @@ class WatchManager:
         # The previous node may have left a request unanswered. After a move, the reply also shows
         # that the watch has caught up.
         if stream.wants_sign or stream.is_catching_up:
-            connection.queue_notice(watch_frames.encode_progress_request(frame.request_id))
+            connection.queue_notice(envelope.encode_progress_request(frame.request_id))
         if self._is_outage_logged and not self._moving:
             self._is_outage_logged = False
             # A warning, so that every log with the start of the outage also contains its end.
@@ -229,7 +228,7 @@ class WatchManager:
         for request_id, stream in list(connection.streams.items()):
             if is_silent or not stream.is_answered:
                 del connection.streams[request_id]
-                connection.queue_notice(watch_frames.encode_cancel(request_id))
+                connection.queue_notice(envelope.encode_cancel(request_id))
                 self._detach(stream, f"{connection.address} does not answer", 0.0)
 
     def silent(self, now: float) -> Iterator[Connection]:
@@ -264,12 +263,12 @@ class WatchManager:
         if not frame.events:
             return ()
         if frame.events != self._decoded[0]:
-            self._decoded = (frame.events, watch_frames.decode_event_list(frame.events))
+            self._decoded = (frame.events, envelope.decode_event_list(frame.events))
         return self._decoded[1]
 
     def _give_credit(self, stream: WatchState, credit: int) -> None:
         if credit and (connection := self._connection_or_none(stream)) is not None:
-            connection.queue_notice(watch_frames.encode_credit(stream.request_id, credit))
+            connection.queue_notice(envelope.encode_credit(stream.request_id, credit))
 
     def _connection_or_none(self, stream: WatchState) -> Connection | None:
         connection = self._nodes.connections.get(stream.endpoint)

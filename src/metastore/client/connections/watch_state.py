@@ -10,8 +10,8 @@ from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 from metastore.client.errors import MetastoreError
-from metastore.transport.protocol import watch_frames
-from metastore.transport.protocol.watch_frames import WatchEvent, WatchFlag
+from metastore.transport.protocol import envelope
+from metastore.transport.protocol.envelope import WatchEvent, WatchFlag
 
 MOD: Final = 3  # the position of mod_revision in a kv
 CREDIT_FRAMES = 16  # the maximum of frames in flight or unread; limits the memory for a slow reader
@@ -92,7 +92,7 @@ class WatchState:
         self._credit_owed = 0
         unread = sum(bool(batch.events) for batch in self._batches)
         credit = CREDIT_FRAMES - unread - self._lent_count
-        return watch_frames.encode_watch(
+        return envelope.encode_watch(
             request_id, self.key, self.range_end, self.next_revision, self._flags, credit
         )
 
@@ -104,7 +104,7 @@ class WatchState:
         self.trouble, self.retry_at = trouble, retry_at
         self.is_answered = False
 
-    def on_watched(self, frame: watch_frames.Watched) -> None:
+    def on_watched(self, frame: envelope.Watched) -> None:
         if self.is_created and self._flags & WatchFlag.CURRENT:
             self._missed_revision = frame.revision
         self.is_created = self.is_answered = True
@@ -117,7 +117,7 @@ class WatchState:
             self.first_revision = self.next_revision
         self.notify()
 
-    def on_events(self, frame: watch_frames.Events, events: Sequence[WatchEvent]) -> int:
+    def on_events(self, frame: envelope.Events, events: Sequence[WatchEvent]) -> int:
         """Processes a frame with its decoded events. Returns the credit that must be sent back
         immediately."""
         if not frame.events:  # an empty list of events is no progress: it ends a large revision

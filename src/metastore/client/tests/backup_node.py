@@ -9,8 +9,8 @@ import zmq
 
 from metastore.client.tests.fake_cluster import encrypt
 from metastore.transport.encryption.curve_keys import Keys
-from metastore.transport.protocol import backup_frames, envelope
-from metastore.transport.protocol.backup_frames import BackupRequest, Fetch
+from metastore.transport.protocol import envelope
+from metastore.transport.protocol.envelope import BackupRequest, Fetch
 
 DATA = bytes(range(256)) * 2500  # three pieces
 WAIT_S = 10.0
@@ -50,13 +50,13 @@ class BackupNode:
     def make(self, request: BackupRequest) -> bytes:
         self.backups_count += 1
         digest = hashlib.sha256(DATA).digest()
-        return backup_frames.encode_backup_ready(request.request_id, len(DATA), 7, 3, digest)
+        return envelope.encode_backup_ready(request.request_id, len(DATA), 7, 3, digest)
 
     def piece(self, fetch: Fetch) -> bytes:
         if fetch.at >= len(DATA):
             self.released.set()
         data = self.data[fetch.at : fetch.at + fetch.length]
-        return backup_frames.encode_fetched(fetch.request_id, data)
+        return envelope.encode_fetched(fetch.request_id, data)
 
     def close(self) -> None:
         self._stop.send(b"")

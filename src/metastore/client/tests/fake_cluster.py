@@ -12,7 +12,7 @@ import zmq
 
 from metastore.client.tests.fake_node import FakeNode
 from metastore.transport.encryption.curve_keys import Keys
-from metastore.transport.encryption.zap import ZapHandler
+from metastore.transport.handshakes import ZapHandler
 from metastore.transport.protocol import member_ops, schema
 from metastore.transport.protocol.member_ops import MemberInfo
 

@@ -19,7 +19,7 @@ import msgpack
 import zmq
 
 from metastore.transport.addresses import address_for_client
-from metastore.transport.protocol import envelope, schema, watch_frames
+from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ErrorCode, ReadLevel
 
 if TYPE_CHECKING:
@@ -163,11 +163,11 @@ class FakeNode:
 
     def _on_watch_frame(self, identity: bytes, frame: Any) -> None:
         self.watch_frames.append(frame)
-        if isinstance(frame, watch_frames.Watch):
+        if isinstance(frame, envelope.WatchRequest):
             self.watchers[frame.request_id] = identity
             if self.answers_watches:
                 revision = self.cluster.revision
-                self._send(identity, watch_frames.encode_watched(frame.request_id, revision))
+                self._send(identity, envelope.encode_watched(frame.request_id, revision))
 
     def _greet(self, identity: bytes, hello: envelope.Hello) -> None:
         self.hellos_count += 1

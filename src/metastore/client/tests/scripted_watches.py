@@ -2,12 +2,12 @@
 
 from typing import Any
 
-from metastore.transport.protocol import watch_frames
+from metastore.transport.protocol import envelope
 
 
-def watches(node: Any) -> list[watch_frames.Watch]:
+def watches(node: Any) -> list[envelope.WatchRequest]:
     """Returns the WATCH frames that the node has received, in order."""
-    return [frame for frame in node.watch_frames if isinstance(frame, watch_frames.Watch)]
+    return [frame for frame in node.watch_frames if isinstance(frame, envelope.WatchRequest)]
 
 
 def put(key: bytes, revision: int, value: bytes = b"v") -> Any:
@@ -17,6 +17,6 @@ def put(key: bytes, revision: int, value: bytes = b"v") -> Any:
 
 def send_events(node: Any, revision: int, *events: Any, is_fragment: bool = False) -> None:
     """Sends events to the newest watch. Without events, reports progress."""
-    data = watch_frames.encode_event_list(events) if events else b""
+    data = envelope.encode_event_list(events) if events else b""
     request_id = watches(node)[-1].request_id
-    node.push(watch_frames.encode_events(request_id, revision, data, is_fragment))
+    node.push(envelope.encode_events(request_id, revision, data, is_fragment))

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from metastore.base.etcd_options import TOKEN_TTL_S
 from metastore.etcd.access.known_users import (
     AuthState,
     ClusterTokens,
@@ -39,7 +40,6 @@ from metastore.transport.protocol.auth_ops import (
     auth,
 )
 from metastore.transport.protocol.envelope import ReadLevel
-from metastore.transport.protocol.etcd_options import TOKEN_TTL_S
 
 _OPTIONS = ("pub-key", "priv-key", "sign-method", "ttl")
 

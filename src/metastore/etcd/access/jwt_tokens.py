@@ -16,6 +16,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
+from metastore.base.etcd_options import TOKEN_TTL_S, parse_duration_s
 from metastore.etcd.access.tokens import (
     TOKEN_CHARACTERS_MAX,
     Claims,
@@ -23,7 +24,6 @@ from metastore.etcd.access.tokens import (
     TokenSubject,
 )
 from metastore.etcd.calls import ApiError, Status
-from metastore.transport.protocol.etcd_options import TOKEN_TTL_S, parse_duration_s
 
 VERIFY_ONLY = "auth: token signing attempted with verify-only key"  # the text of etcd
 

@@ -12,8 +12,8 @@ from typing import TypeVar
 
 import bcrypt
 
+from metastore.base.etcd_options import BCRYPT_COST
 from metastore.etcd.calls import ApiError, Status
-from metastore.transport.protocol.etcd_options import BCRYPT_COST
 
 # bcrypt uses only this many bytes of a password. etcd ignores the rest, but the library refuses
 # longer passwords.

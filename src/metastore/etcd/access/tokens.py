@@ -15,7 +15,7 @@ from typing import NamedTuple, Protocol
 
 import msgpack
 
-from metastore.transport.protocol.etcd_options import TOKEN_TTL_S
+from metastore.base.etcd_options import TOKEN_TTL_S
 
 SIGNATURE_BYTES = 32
 RANDOM_BYTES = 8

@@ -12,16 +12,17 @@ import random
 from collections.abc import Callable, Collection, Sequence
 from typing import Any, NamedTuple
 
+from metastore.base.etcd_options import LEARNERS_MAX
 from metastore.client import members
 from metastore.client.cluster.etcd_endpoints import Place, has_distances
 from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.protocol.messages import rpc
+from metastore.transport.addresses import peer_url
 from metastore.transport.errors import BadAddress
 from metastore.transport.protocol import member_ops
 from metastore.transport.protocol.auth_ops import Need
 from metastore.transport.protocol.envelope import ReadLevel
-from metastore.transport.protocol.etcd_options import LEARNERS_MAX
 from metastore.transport.protocol.member_ops import (
     NO_SUCH_MEMBER,
     TEXT_CHARACTERS_MAX,
@@ -33,7 +34,7 @@ from metastore.transport.protocol.member_ops import (
     Role,
 )
 from metastore.transport.protocol.schema import Operation
-from metastore.transport.urls import Url, parse_url, peer_url
+from metastore.transport.urls import Url, parse_url
 
 PEER_URLS_EXIST = "etcdserver: Peer URLs already exists"
 MEMBER_EXISTS = "etcdserver: member ID already exist"

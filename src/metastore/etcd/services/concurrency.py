@@ -33,6 +33,7 @@ from metastore.etcd.node_client import NodeClient
 from metastore.etcd.protocol.messages import election, lock
 from metastore.etcd.services.watch.messages import key_value
 from metastore.transport.protocol import validation
+from metastore.transport.protocol.envelope import WatchEvent, WatchFlag
 from metastore.transport.protocol.schema import (
     COMPACTED,
     KEY_NOT_PROVIDED,
@@ -40,7 +41,6 @@ from metastore.transport.protocol.schema import (
     delete_range,
     put,
 )
-from metastore.transport.protocol.watch_frames import WatchEvent, WatchFlag
 
 LEASE_TTL_S = 60  # of the lease for a caller that has none; this lease is not kept alive
 

@@ -8,6 +8,7 @@ import re
 from collections.abc import AsyncIterator, Callable, Iterable
 from typing import Any
 
+from metastore.base.etcd_options import ETCD_VERSION, cluster_version_of
 from metastore.etcd.access.authenticator import INVALID_TOKEN
 from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.node_client import NodeClient
@@ -15,7 +16,6 @@ from metastore.etcd.protocol.messages import rpc
 from metastore.transport.protocol import member_ops
 from metastore.transport.protocol.auth_ops import PERMISSION_DENIED, USER_EMPTY, Need
 from metastore.transport.protocol.envelope import ReadLevel
-from metastore.transport.protocol.etcd_options import ETCD_VERSION, cluster_version_of
 from metastore.transport.protocol.schema import Alarm, Op
 
 NO_LEADER = "etcdserver: no leader"

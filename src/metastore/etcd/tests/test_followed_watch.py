@@ -14,7 +14,7 @@ from metastore.etcd.protocol.messages import rpc
 from metastore.etcd.services.watch.subscription import BufferedBytes, Subscription, WatchSpec
 from metastore.etcd.tests.scripted_link import READ, cluster_of, eventually, play
 from metastore.node.services import watch_service
-from metastore.transport.protocol import member_ops, schema, watch_frames
+from metastore.transport.protocol import envelope, member_ops, schema
 
 
 class Follower:
@@ -61,13 +61,13 @@ def test_a_watch_without_a_reply_and_a_refused_watch_have_different_errors() -> 
 
     async def body(link: NodeClient) -> None:
         watch = Follower(link).watch
-        await eventually(lambda: bool(frames(cluster, watch_frames.Watch)))
+        await eventually(lambda: bool(frames(cluster, envelope.WatchRequest)))
         assert (watch.trouble.code, watch.trouble.message) == (
             Status.UNAVAILABLE,
             failures.TIMED_OUT,
         )
-        request_id = frames(cluster, watch_frames.Watch)[0].request_id
-        cluster[1].push(watch_frames.encode_canceled(request_id, 0, watch_service.TOO_MANY))
+        request_id = frames(cluster, envelope.WatchRequest)[0].request_id
+        cluster[1].push(envelope.encode_canceled(request_id, 0, watch_service.TOO_MANY))
         await eventually(lambda: watch.trouble.code is Status.RESOURCE_EXHAUSTED)
         assert watch.trouble.message == failures.TOO_MANY_WATCHES
 
@@ -79,7 +79,7 @@ def test_a_watch_without_a_reply_and_a_refused_watch_have_different_errors() -> 
 def test_a_watch_grants_new_credit_after_half_of_its_buffer_was_read() -> None:
     async def body(link: NodeClient) -> None:
         follower = await following(link)
-        assert frames(cluster, watch_frames.Watch)[0].credit == CREDIT_FRAMES
+        assert frames(cluster, envelope.WatchRequest)[0].credit == CREDIT_FRAMES
         for number in range(CREDIT_FRAMES):
             scripted_watches.send_events(
                 cluster[1], 3 + number, scripted_watches.put(b"k", 3 + number)
@@ -87,10 +87,10 @@ def test_a_watch_grants_new_credit_after_half_of_its_buffer_was_read() -> None:
         await eventually(lambda: len(follower.watch.waiting) == CREDIT_FRAMES)
         for _ in range(CREDIT_FRAMES // 2 - 1):
             follower.watch.take()
-        assert frames(cluster, watch_frames.Credit) == []
+        assert frames(cluster, envelope.Credit) == []
         follower.watch.take()
-        await eventually(lambda: bool(frames(cluster, watch_frames.Credit)))
-        assert frames(cluster, watch_frames.Credit)[0].credit == CREDIT_FRAMES // 2
+        await eventually(lambda: bool(frames(cluster, envelope.Credit)))
+        assert frames(cluster, envelope.Credit)[0].credit == CREDIT_FRAMES // 2
 
     with cluster_of(1) as cluster:
         play(cluster, body)
@@ -105,8 +105,8 @@ def test_unread_batches_reduce_the_credit_after_a_reconnect() -> None:
             )
         await eventually(lambda: len(follower.watch.waiting) == 5)
         cluster[1].break_connections()
-        await eventually(lambda: len(frames(cluster, watch_frames.Watch)) == 2)
-        again = frames(cluster, watch_frames.Watch)[1]
+        await eventually(lambda: len(frames(cluster, envelope.WatchRequest)) == 2)
+        again = frames(cluster, envelope.WatchRequest)[1]
         assert (again.start_revision, again.credit) == (8, CREDIT_FRAMES - 5)
 
     with cluster_of(1) as cluster:
@@ -117,8 +117,8 @@ def test_the_error_of_a_watch_is_reported_after_its_buffered_events() -> None:
     async def body(link: NodeClient) -> None:
         follower = await following(link)
         scripted_watches.send_events(cluster[1], 3, scripted_watches.put(b"k", 3))
-        request_id = frames(cluster, watch_frames.Watch)[0].request_id
-        cluster[1].push(watch_frames.encode_canceled(request_id, 9))
+        request_id = frames(cluster, envelope.WatchRequest)[0].request_id
+        cluster[1].push(envelope.encode_canceled(request_id, 9))
         await eventually(lambda: follower.watch._error is not None)
         assert follower.watch.error is None
         follower.watch.take()
@@ -134,11 +134,11 @@ def test_watches_that_were_closed_together_report_no_more_events() -> None:
     async def body(link: NodeClient) -> None:
         followers = [await following(link, b"%d" % number) for number in range(3)]
         link.close_watches([follower.watch for follower in followers[:2]])
-        await eventually(lambda: len(frames(cluster, watch_frames.Cancel)) == 2)
+        await eventually(lambda: len(frames(cluster, envelope.Cancel)) == 2)
         reported = [follower.news_count for follower in followers]
-        for number, frame in enumerate(frames(cluster, watch_frames.Watch)):
-            data = watch_frames.encode_event_list([scripted_watches.put(b"%d" % number, 3)])
-            cluster[1].push(watch_frames.encode_events(frame.request_id, 3, data))
+        for number, frame in enumerate(frames(cluster, envelope.WatchRequest)):
+            data = envelope.encode_event_list([scripted_watches.put(b"%d" % number, 3)])
+            cluster[1].push(envelope.encode_events(frame.request_id, 3, data))
         await eventually(lambda: bool(followers[2].watch.waiting))
         assert [follower.news_count for follower in followers[:2]] == reported[:2]
 
@@ -153,7 +153,7 @@ def test_a_progress_report_is_returned_once_and_only_if_it_was_requested() -> No
         scripted_watches.send_events(cluster[1], 4, scripted_watches.put(b"k", 4))
         await eventually(lambda: bool(follower.watch.waiting))
         link.ask_progress([follower.watch])
-        await eventually(lambda: bool(frames(cluster, watch_frames.ProgressRequest)))
+        await eventually(lambda: bool(frames(cluster, envelope.ProgressRequest)))
         scripted_watches.send_events(cluster[1], 5)
         scripted_watches.send_events(cluster[1], 6)
         scripted_watches.send_events(cluster[1], 7, scripted_watches.put(b"k", 7))
@@ -167,9 +167,9 @@ def test_a_progress_report_is_returned_once_and_only_if_it_was_requested() -> No
 def test_watches_that_receive_the_same_events_share_one_decoded_copy() -> None:
     async def body(link: NodeClient) -> None:
         followers = [await following(link) for _ in range(2)]
-        data = watch_frames.encode_event_list([scripted_watches.put(b"k", 3)])
-        for frame in frames(cluster, watch_frames.Watch):
-            cluster[1].push(watch_frames.encode_events(frame.request_id, 3, data))
+        data = envelope.encode_event_list([scripted_watches.put(b"k", 3)])
+        for frame in frames(cluster, envelope.WatchRequest):
+            cluster[1].push(envelope.encode_events(frame.request_id, 3, data))
         await eventually(lambda: all(follower.watch.waiting for follower in followers))
         first, second = [follower.watch.take().events for follower in followers]
         assert first is second
@@ -197,7 +197,7 @@ def test_a_watch_with_a_too_large_key_is_refused_without_being_sent() -> None:
         with pytest.raises(ApiError, match=failures.TOO_LARGE):
             Follower(link, bytes(2 << 20))
         await following(link)
-        assert len(frames(cluster, watch_frames.Watch)) == 1
+        assert len(frames(cluster, envelope.WatchRequest)) == 1
 
     with cluster_of(1) as cluster:
         play(cluster, body)

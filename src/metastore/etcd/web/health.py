@@ -8,6 +8,7 @@ from typing import Any
 
 from aiohttp import web
 
+from metastore.base.etcd_options import cluster_version_of
 from metastore.etcd.calls import ApiError
 from metastore.etcd.metrics import Metrics
 from metastore.etcd.node_client import NodeClient
@@ -16,7 +17,6 @@ from metastore.etcd.web.outgoing import HEADERS, answer, json_bytes, plain
 from metastore.health.statuses import is_on
 from metastore.health.verdict import ALL_ALARMS, why_not_alive, why_unhealthy
 from metastore.metrics.node_metrics import CONTENT_TYPE
-from metastore.transport.protocol.etcd_options import cluster_version_of
 from metastore.transport.protocol.schema import Alarm, range_
 
 PROBED_KEY = b"health"

@@ -12,7 +12,7 @@ from metastore.cli.local.status import Answer
 from metastore.client.connections.client_keys import ClientSecurity
 from metastore.transport.encryption.curve_keys import new_keys
 from metastore.transport.encryption.tokens import Token
-from metastore.transport.encryption.zap import ZapHandler
+from metastore.transport.handshakes import ZapHandler
 
 Serve = Callable[[bytes], str]
 

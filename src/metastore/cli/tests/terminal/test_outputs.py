@@ -17,7 +17,7 @@ from metastore.client.tests.backup_node import BackupNode
 from metastore.client.tests.stored_backups import write_backup
 from metastore.transport.addresses import address_for_client
 from metastore.transport.encryption.secret import read_secret_file
-from metastore.transport.protocol.backup_frames import BackupRequest, encode_backup_ready
+from metastore.transport.protocol.envelope import BackupRequest, encode_backup_ready
 
 
 def command(*arguments: object) -> Result:

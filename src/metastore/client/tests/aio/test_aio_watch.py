@@ -12,7 +12,7 @@ from metastore.client.aio.bridge import Bridge
 from metastore.client.connections import watch_manager
 from metastore.client.tests.aio_running import WAIT_S, eventually, run
 from metastore.client.tests.scripted_watches import put, send_events, watches
-from metastore.transport.protocol import schema, watch_frames
+from metastore.transport.protocol import envelope, schema
 
 
 def test_a_watch_yields_events_and_ends_when_it_is_closed(cluster: Any) -> None:
@@ -35,7 +35,7 @@ def test_a_watch_yields_events_and_ends_when_it_is_closed(cluster: Any) -> None:
         await watch.close()
         async with asyncio.timeout(WAIT_S):
             await reader
-        await eventually(lambda: isinstance(node.watch_frames[-1], watch_frames.Cancel))
+        await eventually(lambda: isinstance(node.watch_frames[-1], envelope.Cancel))
 
     run(cluster, body)
 
@@ -90,7 +90,7 @@ def test_calls_wait_until_an_earlier_watch_is_accepted_but_keep_alives_do_not(cl
             schema.Op.PUT,
             schema.Op.LEASE_KEEP_ALIVE,
         ]
-        node.push(watch_frames.encode_watched(watches(node)[0].request_id, 1))
+        node.push(envelope.encode_watched(watches(node)[0].request_id, 1))
         await asyncio.gather(*calls)
         await watch.close()
 
@@ -98,7 +98,7 @@ def test_calls_wait_until_an_earlier_watch_is_accepted_but_keep_alives_do_not(cl
 
 
 def cancels_count(node: Any) -> int:
-    return sum(isinstance(frame, watch_frames.Cancel) for frame in node.watch_frames)
+    return sum(isinstance(frame, envelope.Cancel) for frame in node.watch_frames)
 
 
 def test_a_watch_that_no_node_accepts_fails_and_delays_calls_only_for_a_while(
@@ -130,7 +130,7 @@ def test_cancelling_the_first_read_does_not_end_a_watch(cluster: Any) -> None:
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(watch.get(), 0.01)
         await eventually(lambda: len(watches(node)) == 1)
-        node.push(watch_frames.encode_watched(watches(node)[0].request_id, 1))
+        node.push(envelope.encode_watched(watches(node)[0].request_id, 1))
         send_events(node, 2, put(b"a", 2))
         await eventually(watch._stream.has_batch)
         async with watch:
@@ -155,10 +155,8 @@ def test_a_watch_resumes_after_a_broken_connection_and_yields_revisions(cluster:
             await eventually(lambda: len(watches(node)) == 2)
             assert watches(node)[1].start_revision == 3
             await watch.ask_progress()
-            await eventually(
-                lambda: isinstance(node.watch_frames[-1], watch_frames.ProgressRequest)
-            )
-            node.push(watch_frames.encode_events(watches(node)[1].request_id, 7, b""))
+            await eventually(lambda: isinstance(node.watch_frames[-1], envelope.ProgressRequest))
+            node.push(envelope.encode_events(watches(node)[1].request_id, 7, b""))
             assert (await anext(revisions)).revision == 7
 
     run(cluster, body)
@@ -215,7 +213,7 @@ def test_a_compacted_asyncio_watch_delivers_earlier_events_before_it_raises_comp
         async with client.watch("a", start_revision=3) as watch:
             send_events(node, 4, put(b"a", 4))
             send_events(node, 5, put(b"a", 5))
-            node.push(watch_frames.encode_canceled(watches(node)[-1].request_id, 9, "compacted"))
+            node.push(envelope.encode_canceled(watches(node)[-1].request_id, 9, "compacted"))
             await eventually(lambda: watch._stream.error is not None)
             assert [(await anext(watch)).item.mod_revision for _ in range(2)] == [4, 5]
             for _ in range(2):
@@ -244,7 +242,7 @@ def test_an_event_that_arrives_just_before_a_compaction_is_still_read(
             assert (await anext(watch)).item.mod_revision == 4
             # The client thread pauses after its first answer. Another event arrives meanwhile.
             event = ((b"a", b"", 5, 5, 1, 0), None)
-            watch._stream.on_events(watch_frames.Events(1, 5, b"x", is_fragment=False), [event])
+            watch._stream.on_events(envelope.Events(1, 5, b"x", is_fragment=False), [event])
             watch._stream.error = Compacted("compacted", 9)
             reader = asyncio.create_task(watch.get(WAIT_S))
             await asyncio.sleep(0)
@@ -263,7 +261,7 @@ def test_a_watch_that_no_node_accepts_raises_unavailable_and_is_cancelled(cluste
     async def body(client: aio.Client) -> None:
         with pytest.raises(Unavailable, match="no node serves the watch"):
             await anext(client.watch("a", timeout_s=0.1))
-        await eventually(lambda: isinstance(node.watch_frames[-1], watch_frames.Cancel))
+        await eventually(lambda: isinstance(node.watch_frames[-1], envelope.Cancel))
 
     run(cluster, body)
 
@@ -296,7 +294,7 @@ def test_a_garbage_collected_watch_is_cancelled_at_the_node(cluster: Any) -> Non
         send_events(node, 2, put(b"b", 2))
         await reader
         del reader
-        await eventually(lambda: isinstance(node.watch_frames[-1], watch_frames.Cancel))
+        await eventually(lambda: isinstance(node.watch_frames[-1], envelope.Cancel))
 
     run(cluster, body)
 

@@ -10,7 +10,7 @@ from metastore.client.connections.connection import (
     PendingRequest,
 )
 from metastore.client.system_environment import SystemEnvironment
-from metastore.transport.protocol import schema, watch_frames
+from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ReadLevel
 
 PUT = [schema.put(b"a", b"1")]
@@ -56,7 +56,7 @@ def test_a_frame_that_needs_no_reply_does_not_make_the_node_count_as_silent(
 ) -> None:
     node = cluster.leader
     connection = connect(cluster)
-    connection.queue_notice(watch_frames.encode_credit(1, 8))
+    connection.queue_notice(envelope.encode_credit(1, 8))
     connection.send_queued()
     node.wait_for(lambda: len(node.watch_frames) > 0)
     assert not connection.is_silent(time.monotonic() + 2 * SILENCE_S_MAX)

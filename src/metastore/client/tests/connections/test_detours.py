@@ -10,7 +10,7 @@ from metastore import Client, Unavailable
 from metastore.client.connections import discovery
 from metastore.testing.waiting import eventually
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.framing import ErrorCode
+from metastore.transport.protocol.envelope import ErrorCode
 
 NOBODY = "tcp://127.0.0.1:9"  # where nothing listens
 

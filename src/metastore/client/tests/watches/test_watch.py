@@ -23,8 +23,8 @@ from metastore.client.connections import connection, watch_manager, watch_state
 from metastore.client.tests.fake_node import ARRIVES_S
 from metastore.client.tests.scripted_watches import put, send_events, watches
 from metastore.client.tests.watching_clients import WAIT_S, client_of, keys, wait_until
-from metastore.transport.protocol import envelope, watch_frames
-from metastore.transport.protocol.watch_frames import WatchFlag
+from metastore.transport.protocol import envelope
+from metastore.transport.protocol.envelope import WatchFlag
 
 
 def test_puts_and_deletions_are_delivered_as_events_with_the_previous_value(cluster: Any) -> None:
@@ -119,7 +119,7 @@ def test_a_compacted_watch_delivers_earlier_events_before_it_raises_compacted(cl
     node = cluster.leader
     with client_of(node) as client, client.watch("a", start_revision=3) as watch:
         send_events(node, 4, put(b"a", 4))
-        node.push(watch_frames.encode_canceled(watches(node)[-1].request_id, 9, "compacted"))
+        node.push(envelope.encode_canceled(watches(node)[-1].request_id, 9, "compacted"))
         wait_until(client, lambda: watch._stream.error is not None)
         assert keys(watch, 1) == [b"a"]
         for _ in range(2):
@@ -138,7 +138,7 @@ def test_an_event_that_arrives_together_with_a_compaction_is_read_first(
         def receive_both(*_: object) -> bool:
             if stream.error is None:
                 event = ((b"a", b"", 5, 5, 1, 0), None)
-                stream.on_events(watch_frames.Events(1, 5, b"x", is_fragment=False), [event])
+                stream.on_events(envelope.Events(1, 5, b"x", is_fragment=False), [event])
                 stream.error = Compacted("compacted", 9)
             return True
 
@@ -153,7 +153,7 @@ def test_a_watch_moves_to_another_node_when_its_node_cancels_the_watch(make_clus
     with client_of(cluster[1]) as client, client.watch("a", start_revision=3) as watch:
         client.admin.known_nodes()
         request_id = watches(cluster[1])[-1].request_id
-        cluster[1].push(watch_frames.encode_canceled(request_id, 0, "the node is stopping"))
+        cluster[1].push(envelope.encode_canceled(request_id, 0, "the node is stopping"))
         wait_until(client, lambda: "the node is stopping" in watch.trouble)
         wait_until(client, lambda: watch.trouble == "")
     assert len(watches(cluster[1])) == len(watches(cluster[2])) == 1
@@ -179,7 +179,7 @@ def test_a_watch_that_is_not_accepted_in_time_raises_unavailable_and_is_cancelle
         with pytest.raises(Unavailable, match="no node serves the watch"):
             client.watch("a", timeout_s=0.1)
         client.get("a")
-        canceled = watch_frames.Cancel(watches(node)[0].request_id)
+        canceled = envelope.Cancel(watches(node)[0].request_id)
         node.wait_for(lambda: canceled in node.watch_frames)
 
 
@@ -227,8 +227,8 @@ def test_watches_of_one_connection_get_their_own_events(cluster: Any) -> None:
         first_id = watches(node)[-1].request_id
         with client.watch("b") as second:
             send_events(node, 5, put(b"b", 5))
-            events = watch_frames.encode_event_list([put(b"a", 6)])
-            node.push(watch_frames.encode_events(first_id, 6, events))
+            events = envelope.encode_event_list([put(b"a", 6)])
+            node.push(envelope.encode_events(first_id, 6, events))
             assert (keys(first, 1), keys(second, 1)) == ([b"a"], [b"b"])
             client.put("c", "1")
     assert len(set(node.watchers.values())) == 1
@@ -245,7 +245,7 @@ def test_closing_a_watch_ends_its_iteration_and_cancels_the_watch_at_the_node(cl
         watch.close()
         reader.join(WAIT_S)
         assert not reader.is_alive()
-        canceled = watch_frames.Cancel(watches(node)[0].request_id)
+        canceled = envelope.Cancel(watches(node)[0].request_id)
         node.wait_for(lambda: canceled in node.watch_frames)
         assert list(watch) == []
 

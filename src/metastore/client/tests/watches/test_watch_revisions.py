@@ -7,7 +7,7 @@ from metastore import Revision
 from metastore.client.connections import watch_state
 from metastore.client.tests.scripted_watches import put, send_events, watches
 from metastore.client.tests.watching_clients import client_of, keys, wait_until
-from metastore.transport.protocol import watch_frames
+from metastore.transport.protocol import envelope
 
 
 def test_a_watch_resumes_after_the_revision_of_the_last_progress_report(cluster: Any) -> None:
@@ -71,17 +71,17 @@ def test_fragments_of_a_revision_are_joined_despite_a_progress_report_in_between
 def test_an_empty_list_of_events_ends_the_fragments_of_a_revision() -> None:
     stream = watch_state.WatchState(b"a", b"z", 4, 0)
     for revision, events in ((3, [put(b"b", 4)]), (4, [])):
-        data = watch_frames.encode_event_list(events)
-        stream.on_events(watch_frames.Events(1, revision, data, bool(events)), events)
+        data = envelope.encode_event_list(events)
+        stream.on_events(envelope.Events(1, revision, data, bool(events)), events)
     assert stream.take()[0] == watch_state.Batch(4, [put(b"b", 4)])
 
 
 def test_a_progress_report_between_fragments_does_not_skip_their_events() -> None:
     stream = watch_state.WatchState(b"a", b"z", 4, 0)
     events = [put(b"b", 4), put(b"c", 5)]
-    frame = watch_frames.Events(1, 4, watch_frames.encode_event_list(events), True)
+    frame = envelope.Events(1, 4, envelope.encode_event_list(events), True)
     stream.on_events(frame, events)
-    stream.on_events(watch_frames.Events(1, 4, b"", False), ())
+    stream.on_events(envelope.Events(1, 4, b"", False), ())
     assert stream.next_revision == 4
 
 
@@ -103,7 +103,7 @@ def test_credit_for_fragments_is_returned_before_the_revision_is_complete(cluste
     node = cluster.leader
 
     def credit() -> int:
-        return sum(f.credit for f in node.watch_frames if isinstance(f, watch_frames.Credit))
+        return sum(f.credit for f in node.watch_frames if isinstance(f, envelope.Credit))
 
     with client_of(node) as client, client.watch("a", "z"):
         for number in range(3):
@@ -116,7 +116,7 @@ def test_credit_is_returned_only_for_events_that_were_read(cluster: Any) -> None
     half = watch_state.CREDIT_FRAMES // 2
 
     def credits() -> list[int]:
-        return [f.credit for f in node.watch_frames if isinstance(f, watch_frames.Credit)]
+        return [f.credit for f in node.watch_frames if isinstance(f, envelope.Credit)]
 
     with client_of(node) as client, client.watch("a", "z") as watch:
         for number in range(watch_state.CREDIT_FRAMES):
@@ -134,7 +134,7 @@ def test_a_watch_with_progress_yields_only_the_newest_progress_report(cluster: A
     node = cluster.leader
     with client_of(node) as client, client.watch("a", progress=True) as watch:
         watch.ask_progress()
-        node.wait_for(lambda: isinstance(node.watch_frames[-1], watch_frames.ProgressRequest))
+        node.wait_for(lambda: isinstance(node.watch_frames[-1], envelope.ProgressRequest))
         send_events(node, 8)
         send_events(node, 9)
         wait_until(client, lambda: watch._stream.next_revision == 10)
@@ -146,7 +146,7 @@ def test_a_progress_request_is_repeated_after_a_reconnect(cluster: Any) -> None:
     node = cluster.leader
 
     def requests() -> int:
-        return sum(isinstance(f, watch_frames.ProgressRequest) for f in node.watch_frames)
+        return sum(isinstance(f, envelope.ProgressRequest) for f in node.watch_frames)
 
     with client_of(node) as client, client.watch("a", progress=True) as watch:
         watch.ask_progress()
@@ -175,7 +175,7 @@ def test_a_watch_resumes_on_a_new_connection_after_malformed_events(cluster: Any
     node = cluster.leader
     with client_of(node) as client, client.watch("a", start_revision=4) as watch:
         request_id = watches(node)[-1].request_id
-        node.push(watch_frames.encode_events(request_id, 9, b"\xc1"))
+        node.push(envelope.encode_events(request_id, 9, b"\xc1"))
         wait_until(client, lambda: len(watches(node)) == 2)
         assert watches(node)[1].start_revision == 4
         send_events(node, 5, put(b"a", 5))

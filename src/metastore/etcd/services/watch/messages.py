@@ -10,7 +10,7 @@ from typing import Any
 from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.protocol.messages import mvcc, rpc
-from metastore.transport.protocol.watch_frames import WatchEvent
+from metastore.transport.protocol.envelope import WatchEvent
 
 # For responses that belong to no watch: refusals, and progress of the whole stream.
 INVALID_WATCH_ID = -1

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any
 
+from metastore.base.etcd_options import PROGRESS_MS
 from metastore.client.connections.watch_state import Batch
 from metastore.etcd.calls import ApiError
 from metastore.etcd.failures import WatchCompacted
@@ -20,8 +21,7 @@ from metastore.etcd.node_client import NodeClient
 from metastore.etcd.protocol.messages import rpc
 from metastore.etcd.services.watch import messages
 from metastore.etcd.services.watch.messages import FRAGMENT_BYTES_MAX, EventEncoder
-from metastore.transport.protocol.etcd_options import PROGRESS_MS
-from metastore.transport.protocol.watch_frames import WatchEvent, WatchFlag
+from metastore.transport.protocol.envelope import WatchEvent, WatchFlag
 
 NEVER_COMPACTED = -1  # the compacted revision of a new etcd
 OPENING_S_MAX = 7.0  # for a node to accept a watch

@@ -9,8 +9,8 @@ from metastore.etcd.protocol.messages import rpc
 from metastore.etcd.tests.services.engine_link import CALLER, PLAY_S, EngineLink
 from metastore.etcd.tests.services.watch_link import LinkedWatch
 from metastore.transport.protocol import schema
+from metastore.transport.protocol.envelope import WatchFlag
 from metastore.transport.protocol.schema import Op, Operation
-from metastore.transport.protocol.watch_frames import WatchFlag
 
 
 class LineLink(EngineLink):

@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
+from metastore.base.etcd_options import ETCD_VERSION
 from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.tests.web.web_serving import Served, served
 from metastore.transport.protocol.envelope import ReadLevel
-from metastore.transport.protocol.etcd_options import ETCD_VERSION
 
 TIMED_OUT = "etcdserver: request timed out"
 LATE = ApiError(Status.UNAVAILABLE, TIMED_OUT)

@@ -16,7 +16,7 @@ from metastore.testing.simulator.clients.environment import Network
 from metastore.testing.simulator.clients.observations import Sightings
 from metastore.testing.simulator.clients.records import PREFIX, WatchRecord
 from metastore.testing.simulator.simulation import Simulation, Violation
-from metastore.transport.protocol.watch_frames import WatchFlag
+from metastore.transport.protocol.envelope import WatchFlag
 
 STAY_S_MAX = 4.0  # seconds with one connection, until the watcher continues as a new client
 PROGRESS_S = 0.5  # seconds between two progress requests

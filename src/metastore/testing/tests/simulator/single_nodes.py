@@ -12,7 +12,7 @@ from metastore.engines.memory.store import MemoryStore
 from metastore.testing.simulator.client_network import ClientNetwork, SimulatedClients
 from metastore.testing.simulator.network import Links, NetworkConditions, address_of
 from metastore.testing.simulator.simulation import Event, Simulation
-from metastore.transport.protocol import envelope, schema, watch_frames
+from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ErrorCode, MemberAddresses, ReadLevel
 
 TERM = 7
@@ -77,7 +77,7 @@ class SingleNode:
         self.owner, self.node_id = owner, node_id
         self.server = SimulatedClients(owner.network, address_of(node_id, "client"))
         self.server.on_arrival = self._take_in
-        self.watches: dict[tuple[bytes, int], watch_frames.Watch] = {}
+        self.watches: dict[tuple[bytes, int], envelope.WatchRequest] = {}
 
     def publish(self, events: list[Any]) -> None:
         for (identity, request_id), watch in self.watches.items():
@@ -97,17 +97,17 @@ class SingleNode:
             members = owner.members()
             welcome = (frame.request_id, 1, self.node_id, owner.leader_id, members)
             return [envelope.encode_welcome(*welcome)]
-        if isinstance(frame, watch_frames.Watch):
+        if isinstance(frame, envelope.WatchRequest):
             self.watches[identity, frame.request_id] = frame
             past: Iterator[Any] = iter(())
             if frame.start_revision:
                 past = owner.store.history(frame.start_revision, owner.store.revision)
-            watched = watch_frames.encode_watched(frame.request_id, owner.store.revision)
+            watched = envelope.encode_watched(frame.request_id, owner.store.revision)
             return [watched, *frames_of(frame, frame.request_id, list(past))]
-        if isinstance(frame, watch_frames.Cancel):
+        if isinstance(frame, envelope.Cancel):
             self.watches.pop((identity, frame.request_id), None)
-        if isinstance(frame, watch_frames.ProgressRequest):
-            return [watch_frames.encode_events(frame.request_id, owner.store.revision)]
+        if isinstance(frame, envelope.ProgressRequest):
+            return [envelope.encode_events(frame.request_id, owner.store.revision)]
         return [] if not isinstance(frame, envelope.Request) else self._serve(frame)
 
     def _serve(self, request: envelope.Request) -> list[bytes]:
@@ -127,7 +127,7 @@ class SingleNode:
         return [] if act else [envelope.encode_results_frame(request.request_id, reply, TERM)]
 
 
-def frames_of(watch: watch_frames.Watch, request_id: int, events: list[Any]) -> list[bytes]:
+def frames_of(watch: envelope.WatchRequest, request_id: int, events: list[Any]) -> list[bytes]:
     """Returns one frame for each revision with events that match the watch."""
     by_revision: dict[int, list[Any]] = {}
     for event in events:
@@ -136,6 +136,6 @@ def frames_of(watch: watch_frames.Watch, request_id: int, events: list[Any]) -> 
         if is_in:
             by_revision.setdefault(event[0][3], []).append((event[0], None))
     return [
-        watch_frames.encode_events(request_id, revision, watch_frames.encode_event_list(found))
+        envelope.encode_events(request_id, revision, envelope.encode_event_list(found))
         for revision, found in by_revision.items()
     ]

@@ -8,18 +8,94 @@ But libzmq's only I/O thread reports the closing of that connection next, with i
 import errno
 import logging
 import struct
+import time
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any
 
 import zmq
+from zmq.utils import z85
 
 from metastore.transport import limits
-from metastore.transport.encryption.connection_guard import UNKNOWN_ADDRESS, ConnectionGuard
-from metastore.transport.encryption.curve_keys import PEER_DOMAIN
-from metastore.transport.refusals import Counts, Refusals
+from metastore.transport.connection_guard import UNKNOWN_ADDRESS, ConnectionGuard
+from metastore.transport.encryption.curve_keys import KEY_BYTES, PEER_DOMAIN
+from metastore.transport.limits import (
+    REFUSAL_REASONS_MAX,
+    STRANGERS_FORGOTTEN_SECONDS,
+    STRANGERS_MAX,
+)
 from metastore.transport.socket_thread import Died, SocketThread
 from metastore.transport.sockets import NOBLOCK, Context, Socket, close_monitor, open_monitor
+
+OTHER_REASON = "other"
+Counts = dict[str, dict[str, int]]
+
+_log = logging.getLogger("metastore.transport.handshakes")
+
+
+class Refusals:
+    """The refused connections of one thread. `clock` returns seconds."""
+
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        self._clock = clock
+        self._counts: dict[tuple[str, str], int] = {}
+        self._logged: set[tuple[str, str, str]] = set()
+        self._full_since: float | None = None
+
+    def count(self, domain: str, reason: str) -> None:
+        """Counts one refused connection without logging the refusal.
+        `domain` is the socket: "peer", "client", "status" or "snapshot"."""
+        key = (domain, reason)
+        if key not in self._counts and len(self._counts) >= REFUSAL_REASONS_MAX:
+            key = (domain, OTHER_REASON)
+        self._counts[key] = self._counts.get(key, 0) + 1
+
+    def note(
+        self, domain: str, peer: str, reason: str, address: str = "", level: int = logging.WARNING
+    ) -> None:
+        """Counts one refused connection. Logs the refusal if the same domain, `peer` and reason
+        were not logged before. `peer` is the public key or the address of the connecting side."""
+        self.count(domain, reason)
+        entry = (domain, peer, reason)
+        if entry in self._logged or not self._has_room():
+            return
+        self._logged.add(entry)
+        where = f" at {address}" if address and address != peer else ""
+        _log.log(
+            level,
+            "refused a connection to the %s socket from %s%s: %s",
+            domain,
+            peer,
+            where,
+            reason,
+        )
+
+    def _has_room(self) -> bool:
+        """Returns whether another refusal may be logged.
+
+        A client with a new key for each attempt fills the set of logged refusals. Then nothing is
+        logged for STRANGERS_FORGOTTEN_SECONDS. After that time the set is cleared, so that real
+        configuration mistakes appear in the log again.
+        """
+        if len(self._logged) < STRANGERS_MAX:
+            return True
+        if self._full_since is None:
+            self._full_since = self._clock()
+            _log.warning("refused many others: for a while they are only counted")
+        elif self._clock() - self._full_since >= STRANGERS_FORGOTTEN_SECONDS:
+            self._logged.clear()
+            self._full_since = None
+            return True
+        return False
+
+    def as_dict(self) -> Counts:
+        """Returns {domain: {reason: number of connections}}, a copy. Any thread may call this."""
+        result: Counts = {}
+        for (domain, reason), count in self._counts.copy().items():
+            result.setdefault(domain, {})[reason] = count
+        return result
+
 
 # Both cases have one reason, because a race decides which of them the node sees. A plaintext client
 # that reads this node's greeting first closes the connection before the node has read the client's
@@ -182,3 +258,110 @@ def _reason_of(value: int) -> str:
     if value == _MECHANISM_MISMATCH:
         return PLAINTEXT
     return OTHER_SERVER_KEY if value == _CRYPTOGRAPHIC else BROKEN_HANDSHAKE
+
+
+ZAP_ENDPOINT = "inproc://zeromq.zap.01"
+VERSION = b"1.0"
+
+BROKEN = "the check of keys failed"
+NOT_CURVE = "it does not use a key"
+MALFORMED = "malformed"
+
+_ALLOWED, _REFUSED, _FAILED = b"200", b"400", b"500"
+_QUESTION_FRAMES = 8  # number of frames before the credentials
+_TEXT_BYTES_MAX = 255
+
+Allow = Callable[[str, str], str]
+"""(domain, public key in Z85) -> "" if the key is allowed, else the reason of the refusal. The
+handler's thread calls this function, so it must not block."""
+
+_log = logging.getLogger("metastore.transport.handshakes")
+
+
+class ZapHandler:
+    """Answers the requests of libzmq from its construction until `close`.
+
+    The user id of an accepted connection is its public key in Z85. A refused client does not
+    receive the reason of the refusal. `died` is called if an exception ends the handler's thread.
+    The constructor raises zmq.ZMQError if the context already has a handler.
+    """
+
+    def __init__(self, context: Context, allow: Allow, died: Died) -> None:
+        self._allow = allow
+        self._refusals = Refusals()
+        self._router = context.socket(zmq.ROUTER)
+        self._router.setsockopt(zmq.LINGER, 0)
+        # Without limits for the queues, because a lost request would block its connection.
+        self._router.setsockopt(zmq.RCVHWM, 0)
+        self._router.setsockopt(zmq.SNDHWM, 0)
+        try:
+            self._router.bind(ZAP_ENDPOINT)
+        except zmq.ZMQError:
+            self._router.close(0)
+            raise
+        self._thread = SocketThread(
+            context, self._router, "keys", self._serve, died, finish=self._release_address
+        )
+        self._thread.start()
+
+    def counters(self) -> Counts:
+        """Returns {domain: {reason: number of refused connections}}, a copy. Any thread may call
+        this."""
+        return self._refusals.as_dict()
+
+    def close(self) -> None:
+        """Stops the thread. New connections are then refused, but open connections stay open. The
+        same context can have a new handler at once. Safe to call twice."""
+        self._thread.close()
+
+    def _release_address(self) -> None:
+        # Without this call, libzmq would release the address late. A new handler could then not
+        # bind it.
+        self._router.unbind(ZAP_ENDPOINT)
+
+    def _serve(self) -> None:
+        for _ in range(limits.ZAP_QUESTIONS_PER_TURN):
+            try:
+                question = self._router.recv_multipart(zmq.NOBLOCK)
+            except zmq.Again:
+                return
+            answer = self._answer_or_none(question)
+            if answer is None:
+                self._refusals.count("", MALFORMED)
+                continue
+            try:
+                self._router.send_multipart(answer, zmq.NOBLOCK)
+            except zmq.Again:  # cannot happen, because the queue has no limit
+                self._refusals.count("", "unanswered")
+
+    def _answer_or_none(self, question: Sequence[bytes]) -> list[bytes] | None:
+        """Returns the frames of the reply, or None if the request is too malformed to answer."""
+        if len(question) < 4 or question[1] != b"":
+            return None
+        head = [*question[:2], VERSION, question[3]]
+        if len(question) < _QUESTION_FRAMES or question[2] != VERSION:
+            return [*head, _FAILED, b"malformed question", b"", b""]
+        domain, address = (frame.decode("utf-8", "replace") for frame in question[4:6])
+        mechanism, credentials = question[7], question[8:]
+        if mechanism != b"CURVE":
+            self._refusals.note(domain, address, NOT_CURVE)
+            return [*head, _REFUSED, NOT_CURVE.encode(), b"", b""]
+        if len(credentials) != 1 or len(credentials[0]) != KEY_BYTES:
+            return [*head, _FAILED, b"malformed key", b"", b""]
+        key = z85.encode(credentials[0])
+        reason = self._why_not(domain, key.decode("ascii"), address)
+        if reason:
+            text = reason.encode("utf-8", "replace")[:_TEXT_BYTES_MAX]
+            return [*head, _REFUSED, text, b"", b""]
+        return [*head, _ALLOWED, b"", key, b""]
+
+    def _why_not(self, domain: str, key: str, address: str) -> str:
+        """Returns "" if the key is allowed, else logs and returns the reason of the refusal."""
+        try:
+            reason = self._allow(domain, key)
+        except Exception:  # if the check fails, the key is refused, and the thread continues
+            _log.exception("the check of a key for the %s socket failed", domain)
+            reason = BROKEN
+        if reason:
+            self._refusals.note(domain, f"key {key}", reason, address)
+        return reason
