@@ -11,11 +11,10 @@ from struct import Struct
 from struct import error as StructError
 from typing import Protocol
 
-from metastore.engines.auth.tables import decode_owner, encode_owner
 from metastore.engines.contract import LeaseChange, StorageDamaged
 from metastore.engines.error_results import TOO_MANY_LEASES, TTL_TOO_LARGE
+from metastore.engines.meta_rows import decode_owner, encode_owner, in_order
 from metastore.engines.records import Sliced
-from metastore.engines.snapshots.background import in_order
 from metastore.transport.protocol.schema import (
     LEASE_EXISTS,
     LEASE_NOT_FOUND,
@@ -34,19 +33,19 @@ SHARED_LEASES_EXTRA = 50_000  # so that keys with a TTL cannot use up the leases
 EMPTIED_AT_ONCE = 2_000  # leases; part of the rules of the replicated state
 CHOSEN_LEASE_MIN = 1 << 53  # ids that the store chooses are at least this large, as in etcd
 
-LEASE_FACT = b"lease/"
-LEASED_FACT = b"leased/"
+LEASE_ROW = b"lease/"
+LEASED_ROW = b"leased/"
 
 _OK = int(Code.OK)
 _NOT_FOUND: Result = (int(Code.NOT_FOUND), LEASE_NOT_FOUND)
 _ID = Struct(">q")
 _LEASE = Struct(">qqqB")
 _STAMP = Struct(">qqq")
-_IS_OWN, _HAS_STAMP = 1, 2  # the flags in the fact of a lease
+_IS_OWN, _HAS_STAMP = 1, 2  # the flags in the meta row of a lease
 _U64 = (1 << 64) - 1
 
 
-class Lease:
+class StoredLease:
     """One lease.
 
     `renewed_at` is the index of the log entry that granted the lease or last renewed it. This index
@@ -94,16 +93,17 @@ class Lease:
 class Leases:
     """The table of leases; implements mvcc.LeaseKeys.
 
-    Each call of `facts` begins a new moment. Another thread may still read the Lease objects of
-    earlier moments, so these objects never change. Before a change, a copy replaces the object."""
+    Each call of `meta_rows` begins a new moment. Another thread may still read the StoredLease
+    objects of earlier moments, so these objects never change. Before a change, a copy replaces the
+    object."""
 
     def __init__(self) -> None:
-        self._leases: dict[int, Lease] = {}
+        self._leases: dict[int, StoredLease] = {}
         self._moment = 0
         # {lease id: seconds left, or 0 if the lease is gone}, in the order of the last changes. The
         # lease clock of the node takes these changes.
         self._changes: dict[int, int] = {}
-        self.changed_facts: dict[bytes, bytes | None] | None = None  # None if not collected
+        self.changed_rows: dict[bytes, bytes | None] | None = None  # None if not collected
         self.emptied: list[int] = []  # a heap that includes all own leases without a key
         self.next_owner: str | None = None  # of the leases that are added from now on
         # The leases that the next stamp must examine. None stands for all, and needs no memory.
@@ -112,7 +112,7 @@ class Leases:
     def __len__(self) -> int:
         return len(self._leases)
 
-    def get(self, lease: int) -> Lease | None:
+    def get(self, lease: int) -> StoredLease | None:
         return self._leases.get(lease)
 
     def ids(self) -> list[int]:
@@ -136,8 +136,8 @@ class Leases:
         place, is_there = _find(keys, key)
         if not is_there:
             keys.insert(place, key)
-        if self.changed_facts is not None:
-            self.changed_facts[leased_fact(lease, key)] = b""
+        if self.changed_rows is not None:
+            self.changed_rows[leased_row(lease, key)] = b""
 
     def detach(self, lease: int, key: bytes) -> None:
         changed = self._to_change(lease)
@@ -146,8 +146,8 @@ class Leases:
             del changed.keys[place]
         if changed.is_emptied:
             heappush(self.emptied, lease)
-        if self.changed_facts is not None:
-            self.changed_facts[leased_fact(lease, key)] = None
+        if self.changed_rows is not None:
+            self.changed_rows[leased_row(lease, key)] = None
 
     def detach_all(self, lease: int, keys: Sequence[bytes]) -> None:
         # One by one, a list would move all later keys for each key.
@@ -157,9 +157,9 @@ class Leases:
         kept[first:end] = [key for key in kept[first:end] if key not in gone]
         if self._leases[lease].is_emptied:
             heappush(self.emptied, lease)
-        if self.changed_facts is not None:
-            name = LEASED_FACT + _ID.pack(lease)
-            self.changed_facts.update((name + key, None) for key in keys)
+        if self.changed_rows is not None:
+            name = LEASED_ROW + _ID.pack(lease)
+            self.changed_rows.update((name + key, None) for key in keys)
 
     @property
     def is_full(self) -> bool:
@@ -197,7 +197,7 @@ class Leases:
         """Adds a lease. `index` is the index of the entry that grants the lease.
 
         `index` is 0 if no entry of this log granted the lease."""
-        self._leases[lease] = added = Lease(ttl_s, index, 0, is_own, self.next_owner)
+        self._leases[lease] = added = StoredLease(ttl_s, index, 0, is_own, self.next_owner)
         added.moment = self._moment
         self._note(lease, added)
 
@@ -240,7 +240,7 @@ class Leases:
             if self._leases[lease].owner is not None and self._leases[lease].stamp is None:
                 stamped = self._to_change(lease)
                 stamped.stamp = now
-                self._note_fact(lease, stamped)
+                self._note_row(lease, stamped)
 
     def count_time(self, lease: int, now: Stamp) -> bool:
         """Subtracts the time since the stamp of a lease. Returns False if no time is left."""
@@ -258,12 +258,12 @@ class Leases:
         self._note(lease, kept)
         return True
 
-    def _to_change(self, lease: int) -> Lease:
+    def _to_change(self, lease: int) -> StoredLease:
         """Returns the object of an existing lease for a change."""
         kept = self._leases[lease]
         if kept.moment == self._moment:
             return kept
-        self._leases[lease] = copy = Lease(
+        self._leases[lease] = copy = StoredLease(
             kept.ttl_s, kept.renewed_at, kept.remaining_s, kept.is_own, kept.owner
         )
         copy.keys, copy.moment, copy.stamp = kept.keys[:], self._moment, kept.stamp
@@ -274,45 +274,45 @@ class Leases:
         self._changes.clear()
         return changes
 
-    # Facts: the stored form of the table
+    # Meta rows: the stored form of the table
 
-    def facts(self) -> Iterator[tuple[bytes, bytes]]:
-        """Returns the table as facts (name, value), by ascending name, as it is at this call.
+    def meta_rows(self) -> Iterator[tuple[bytes, bytes]]:
+        """Returns the table as meta rows (name, value), by ascending name, as it is at this call.
 
         Another thread may read the result while the table changes."""
         self._moment += 1
-        return _facts(dict(self._leases))
+        return _rows(dict(self._leases))
 
-    def load(self, facts: Iterable[tuple[bytes, bytes]]) -> None:
-        """Fills an empty table from facts, which can be in any order.
+    def load(self, meta_rows: Iterable[tuple[bytes, bytes]]) -> None:
+        """Fills an empty table from meta rows, which can be in any order.
 
-        `take_changes` then returns every lease. Raises StorageDamaged if a fact is invalid."""
+        `take_changes` then returns every lease. Raises StorageDamaged if a meta row is invalid."""
         leased: list[bytes] = []
         try:
-            for name, value in facts:
-                if name.startswith(LEASE_FACT):
-                    lease = _ID.unpack(name[len(LEASE_FACT) :])[0]
+            for name, value in meta_rows:
+                if name.startswith(LEASE_ROW):
+                    lease = _ID.unpack(name[len(LEASE_ROW) :])[0]
                     self._leases[lease] = _decode(value)
                 else:
-                    leased.append(name[len(LEASED_FACT) :])
+                    leased.append(name[len(LEASED_ROW) :])
             for name in sorted(leased):
                 self._leases[_ID.unpack_from(name)[0]].keys.append(name[_ID.size :])
         except (KeyError, StructError, ValueError):
-            raise StorageDamaged(f"a fact that is no lease: {name!r}") from None
+            raise StorageDamaged(f"a meta row that is no lease: {name!r}") from None
         self._changes = {lease: kept.to_live_s for lease, kept in sorted(self._leases.items())}
         self.emptied = [lease for lease in self._changes if self._leases[lease].is_emptied]
 
-    def _note(self, lease: int, kept: Lease | None) -> None:
+    def _note(self, lease: int, kept: StoredLease | None) -> None:
         self._changes.pop(lease, None)  # the new change must be the last one in the dict
         self._changes[lease] = 0 if kept is None else kept.to_live_s
         if self._unstamped is not None:
             (self._unstamped.discard if kept is None else self._unstamped.add)(lease)
-        self._note_fact(lease, kept)
+        self._note_row(lease, kept)
 
-    def _note_fact(self, lease: int, kept: Lease | None) -> None:
-        if self.changed_facts is not None:
+    def _note_row(self, lease: int, kept: StoredLease | None) -> None:
+        if self.changed_rows is not None:
             value = None if kept is None else _encode(kept)
-            self.changed_facts[LEASE_FACT + _ID.pack(lease)] = value
+            self.changed_rows[LEASE_ROW + _ID.pack(lease)] = value
 
 
 class KeysOfLeases(Protocol):
@@ -408,18 +408,19 @@ class LeaseOperations:
         self._leases.remove(lease)
 
 
-def leased_fact(lease: int, key: bytes) -> bytes:
-    """Returns the name of the fact that the key is attached to the lease. Its value is empty."""
-    return LEASED_FACT + _ID.pack(lease) + key
+def leased_row(lease: int, key: bytes) -> bytes:
+    """Returns the name of the meta row that the key is attached to the lease. Its value is
+    empty."""
+    return LEASED_ROW + _ID.pack(lease) + key
 
 
-def _facts(leases: Mapping[int, Lease]) -> Iterator[tuple[bytes, bytes]]:
+def _rows(leases: Mapping[int, StoredLease]) -> Iterator[tuple[bytes, bytes]]:
     names = list(in_order(map(_ID.pack, leases)))
     for name in names:
-        yield LEASE_FACT + name, _encode(leases[_ID.unpack(name)[0]])
+        yield LEASE_ROW + name, _encode(leases[_ID.unpack(name)[0]])
     for name in names:
         for key in leases[_ID.unpack(name)[0]].keys:
-            yield LEASED_FACT + name + key, b""
+            yield LEASED_ROW + name + key, b""
 
 
 def _find(keys: Sequence[bytes], key: bytes) -> tuple[int, bool]:
@@ -444,17 +445,17 @@ def _elapsed_ms(stamp: Stamp, now: Stamp, *, trusts_wall_clock: bool) -> int:
     return now.wall_ms - stamp.wall_ms if trusts_wall_clock else 0
 
 
-def _encode(lease: Lease) -> bytes:
+def _encode(lease: StoredLease) -> bytes:
     stamp = b"" if lease.stamp is None else _STAMP.pack(*lease.stamp)
     flags = (_IS_OWN if lease.is_own else 0) | (_HAS_STAMP if stamp else 0)
     numbers = _LEASE.pack(lease.ttl_s, lease.renewed_at, lease.remaining_s, flags)
     return numbers + stamp + encode_owner(lease.owner)
 
 
-def _decode(value: bytes) -> Lease:
+def _decode(value: bytes) -> StoredLease:
     """Raises StructError or ValueError if `_encode` has not made the value."""
     ttl_s, renewed_at, remaining_s, flags = _LEASE.unpack_from(value)
-    lease, end = Lease(ttl_s, renewed_at, remaining_s, bool(flags & _IS_OWN)), _LEASE.size
+    lease, end = StoredLease(ttl_s, renewed_at, remaining_s, bool(flags & _IS_OWN)), _LEASE.size
     if flags & _HAS_STAMP:
         lease.stamp = Stamp(*_STAMP.unpack_from(value, end))
         end += _STAMP.size

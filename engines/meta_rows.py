@@ -1,12 +1,19 @@
-"""The single values of the state machine (revisions, sizes and alarms), stored as one fact."""
+"""The single values of the state machine (revisions, sizes and alarms), stored as one meta row."""
 
-from typing import NamedTuple
+from collections.abc import Iterable, Iterator
+from heapq import merge
+from itertools import islice
+from typing import NamedTuple, TypeAlias
 
 import msgpack
 
 from metastore.engines.contract import StorageDamaged
 
-SCALARS_FACT = b"scalars"
+MetaRow: TypeAlias = tuple[bytes, bytes]
+"""(name, value)"""
+
+SORTED_AT_ONCE = 2_000  # items; no other thread can run while they are sorted
+SCALARS_ROW = b"scalars"
 _TYPES = (int, int, int, int, tuple, tuple)
 
 
@@ -33,4 +40,23 @@ def decode_scalars(value: bytes) -> Scalars:
             return Scalars(*scalars)
     except Exception:
         pass
-    raise StorageDamaged(f"{value!r} is not the fact {SCALARS_FACT!r}")
+    raise StorageDamaged(f"{value!r} is not the meta row {SCALARS_ROW!r}")
+
+
+def encode_owner(owner: str | None) -> bytes:
+    """Returns the end of the meta row of a lease or a session."""
+    return b"" if owner is None else b"@" + owner.encode()
+
+
+def decode_owner(data: bytes) -> str | None:
+    """Raises ValueError if `encode_owner` has not made the data."""
+    if data[:1] not in (b"", b"@"):
+        raise ValueError(data)
+    return data[1:].decode() if data else None
+
+
+def in_order(items: Iterable[bytes]) -> Iterator[bytes]:
+    """Returns the items in ascending order. Sorts in small steps, so that other threads can run in
+    between. Sorting all ids of a large table at once would block every thread."""
+    rest = iter(items)
+    return merge(*iter(lambda: sorted(islice(rest, SORTED_AT_ONCE)), []))

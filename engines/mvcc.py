@@ -116,7 +116,7 @@ class KeySpace:
         self.unreported: KeySpan | None = None
         self.compaction_pauses = 0  # the number of readers that still need the old versions
         # The limit of the read-only request that is being served; None while entries are applied.
-        self.room: ResponseBudget | None = None
+        self.budget: ResponseBudget | None = None
         self.cursors: Cursors = {}
         self._physically_compacted = 0
         self._is_compaction_urgent = False
@@ -249,14 +249,14 @@ class KeySpace:
         """Carries out a RANGE or a FILTERED_RANGE. The result contains the records, not copies.
         With `may_encode`, the result can contain EncodedRecords.
 
-        Raises AnswerTooLarge if the operation reads more than `room` allows."""
+        Raises BudgetExceeded if the operation reads more than `budget` allows."""
         key, range_end, _, revision, flags = operation[1:6]
         if not (range_end or revision or flags) and key and operation[0] == _RANGE:
             record = self._get(key)
             if record is None:
                 return (0, self.revision, (), False, 0)
-            if self.room is not None:
-                self.room.take_one(record)
+            if self.budget is not None:
+                self.budget.take_one(record)
             return (0, self.revision, (record,), False, 1)
         if not key:
             return NO_KEY
@@ -264,9 +264,9 @@ class KeySpace:
             return IN_THE_FUTURE
         if 0 < revision < self.compacted_revision:
             return COMPACTED_AWAY
-        known, room = self._old_counts, self.room
+        known, budget = self._old_counts, self.budget
         return read_range(
-            self.records, operation, self.revision, known, room, may_encode=may_encode
+            self.records, operation, self.revision, known, budget, may_encode=may_encode
         )
 
     def txn(self, operation: Operation) -> Sliced[Result]:
@@ -316,7 +316,7 @@ class KeySpace:
         return not is_done
 
     def history(self, first: int, last: int, skipped: int = 0) -> Iterator[Event]:
-        """Yields the events with first <= revision <= last; see contract.Store.
+        """Yields the events with first <= revision <= last; see Store.
 
         The previous version in an event is None if the event is at or below the compacted revision.
         This holds even if the previous version is not yet physically deleted."""

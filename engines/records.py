@@ -14,7 +14,7 @@ Sliced: TypeAlias = Generator[None, None, T]
 """Work that may delete many keys. Each `next` carries out one slice. The generator returns the
 result, which does not depend on the size of the slices."""
 
-Place: TypeAlias = tuple[int, int]
+ChangePosition: TypeAlias = tuple[int, int]
 """A place in the list of changes: (revision, number of earlier changes of this revision)."""
 
 KeyValue: TypeAlias = tuple[bytes, bytes, int, int, int, int]
@@ -118,8 +118,8 @@ class Records(Protocol):
         ...
 
     def added_keys(
-        self, start: bytes, end: bytes | None, first: Place, changes_max: int
-    ) -> tuple[int, Place | None]:
+        self, start: bytes, end: bytes | None, first: ChangePosition, changes_max: int
+    ) -> tuple[int, ChangePosition | None]:
         """Returns how many live keys the changes from `first` on have added to the range. The
         number is negative if more keys were deleted than created.
 
@@ -175,3 +175,27 @@ class Records(Protocol):
 
         Versions that are compacted but not yet physically deleted are included."""
         ...
+
+
+def visible(versions: Iterable[KeyValue], compacted: int, revision: int) -> Iterator[KeyValue]:
+    """Yields the versions that are readable from `compacted` to `revision`.
+
+    For each key, these are the newest version at `compacted` and all later versions up to
+    `revision`. If the newest version at `compacted` is a tombstone from an earlier revision, it is
+    left out. `versions` must be in the order of Records.versions. The function holds at most two
+    versions in memory, because all versions of the store can belong to one key."""
+    # The newest version of the current key at `compacted`, among the versions read so far.
+    oldest: KeyValue | None = None
+    for record in versions:
+        changed = record[MOD]
+        if oldest is not None and (changed > compacted or record[KEY] != oldest[KEY]):
+            yield oldest
+            oldest = None
+        if changed > revision:
+            continue
+        if changed > compacted:
+            yield record
+        else:
+            oldest = record if record[VERSION] or changed == compacted else None
+    if oldest is not None:
+        yield oldest

@@ -1,6 +1,6 @@
 """Client sessions: a repeated command gets its first reply again and is not applied a second time.
 
-See §6.3 of the Raft dissertation. Sessions are part of the replicated state: they are opened,
+See §6.3 of the Raft dissertation. SessionTable are part of the replicated state: they are opened,
 closed and evicted in the order of the log, never by a clock. If a limit is exceeded, old sessions
 or replies are evicted. A repeated command whose reply was evicted is refused, never applied again.
 """
@@ -11,9 +11,8 @@ from struct import Struct
 from struct import error as StructError
 from typing import Final
 
-from metastore.engines.auth.tables import decode_owner, encode_owner
 from metastore.engines.contract import StorageDamaged
-from metastore.engines.snapshots.background import in_order
+from metastore.engines.meta_rows import decode_owner, encode_owner, in_order
 from metastore.transport.protocol.schema import (
     REPLY_TOO_LARGE,
     SESSION_ANSWERED,
@@ -28,8 +27,8 @@ REPLY_BYTES_MAX = 64 * 1024  # of one stored reply; a longer reply is replaced b
 KEPT_BYTES_MAX = 128 * 1024 * 1024  # of all sessions; above this, eviction as for SESSIONS_MAX
 KEPT_OVERHEAD_BYTES = 128  # memory that a stored reply needs in addition to its bytes
 
-SESSION_FACT = b"session/"
-REPLY_FACT = b"reply/"
+SESSION_ROW = b"session/"
+REPLY_ROW = b"reply/"
 
 _ID = Struct(">q")
 _REPLY_NAME = Struct(">qq")
@@ -47,11 +46,11 @@ _ANSWERED = _refusal(SESSION_ANSWERED)
 _TOO_LARGE = _refusal(REPLY_TOO_LARGE)
 
 
-class Session:
+class StoredSession:
     """One session with its stored replies by sequence number. `used` is the log position of the
     last use: (index of the entry, position within the entry). Sequence numbers lower than
     `answered_below` count as answered, and their replies are no longer stored. The object was
-    created at the moment `moment` of its table, see Sessions. `owner` is as for a Lease."""
+    created at the moment `moment` of its table, see SessionTable. `owner` is as for a Lease."""
 
     __slots__ = ("answered_below", "bytes_kept", "moment", "owner", "replies", "used")
 
@@ -66,18 +65,18 @@ class Session:
         self.moment = 0
 
 
-class Sessions:
+class SessionTable:
     """All sessions, from the least to the most recently used.
 
-    Each call of `facts` or `reply_facts` begins a new moment. Another thread may still read the
-    Session objects of earlier moments, so these objects never change. Before a change, a copy
+    Each call of `meta_rows` or `reply_rows` begins a new moment. Another thread may still read the
+    StoredSession objects of earlier moments, so these objects never change. Before a change, a copy
     replaces the object."""
 
     def __init__(self) -> None:
-        self._sessions: OrderedDict[int, Session] = OrderedDict()
+        self._sessions: OrderedDict[int, StoredSession] = OrderedDict()
         self._bytes_kept = 0
         self._moment = 0
-        self.changed_facts: dict[bytes, bytes | None] | None = None  # None if not collected
+        self.changed_rows: dict[bytes, bytes | None] | None = None  # None if not collected
 
     def __len__(self) -> int:
         return len(self._sessions)
@@ -86,7 +85,7 @@ class Sessions:
     def bytes_kept(self) -> int:
         return self._bytes_kept
 
-    def get(self, session_id: int) -> Session | None:
+    def get(self, session_id: int) -> StoredSession | None:
         return self._sessions.get(session_id)
 
     def open(self, session_id: int, used: tuple[int, int], owner: str | None) -> None:
@@ -94,7 +93,7 @@ class Sessions:
         log position of the operation."""
         session = self._to_change_or_none(session_id)
         if session is None:
-            session = self._sessions[session_id] = Session(owner)
+            session = self._sessions[session_id] = StoredSession(owner)
             session.moment = self._moment
             if len(self._sessions) > SESSIONS_MAX:
                 self._forget_oldest()
@@ -132,8 +131,8 @@ class Sessions:
         if len(reply) > REPLY_BYTES_MAX:
             reply = _NOT_KEPT
         self._put(session, sequence, reply)
-        if self.changed_facts is not None:
-            self.changed_facts[REPLY_FACT + _REPLY_NAME.pack(session_id, sequence)] = reply
+        if self.changed_rows is not None:
+            self.changed_rows[REPLY_ROW + _REPLY_NAME.pack(session_id, sequence)] = reply
         if len(session.replies) > REPLIES_MAX:
             self._drop_answered(session_id, session, min(session.replies) + 1)
             self._note(session_id, session)
@@ -142,79 +141,79 @@ class Sessions:
         while self._bytes_kept > KEPT_BYTES_MAX and len(self._sessions) > 1:
             self._forget_oldest()
 
-    # Conversion to and from facts
+    # Conversion to and from meta rows
 
-    def facts(self) -> Iterator[tuple[bytes, bytes]]:
-        """Returns the facts of the sessions, without the replies, in ascending order of their
-        names. The facts are as they are at this call. Another thread may read them."""
+    def meta_rows(self) -> Iterator[tuple[bytes, bytes]]:
+        """Returns the meta rows of the sessions, without the replies, in ascending order of their
+        names. The meta rows are as they are at this call. Another thread may read them."""
         return (
-            (SESSION_FACT + name, _encode(session)) for name, session in _by_name(self._freeze())
+            (SESSION_ROW + name, _encode(session)) for name, session in _by_name(self._freeze())
         )
 
-    def reply_facts(self) -> Iterator[tuple[bytes, bytes]]:
-        """Returns the facts of all stored replies, in ascending order of their names. The facts are
-        as they are at this call. Another thread may read them."""
+    def reply_rows(self) -> Iterator[tuple[bytes, bytes]]:
+        """Returns the meta rows of all stored replies, in ascending order of their names. The meta
+        rows are as they are at this call. Another thread may read them."""
         return (
-            (REPLY_FACT + name + sequence, session.replies[_ID.unpack(sequence)[0]])
+            (REPLY_ROW + name + sequence, session.replies[_ID.unpack(sequence)[0]])
             for name, session in _by_name(self._freeze())
             for sequence in in_order(map(_ID.pack, session.replies))
         )
 
-    def _freeze(self) -> Mapping[int, Session]:
+    def _freeze(self) -> Mapping[int, StoredSession]:
         """Returns the current sessions. They never change."""
         self._moment += 1
         return dict(self._sessions)
 
-    def load(self, facts: Iterable[tuple[bytes, bytes]]) -> None:
-        """Loads all sessions from `facts`, which can be in any order. There must be no sessions
-        before the call. Raises StorageDamaged if a fact is invalid."""
-        sessions: dict[int, Session] = {}
+    def load(self, meta_rows: Iterable[tuple[bytes, bytes]]) -> None:
+        """Loads all sessions from `meta_rows`, which can be in any order. There must be no sessions
+        before the call. Raises StorageDamaged if a meta row is invalid."""
+        sessions: dict[int, StoredSession] = {}
         replies: list[tuple[bytes, bytes]] = []
         try:
-            for name, value in facts:
-                if name.startswith(REPLY_FACT):
+            for name, value in meta_rows:
+                if name.startswith(REPLY_ROW):
                     replies.append((name, value))
                     continue
                 answered_below, *used = _SESSION.unpack_from(value)
                 owner = decode_owner(value[_SESSION.size :])
-                session = Session(owner, answered_below, (used[0], used[1]))
-                sessions[_ID.unpack(name[len(SESSION_FACT) :])[0]] = session
+                session = StoredSession(owner, answered_below, (used[0], used[1]))
+                sessions[_ID.unpack(name[len(SESSION_ROW) :])[0]] = session
             for name, value in sorted(replies):
-                session_id, sequence = _REPLY_NAME.unpack(name[len(REPLY_FACT) :])
+                session_id, sequence = _REPLY_NAME.unpack(name[len(REPLY_ROW) :])
                 self._put(sessions[session_id], sequence, value)
         except (KeyError, StructError, ValueError):
-            raise StorageDamaged(f"a fact that is no session: {name!r}") from None
+            raise StorageDamaged(f"a meta row that is no session: {name!r}") from None
         self._sessions = OrderedDict(sorted(sessions.items(), key=lambda item: item[1].used))
 
-    def _to_change_or_none(self, session_id: int) -> Session | None:
+    def _to_change_or_none(self, session_id: int) -> StoredSession | None:
         """Returns the object of a session for a change, or None if the session does not exist."""
         session = self._sessions.get(session_id)
         if session is None or session.moment == self._moment:
             return session
-        self._sessions[session_id] = copy = Session(
+        self._sessions[session_id] = copy = StoredSession(
             session.owner, session.answered_below, session.used
         )
         copy.replies, copy.bytes_kept = session.replies.copy(), session.bytes_kept
         copy.moment = self._moment
         return copy
 
-    def _put(self, session: Session, sequence: int, reply: bytes) -> None:
+    def _put(self, session: StoredSession, sequence: int, reply: bytes) -> None:
         session.replies[sequence] = reply
         cost = len(reply) + KEPT_OVERHEAD_BYTES
         session.bytes_kept += cost
         self._bytes_kept += cost
 
-    def _use(self, session_id: int, session: Session, used: tuple[int, int]) -> None:
+    def _use(self, session_id: int, session: StoredSession, used: tuple[int, int]) -> None:
         session.used = used
         self._sessions.move_to_end(session_id)
-        if self.changed_facts is not None:
-            self.changed_facts[SESSION_FACT + _ID.pack(session_id)] = _encode(session)
+        if self.changed_rows is not None:
+            self.changed_rows[SESSION_ROW + _ID.pack(session_id)] = _encode(session)
 
-    def _note(self, session_id: int, session: Session) -> None:
-        if self.changed_facts is not None:
-            self.changed_facts[SESSION_FACT + _ID.pack(session_id)] = _encode(session)
+    def _note(self, session_id: int, session: StoredSession) -> None:
+        if self.changed_rows is not None:
+            self.changed_rows[SESSION_ROW + _ID.pack(session_id)] = _encode(session)
 
-    def _drop_answered(self, session_id: int, session: Session, answered_below: int) -> None:
+    def _drop_answered(self, session_id: int, session: StoredSession, answered_below: int) -> None:
         replies = session.replies
         span = range(session.answered_below, answered_below)
         session.answered_below = answered_below
@@ -230,8 +229,8 @@ class Sessions:
             cost = len(reply) + KEPT_OVERHEAD_BYTES
             session.bytes_kept -= cost
             self._bytes_kept -= cost
-            if self.changed_facts is not None:
-                self.changed_facts[REPLY_FACT + _REPLY_NAME.pack(session_id, sequence)] = None
+            if self.changed_rows is not None:
+                self.changed_rows[REPLY_ROW + _REPLY_NAME.pack(session_id, sequence)] = None
 
     def _forget_oldest(self) -> None:
         self._forget(next(iter(self._sessions)))
@@ -239,16 +238,16 @@ class Sessions:
     def _forget(self, session_id: int) -> None:
         session = self._sessions.pop(session_id)
         self._bytes_kept -= session.bytes_kept
-        if self.changed_facts is not None:
+        if self.changed_rows is not None:
             for sequence in session.replies:
-                self.changed_facts[REPLY_FACT + _REPLY_NAME.pack(session_id, sequence)] = None
-            self.changed_facts[SESSION_FACT + _ID.pack(session_id)] = None
+                self.changed_rows[REPLY_ROW + _REPLY_NAME.pack(session_id, sequence)] = None
+            self.changed_rows[SESSION_ROW + _ID.pack(session_id)] = None
 
 
-def _by_name(sessions: Mapping[int, Session]) -> Iterator[tuple[bytes, Session]]:
+def _by_name(sessions: Mapping[int, StoredSession]) -> Iterator[tuple[bytes, StoredSession]]:
     for name in in_order(map(_ID.pack, sessions)):
         yield name, sessions[_ID.unpack(name)[0]]
 
 
-def _encode(session: Session) -> bytes:
+def _encode(session: StoredSession) -> bytes:
     return _SESSION.pack(session.answered_below, *session.used) + encode_owner(session.owner)

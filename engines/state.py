@@ -5,7 +5,7 @@ every replica and in every process. The code therefore uses no clock, no random 
 that depends on hashes.
 
 This module does not use the disk. A store keeps the `records` (all versions of all keys) and the
-*facts*. The facts are the rest of the state, as pairs of a name and a value in bytes:
+*meta rows*. The meta rows are the rest of the state, as pairs of a name and a value in bytes:
 
     auth/...                      auth/tables.py
     scalars                       revision, compacted revision, size, alarms, fenced replicas
@@ -22,14 +22,14 @@ from typing import Any, TypeAlias
 from metastore.engines.alarms import AlarmOperations, Alarms, allowed
 from metastore.engines.auth.authorizer import Authorizer
 from metastore.engines.auth.operations import AuthOperations
-from metastore.engines.auth.tables import ADMINISTRATOR, AUTH_FACT, AuthTables
+from metastore.engines.auth.tables import ADMINISTRATOR, AUTH_ROW, AuthTables
 from metastore.engines.contract import EntryUnreadable, LeaseChange, LogEntry, StorageDamaged
-from metastore.engines.leases import LEASE_FACT, LEASED_FACT, LeaseOperations, Leases
-from metastore.engines.meta_rows import SCALARS_FACT, Scalars, decode_scalars
+from metastore.engines.leases import LEASE_ROW, LEASED_ROW, LeaseOperations, Leases
+from metastore.engines.meta_rows import SCALARS_ROW, MetaRow, Scalars, decode_scalars
 from metastore.engines.mvcc import KeySpace
 from metastore.engines.reading.ranges import encode_read_results
 from metastore.engines.records import Records, Sliced, at_once
-from metastore.engines.sessions import REPLY_FACT, SESSION_FACT, Sessions
+from metastore.engines.sessions import REPLY_ROW, SESSION_ROW, SessionTable
 from metastore.transport.protocol.auth_ops import AS_TOKEN, USER_HEADERS
 from metastore.transport.protocol.schema import (
     ATOMIC_OPERATIONS,
@@ -45,7 +45,6 @@ from metastore.transport.protocol.schema import (
     is_read_only,
 )
 
-Fact: TypeAlias = tuple[bytes, bytes]
 # A function returns a Result. If its operation can delete keys, it returns Sliced[Result].
 _Table: TypeAlias = dict[int, Callable[[Operation], Any]]
 
@@ -58,21 +57,21 @@ _TIME_TO_LIVE, _LEASES, _AUTH = int(Op.LEASE_TIME_TO_LIVE), int(Op.LEASES), int(
 
 
 class State:
-    """The replicated state of one node, loaded from `records` and `facts`.
+    """The replicated state of one node, loaded from `records` and `meta_rows`.
 
-    The facts can be in any order. Raises StorageDamaged if they are invalid. One thread owns the
-    object.
+    The meta rows can be in any order. Raises StorageDamaged if they are invalid. One thread owns
+    the object.
 
     The owner may read `keys`, `leases`, `sessions`, `alarms` and `auth`; only `apply` changes them.
     `remaining_s` is the lease clock that `read` uses: it returns the remaining time of a lease in
     seconds."""
 
-    def __init__(self, records: Records, facts: Iterable[Fact] = ()) -> None:
+    def __init__(self, records: Records, meta_rows: Iterable[MetaRow] = ()) -> None:
         self.leases = Leases()
-        self.sessions = Sessions()
+        self.sessions = SessionTable()
         self.auth = AuthTables()
         self.remaining_s: Callable[[int], int] | None = None
-        scalars = self._load(facts)
+        scalars = self._load(meta_rows)
         self.alarms = Alarms(scalars.alarms, scalars.fenced)
         self.keys = KeySpace(
             records,
@@ -92,11 +91,11 @@ class State:
         # returns the same position twice.
         self._index = 0
         self._place = 0
-        self.is_checked = False  # set when an applied entry requests a digest; StateStore clears it
+        self.is_checked = False  # set when an applied entry requests a digest; Store clears it
         self._all_operations = self._operations()
         self._read_table: _Table = {
             **self._all_operations,
-            **dict.fromkeys((_LEASES, _AUTH), self._lists_within_room),
+            **dict.fromkeys((_LEASES, _AUTH), self._lists_within_budget),
             _TIME_TO_LIVE: self._time_to_live,
             int(Op.RANGE): partial(self.keys.range, may_encode=True),
             int(Op.TXN): lambda operation: at_once(self.keys.txn(operation)),
@@ -167,12 +166,12 @@ class State:
         result: Result = self._all_operations[operation[0]](operation)
         return result
 
-    def _lists_within_room(self, operation: Operation) -> Result:
-        return self._within_room(self.read_lists(operation))
+    def _lists_within_budget(self, operation: Operation) -> Result:
+        return self._within_budget(self.read_lists(operation))
 
-    def _within_room(self, result: Result) -> Result:
-        if self.keys.room is not None:
-            self.keys.room.take_lists(result)
+    def _within_budget(self, result: Result) -> Result:
+        if self.keys.budget is not None:
+            self.keys.budget.take_lists(result)
         return result
 
     def _answer(self, operations: Sequence[Operation]) -> Sliced[bytes]:
@@ -262,9 +261,9 @@ class State:
 
     def _time_to_live(self, operation: Operation) -> Result:
         if self.remaining_s is None or not self.leases.exists(operation[1]):
-            return self._lists_within_room(operation)
+            return self._lists_within_budget(operation)
         remaining_s = self.remaining_s(operation[1])
-        return self._within_room(self._lease_operations.time_to_live(operation, remaining_s))
+        return self._within_budget(self._lease_operations.time_to_live(operation, remaining_s))
 
     def _change_alarm(self, operation: Operation) -> Result:
         result = self._alarm_operations.change(operation)
@@ -291,58 +290,58 @@ class State:
         self._table = allowed(self._all_operations, self.alarms)
         self._internal_table = allowed(self._internal_operations(), self.alarms)
 
-    # Facts, and changes for the lease clock
+    # Meta rows, and changes for the lease clock
 
     def take_lease_changes(self) -> list[LeaseChange]:
         """Returns the lease changes since the last call. The first call after loading returns every
         lease."""
         return self.leases.take_changes()
 
-    def all_facts(self) -> Iterator[Fact]:
-        """Returns all facts, which are the whole state except the records, in ascending order of
-        their names. The facts are as they are at this call. Another thread may read them while
-        entries are applied. The call itself is fast, however large the state is."""
+    def meta_rows(self) -> Iterator[MetaRow]:
+        """Returns all meta rows, which are the whole state except the records, in ascending order
+        of their names. The meta rows are as they are at this call. Another thread may read them
+        while entries are applied. The call itself is fast, however large the state is."""
         return chain(
-            self.auth.facts(),
-            self.leases.facts(),
-            self.sessions.reply_facts(),
-            ((SCALARS_FACT, self._scalars()),),
-            self.sessions.facts(),
+            self.auth.meta_rows(),
+            self.leases.meta_rows(),
+            self.sessions.reply_rows(),
+            ((SCALARS_ROW, self._scalars()),),
+            self.sessions.meta_rows(),
         )
 
     @property
-    def collects_facts(self) -> bool:
-        """Whether changed facts are collected for take_changed_facts. The default is False."""
+    def collects_rows(self) -> bool:
+        """Whether changed meta rows are collected for take_changed_rows. The default is False."""
         return self._changed is not None
 
-    @collects_facts.setter
-    def collects_facts(self, wanted: bool) -> None:
+    @collects_rows.setter
+    def collects_rows(self, wanted: bool) -> None:
         self._changed = {} if wanted else None
         for table in (self.leases, self.sessions, self.auth):
-            table.changed_facts = self._changed
+            table.changed_rows = self._changed
         self._stored_scalars = self._scalars()
 
-    def take_changed_facts(self) -> dict[bytes, bytes | None]:
-        """Returns the facts that changed since the last call, with their current values. The value
-        is None if the fact was deleted."""
+    def take_changed_rows(self) -> dict[bytes, bytes | None]:
+        """Returns the meta rows that changed since the last call, with their current values. The
+        value is None if the meta row was deleted."""
         changed = dict(self._changed or ())
         if self._changed is not None:
             self._changed.clear()
         scalars = self._scalars()
         if scalars != self._stored_scalars:
-            changed[SCALARS_FACT] = self._stored_scalars = scalars
+            changed[SCALARS_ROW] = self._stored_scalars = scalars
         return changed
 
     def take_changed_attachments(self) -> dict[bytes, bytes | None]:
-        """Does the same as `take_changed_facts`, but only for the facts that attach a key to a
+        """Does the same as `take_changed_rows`, but only for the meta rows that attach a key to a
         lease. A delete changes one of them for each key."""
         changed = self._changed or {}
-        names = [name for name in changed if name.startswith(LEASED_FACT)]
+        names = [name for name in changed if name.startswith(LEASED_ROW)]
         return {name: changed.pop(name) for name in names}
 
     @property
     def stored_revision(self) -> int:
-        """The revision at the last call of `take_changed_facts`."""
+        """The revision at the last call of `take_changed_rows`."""
         return decode_scalars(self._stored_scalars).revision
 
     def _scalars(self) -> bytes:
@@ -356,23 +355,23 @@ class State:
             alarms.fenced(),
         ).encode()
 
-    def _load(self, facts: Iterable[Fact]) -> Scalars:
+    def _load(self, meta_rows: Iterable[MetaRow]) -> Scalars:
         scalars = Scalars()
-        of_leases: list[Fact] = []
-        of_sessions: list[Fact] = []
-        of_auth: list[Fact] = []
-        for fact in facts:
-            name, value = fact
-            if name.startswith((LEASE_FACT, LEASED_FACT)):
-                of_leases.append(fact)
-            elif name.startswith((SESSION_FACT, REPLY_FACT)):
-                of_sessions.append(fact)
-            elif name.startswith(AUTH_FACT):
-                of_auth.append(fact)
-            elif name == SCALARS_FACT:
+        of_leases: list[MetaRow] = []
+        of_sessions: list[MetaRow] = []
+        of_auth: list[MetaRow] = []
+        for row in meta_rows:
+            name, value = row
+            if name.startswith((LEASE_ROW, LEASED_ROW)):
+                of_leases.append(row)
+            elif name.startswith((SESSION_ROW, REPLY_ROW)):
+                of_sessions.append(row)
+            elif name.startswith(AUTH_ROW):
+                of_auth.append(row)
+            elif name == SCALARS_ROW:
                 scalars = decode_scalars(value)
             else:
-                raise StorageDamaged(f"unknown fact {name!r}: written by a later release?")
+                raise StorageDamaged(f"unknown meta row {name!r}: written by a later release?")
         self.leases.load(of_leases)
         self.sessions.load(of_sessions)
         self.auth.load(of_auth)

@@ -1,6 +1,6 @@
-"""The part of contract.Store that is the same for all engines: everything that does not use a disk.
+"""The part of Store that is the same for all engines: everything that does not use a disk.
 
-StateStore answers calls from the current state. Each engine adds the code that makes this state
+Store answers calls from the current state. Each engine adds the code that makes this state
 durable.
 """
 
@@ -8,6 +8,7 @@ import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
+from pathlib import Path
 
 from metastore.engines.contract import (
     STANDALONE,
@@ -23,7 +24,7 @@ from metastore.engines.contract import (
 )
 from metastore.engines.mvcc import DELETED_AT_ONCE, KeySpace
 from metastore.engines.reading.ranges import select_within
-from metastore.engines.reading.response_budget import AnswerTooLarge, ResponseBudget
+from metastore.engines.reading.response_budget import BudgetExceeded, ResponseBudget
 from metastore.engines.records import KeyValue, Sliced, at_once
 from metastore.engines.snapshots.background import Work
 from metastore.engines.snapshots.digests import Digest, FrozenState, digest_of
@@ -47,6 +48,8 @@ _RANGE, _FILTERED, _TXN = int(Op.RANGE), int(Op.FILTERED_RANGE), int(Op.TXN)
 _LISTING = frozenset(map(int, (Op.LEASES, Op.LEASE_TIME_TO_LIVE, Op.AUTH)))
 _PREV_KV, _COUNT_ONLY, _NO_COUNT = int(Flag.PREV_KV), int(Flag.COUNT_ONLY), int(Flag.NO_COUNT)
 
+DIGESTER = "digester"  # the name of the background work that computes a digest
+
 
 def cost_of(state: State, operations: Sequence[Operation]) -> float:
     """Returns the larger share of the two limits that the write reads, from 0.0 to 1.0. Returns
@@ -54,12 +57,12 @@ def cost_of(state: State, operations: Sequence[Operation]) -> float:
     reading = [operation for operation in operations if _may_read(operation)]
     if not reading:
         return 0.0
-    room = ResponseBudget(READ_BYTES_MAX, READ_KEYS_MAX)
+    budget = ResponseBudget(READ_BYTES_MAX, READ_KEYS_MAX)
     try:
-        _read(state, reading, room)
-    except AnswerTooLarge:
+        _read(state, reading, budget)
+    except BudgetExceeded:
         return math.inf
-    return 1.0 - min(room.bytes_left / READ_BYTES_MAX, room.keys_left / READ_KEYS_MAX)
+    return 1.0 - min(budget.bytes_left / READ_BYTES_MAX, budget.keys_left / READ_KEYS_MAX)
 
 
 def _may_read(operation: Operation) -> bool:
@@ -76,8 +79,8 @@ def _reads_lists(operation: Operation) -> bool:
     return operation[0] in _LISTING and is_read_only((operation,))
 
 
-def _read(state: State, operations: Sequence[Operation], room: ResponseBudget) -> None:
-    """Reads what the operations would return. Raises AnswerTooLarge."""
+def _read(state: State, operations: Sequence[Operation], budget: ResponseBudget) -> None:
+    """Reads what the operations would return. Raises BudgetExceeded."""
     keys, records = state.keys, state.keys.records
     for operation in operations:
         code = operation[0]
@@ -86,26 +89,26 @@ def _read(state: State, operations: Sequence[Operation], room: ResponseBudget) -
         if code == _TXN:
             for _, _, compared, range_end, _ in operation[1]:
                 if range_end:
-                    select_within(room, records, compared, range_end, 0, 0, True)
-            other = room.copy()
-            _read(state, operation[2], room)
+                    select_within(budget, records, compared, range_end, 0, 0, True)
+            other = budget.copy()
+            _read(state, operation[2], budget)
             _read(state, operation[3], other)
-            room.reduce_to(other)
+            budget.reduce_to(other)
         elif code == _CLAIM:  # the first key stands for the first free one
-            select_within(room, records, operation[1], prefix_end(operation[1]), 0, 1, False)
+            select_within(budget, records, operation[1], prefix_end(operation[1]), 0, 1, False)
         elif code in (_PUT, _EXTENDED_PUT):
             record = records.get(operation[1])
             if record is not None:
-                room.take_one(record)
+                budget.take_one(record)
         elif code == _DELETE_RANGE:
-            select_within(room, records, operation[1], operation[2], 0, 0, False)
+            select_within(budget, records, operation[1], operation[2], 0, 0, False)
         elif _reads_lists(operation):
-            room.take_lists(state.read_lists(operation))
+            budget.take_lists(state.read_lists(operation))
         else:
-            _read_range(keys, operation, room)
+            _read_range(keys, operation, budget)
 
 
-def _read_range(keys: KeySpace, operation: Operation, room: ResponseBudget) -> None:
+def _read_range(keys: KeySpace, operation: Operation, budget: ResponseBudget) -> None:
     key, range_end, limit, revision, flags = operation[1:6]
     if revision and not keys.compacted_revision <= revision < keys.revision:
         revision = 0  # refused when the operation is applied, or the newest one
@@ -115,14 +118,11 @@ def _read_range(keys: KeySpace, operation: Operation, room: ResponseBudget) -> N
     needs_all = operation[0] == _FILTERED and (operation[6] != SortOrder.NONE or any(operation[8:]))
     # The count of an old revision can need a look at every key of the range.
     wanted = 0 if needs_all or counts_all or limit <= 0 else limit
-    select_within(room, keys.records, key, range_end, revision, wanted, counts_all)
+    select_within(budget, keys.records, key, range_end, revision, wanted, counts_all)
 
 
-DIGESTER = "digester"  # the name of the background work that computes a digest
-
-
-class StateStore(ABC):
-    """The base class of all stores. contract.Store documents the public methods. The subclass of
+class Store(ABC):
+    """The base class of all stores. Store documents the public methods. The subclass of
     each engine decides how and when `_state` and `applied` change."""
 
     _work: Work
@@ -142,8 +142,7 @@ class StateStore(ABC):
         self._raft = node
 
     def get_raft_status(self) -> RaftStatus:
-        """Returns the status of the Raft node, or the status of a standalone store if there is no
-        node."""
+        """Returns the Raft status of the node. Any thread may call this method."""
         if self._raft is not None:
             return self._raft.status()
         applied = self.applied.index
@@ -167,35 +166,49 @@ class StateStore(ABC):
 
     @property
     def size_bytes(self) -> int:
+        """The size of all versions: keys, values and overhead."""
         return self._before[2] if self.is_busy else self._state.keys.size_bytes
 
     @property
     def live_bytes(self) -> int:
+        """The part of `size_bytes` that the current versions of the existing keys take."""
         return self._before[3] if self.is_busy else self._state.keys.live_bytes
 
     @property
     def write_counts(self) -> tuple[int, int]:
+        """The puts and the deletes since this store was opened or has installed a snapshot."""
         return self._state.keys.put_count, self._state.keys.delete_count
 
     @property
     def alarms(self) -> Sequence[int]:
+        """The active alarms of the whole cluster."""
         return self._state.alarms.as_tuple()
 
     @property
     def fenced(self) -> Sequence[tuple[int, int]]:
+        """The replicas whose state differs from the others, as pairs (node id, directory id)."""
         return self._state.alarms.fenced()
 
     def report_digests(self, report: Callable[[Digest], None]) -> None:
+        """Sets the function that receives the Digest (digests.py) for each applied CHECK.
+
+        The digest covers the state after the entry with the CHECK. Another thread computes the
+        digest and calls `report`. A CHECK is ignored if the previous digest is not finished."""
         self._report_digest = report
 
     def apply(self, entries: Sequence[LogEntry]) -> Sequence[Applied]:
+        """Applies committed NORMAL entries in index order and returns the replies.
+
+        Each entry must be applied exactly once. The result is deterministic. An entry with empty
+        `data` has no requests; a new leader appends such an entry. An operation that cannot be
+        carried out gets an error as its result. Raises EntryUnreadable if an entry cannot be
+        decoded, because malformed requests are refused before they reach the log."""
         return at_once(self.apply_in_slices(entries, DELETED_AT_ONCE))
 
     def apply_in_slices(
         self, entries: Sequence[LogEntry], slice_keys: int
     ) -> Sliced[Sequence[Applied]]:
-        """Raises StorageFailed if an entry is not the next one, before anything is applied. If an
-        entry were left out or applied twice, this replica would differ from the others."""
+        """Does the same as `apply`, but pauses whenever about `slice_keys` keys were deleted."""
         for before, entry in enumerate(entries, self.applied.index):
             self._check_next(entry.index, before)
         keys = self._state.keys
@@ -212,16 +225,22 @@ class StateStore(ABC):
     def _apply(self, entries: Sequence[LogEntry], applied: list[Applied]) -> Sliced[None]:
         """Applies the entries, and adds their replies to `applied`."""
 
-    def read(self, request: bytes, room: ResponseBudget | None = None) -> bytes:
+    def read(self, request: bytes, budget: ResponseBudget | None = None) -> bytes:
+        """Returns the reply to a read-only request (schema.is_read_only) from the current state.
+
+        HASH gets an error, because a hash takes too long; use `hash_at`. Raises BudgetExceeded if
+        the request reads more than `budget` allows.
+        """
         self._refuse_if_busy()
         keys = self._state.keys
-        keys.room = room
+        keys.budget = budget
         try:
             return self._state.read(request)
         finally:
-            keys.room = None
+            keys.budget = None
 
     def collect_events(self, wanted: bool) -> None:
+        """Starts or stops keeping events for `take_events`."""
         keys = self._state.keys
         if not wanted:
             keys.events = keys.unreported = None
@@ -230,6 +249,9 @@ class StateStore(ABC):
             self._has_missed_events = self.is_busy
 
     def take_events(self) -> tuple[Sequence[Event], KeySpan | None]:
+        """Returns the events since the last call, in order. Events of one revision are adjacent.
+
+        After a large delete, also returns the keys for which only `history` has all events."""
         keys = self._state.keys
         if self.is_busy or keys.events is None:
             return (), None
@@ -241,40 +263,136 @@ class StateStore(ABC):
         return taken
 
     def take_lease_changes(self) -> Sequence[LeaseChange]:
+        """Returns the changes since the last call.
+
+        After the store was opened or a snapshot was installed, the changes include every existing
+        lease."""
         changes = [*self._gone_leases, *self._state.take_lease_changes()]
         self._gone_leases.clear()
         return changes
 
     def set_lease_clock(self, remaining_s: Callable[[int], int]) -> None:
+        """Sets the function that returns the remaining seconds of a lease.
+
+        `read` calls this function for LEASE_TIME_TO_LIVE."""
         self._state.remaining_s = remaining_s
 
     def lease_renewed_at(self, lease: int) -> int:
+        """Returns the index of the entry that granted the lease or last renewed it, or 0 if none.
+
+        The leader puts this index into LEASE_EXPIRE. If the lease is renewed before LEASE_EXPIRE is
+        applied, the index no longer matches and the lease stays."""
         found = self._state.leases.get(lease)
         return 0 if found is None else found.renewed_at
 
     def granted_ttl_s(self, lease: int) -> int:
+        """Returns the TTL of a lease that only LEASE_REVOKE or LEASE_EXPIRE can end. Returns 0 for
+        an unknown lease, and for the lease of a key with a TTL."""
         found = self._state.leases.get(lease)
         return 0 if found is None or found.is_own else found.ttl_s
 
     def lease_keys(self, lease: int) -> Sequence[bytes]:
+        """Returns the keys that are deleted when the lease ends, in ascending order.
+
+        The result is not a copy. It is valid until the next entry is applied."""
         return self._state.leases.keys_of(lease)
 
     def user_of_token(self, key: str) -> str | None:
+        """Returns the user of the token with this public key (Z85), or None if the applied state
+        has no such token. Any thread may call this method."""
         token = self._state.auth.tokens.get(key)
         return None if token is None else token.user
 
     @property
     def auth_revision(self) -> int:
+        """A number that grows with each change of users, roles and tokens."""
         return self._state.auth.revision
 
     def refusal_or_none(self, header: Operation, operations: Sequence[Operation]) -> Result | None:
+        """Returns the error that the operations would get now because of the user in the header
+        (auth_ops.py), or None if they are allowed. Also works while the store is busy."""
         return self._state.authorizer.refusal_or_none(header, operations)
 
     def cost_of(self, operations: Sequence[Operation]) -> float:
+        """Returns how much a write would read from the current state, as a share of the limits in
+        admission.py. The result is infinite if the write exceeds a limit."""
         return cost_of(self._state, operations)
 
     def history(self, first: int, last: int, skipped: int = 0) -> Iterator[Event]:
+        """Yields the events with first <= revision <= last, without the first `skipped` events of
+        the revision `first`.
+
+        `first` must be at least `compacted_revision`. No entry may be applied while the iterator is
+        in use. The previous version in an event is None if compaction removed that version."""
         return self._state.keys.history(first, last, skipped)
+
+    @abstractmethod
+    def skip(self, index: int, term: int, configuration: bytes) -> None:
+        """Marks an entry that the store does not process (a configuration change) as applied.
+
+        `configuration` is the cluster configuration after this entry."""
+
+    @abstractmethod
+    def hash_at(self, revision: int, done: Callable[[bytes], None]) -> None:
+        """Computes the reply to HASH for the state at the time of the call, on another thread.
+
+        The other thread calls `done` with the reply, which is encoded by schema.encode_results.
+        `revision` 0 means the newest revision."""
+
+    @abstractmethod
+    def compact_step(self, changes_max: int) -> bool:
+        """Compacts up to `changes_max` changes physically. Returns whether more work is left.
+
+        An engine may do nothing while a snapshot, a hash or a digest is computed. The method then
+        still returns whether work is left."""
+
+    @abstractmethod
+    def save_snapshot(
+        self, done: Callable[[Exception | None], None], may_be_slow: Callable[[], bool] = ...
+    ) -> SnapshotMeta:
+        """Starts to save a snapshot of the current state and returns its metadata.
+
+        Another thread writes the snapshot under a temporary name, renames it, syncs the directory
+        and calls `done`. The argument of `done` is the error, or None. Entries can be applied
+        meanwhile. While `may_be_slow` returns True, that thread may work slowly to leave the
+        processor to requests. Raises ValueError if another snapshot is still being saved."""
+
+    @abstractmethod
+    def latest_snapshot(self) -> SnapshotMeta | None: ...
+
+    @abstractmethod
+    def export_snapshot(self, meta: SnapshotMeta) -> Path:
+        """Returns the path of the complete snapshot file (snapshot_format.py).
+
+        The file is for a peer or a backup. Any thread except the loop thread may call this method,
+        because the file may have to be written first. Raises FileNotFoundError if the snapshot does
+        not exist or its file is damaged. `latest_snapshot` then no longer returns this snapshot."""
+
+    @abstractmethod
+    def prepare_snapshot(self, meta: SnapshotMeta, received: Path) -> None:
+        """Verifies a received snapshot file and loads it without changing the current state.
+
+        One thread at a time may call this method, but not the loop thread. Raises StorageDamaged if
+        the file is damaged or contains another snapshot. Raises StorageFailed if a file operation
+        fails."""
+
+    @abstractmethod
+    def discard_prepared(self) -> None:
+        """Frees a prepared snapshot that will not be installed. Does nothing without one."""
+
+    @abstractmethod
+    def install_snapshot(self, meta: SnapshotMeta, received: Path) -> None:
+        """Durably replaces the current state by a prepared snapshot, in one short step.
+
+        After a crash, the store has either the old or the new state. Raises the same exceptions as
+        `prepare_snapshot`, and ValueError if the snapshot is older than the current state."""
+
+    @abstractmethod
+    def scan(self) -> Iterator[tuple[bytes, bytes]]:
+        """Yields all keys and values that exist at the time of the call, in key order."""
+
+    @abstractmethod
+    def close(self) -> None: ...
 
     def _takes_check(self) -> bool:
         """Returns whether the last applied entry requested a digest that must now be computed.
@@ -288,12 +406,14 @@ class StateStore(ABC):
         self,
         start: Callable[[str, Callable[[], Digest | None], Callable[[Digest | None], None]], None],
         versions: Iterable[KeyValue],
-        facts: Iterable[tuple[bytes, bytes]],
+        meta_rows: Iterable[tuple[bytes, bytes]],
     ) -> None:
-        """Starts to compute the digest of the state at `applied`. `versions` and `facts` are a
+        """Starts to compute the digest of the state at `applied`. `versions` and `meta_rows` are a
         frozen copy of this state. `start` has the parameters of BackgroundWork.start."""
         keys, report = self._state.keys, self._report_digest
-        frozen = FrozenState(self.applied, versions, facts, keys.compacted_revision, keys.revision)
+        frozen = FrozenState(
+            self.applied, versions, meta_rows, keys.compacted_revision, keys.revision
+        )
 
         def done(digest: Digest | None) -> None:
             if digest is not None and report is not None:

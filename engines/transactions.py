@@ -66,6 +66,22 @@ _NUMBER = re.compile(rb"-?[0-9]{1,19}")
 _ADD, _CLAIM = int(Op.ADD), int(Op.CLAIM)
 _PREV_KV, _IF_ABSENT, _SEQUENTIAL = int(Flag.PREV_KV), int(Flag.IF_ABSENT), int(Flag.SEQUENTIAL)
 
+_PUT, _DELETE_RANGE, _TXN = int(Op.PUT), int(Op.DELETE_RANGE), int(Op.TXN)
+_FIELD = {
+    CompareTarget.VERSION: VERSION,
+    CompareTarget.CREATE: CREATE,
+    CompareTarget.MOD: MOD,
+    CompareTarget.VALUE: VALUE,
+    CompareTarget.LEASE: LEASE,
+}
+_HOLDS: dict[int, Callable[[Any, Any], bool]] = {
+    CompareResult.EQUAL: eq,
+    CompareResult.GREATER: gt,
+    CompareResult.LESS: lt,
+    CompareResult.NOT_EQUAL: ne,
+}
+_NO_REVISION = 0  # in the result of a nested transaction, because etcd leaves its header empty
+
 
 class Resolved(NamedTuple):
     """The effect of one operation. `fields` follow the revision in its result. With `ttl_s`, the
@@ -76,7 +92,7 @@ class Resolved(NamedTuple):
     ttl_s: int = 0
 
 
-class Refused(Exception):
+class OperationRefused(Exception):
     """The state does not allow an operation. `result` is the error for its whole transaction."""
 
     def __init__(self, result: Result) -> None:
@@ -111,7 +127,7 @@ class Resolver:
         self._searches: dict[tuple[bytes, bytes], Iterator[KeyValue]] = {}
 
     def resolve(self, operation: Operation) -> Resolved:
-        """Raises Refused."""
+        """Raises OperationRefused."""
         self.is_used = True
         if operation[0] == _ADD:
             return self._add(operation[1], operation[2])
@@ -137,10 +153,10 @@ class Resolver:
     def _add(self, key: bytes, amount: int) -> Resolved:
         record = self._records.get(key)
         if record is not None and not _NUMBER.fullmatch(record[VALUE]):
-            raise Refused(NOT_A_NUMBER)
+            raise OperationRefused(NOT_A_NUMBER)
         number = amount if record is None else int(record[VALUE]) + amount
         if number not in NUMBERS:
-            raise Refused(NUMBER_TOO_LARGE)
+            raise OperationRefused(NUMBER_TOO_LARGE)
         lease = 0 if record is None else record[LEASE]
         return Resolved((put(key, b"%d" % number, lease=lease),), (number,))
 
@@ -203,30 +219,14 @@ class Resolver:
         return key, skipped
 
 
-_PUT, _DELETE_RANGE, _TXN = int(Op.PUT), int(Op.DELETE_RANGE), int(Op.TXN)
-_FIELD = {
-    CompareTarget.VERSION: VERSION,
-    CompareTarget.CREATE: CREATE,
-    CompareTarget.MOD: MOD,
-    CompareTarget.VALUE: VALUE,
-    CompareTarget.LEASE: LEASE,
-}
-_HOLDS: dict[int, Callable[[Any, Any], bool]] = {
-    CompareResult.EQUAL: eq,
-    CompareResult.GREATER: gt,
-    CompareResult.LESS: lt,
-    CompareResult.NOT_EQUAL: ne,
-}
-_NO_REVISION = 0  # in the result of a nested transaction, because etcd leaves its header empty
-
-_Step: TypeAlias = "Operation | Resolved | _Plan"
+_Step: TypeAlias = "Operation | Resolved | _Branch"
 
 
-class Keys(Protocol):
+class TxnKeys(Protocol):
     """The part of the key space that a transaction uses; see KeySpace in mvcc.py."""
 
     records: Records
-    room: ResponseBudget | None
+    budget: ResponseBudget | None
     revision: int
     compacted_revision: int
     cursors: Cursors
@@ -245,33 +245,33 @@ class TxnLeases(Protocol):
     def add_own(self, ttl_s: int, revision: int) -> int: ...
 
 
-class _Plan(NamedTuple):
+class _Branch(NamedTuple):
     """The selected branch of a transaction. A nested transaction in `steps` is also a plan."""
 
     succeeded: bool
     steps: list[_Step]
 
 
-def execute(keys: Keys, leases: TxnLeases, operation: Operation) -> Sliced[Result]:
+def execute(keys: TxnKeys, leases: TxnLeases, operation: Operation) -> Sliced[Result]:
     """Executes a TXN operation and returns its result. Returns an error result, and writes nothing,
-    if any check fails. Raises AnswerTooLarge if the transaction reads or compares more than
-    `keys.room` allows."""
+    if any check fails. Raises BudgetExceeded if the transaction reads or compares more than
+    `keys.budget` allows."""
     return txn_refusal(operation) or (yield from _execute(keys, leases, operation))
 
 
-def execute_atomic(keys: Keys, leases: TxnLeases, operation: Operation) -> Result:
+def execute_atomic(keys: TxnKeys, leases: TxnLeases, operation: Operation) -> Result:
     """Executes one of schema.ATOMIC_OPERATIONS, as a transaction of this one operation."""
     alone = (_TXN, (), (operation,), ())
     result = atomic_refusal(operation) or at_once(_execute(keys, leases, alone))
     return result if result[0] else result[3][0]
 
 
-def _execute(keys: Keys, leases: TxnLeases, operation: Operation) -> Sliced[Result]:
+def _execute(keys: TxnKeys, leases: TxnLeases, operation: Operation) -> Sliced[Result]:
     resolver = Resolver(keys.records, keys.cursors, keys.revision, keys.compacted_revision)
     try:
         plan = _plan(keys, resolver, operation)
         operations = list(_flat(plan, leases))
-    except Refused as refused:
+    except OperationRefused as refused:
         return refused.result
     # The keys of resolved operations were not known when the transaction was validated.
     if resolver.is_used and len(operations) > 1 and writes_twice(operations):
@@ -284,7 +284,7 @@ def _execute(keys: Keys, leases: TxnLeases, operation: Operation) -> Sliced[Resu
     return (0, keys.revision, plan.succeeded, results)
 
 
-def _plan(keys: Keys, resolver: Resolver, operation: Operation) -> _Plan:
+def _plan(keys: TxnKeys, resolver: Resolver, operation: Operation) -> _Branch:
     _, compares, success, failure = operation
     succeeded = all(_compare(keys, compare) for compare in compares)
     steps: list[_Step] = []
@@ -293,17 +293,17 @@ def _plan(keys: Keys, resolver: Resolver, operation: Operation) -> _Plan:
             steps.append(_plan(keys, resolver, step))
         else:
             steps.append(resolver.resolve(step) if step[0] in ATOMIC_OPERATIONS else step)
-    return _Plan(succeeded, steps)
+    return _Branch(succeeded, steps)
 
 
-def _compare(keys: Keys, compare: Sequence[Any]) -> bool:
+def _compare(keys: TxnKeys, compare: Sequence[Any]) -> bool:
     """Returns whether a comparison holds. A comparison of a range must hold for every key in it."""
     result, target, key, range_end, operand = compare
-    if keys.room is None:
+    if keys.budget is None:
         found = select(keys.records, key, range_end)
     else:
         strips = target != CompareTarget.VALUE
-        found = select_within(keys.room, keys.records, key, range_end, 0, 0, strips)
+        found = select_within(keys.budget, keys.records, key, range_end, 0, 0, strips)
     if not found:
         if target == CompareTarget.VALUE:
             return False  # a missing key has no value, so no comparison of values holds
@@ -312,14 +312,14 @@ def _compare(keys: Keys, compare: Sequence[Any]) -> bool:
     return all(holds(record[field], operand) for record in found)
 
 
-def _flat(plan: _Plan, leases: TxnLeases) -> Iterator[Operation]:
-    """Yields the plain operations of the plan. Raises Refused."""
+def _flat(plan: _Branch, leases: TxnLeases) -> Iterator[Operation]:
+    """Yields the plain operations of the plan. Raises OperationRefused."""
     for step in plan.steps:
-        if isinstance(step, _Plan):
+        if isinstance(step, _Branch):
             yield from _flat(step, leases)
         elif isinstance(step, Resolved):
             if step.ttl_s and leases.is_full:
-                raise Refused(TOO_MANY_LEASES)
+                raise OperationRefused(TOO_MANY_LEASES)
             yield from step.puts
         else:
             yield step
@@ -338,7 +338,7 @@ def _put_problem(
     return None
 
 
-def _range_problem(keys: Keys, operations: Sequence[Operation]) -> Result | None:
+def _range_problem(keys: TxnKeys, operations: Sequence[Operation]) -> Result | None:
     for operation in operations:
         if operation[0] not in (_PUT, _DELETE_RANGE) and operation[4]:
             if operation[4] > keys.revision:
@@ -348,11 +348,11 @@ def _range_problem(keys: Keys, operations: Sequence[Operation]) -> Result | None
     return None
 
 
-def _run(keys: Keys, leases: TxnLeases, plan: _Plan, revision: int) -> Sliced[list[Result]]:
+def _run(keys: TxnKeys, leases: TxnLeases, plan: _Branch, revision: int) -> Sliced[list[Result]]:
     """Applies all writes at `revision`. Reads of the current state include the earlier writes."""
     results: list[Result] = []
     for step in plan.steps:
-        if isinstance(step, _Plan):
+        if isinstance(step, _Branch):
             nested = yield from _run(keys, leases, step, revision)
             results.append((0, _NO_REVISION, step.succeeded, nested))
         elif isinstance(step, Resolved):

@@ -25,6 +25,9 @@ Range: TypeAlias = tuple[bytes, bytes]
 
 NO_END = b"\x00"
 
+FRAME_BYTES: Final = 1 << 20  # a frame is filled with whole revisions up to this size
+TOGETHER_MAX: Final = 1_024  # maximum number of watches that share a slice of the history
+
 
 def normal_range_or_none(key: bytes, range_end: bytes) -> Range | None:
     """Returns the range in its normal form, or None if no key can be in it. An empty key is
@@ -109,10 +112,6 @@ def _prefix(watched: Range) -> bytes:
     return start[: next(differences, len(start))]
 
 
-FRAME_BYTES: Final = 1 << 20  # a frame is filled with whole revisions up to this size
-TOGETHER_MAX: Final = 1_024  # maximum number of watches that share a slice of the history
-
-
 class View(NamedTuple):
     """Selects which events of its range a watch gets, and in which form."""
 
@@ -154,7 +153,7 @@ class Piece:
 class PendingEvents(NamedTuple):
     """The next pieces of one watch, and its position before the first and after the last piece."""
 
-    watch: "Watch"
+    watch: "WatchCursor"
     start: Position
     pieces: Sequence[Piece]
     end: Position
@@ -168,10 +167,10 @@ class WatchedRange:
     def __init__(self, watched: Range) -> None:
         self.watched = watched
         self.count = 0
-        self.synced: dict[Watch, None] = {}
+        self.synced: dict[WatchCursor, None] = {}
 
 
-class Watch:
+class WatchCursor:
     """One watch. `owner` is an object of the caller, which this module does not use. The `position`
     of a synced watch can be out of date; WatchTable.position_of returns the current one."""
 
@@ -197,10 +196,10 @@ class WatchTable:
     def __init__(self) -> None:
         self.count = 0
         self.published = 0  # the newest published revision; synced watches are complete up to it
-        self.ready: dict[Watch, None] = {}  # the first one gets the next turn
+        self.ready: dict[WatchCursor, None] = {}  # the first one gets the next turn
         self._watched_ranges: WatchedRanges[WatchedRange] = WatchedRanges()
 
-    def add(self, owner: Any, watched: Range, view: View, start: int, credit: int) -> Watch:
+    def add(self, owner: Any, watched: Range, view: View, start: int, credit: int) -> WatchCursor:
         """Creates a watch of the range `watched`. `start` is the first revision to send, `credit`
         the number of pieces that may be sent. The caller must call `settle` for the new watch."""
         watched_range = self._watched_ranges.get(watched)
@@ -209,22 +208,22 @@ class WatchTable:
             self._watched_ranges.put(watched, watched_range)
         watched_range.count += 1
         self.count += 1
-        return Watch(owner, watched_range, view, Position(start), credit)
+        return WatchCursor(owner, watched_range, view, Position(start), credit)
 
-    def remove(self, watch: Watch) -> None:
+    def remove(self, watch: WatchCursor) -> None:
         self.wait(watch, watch.position)
         self.count -= 1
         watch.watched_range.count -= 1
         if not watch.watched_range.count:
             self._watched_ranges.remove(watch.watched_range.watched)
 
-    def position_of(self, watch: Watch) -> Position:
+    def position_of(self, watch: WatchCursor) -> Position:
         """Returns the next position that the watch needs."""
         if watch.is_synced:
             return max(watch.position, Position(self.published + 1))
         return watch.position
 
-    def settle(self, watch: Watch, position: Position) -> None:
+    def settle(self, watch: WatchCursor, position: Position) -> None:
         """Continues the watch at `position`. The watch becomes synced if it needs no published
         revision. Otherwise it becomes ready if it has credit, or waits for credit."""
         self.wait(watch, position)
@@ -234,7 +233,7 @@ class WatchTable:
         elif watch.credit:
             self.ready[watch] = None
 
-    def wait(self, watch: Watch, position: Position) -> None:
+    def wait(self, watch: WatchCursor, position: Position) -> None:
         """Stops the watch at `position` until the caller calls `settle` for it."""
         watch.position = position
         watch.is_synced = False
@@ -285,7 +284,7 @@ class WatchTable:
         then call `settle` or `wait` for each returned watch."""
         start = next(iter(self.ready)).position._replace(sent=0)
         events, end = read_slice(history, events_max, start, self.published + 1)
-        by_watchers: dict[WatchedRange, list[Watch]] = {}
+        by_watchers: dict[WatchedRange, list[WatchCursor]] = {}
         within = (watch for watch in self.ready if _is_within(watch.position, start, end))
         for watch in islice(within, TOGETHER_MAX):
             by_watchers.setdefault(watch.watched_range, []).append(watch)
@@ -299,7 +298,7 @@ class WatchTable:
 
     def _cut_for(
         self,
-        watchers: Iterable[tuple[WatchedRange, list[Watch]]],
+        watchers: Iterable[tuple[WatchedRange, list[WatchCursor]]],
         by_spot: dict[WatchedRange, list[Event]],
         first: Position,
         end: Position,

@@ -3,6 +3,7 @@
 import errno
 import os
 
+from metastore.base.etcd_options import TlsFilesInvalid
 from metastore.engines.contract import StorageDamaged, StorageFailed
 from metastore.node.exit_codes import ExitCode
 from metastore.node.raft.model import LeaderLacksEntries, LogLost, RaftFailed
@@ -17,13 +18,7 @@ from metastore.node.storage.identity import (
     OtherBootstrap,
     RemovedFromCluster,
 )
-from metastore.transport.errors import (
-    BadAddress,
-    BindFailed,
-    InvariantViolated,
-    SecretFileInvalid,
-    TlsFilesInvalid,
-)
+from metastore.transport.errors import BadAddress, BindFailed, InvariantViolated, SecretFileInvalid
 
 _DISK_IS_FULL = (os.strerror(errno.ENOSPC), os.strerror(errno.EDQUOT))
 _NO_DESCRIPTORS = (os.strerror(errno.EMFILE), os.strerror(errno.ENFILE))

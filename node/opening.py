@@ -9,7 +9,8 @@ from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any, cast
 
 from metastore import __version__
-from metastore.engines.contract import DurableLog, Store
+from metastore.engines.contract import DurableLog
+from metastore.engines.store import Store
 from metastore.node import gc_tuning, logs
 from metastore.node.access.node_keys import NodeSecurity, read_security
 from metastore.node.etcd_gateway import Gateway, check_installed, command_of, environment_of
@@ -66,7 +67,7 @@ def check_engine(settings: Settings) -> None:
 
     Must be called before the data directory is created. Otherwise, the directory would belong to an
     engine that cannot run."""
-    driver = settings.rocksdb_driver
+    driver = settings.rocksdb_binding
     if settings.engine == "rocksdb" and find_spec(driver) is None:
         raise PackageMissing("engine", settings.engine, driver, "rocksdb")
 
@@ -100,11 +101,11 @@ def _open_rocksdb(settings: Settings, directory: DataDirectory) -> tuple[Store, 
     path = directory.path / "rocksdb"
     directory.check_log(path / "database")  # the snapshots beside it are no log
     try:
-        check_database(path / "database", settings.rocksdb_driver, directory.identity)
+        check_database(path / "database", settings.rocksdb_binding, directory.identity)
         store = RocksStore(
             path,
             node_id=settings.node_id,
-            driver_name=settings.rocksdb_driver,
+            binding_name=settings.rocksdb_binding,
             cache_bytes=settings.rocksdb_cache_bytes,
             write_buffer_bytes=settings.rocksdb_write_buffer_bytes,
         )

@@ -25,6 +25,10 @@ _PORT_MAX = 65_535
 _SCHEME = "tcp://"
 _HOST_CHARACTERS_MAX = 255
 
+SCHEMES = ("http", "https")
+TLS_SCHEMES = ("https", "unixs")
+_EXPECTED = "must look like http://HOST:PORT or https://HOST:PORT"
+
 
 @dataclass(frozen=True, slots=True)
 class Address:
@@ -298,11 +302,6 @@ def listen(text: str) -> socket.socket:
     except OSError as error:
         # Use only the error number: the full text of the error would repeat the address.
         raise BindFailed(text, os.strerror(error.errno) if error.errno else str(error)) from None
-
-
-SCHEMES = ("http", "https")
-TLS_SCHEMES = ("https", "unixs")
-_EXPECTED = "must look like http://HOST:PORT or https://HOST:PORT"
 
 
 class HttpUrl(NamedTuple):

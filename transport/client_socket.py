@@ -28,8 +28,8 @@ from metastore.transport.sockets import (
     NOBLOCK,
     NOBLOCK_MORE,
     Context,
+    MonitorHook,
     Socket,
-    Watch,
     change_server_key,
     close_router,
     open_router,
@@ -90,7 +90,7 @@ class ClientSocket:
         bind: str,
         context: Context,
         curve: CurveServer | None = None,
-        watch: Watch = None,
+        watch: MonitorHook = None,
         private_id: bytes = b"",
     ) -> None:
         self.private_id = private_id

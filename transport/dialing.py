@@ -21,6 +21,9 @@ FRESH_S = 0.5  # seconds for which the result of a lookup is used again
 # Seconds of a lookup after which the addresses of the previous lookup are used.
 PATIENCE_S = 0.5
 
+LOOKUP_S_MAX = 1.0  # seconds that `connect_socket` waits for the lookup of a host name
+REACH_S_MAX = 0.3  # seconds for a test of each address of this name, except the last
+
 
 class Lookup:
     """One lookup of a host name. `failure` is the reason why it has failed, or ""."""
@@ -115,9 +118,6 @@ class HostNames:
 names = HostNames()
 # The threads of the lookups in progress do not exist in the child process.
 os.register_at_fork(after_in_child=names.forget)
-
-LOOKUP_S_MAX = 1.0  # seconds that `connect_socket` waits for the lookup of a host name
-REACH_S_MAX = 0.3  # seconds for a test of each address of this name, except the last
 
 
 class Dialing:

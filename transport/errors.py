@@ -4,7 +4,6 @@
     ├── BadAddress   (also ValueError)  fix the setting
     ├── SecretFileInvalid               fix the file; the node must not start
     ├── UrlInvalid   (also ValueError)  fix the URL
-    ├── TlsFilesInvalid                 fix the file; the server must not start
     ├── BindFailed                      free the port or fix the setting; the node must not start
     └── Malformed                       count it, reply with an error if possible, and continue
     InvariantViolated                   a bug in MetaStore: stop the process
@@ -32,10 +31,6 @@ class SecretFileInvalid(TransportError):
 
 class UrlInvalid(TransportError, ValueError):
     """A text is not a valid URL of a cluster. The message never contains the text."""
-
-
-class TlsFilesInvalid(TransportError):
-    """A file for TLS cannot be used. The message contains the name of the file."""
 
 
 class BindFailed(TransportError):

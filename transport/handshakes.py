@@ -33,6 +33,42 @@ Counts = dict[str, dict[str, int]]
 
 _log = logging.getLogger("metastore.transport.handshakes")
 
+# Both cases have one reason, because a race decides which of them the node sees. A plaintext client
+# that reads this node's greeting first closes the connection before the node has read the client's
+# greeting. Such a connection looks like a probe that only checks whether the port is open.
+PLAINTEXT = "it does not use a key (plaintext), or left before it could show one"
+OTHER_SERVER_KEY = "it expects another server key than this node's"
+BROKEN_HANDSHAKE = "its handshake breaks the protocol"
+NOT_ZMTP = "it does not speak the protocol (or an old, plaintext version of it)"
+SILENT = "it did not finish its handshake in time"
+
+# Probes of the port and a rotation of the secret cause these two in a healthy cluster.
+_ORDINARY = (PLAINTEXT, OTHER_SERVER_KEY)
+
+_EVENTS = (
+    zmq.EVENT_ACCEPTED
+    | zmq.EVENT_HANDSHAKE_SUCCEEDED
+    | zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL
+    | zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL
+    | zmq.EVENT_HANDSHAKE_FAILED_AUTH
+    | zmq.EVENT_DISCONNECTED
+)
+_EVENT = struct.Struct("=HI")  # event number and value, in libzmq's layout
+# From zmq.h. These two errors concern the mechanism itself, not the format of its messages.
+_CRYPTOGRAPHIC = 0x11000001
+_MECHANISM_MISMATCH = 0x11000002
+
+ZAP_ENDPOINT = "inproc://zeromq.zap.01"
+VERSION = b"1.0"
+
+BROKEN = "the check of keys failed"
+NOT_CURVE = "it does not use a key"
+MALFORMED = "malformed"
+
+_ALLOWED, _REFUSED, _FAILED = b"200", b"400", b"500"
+_QUESTION_FRAMES = 8  # number of frames before the credentials
+_TEXT_BYTES_MAX = 255
+
 
 class Refusals:
     """The refused connections of one thread. `clock` returns seconds."""
@@ -95,32 +131,6 @@ class Refusals:
         for (domain, reason), count in self._counts.copy().items():
             result.setdefault(domain, {})[reason] = count
         return result
-
-
-# Both cases have one reason, because a race decides which of them the node sees. A plaintext client
-# that reads this node's greeting first closes the connection before the node has read the client's
-# greeting. Such a connection looks like a probe that only checks whether the port is open.
-PLAINTEXT = "it does not use a key (plaintext), or left before it could show one"
-OTHER_SERVER_KEY = "it expects another server key than this node's"
-BROKEN_HANDSHAKE = "its handshake breaks the protocol"
-NOT_ZMTP = "it does not speak the protocol (or an old, plaintext version of it)"
-SILENT = "it did not finish its handshake in time"
-
-# Probes of the port and a rotation of the secret cause these two in a healthy cluster.
-_ORDINARY = (PLAINTEXT, OTHER_SERVER_KEY)
-
-_EVENTS = (
-    zmq.EVENT_ACCEPTED
-    | zmq.EVENT_HANDSHAKE_SUCCEEDED
-    | zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL
-    | zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL
-    | zmq.EVENT_HANDSHAKE_FAILED_AUTH
-    | zmq.EVENT_DISCONNECTED
-)
-_EVENT = struct.Struct("=HI")  # event number and value, in libzmq's layout
-# From zmq.h. These two errors concern the mechanism itself, not the format of its messages.
-_CRYPTOGRAPHIC = 0x11000001
-_MECHANISM_MISMATCH = 0x11000002
 
 
 class WatchedSocket:
@@ -260,22 +270,9 @@ def _reason_of(value: int) -> str:
     return OTHER_SERVER_KEY if value == _CRYPTOGRAPHIC else BROKEN_HANDSHAKE
 
 
-ZAP_ENDPOINT = "inproc://zeromq.zap.01"
-VERSION = b"1.0"
-
-BROKEN = "the check of keys failed"
-NOT_CURVE = "it does not use a key"
-MALFORMED = "malformed"
-
-_ALLOWED, _REFUSED, _FAILED = b"200", b"400", b"500"
-_QUESTION_FRAMES = 8  # number of frames before the credentials
-_TEXT_BYTES_MAX = 255
-
 Allow = Callable[[str, str], str]
 """(domain, public key in Z85) -> "" if the key is allowed, else the reason of the refusal. The
 handler's thread calls this function, so it must not block."""
-
-_log = logging.getLogger("metastore.transport.handshakes")
 
 
 class ZapHandler:

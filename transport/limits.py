@@ -5,7 +5,6 @@ are ZeroMQ messages per connection. Times are in milliseconds, unless the name c
 """
 
 from metastore.transport.errors import invariant
-from metastore.transport.protocol.schema import REQUEST_BYTES_MAX
 
 # Peers. A message contains everything that one turn of the loop sends to one peer: entries of at
 # most APPEND_BYTES_MAX, and small messages. The queues are short on purpose. If a queue is full,
@@ -19,6 +18,8 @@ PEER_DRAIN_BYTES_MAX = 16 << 20  # of all messages that one drain() returns
 VERDICT_QUEUE_MAX = 16  # refusals that a node sends back to a peer
 
 # Clients.
+# The size limit of one request: etcd's default limit, plus room for headers and the encoding.
+REQUEST_BYTES_MAX = (1536 + 16) * 1024
 CLIENT_FRAME_OVERHEAD_BYTES = 64
 CLIENT_FRAME_BYTES_MAX = REQUEST_BYTES_MAX + CLIENT_FRAME_OVERHEAD_BYTES
 ANSWER_FRAME_BYTES_MAX = 64 << 20  # the largest reply to a client; larger ranges are read in pages

@@ -20,7 +20,7 @@ from metastore.transport.errors import BindFailed
 
 Socket: TypeAlias = "zmq.Socket[bytes]"
 Context: TypeAlias = "zmq.Context[zmq.Socket[bytes]]"
-Watch: TypeAlias = "Callable[[Socket], None] | None"
+MonitorHook: TypeAlias = "Callable[[Socket], None] | None"
 
 # Plain ints, because combining pyzmq's enum flags costs a microsecond per frame on the hot path.
 NOBLOCK = int(zmq.NOBLOCK)
@@ -141,7 +141,7 @@ def open_router(
     receive_max: int,
     curve: CurveServer | None = None,
     takes_over: bool = False,
-    watch: Watch = None,
+    watch: MonitorHook = None,
 ) -> tuple[Socket, str]:
     """Returns a listening ROUTER socket and its actual address. Close the socket with
     `close_router`.

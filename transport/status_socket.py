@@ -19,7 +19,7 @@ from metastore.transport.errors import Malformed
 from metastore.transport.socket_thread import Died, SocketThread
 from metastore.transport.sockets import (
     Context,
-    Watch,
+    MonitorHook,
     change_server_key,
     open_router,
     receive_with_key,
@@ -64,7 +64,7 @@ class StatusServer:
         died: Died,
         curve: CurveServer | None = None,
         is_known: Callable[[str], bool] = anybody,
-        watch: Watch = None,
+        watch: MonitorHook = None,
     ) -> None:
         self._answer = answer
         self._is_known = is_known

@@ -19,7 +19,7 @@ from metastore.engines.auth.tables import AuthTables, User
 from metastore.engines.error_results import NO_KEY, put_refusal
 from metastore.engines.leases import Leases
 from metastore.engines.reading.ranges import NO_END
-from metastore.engines.sessions import Sessions
+from metastore.engines.sessions import SessionTable
 from metastore.engines.txn_validation import txn_refusal
 from metastore.transport.protocol import auth_ops
 from metastore.transport.protocol.auth_ops import AS_TOKEN, ROOT, AuthAction, Need, Permission
@@ -32,6 +32,18 @@ from metastore.transport.protocol.schema import (
     prefix_end,
     ranges_of,
 )
+
+OLD_REVISION: Final[Result] = (int(Code.INVALID_ARGUMENT), auth_ops.AUTH_OLD_REVISION)
+DENIED: Final[Result] = (int(Code.PERMISSION_DENIED), auth_ops.PERMISSION_DENIED)
+NO_NAME: Final[Result] = (int(Code.INVALID_ARGUMENT), auth_ops.USER_EMPTY)
+NO_TOKEN: Final[Result] = (int(Code.PERMISSION_DENIED), auth_ops.UNKNOWN_TOKEN)
+
+CALLERS_MAX = 10_000  # the number of cached callers; the cache is cleared when it is full
+SHOWN_BYTES_MAX = 100  # of a key in an error message
+
+_ONLY_ROOT = "do this; it needs the cluster secret or the role root"
+_PREV_KV, _IF_ABSENT = int(Flag.PREV_KV), int(Flag.IF_ABSENT)
+_OF_RANGES = frozenset(map(int, (Op.RANGE, Op.FILTERED_RANGE, Op.DELETE_RANGE)))
 
 
 class KeySet:
@@ -94,25 +106,12 @@ def _end(key: bytes, range_end: bytes) -> bytes | None:
     return range_end or key + b"\x00"
 
 
-OLD_REVISION: Final[Result] = (int(Code.INVALID_ARGUMENT), auth_ops.AUTH_OLD_REVISION)
-DENIED: Final[Result] = (int(Code.PERMISSION_DENIED), auth_ops.PERMISSION_DENIED)
-NO_NAME: Final[Result] = (int(Code.INVALID_ARGUMENT), auth_ops.USER_EMPTY)
-NO_TOKEN: Final[Result] = (int(Code.PERMISSION_DENIED), auth_ops.UNKNOWN_TOKEN)
-
-CALLERS_MAX = 10_000  # the number of cached callers; the cache is cleared when it is full
-SHOWN_BYTES_MAX = 100  # of a key in an error message
-
-_ONLY_ROOT = "do this; it needs the cluster secret or the role root"
-_PREV_KV, _IF_ABSENT = int(Flag.PREV_KV), int(Flag.IF_ABSENT)
-_OF_RANGES = frozenset(map(int, (Op.RANGE, Op.FILTERED_RANGE, Op.DELETE_RANGE)))
-
-
-class Caller:
+class UserRights:
     """The permissions of a user without the role root. The user has shown a token, or has logged
     in at the gateway as in etcd."""
 
     def __init__(
-        self, name: str, has_token: bool, tables: AuthTables, leases: Leases, sessions: Sessions
+        self, name: str, has_token: bool, tables: AuthTables, leases: Leases, sessions: SessionTable
     ) -> None:
         self.name = name
         self.has_token = has_token
@@ -158,11 +157,13 @@ class Caller:
 class Authorizer:
     """Checks a request with the header of a user before any of its operations is carried out."""
 
-    def __init__(self, tables: AuthTables, leases: Leases, sessions: Sessions) -> None:
+    def __init__(self, tables: AuthTables, leases: Leases, sessions: SessionTable) -> None:
         self._tables = tables
         self._leases = leases
         self._sessions = sessions
-        self._callers: dict[tuple[str, bool], Caller] = {}  # valid for `_revision` of the tables
+        self._callers: dict[
+            tuple[str, bool], UserRights
+        ] = {}  # valid for `_revision` of the tables
         self._revision = tables.revision
 
     def refusal_or_none(self, header: Operation, operations: Sequence[Operation]) -> Result | None:
@@ -191,13 +192,13 @@ class Authorizer:
         """Returns the owner of the leases and sessions that an allowed request creates."""
         return self._tables.tokens[header[1]].user if header[0] == AS_TOKEN else None
 
-    def _caller(self, name: str, *, has_token: bool) -> Caller:
+    def _caller(self, name: str, *, has_token: bool) -> UserRights:
         if self._revision != self._tables.revision or len(self._callers) >= CALLERS_MAX:
             self._callers.clear()
             self._revision = self._tables.revision
         caller = self._callers.get((name, has_token))
         if caller is None:
-            caller = Caller(name, has_token, self._tables, self._leases, self._sessions)
+            caller = UserRights(name, has_token, self._tables, self._leases, self._sessions)
             self._callers[name, has_token] = caller
         return caller
 
@@ -225,69 +226,69 @@ def _shown(key: bytes, range_end: bytes) -> str:
 # The rules, one for each operation
 
 
-def _put(caller: Caller, operation: Operation) -> str:
+def _put(caller: UserRights, operation: Operation) -> str:
     _, key, _, lease, flags = operation
     lack = caller.write(key) or (caller.read(key) if flags & _PREV_KV else "")
     return lack or (caller.use_lease(lease) if lease else "")
 
 
-def _extended_put(caller: Caller, operation: Operation) -> str:
+def _extended_put(caller: UserRights, operation: Operation) -> str:
     _, key, _, lease, flags, _ = operation
     lack = caller.write(*ranges_of(operation)[0]) or caller.use_lease(lease)
     return lack or (caller.read(key) if flags & (_PREV_KV | _IF_ABSENT) else "")
 
 
-def _add(caller: Caller, operation: Operation) -> str:
+def _add(caller: UserRights, operation: Operation) -> str:
     lacks = (caller.write(*keys) or caller.read(*keys) for keys in ranges_of(operation))
     return next(filter(None, lacks), "")
 
 
-def _claim(caller: Caller, operation: Operation) -> str:
+def _claim(caller: UserRights, operation: Operation) -> str:
     return _add(caller, operation) or caller.use_lease(operation[4])
 
 
-def _range(caller: Caller, operation: Operation) -> str:
+def _range(caller: UserRights, operation: Operation) -> str:
     return caller.read(operation[1], operation[2])
 
 
-def _delete(caller: Caller, operation: Operation) -> str:
+def _delete(caller: UserRights, operation: Operation) -> str:
     _, key, range_end, flags = operation
     return caller.write(key, range_end) or (caller.read(key, range_end) if flags & _PREV_KV else "")
 
 
-def _txn(caller: Caller, operation: Operation) -> str:
+def _txn(caller: UserRights, operation: Operation) -> str:
     """Checks both branches. Otherwise, the result would reveal which branch was taken."""
     _, compares, success, failure = operation
     lack = next(filter(None, (caller.read(*compare[2:4]) for compare in compares)), "")
     return lack or caller.check(success) or caller.check(failure)
 
 
-def _grant(caller: Caller, _: Operation) -> str:
+def _grant(caller: UserRights, _: Operation) -> str:
     return "" if caller.writes or not caller.has_token else "write, so it may not grant a lease"
 
 
-def _time_to_live(caller: Caller, operation: Operation) -> str:
+def _time_to_live(caller: UserRights, operation: Operation) -> str:
     _, lease, wants_keys = operation
     may_see = caller.is_known and caller.reads.covers_all(caller.leases.keys_of(lease))
     return "" if may_see or not wants_keys else f"read all keys of the lease {lease:x}"
 
 
-def _leases(caller: Caller, _: Operation) -> str:
+def _leases(caller: UserRights, _: Operation) -> str:
     may_list = caller.reads.covers(b"\0", b"\0") if caller.has_token else caller.is_known
     return "" if may_list else "read all keys, so it may not list all leases"
 
 
-def _compact(caller: Caller, _: Operation) -> str:
+def _compact(caller: UserRights, _: Operation) -> str:
     """A compaction takes the history from all users. etcd allows it to each of them."""
     return "" if caller.is_known and not caller.has_token else _ONLY_ROOT
 
 
-def _session(caller: Caller, operation: Operation) -> str:
+def _session(caller: UserRights, operation: Operation) -> str:
     session = caller.sessions.get(operation[1])
     return "" if session is None or caller.owns(session.owner) else "use another user's session"
 
 
-def _auth(caller: Caller, operation: Operation) -> str:
+def _auth(caller: UserRights, operation: Operation) -> str:
     _, action, *fields = operation
     if action == AuthAction.CHECK and fields[0] != Need.ADMIN:
         return (caller.read if fields[0] == Need.READ else caller.write)(*fields[1:])
@@ -296,7 +297,7 @@ def _auth(caller: Caller, operation: Operation) -> str:
     return "" if is_own_user or is_own_role else _ONLY_ROOT
 
 
-_RULES: Mapping[int, Callable[[Caller, Operation], str]] = {
+_RULES: Mapping[int, Callable[[UserRights, Operation], str]] = {
     int(Op.PUT): _put,
     int(Op.DELETE_RANGE): _delete,
     int(Op.RANGE): _range,

@@ -14,12 +14,12 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, Protocol
 
 from metastore.engines.auth.tables import (
-    ROLE_FACT,
-    TOKEN_FACT,
-    USER_FACT,
+    ROLE_ROW,
+    TOKEN_ROW,
+    USER_ROW,
     AuthTables,
     Role,
-    Token,
+    StoredToken,
     User,
 )
 from metastore.transport.protocol import auth_ops
@@ -106,8 +106,8 @@ class AuthOperations:
         if name not in tables.users:
             return _NO_USER
         # A later user of the same name must not inherit the tokens.
-        tokens = [(TOKEN_FACT, key, None) for key in self._keys_of_tokens(name)]
-        tables.change((USER_FACT, name, None), *tokens)
+        tokens = [(TOKEN_ROW, key, None) for key in self._keys_of_tokens(name)]
+        tables.change((USER_ROW, name, None), *tokens)
         return self._changed()
 
     def _user_change_password(self, name: str, password_hash: bytes) -> Result:
@@ -164,7 +164,7 @@ class AuthOperations:
             return _MISMANAGED
         if name not in tables.roles:
             return _NO_ROLE
-        tables.change((ROLE_FACT, name, None))
+        tables.change((ROLE_ROW, name, None))
         for holder, user in list(tables.users.items()):
             if name in user.roles:
                 # Cannot fail for lack of space, because the user takes fewer bytes than before.
@@ -207,14 +207,14 @@ class AuthOperations:
             return _failed("a token with this key exists; create another one")
         if not grants and name not in tables.users:
             return _failed(f"there is no user {name!r}; name the prefixes that it may use")
-        changes: list[Any] = [(TOKEN_FACT, key, Token(name, tables.revision + 1))]
+        changes: list[Any] = [(TOKEN_ROW, key, StoredToken(name, tables.revision + 1))]
         if grants:
             by_range = {grant[1:]: grant for grant in grants}
             role = tuple(by_range[keys] for keys in sorted(by_range))
             user = tables.users.get(name, User(b"", tables.revision + 1))
             if problem := self._why_not_own_role(name, user, role):
                 return _failed(f"{problem}; choose another name, or give no prefixes")
-            changes += (ROLE_FACT, name, role), (USER_FACT, name, user._replace(roles=(name,)))
+            changes += (ROLE_ROW, name, role), (USER_ROW, name, user._replace(roles=(name,)))
         return self._changed(self._described([key])) if tables.change(*changes) else _FULL
 
     def _why_not_own_role(self, name: str, user: User, role: Role) -> str:
@@ -235,7 +235,7 @@ class AuthOperations:
             which = f" {token_id}" if token_id else ""
             return (int(Code.NOT_FOUND), f"the user {name!r} has no token{which}")
         revoked = self._described(keys)
-        self._tables.change(*((TOKEN_FACT, key, None) for key in keys))
+        self._tables.change(*((TOKEN_ROW, key, None) for key in keys))
         return self._changed(revoked)
 
     def _token_list(self) -> Result:

@@ -1,8 +1,8 @@
-"""The tables of users, roles and tokens, and their stored form as facts.
+"""The tables of users, roles and tokens, and their stored form as meta rows.
 
-First in the reading order of engines/auth. A *fact* is a name and a value in bytes, which the
-engine stores. A change of a user or a role rewrites one fact. This module does not check whether a
-change is allowed.
+First in the reading order of engines/auth. A *meta row* is a name and a value in bytes, which the
+engine stores. A change of a user or a role rewrites one meta row. This module does not check
+whether a change is allowed.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -19,11 +19,11 @@ AUTH_BYTES_MAX = 64 << 20  # the maximum size of all encoded roles, users and to
 
 ADMINISTRATOR = ""  # as the owner of a lease or a session; no user has this name
 
-AUTH_FACT = b"auth/"
-ROLE_FACT = AUTH_FACT + b"role/"
-SCALARS_FACT = AUTH_FACT + b"scalars"
-TOKEN_FACT = AUTH_FACT + b"token/"
-USER_FACT = AUTH_FACT + b"user/"
+AUTH_ROW = b"auth/"
+ROLE_ROW = AUTH_ROW + b"role/"
+SCALARS_ROW = AUTH_ROW + b"scalars"
+TOKEN_ROW = AUTH_ROW + b"token/"
+USER_ROW = AUTH_ROW + b"user/"
 
 Grant: TypeAlias = tuple[int, bytes, bytes]
 """(permission, key, range_end)"""
@@ -40,7 +40,7 @@ class User(NamedTuple):
     roles: tuple[str, ...] = ()  # ascending
 
 
-class Token(NamedTuple):
+class StoredToken(NamedTuple):
     """The public half of a token. `id` is the auth revision in which the token was added."""
 
     user: str
@@ -57,26 +57,26 @@ class AuthTables:
         self.token_secret = b""  # signs the tokens of etcd's Authenticate, which are not stored
         self.users: dict[str, User] = {}
         self.roles: dict[str, Role] = {}
-        self.tokens: dict[str, Token] = {}
-        self.changed_facts: dict[bytes, bytes | None] | None = None  # None if not collected
+        self.tokens: dict[str, StoredToken] = {}
+        self.changed_rows: dict[bytes, bytes | None] | None = None  # None if not collected
         self._size_bytes = 0
 
     # Changes. For a new auth revision after changes of the tables, the caller calls `advance`.
 
-    def change(self, *changes: tuple[bytes, str, User | Role | Token | None]) -> bool:
-        """Makes the changes (prefix of the fact, name, new value). The value None deletes.
+    def change(self, *changes: tuple[bytes, str, User | Role | StoredToken | None]) -> bool:
+        """Makes the changes (prefix of the meta row, name, new value). The value None deletes.
 
         Returns False and changes nothing if the new size would exceed a limit."""
         tables: dict[bytes, dict[str, Any]]
-        tables = {ROLE_FACT: self.roles, TOKEN_FACT: self.tokens, USER_FACT: self.users}
-        size_bytes, facts = self._size_bytes, {}
+        tables = {ROLE_ROW: self.roles, TOKEN_ROW: self.tokens, USER_ROW: self.users}
+        size_bytes, meta_rows = self._size_bytes, {}
         for prefix, name, value in changes:
-            fact, before = prefix + name.encode(), tables[prefix].get(name)
+            row, before = prefix + name.encode(), tables[prefix].get(name)
             old, new = (None if one is None else _encode(one) for one in (before, value))
             if len(new or b"") > max(ROLE_BYTES_MAX, len(old or b"")):
                 return False
-            size_bytes += _size_bytes(fact, new) - _size_bytes(fact, old)
-            facts[fact] = new
+            size_bytes += _size_bytes(row, new) - _size_bytes(row, old)
+            meta_rows[row] = new
         if size_bytes > max(AUTH_BYTES_MAX, self._size_bytes):
             return False
         self._size_bytes = size_bytes
@@ -85,15 +85,15 @@ class AuthTables:
                 del tables[prefix][name]
             else:
                 tables[prefix][name] = value
-        if self.changed_facts is not None:
-            self.changed_facts.update(facts)
+        if self.changed_rows is not None:
+            self.changed_rows.update(meta_rows)
         return True
 
     def put_user(self, name: str, user: User) -> bool:
-        return self.change((USER_FACT, name, user))
+        return self.change((USER_ROW, name, user))
 
     def put_role(self, name: str, role: Role) -> bool:
-        return self.change((ROLE_FACT, name, role))
+        return self.change((ROLE_ROW, name, role))
 
     def grants_of(self, user: User) -> list[Grant]:
         """Returns the permissions of all roles of the user."""
@@ -120,43 +120,44 @@ class AuthTables:
         self.revision += 1
         self._note_scalars()
 
-    # Facts: the stored form of the tables
+    # Meta rows: the stored form of the tables
 
-    def facts(self) -> Iterator[tuple[bytes, bytes]]:
-        """Returns the tables as facts (name, value), by ascending name, as they are at this call.
+    def meta_rows(self) -> Iterator[tuple[bytes, bytes]]:
+        """Returns the tables as meta rows (name, value), by ascending name, as they are at this
+        call.
 
-        Another thread may read the result while the tables change. There are no facts if the tables
-        were never changed."""
-        return _facts(dict(self.roles), self._scalars(), dict(self.tokens), dict(self.users))
+        Another thread may read the result while the tables change. There are no meta rows if the
+        tables were never changed."""
+        return _rows(dict(self.roles), self._scalars(), dict(self.tokens), dict(self.users))
 
-    def load(self, facts: Iterable[tuple[bytes, bytes]]) -> None:
-        """Fills empty tables from facts, which can be in any order.
+    def load(self, meta_rows: Iterable[tuple[bytes, bytes]]) -> None:
+        """Fills empty tables from meta rows, which can be in any order.
 
-        Raises StorageDamaged if a fact is invalid."""
-        for name, value in facts:
+        Raises StorageDamaged if a meta row is invalid."""
+        for name, value in meta_rows:
             try:
                 self._load(name, msgpack.unpackb(value, use_list=False))
             except Exception:
-                raise StorageDamaged(f"a fact that is no user or role: {name!r}") from None
+                raise StorageDamaged(f"a meta row that is no user or role: {name!r}") from None
             # Count the size exactly as at run time. Otherwise, the same change could exceed the
             # limit on some replicas only, after their restart.
-            if name != SCALARS_FACT:
+            if name != SCALARS_ROW:
                 self._size_bytes += _size_bytes(name, value)
 
     def _load(self, name: bytes, value: Any) -> None:
-        """Loads one fact. Raises any exception if the fact is invalid."""
-        if name.startswith(ROLE_FACT):
+        """Loads one meta row. Raises any exception if the meta row is invalid."""
+        if name.startswith(ROLE_ROW):
             role = tuple(_checked(grant, (int, bytes, bytes)) for grant in value)
             for permission, *_ in role:
                 Permission(permission)
-            self.roles[name[len(ROLE_FACT) :].decode()] = role
-        elif name.startswith(USER_FACT):
+            self.roles[name[len(ROLE_ROW) :].decode()] = role
+        elif name.startswith(USER_ROW):
             user = User(*_checked(value, (bytes, int, tuple)))
             _checked(user.roles, (str,) * len(user.roles))
-            self.users[name[len(USER_FACT) :].decode()] = user
-        elif name.startswith(TOKEN_FACT):
-            self.tokens[name[len(TOKEN_FACT) :].decode()] = Token(*_checked(value, (str, int)))
-        elif name == SCALARS_FACT:
+            self.users[name[len(USER_ROW) :].decode()] = user
+        elif name.startswith(TOKEN_ROW):
+            self.tokens[name[len(TOKEN_ROW) :].decode()] = StoredToken(*_checked(value, (str, int)))
+        elif name == SCALARS_ROW:
             self.revision, self.is_enabled, self.token_secret = _checked(value, (int, bool, bytes))
         else:
             raise KeyError(name)
@@ -165,39 +166,27 @@ class AuthTables:
         return self.revision, self.is_enabled, self.token_secret
 
     def _note_scalars(self) -> None:
-        if self.changed_facts is not None:
-            self.changed_facts[SCALARS_FACT] = _encode(self._scalars())
+        if self.changed_rows is not None:
+            self.changed_rows[SCALARS_ROW] = _encode(self._scalars())
 
 
 _SCALARS_AT_FIRST = (FIRST_AUTH_REVISION, False, b"")
 
 
-def encode_owner(owner: str | None) -> bytes:
-    """Returns the end of the fact of a lease or a session."""
-    return b"" if owner is None else b"@" + owner.encode()
-
-
-def decode_owner(data: bytes) -> str | None:
-    """Raises ValueError if `encode_owner` has not made the data."""
-    if data[:1] not in (b"", b"@"):
-        raise ValueError(data)
-    return data[1:].decode() if data else None
-
-
-def _facts(
+def _rows(
     roles: Mapping[str, Role],
     scalars: tuple[int, bool, bytes],
-    tokens: Mapping[str, Token],
+    tokens: Mapping[str, StoredToken],
     users: Mapping[str, User],
 ) -> Iterator[tuple[bytes, bytes]]:
     for name in sorted(roles):
-        yield ROLE_FACT + name.encode(), _encode(roles[name])
+        yield ROLE_ROW + name.encode(), _encode(roles[name])
     if scalars != _SCALARS_AT_FIRST:
-        yield SCALARS_FACT, _encode(scalars)
+        yield SCALARS_ROW, _encode(scalars)
     for key in sorted(tokens):
-        yield TOKEN_FACT + key.encode(), _encode(tokens[key])
+        yield TOKEN_ROW + key.encode(), _encode(tokens[key])
     for name in sorted(users):
-        yield USER_FACT + name.encode(), _encode(users[name])
+        yield USER_ROW + name.encode(), _encode(users[name])
 
 
 def _size_bytes(name: bytes, value: bytes | None) -> int:

@@ -20,9 +20,9 @@ from metastore.engines.records import (
     KEY,
     MOD,
     VERSION,
+    ChangePosition,
     KeyValue,
     OldPage,
-    Place,
     record_bytes,
     tombstone,
 )
@@ -32,6 +32,10 @@ from metastore.engines.snapshots.snapshot_format import Order, shared_revisions
 # not have to pay for an order that no caller reads. A read never has to sort more new keys than
 # this.
 UNSORTED_KEYS_MAX = 4096
+
+DISSOLVED_AT_ONCE = 1000  # records per step; freeing them takes well below a millisecond
+
+_FORGOTTEN = tombstone(b"", 0)  # replaces a change that compaction has removed
 
 
 class KeyOrder:
@@ -99,9 +103,6 @@ class KeyOrder:
             self._unsorted.clear()
 
 
-DISSOLVED_AT_ONCE = 1000  # records per step; freeing them takes well below a millisecond
-
-_FORGOTTEN = tombstone(b"", 0)  # replaces a change that compaction has removed
 _mod = itemgetter(MOD)
 
 
@@ -204,8 +205,8 @@ class MemoryRecords:
         return min(found, limit) if limit else found
 
     def added_keys(
-        self, start: bytes, end: bytes | None, first: Place, changes_max: int
-    ) -> tuple[int, Place | None]:
+        self, start: bytes, end: bytes | None, first: ChangePosition, changes_max: int
+    ) -> tuple[int, ChangePosition | None]:
         changes = self._changes
         low = self._begin_of(first[0]) + first[1]
         high = low + changes_max if changes_max else len(changes)

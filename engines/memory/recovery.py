@@ -14,8 +14,8 @@ from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.contract import LogRecord, RecoveredLog, SnapshotMeta, StorageDamaged
 from metastore.engines.files import Files
 from metastore.engines.memory.segments import (
-    Kind,
-    Record,
+    RecordKind,
+    SegmentRecord,
     SegmentStart,
     decode_entry,
     decode_hard_state,
@@ -27,8 +27,11 @@ from metastore.engines.memory.segments import (
     records,
 )
 
+_NAME = re.compile(r"log-([0-9]{16})\.segment")
+_UNFINISHED = ".unfinished"
 
-class Impossible(Exception):
+
+class InvalidLog(Exception):
     """The checksums of the records are correct, but this program never writes such records. The
     message contains the broken rule."""
 
@@ -55,14 +58,14 @@ class Replay:
     def last_term(self) -> int:
         return self.entries[-1].term if self.entries else self._base_term
 
-    def take(self, record: Record) -> None:
-        """Applies the next record. Raises Impossible if the record breaks a rule, and struct.error
+    def take(self, record: SegmentRecord) -> None:
+        """Applies the next record. Raises InvalidLog if the record breaks a rule, and struct.error
         or ValueError if the payload has another format."""
-        if record.kind == Kind.ENTRY:
+        if record.kind == RecordKind.ENTRY:
             self._take_entry(LogRecord(*decode_entry(record.payload)))
-        elif record.kind == Kind.HARD_STATE:
+        elif record.kind == RecordKind.HARD_STATE:
             self.hard_state = decode_hard_state(record.payload)
-        elif record.kind == Kind.SNAPSHOT:
+        elif record.kind == RecordKind.SNAPSHOT:
             snapshot, keeps_suffix = decode_snapshot(record.payload)
             self._take_snapshot(snapshot, keeps_suffix)
         else:
@@ -70,13 +73,13 @@ class Replay:
 
     def _take_entry(self, entry: LogRecord) -> None:
         if entry.index > self.last_index + 1:
-            raise Impossible(f"entry {entry.index} follows entry {self.last_index}")
+            raise InvalidLog(f"entry {entry.index} follows entry {self.last_index}")
         if entry.index <= self.snapshot.index:
-            raise Impossible(f"entry {entry.index} lies under the snapshot {self.snapshot.index}")
+            raise InvalidLog(f"entry {entry.index} lies under the snapshot {self.snapshot.index}")
         if entry.index <= self.last_index:
             self._truncate_from(entry.index)
         if entry.term < self.last_term:
-            raise Impossible(f"entry {entry.index} has term {entry.term} after {self.last_term}")
+            raise InvalidLog(f"entry {entry.index} has term {entry.term} after {self.last_term}")
         self.entries.append(entry)
         self.highest_index = max(self.highest_index, entry.index)
 
@@ -101,7 +104,7 @@ class Replay:
 
     def _take_segment(self, start: SegmentStart, place: int) -> None:
         if place != 0:
-            raise Impossible("a segment begins inside a segment")
+            raise InvalidLog("a segment begins inside a segment")
         if self.sequence == 0:
             self.hard_state, self.snapshot = start.hard_state, start.snapshot
             self.first_index, self._base_term = start.last_index + 1, start.last_term
@@ -110,16 +113,16 @@ class Replay:
                 start.sequence, self.hard_state, self.snapshot, self.last_index, self.last_term
             )
             if start != ours:
-                raise Impossible("a segment does not begin where the one before it ends")
+                raise InvalidLog("a segment does not begin where the one before it ends")
         self.sequence = start.sequence
         self.highest_index = 0
 
     def finish(self, warnings: Sequence[str]) -> RecoveredLog:
-        """Returns the durable log, with `warnings` and possibly one more warning. Raises Impossible
+        """Returns the durable log, with `warnings` and possibly one more warning. Raises InvalidLog
         if entries between the snapshot and the log are missing."""
         if self.first_index > self.snapshot.index + 1:
             missing = f"{self.snapshot.index + 1} to {self.first_index - 1}"
-            raise Impossible(f"entries {missing} are in no segment and in no snapshot")
+            raise InvalidLog(f"entries {missing} are in no segment and in no snapshot")
         term, voted_for, commit = self.hard_state
         all_warnings = list(warnings)
         if commit > self.last_index:
@@ -133,10 +136,6 @@ class Replay:
         return RecoveredLog(
             hard_state, self.snapshot, tuple(self.entries), tuple(all_warnings), commit
         )
-
-
-_NAME = re.compile(r"log-([0-9]{16})\.segment")
-_UNFINISHED = ".unfinished"
 
 
 @quick_dataclass(slots=True)
@@ -156,7 +155,7 @@ def create_segment(directory: Path, files: Files, start: SegmentStart) -> Segmen
     path = directory / f"log-{start.sequence:016d}.segment"
     aside = path.with_name(path.name + _UNFINISHED)
     payload = encode_segment_start(start)
-    record = encode_record(Kind.SEGMENT, payload, sequence=start.sequence, start=0, synced=0)
+    record = encode_record(RecordKind.SEGMENT, payload, sequence=start.sequence, start=0, synced=0)
     descriptor = files.create(aside)
     try:
         files.write(descriptor, record)
@@ -169,7 +168,7 @@ def create_segment(directory: Path, files: Files, start: SegmentStart) -> Segmen
 
 
 @quick_dataclass(frozen=True, slots=True)
-class Found:
+class RecoveredSegments:
     """A recovered log and its segments. `hard_state` is the last one in the segments. The commit
     index in `hard_state` can be past the end of the log; the one in `log` is corrected."""
 
@@ -178,7 +177,7 @@ class Found:
     hard_state: tuple[int, int, int]
 
 
-def read_segments(directory: Path, files: Files) -> Found:
+def read_segments(directory: Path, files: Files) -> RecoveredSegments:
     """Reads the log in `directory`, repairs a torn tail and makes the result durable. Creates the
     first segment if there is none. Raises OSError, and StorageDamaged if the log is damaged."""
     files.make_directory(directory)
@@ -191,12 +190,12 @@ def read_segments(directory: Path, files: Files) -> Found:
         segments.append(_read_segment(path, sequence, files, replay, warnings, is_last))
     try:
         recovered = replay.finish(warnings)
-    except Impossible as problem:
+    except InvalidLog as problem:
         raise StorageDamaged(f"{directory}: {problem}") from None
     if not segments:
         start = SegmentStart(1, (0, 0, 0), recovered.snapshot, 0, 0)
         segments.append(create_segment(directory, files, start))
-    return Found(recovered, segments, replay.hard_state)
+    return RecoveredSegments(recovered, segments, replay.hard_state)
 
 
 def _find(directory: Path, files: Files) -> list[tuple[Path, int]]:
@@ -224,11 +223,11 @@ def _read_segment(
         data = stream.read()
     end = synced = 0
     for record in records(data, sequence):
-        if record.start == 0 and record.kind != Kind.SEGMENT:
+        if record.start == 0 and record.kind != RecordKind.SEGMENT:
             raise StorageDamaged(f"{path}: byte 0: not the start of a segment")
         try:
             replay.take(record)
-        except (Impossible, ValueError, struct.error) as problem:
+        except (InvalidLog, ValueError, struct.error) as problem:
             raise StorageDamaged(f"{path}: byte {record.start}: {problem}") from None
         end, synced = record.end, record.synced
     if end < len(data) or end == 0:

@@ -40,17 +40,17 @@ _SEGMENT = struct.Struct(f"<{len(SEGMENT_MAGIC)}sHQQQQQQQQ")
 HEADER_BYTES = _HEADER.size
 
 
-class Kind(IntEnum):
+class RecordKind(IntEnum):
     SEGMENT = 1
     ENTRY = 2
     HARD_STATE = 3
     SNAPSHOT = 4
 
 
-_KINDS = frozenset(int(kind) for kind in Kind)
+_KINDS = frozenset(int(kind) for kind in RecordKind)
 
 
-class Record(NamedTuple):
+class SegmentRecord(NamedTuple):
     """One valid record. `start` and `end` are its byte positions in the segment; `end` is
     exclusive."""
 
@@ -136,7 +136,7 @@ def decode_segment_start(payload: bytes) -> SegmentStart:
     return SegmentStart(sequence, (term, voted_for, commit), snapshot, last, last_term)
 
 
-def record_or_none(data: bytes, start: int, sequence: int) -> Record | None:
+def record_or_none(data: bytes, start: int, sequence: int) -> SegmentRecord | None:
     """Returns the valid record that begins at `start`, or None if there is none."""
     if len(data) - start < HEADER_BYTES:
         return None
@@ -148,10 +148,10 @@ def record_or_none(data: bytes, start: int, sequence: int) -> Record | None:
     checked = _CHECKED.pack(sequence, start, length, kind, synced)
     if zlib.crc32(payload, zlib.crc32(checked)) != crc:
         return None
-    return Record(kind, start, end, synced, payload)
+    return SegmentRecord(kind, start, end, synced, payload)
 
 
-def records(data: bytes, sequence: int) -> Iterator[Record]:
+def records(data: bytes, sequence: int) -> Iterator[SegmentRecord]:
     """Yields the valid records in order, from the start of the segment to the first invalid one."""
     start = 0
     while (record := record_or_none(data, start, sequence)) is not None:
@@ -176,7 +176,7 @@ def is_torn(data: bytes, start: int, sequence: int) -> bool:
     return _has_empty_sector(data, start, later[0].start)
 
 
-def _sound_after(data: bytes, start: int, sequence: int) -> Iterator[Record]:
+def _sound_after(data: bytes, start: int, sequence: int) -> Iterator[SegmentRecord]:
     start = data.find(MAGIC, start)
     while start >= 0:
         record = record_or_none(data, start, sequence)

@@ -91,11 +91,11 @@ def load_state(path: Path, files: Files) -> Loaded:
 def _load(reader: SnapshotReader) -> Loaded:
     header = reader.header
     records = MemoryRecords(reader.versions(), reader.order(), header.compacted_revision)
-    state = State(records, reader.facts())
+    state = State(records, reader.meta_rows())
     keys = state.keys
     if (keys.revision, keys.compacted_revision) != (header.revision, header.compacted_revision):
-        raise ValueError(f"{header} disagrees with the facts: revision {keys.revision}")
-    # The size in the facts also counts versions that were compacted but not yet removed. The file
-    # does not contain these versions.
+        raise ValueError(f"{header} disagrees with the meta rows: revision {keys.revision}")
+    # The size in the meta rows also counts versions that were compacted but not yet removed. The
+    # file does not contain these versions.
     keys.size_bytes = reader.footer.version_bytes
     return Loaded(header.meta, records, state)

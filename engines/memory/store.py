@@ -38,7 +38,7 @@ from metastore.engines.records import Sliced
 from metastore.engines.snapshots.background import BackgroundWork, Work
 from metastore.engines.snapshots.digests import hash_reply
 from metastore.engines.snapshots.snapshot_format import SnapshotHeader, check_bytes, write_snapshot
-from metastore.engines.store import StateStore
+from metastore.engines.store import Store
 
 # The pause after each block of a slow snapshot. A block takes about a millisecond, so the writer
 # leaves more than nine tenths of the time to the loop.
@@ -49,8 +49,8 @@ T = TypeVar("T")
 _WRITER, _HASHER, _DISSOLVER = "snapshot-writer", "hasher", "dissolver"
 
 
-class MemoryStore(StateStore):
-    """Implements contract.Store. Opening loads the newest snapshot.
+class MemoryStore(Store):
+    """Implements Store. Opening loads the newest snapshot.
 
     Raises StorageDamaged if the newest snapshot is damaged. An older one cannot replace it, because
     the log entries between the two may have been removed. Raises StorageFailed if the directory
@@ -91,7 +91,7 @@ class MemoryStore(StateStore):
                 # Costs as much as the start of a snapshot: a copy of the list of keys and of the
                 # tables of leases and sessions.
                 versions = self._records.freeze(self.revision).versions()
-                self._start_digest(self._start, versions, self._state.all_facts())
+                self._start_digest(self._start, versions, self._state.meta_rows())
         self._state.keys.compact_if_urgent()
 
     def skip(self, index: int, term: int, configuration: bytes) -> None:
@@ -135,7 +135,7 @@ class MemoryStore(StateStore):
             header,
             frozen.versions(),
             frozen.order(keys.compacted_revision),
-            self._state.all_facts(),
+            self._state.meta_rows(),
             self._work.is_closing,
             lambda seconds: self._work.pause(SLOW_PAUSE_S if may_be_slow() else seconds),
         )

@@ -14,7 +14,7 @@ from metastore.engines.files import Files
 from metastore.engines.memory.recovery import Segment, create_segment, read_segments
 from metastore.engines.memory.segments import (
     RECORD_BYTES_MAX,
-    Kind,
+    RecordKind,
     SegmentStart,
     encode_entry,
     encode_hard_state,
@@ -101,17 +101,17 @@ class WriteAheadLog:
             early = hard_state
             if hard_state is not None:
                 early = self._without_news(hard_state, entries, snapshot)
-                batch.add(Kind.HARD_STATE, encode_hard_state(early))
+                batch.add(RecordKind.HARD_STATE, encode_hard_state(early))
             if snapshot is not None:
                 self._add_snapshot(batch, snapshot)
             for entry in entries:
                 payload = encode_entry(entry.term, entry.index, entry.type, entry.data)
-                batch.add(Kind.ENTRY, payload)
+                batch.add(RecordKind.ENTRY, payload)
                 self._terms.append(entry.index, entry.term)
                 batch.segment.highest_index = max(batch.segment.highest_index, entry.index)
             if hard_state is not None:
                 if hard_state != early:
-                    batch.add(Kind.HARD_STATE, encode_hard_state(hard_state))
+                    batch.add(RecordKind.HARD_STATE, encode_hard_state(hard_state))
                 self._hard_state = hard_state
             self._write(batch)
         except Exception as error:
@@ -181,7 +181,7 @@ class WriteAheadLog:
         if snapshot.index <= self._snapshot.index:
             return
         keeps_suffix = self._terms.term_or_none(snapshot.index) == snapshot.term
-        batch.add(Kind.SNAPSHOT, encode_snapshot(snapshot, keeps_suffix=keeps_suffix))
+        batch.add(RecordKind.SNAPSHOT, encode_snapshot(snapshot, keeps_suffix=keeps_suffix))
         if keeps_suffix:
             self._terms.start_at(snapshot.index, snapshot.term)
         else:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from typing import TypeAlias
 
 from metastore.engines.reading.response_budget import ReadUnfinished
-from metastore.engines.records import Place
+from metastore.engines.records import ChangePosition
 
 Scan: TypeAlias = Callable[[bytes, bytes | None, int], tuple[int, bytes | None]]
 """Counts the rows from a start to an end, at most a given number (0: no limit). Returns this count
@@ -112,10 +112,10 @@ class OldCounts:
 
     def __init__(self) -> None:
         self._revisions: dict[int, RangeCounts] = {}  # by last use, oldest first
-        self.unfinished: dict[tuple[int, bytes, bytes | None], tuple[Place, int]] = {}
+        self.unfinished: dict[tuple[int, bytes, bytes | None], tuple[ChangePosition, int]] = {}
 
     def interrupt(
-        self, revision: int, start: bytes, end: bytes | None, rest: Place, added: int
+        self, revision: int, start: bytes, end: bytes | None, rest: ChangePosition, added: int
     ) -> None:
         """Stores an unfinished count and raises ReadUnfinished."""
         self.unfinished.pop((revision, start, end), None)

@@ -21,6 +21,27 @@ _packer = msgpack.Packer()  # shared, as in schema.py; no other thread can run d
 _pack: Callable[[object], bytes] = _packer.pack
 _array_start: Callable[[int], bytes] = _packer.pack_array_header
 
+NO_END = b"\x00"  # as range_end, this selects all keys from `key` on
+# The number of records that are read at once if a ResponseBudget limits the read. The number is
+# small because a single value can be as large as a request.
+SLICE_KEYS = 100
+# The key count of an old revision is the newest count without the keys that were added since. Few
+# changes or few keys are counted in one call, and everything else in slices.
+FEW_CHANGES = 1_000
+FEW_KEYS = 2_000  # a page of the client has no more
+SLICE_VISITS = 1_000  # of keys at an old revision, most of which may have been deleted before
+LIMIT_MAX = 1 << 62  # more than the possible number of keys; itertools.islice refuses 1 << 63
+
+_FILTERED = int(Op.FILTERED_RANGE)
+_KEYS_ONLY, _COUNT_ONLY, _NO_COUNT = int(Flag.KEYS_ONLY), int(Flag.COUNT_ONLY), int(Flag.NO_COUNT)
+_FIELD = {
+    SortTarget.KEY: KEY,
+    SortTarget.VERSION: VERSION,
+    SortTarget.CREATE: CREATE,
+    SortTarget.MOD: MOD,
+    SortTarget.VALUE: VALUE,
+}
+
 
 class EncodedRecords(list[bytes]):
     """Takes the place of the list of records in the result of a RANGE."""
@@ -47,28 +68,6 @@ def _pieces(result: Result) -> Iterable[bytes]:
     status, revision, records, *rest = result
     start = (_array_start(len(result)), _pack(status), _pack(revision), _array_start(len(records)))
     return (*start, *records, *map(_pack, rest))
-
-
-NO_END = b"\x00"  # as range_end, this selects all keys from `key` on
-# The number of records that are read at once if a ResponseBudget limits the read. The number is
-# small because a single value can be as large as a request.
-SLICE_KEYS = 100
-# The key count of an old revision is the newest count without the keys that were added since. Few
-# changes or few keys are counted in one call, and everything else in slices.
-FEW_CHANGES = 1_000
-FEW_KEYS = 2_000  # a page of the client has no more
-SLICE_VISITS = 1_000  # of keys at an old revision, most of which may have been deleted before
-LIMIT_MAX = 1 << 62  # more than the possible number of keys; itertools.islice refuses 1 << 63
-
-_FILTERED = int(Op.FILTERED_RANGE)
-_KEYS_ONLY, _COUNT_ONLY, _NO_COUNT = int(Flag.KEYS_ONLY), int(Flag.COUNT_ONLY), int(Flag.NO_COUNT)
-_FIELD = {
-    SortTarget.KEY: KEY,
-    SortTarget.VERSION: VERSION,
-    SortTarget.CREATE: CREATE,
-    SortTarget.MOD: MOD,
-    SortTarget.VALUE: VALUE,
-}
 
 
 def select(
@@ -151,7 +150,7 @@ def read_range(
     operation: Operation,
     newest: int,
     known: OldCounts,
-    room: ResponseBudget | None = None,
+    budget: ResponseBudget | None = None,
     *,
     may_encode: bool = False,
 ) -> Result:
@@ -159,15 +158,15 @@ def read_range(
     `known` contains counts of the same records. With `may_encode`, the result can contain
     EncodedRecords.
 
-    Raises AnswerTooLarge if the operation reads more than `room` allows. If the range is filtered
-    or sorted, all examined records count, not only the returned ones. With a `room`, also raises
+    Raises BudgetExceeded if the operation reads more than `budget` allows. If the range is filtered
+    or sorted, all examined records count, not only the returned ones. With a `budget`, also raises
     ReadUnfinished."""
     key, range_end, limit, revision, flags = operation[1:6]
     limit = min(limit, LIMIT_MAX)
     if revision < 0 or revision == newest:
         revision = 0
     if flags & _COUNT_ONLY:
-        at_once = 0 if room is None else room.counted_at_once(0)
+        at_once = 0 if budget is None else budget.counted_at_once(0)
         total = count(records, key, range_end, revision, newest, known, at_once)
         return (0, newest, (), False, total)
     is_filtered = operation[0] == _FILTERED
@@ -176,20 +175,20 @@ def read_range(
     wanted = limit + 1 if limit > 0 and not (is_filtered and _needs_all(operation)) else 0
     strips = bool(flags & _KEYS_ONLY)
     found: list[Any] | None = None
-    if room is None:
+    if budget is None:
         found = select(records, key, range_end, revision, wanted)
     else:
         if may_encode and range_end and not (revision or is_filtered or strips):
-            found = _encoded_within(room, records, key, range_end, wanted)
+            found = _encoded_within(budget, records, key, range_end, wanted)
         if found is None:
             strips_early = strips and not is_filtered
-            found = select_within(room, records, key, range_end, revision, wanted, strips_early)
+            found = select_within(budget, records, key, range_end, revision, wanted, strips_early)
     total = len(found)
     if total == wanted > 0 and not flags & _NO_COUNT:
-        at_once = 0 if room is None else room.counted_at_once(total)
+        at_once = 0 if budget is None else budget.counted_at_once(total)
         total = count(records, key, range_end, revision, newest, known, at_once)
-        if room is not None and not revision:
-            # The client usually reads the next pages at this revision. Without a room, the newest
+        if budget is not None and not revision:
+            # The client usually reads the next pages at this revision. Without a budget, the newest
             # revision can still change, because a transaction may be running.
             known.add(newest, key, None if range_end == NO_END else range_end, total)
     if is_filtered:
@@ -203,7 +202,7 @@ def read_range(
 
 
 def select_within(
-    room: ResponseBudget,
+    budget: ResponseBudget,
     records: Records,
     key: bytes,
     range_end: bytes,
@@ -213,17 +212,17 @@ def select_within(
 ) -> list[KeyValue]:
     """Returns the same records as `select`, but reads them in slices.
 
-    Raises AnswerTooLarge as soon as `room` is exceeded, before the whole range is in memory. Raises
-    ReadUnfinished if too many keys must be skipped at an old revision."""
+    Raises BudgetExceeded as soon as `budget` is exceeded, before the whole range is in memory.
+    Raises ReadUnfinished if too many keys must be skipped at an old revision."""
     if revision and range_end:
-        return _select_old_within(room, records, key, range_end, revision, wanted, strips)
+        return _select_old_within(budget, records, key, range_end, revision, wanted, strips)
     found: list[KeyValue] = []
     while True:
         limit = min(SLICE_KEYS, wanted - len(found)) if wanted else SLICE_KEYS
         part = select(records, key, range_end, revision, limit)
         if strips:
             part = _without_values(part)
-        room.take(part)
+        budget.take(part)
         found += part
         if len(part) < limit or len(found) == wanted:
             return found
@@ -231,10 +230,10 @@ def select_within(
 
 
 def _encoded_within(
-    room: ResponseBudget, records: Records, key: bytes, range_end: bytes, wanted: int
+    budget: ResponseBudget, records: Records, key: bytes, range_end: bytes, wanted: int
 ) -> EncodedRecords | None:
     """Returns the newest records of the range, or None if the engine does not store encoded
-    records. Raises AnswerTooLarge as `select_within` does."""
+    records. Raises BudgetExceeded as `select_within` does."""
     end = None if range_end == NO_END else range_end
     found = EncodedRecords()
     while True:
@@ -243,7 +242,7 @@ def _encoded_within(
         if rows is None:
             return None
         part = [data for _, data in rows]
-        room.take_encoded(part)
+        budget.take_encoded(part)
         found.add(part)
         if len(part) < limit or len(found) == wanted:
             return found
@@ -251,7 +250,7 @@ def _encoded_within(
 
 
 def _select_old_within(
-    room: ResponseBudget,
+    budget: ResponseBudget,
     records: Records,
     key: bytes,
     range_end: bytes,
@@ -261,17 +260,17 @@ def _select_old_within(
 ) -> list[KeyValue]:
     end = None if range_end == NO_END else range_end
     request = (key, range_end, revision, wanted, strips)
-    kept: Kept = {} if room.kept is None else room.kept
+    kept: Kept = {} if budget.kept is None else budget.kept
     found, rest = kept.get(request, ([], key))
-    room.take(found)
+    budget.take(found)
     while rest is not None and not 0 < wanted <= len(found):
-        if room.must_pause:
+        if budget.must_pause:
             raise ReadUnfinished
         limit = min(SLICE_KEYS, wanted - len(found)) if wanted else SLICE_KEYS
         page = records.select_at(rest, end, revision, limit, SLICE_VISITS)
         if strips:
             page = page._replace(records=_without_values(page.records))
-        room.take_page(page)
+        budget.take_page(page)
         found += page.records
         rest = page.rest
         kept[request] = (found, rest)

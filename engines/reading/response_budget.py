@@ -20,7 +20,7 @@ COUNTED_AT_ONCE: Final = 10_000  # keys or changes; takes about 10 ms
 VISITED_AT_ONCE: Final = 4_000  # keys of an old revision; takes up to 30 ms
 
 
-class AnswerTooLarge(Exception):
+class BudgetExceeded(Exception):
     """Raised when a request reads more than its ResponseBudget allows."""
 
 
@@ -83,45 +83,45 @@ class ResponseBudget:
 
     def take_page(self, page: OldPage) -> None:
         """Counts the records and the visited keys. If the request cannot be interrupted, the
-        visited keys count like records. Raises AnswerTooLarge if the limit is exceeded."""
+        visited keys count like records. Raises BudgetExceeded if the limit is exceeded."""
         self.take(page.records)
         self._visits_left -= page.visited
         if self.kept is None:
             self._keys_left -= page.visited - len(page.records)
             if self._keys_left < 0:
-                raise AnswerTooLarge
+                raise BudgetExceeded
 
     def take_one(self, record: KeyValue) -> None:
-        """Counts one record. Raises AnswerTooLarge if the limit is exceeded.
+        """Counts one record. Raises BudgetExceeded if the limit is exceeded.
 
         Most reads return one record. For these, this method takes half the time of `take`."""
         self._keys_left -= 1
         self._bytes_left -= len(record[KEY]) + len(record[VALUE]) + FRAMING_BYTES
         if self._keys_left < 0 or self._bytes_left < 0:
-            raise AnswerTooLarge
+            raise BudgetExceeded
 
     def take(self, records: Sequence[KeyValue]) -> None:
-        """Counts the records. Raises AnswerTooLarge if the limit is exceeded."""
+        """Counts the records. Raises BudgetExceeded if the limit is exceeded."""
         self._keys_left -= len(records)
         held = sum([len(record[KEY]) + len(record[VALUE]) for record in records])
         self._bytes_left -= held + len(records) * FRAMING_BYTES
         if self._keys_left < 0 or self._bytes_left < 0:
-            raise AnswerTooLarge
+            raise BudgetExceeded
 
     def take_encoded(self, records: Sequence[bytes]) -> None:
         """Counts records in the encoding of a reply, and the fields around them. Raises
-        AnswerTooLarge if the limit is exceeded."""
+        BudgetExceeded if the limit is exceeded."""
         self._keys_left -= len(records)
         self._bytes_left -= sum(map(len, records)) + FRAMING_BYTES
         if self._keys_left < 0 or self._bytes_left < 0:
-            raise AnswerTooLarge
+            raise BudgetExceeded
 
     def take_lists(self, result: Result) -> None:
         """Counts a result that lists leases, users, roles or the keys of a lease.
 
         Only the bytes are limited, because a cluster can have more leases than one request may read
-        keys. Raises AnswerTooLarge if the limit is exceeded."""
+        keys. Raises BudgetExceeded if the limit is exceeded."""
         listed = sum([len(field) for field in result if isinstance(field, list | tuple)])
         self._bytes_left -= len(encode_results((result,))) + listed * FRAMING_BYTES
         if self._bytes_left < 0:
-            raise AnswerTooLarge
+            raise BudgetExceeded

@@ -1,7 +1,7 @@
 """The interface between the RocksDB engine and a Python binding to RocksDB.
 
 There are several bindings, and they behave differently. The engine therefore uses only the protocol
-`Binding`. A "driver" implements this protocol for one binding. opening.py selects a binding and
+`Binding`. A "binding" implements this protocol for one binding. opening.py selects a binding and
 opens a database. Exceptions of a binding are converted to EngineMissing, StorageDamaged or
 StorageFailed. "WAL" is RocksDB's write-ahead log.
 """
@@ -24,7 +24,7 @@ Write: TypeAlias = tuple[str, bytes, bytes | None]
 """(family, key, value). The key is deleted if the value is None."""
 OnGap: TypeAlias = Callable[[bytes, bytes], None]
 """Receives (start, end) of a key range without rows in which many rows were deleted. RocksDB visits
-each deleted row again in every scan until RocksDB has merged its files. A driver is allowed to
+each deleted row again in every scan until RocksDB has merged its files. A binding is allowed to
 report no gaps."""
 
 BINDINGS = ("rocksdict", "rocksdb")
@@ -43,6 +43,8 @@ INFO_LOGS_KEPT = 2
 BYTES_PER_SYNC = 1 << 20  # a file is synced in steps of this size, so its final sync is short
 ITERATOR_WAIT_S = 0.001
 DEFAULT_FAMILY = "default"  # exists in every RocksDB database; the engine keeps no data in it
+
+T = TypeVar("T")
 
 
 def read_rows(rows: Iterator[Row], limit: int) -> tuple[list[Row], bytes | None]:
@@ -157,7 +159,7 @@ class Binding(Protocol):
         ...
 
     def open_checkpoint(self, path: Path) -> "Binding":
-        """Opens a checkpoint for reading only. The caller must close the returned driver. Raises
+        """Opens a checkpoint for reading only. The caller must close the returned binding. Raises
         the same exceptions as `open_database`."""
         ...
 
@@ -222,7 +224,7 @@ def _refuse_what_seems_to_end_early(path: Path) -> None:
 
 
 class FailStop:
-    """The base class of the drivers. After the first failed write, every later write raises the
+    """The base class of the bindings. After the first failed write, every later write raises the
     same failure. The content of the disk is unknown after a failure. A second attempt could succeed
     although earlier data is missing."""
 
@@ -245,8 +247,8 @@ class FailStop:
         return failure
 
     def _end(self, close: Callable[[], None], failure: str | None) -> None:
-        """Calls `close`, the last step of closing a driver. `failure` is the first earlier failure,
-        or None."""
+        """Calls `close`, the last step of closing a binding. `failure` is the first earlier
+        failure, or None."""
         try:
             close()
         except Exception as error:
@@ -287,19 +289,17 @@ def files_bytes(path: Path) -> int:
 
 
 @contextmanager
-def closing_if_it_fails(driver: Binding, directory: Path) -> Iterator[None]:
-    """Closes `driver` if the body of the `with` statement fails. The body opens something that uses
-    the driver, such as a store in `directory`. Raises StorageFailed in place of an OSError."""
+def closing_if_it_fails(binding: Binding, directory: Path) -> Iterator[None]:
+    """Closes `binding` if the body of the `with` statement fails. The body opens something that
+    uses the binding, such as a store in `directory`. Raises StorageFailed in place of an
+    OSError."""
     try:
         yield
     except BaseException as error:
-        driver.close()
+        binding.close()
         if isinstance(error, OSError):
             raise StorageFailed(f"opening the store in {directory}: {error}") from error
         raise
-
-
-T = TypeVar("T")
 
 
 class OpenIterator(Iterator[T]):

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from metastore.engines.contract import SnapshotMeta, StorageDamaged
 from metastore.engines.files import Files
-from metastore.engines.leases import leased_fact
+from metastore.engines.leases import leased_row
 from metastore.engines.records import KEY, LEASE, MOD, KeyValue, is_tombstone, mark_newest
 from metastore.engines.rocksdb.binding import Binding, Write
 from metastore.engines.rocksdb.encoding import (
@@ -32,9 +32,14 @@ from metastore.engines.state import State
 
 LOAD_BYTES = 1 << 20  # approximate size of one write
 UNDONE_AT_ONCE = 100  # changes in one write
-# This fact exists while the database contains slices of entries that are not completely applied.
-# Its value is the revision before these entries, as decimal digits.
-UNFINISHED_FACT = b"unfinished"
+# This meta row exists while the database contains slices of entries that are not completely
+# applied. Its value is the revision before these entries, as decimal digits.
+UNFINISHED_ROW = b"unfinished"
+
+META = "meta"  # the family for metadata of the store; the Raft log keeps its metadata there, too
+
+_GENERATION, _APPLIED = b"store.generation", b"store.applied"
+_FIRST = 1
 
 
 class Prepared(NamedTuple):
@@ -48,35 +53,38 @@ class Prepared(NamedTuple):
 
 
 def open_state(
-    driver: Binding, names: FamilyNames, live_keys: int, *, may_write: bool = True
+    binding: Binding, names: FamilyNames, live_keys: int, *, may_write: bool = True
 ) -> tuple[RocksRecords, State]:
     """Returns the records and the state stored in the families `names`. `live_keys` is the number
     of live keys in them. Raises StorageDamaged if the data is damaged, and StorageFailed if the
     data cannot be read.
 
     The slices of an interrupted delete are undone. Without `may_write`, this happens in memory."""
-    records, facts = RocksRecords(driver, names, live_keys), OverlaidFamily(driver, names.facts)
+    records, meta_rows = (
+        RocksRecords(binding, names, live_keys),
+        OverlaidFamily(binding, names.meta_rows),
+    )
 
     def write() -> None:
         if may_write:
-            driver.write([*records.take_writes(), *facts.take()])
+            binding.write([*records.take_writes(), *meta_rows.take()])
 
-    if (revision := facts.get(UNFINISHED_FACT)) is not None:
+    if (revision := meta_rows.get(UNFINISHED_ROW)) is not None:
         for count, versions in enumerate(records.undo_after(int(revision)), 1):
             for record, value in zip(versions, (None, b""), strict=True):
                 if record is not None and record[LEASE]:
-                    facts.set(leased_fact(record[LEASE], record[KEY]), value)
+                    meta_rows.set(leased_row(record[LEASE], record[KEY]), value)
             if count % UNDONE_AT_ONCE == 0:
                 write()
-        facts.set(UNFINISHED_FACT, None)
+        meta_rows.set(UNFINISHED_ROW, None)
         write()
-    state = State(records, facts.rows(b"", None))
-    state.collects_facts = True
+    state = State(records, meta_rows.rows(b"", None))
+    state.collects_rows = True
     return records, state
 
 
 def load_snapshot(
-    driver: Binding,
+    binding: Binding,
     generation: int,
     meta: SnapshotMeta,
     received: Path,
@@ -94,32 +102,34 @@ def load_snapshot(
         if reader.header.meta != meta:
             raise StorageDamaged(f"{received}: holds {reader.header.meta}, not {meta}")
         for name in names:
-            driver.create_family(name)
-        loader = _Loader(driver, names, reader.header.compacted_revision, stopped)
+            binding.create_family(name)
+        loader = _Loader(binding, names, reader.header.compacted_revision, stopped)
         for record, is_newest in mark_newest(reader.versions()):
             loader.add_version(record, is_newest)
         for revision, changed in reader.order():
             for place, key in enumerate(changed):
                 loader.add_change(revision, place, key)
-        for fact, value in reader.facts():
-            loader.write(names.facts, fact, value)
+        for row, value in reader.meta_rows():
+            loader.write(names.meta_rows, row, value)
         loader.finish()
-        records, state = open_state(driver, names, loader.live_keys)
+        records, state = open_state(binding, names, loader.live_keys)
         keys, header = state.keys, reader.header
         if (keys.revision, keys.compacted_revision) != (header.revision, header.compacted_revision):
-            raise StorageDamaged(f"{received}: its facts are of revision {keys.revision}: {header}")
-        # The size in the facts includes versions that were compacted but not yet deleted. The file
-        # does not contain these versions, so the size in its footer is used.
+            raise StorageDamaged(
+                f"{received}: its meta rows are of revision {keys.revision}: {header}"
+            )
+        # The size in the meta rows includes versions that were compacted but not yet deleted. The
+        # file does not contain these versions, so the size in its footer is used.
         keys.size_bytes = reader.footer.version_bytes
         return Prepared(meta, received, generation, records, state)
 
 
 class _Loader:
     def __init__(
-        self, driver: Binding, names: FamilyNames, compacted: int, stopped: Callable[[], bool]
+        self, binding: Binding, names: FamilyNames, compacted: int, stopped: Callable[[], bool]
     ) -> None:
         self.live_keys = 0
-        self._driver = driver
+        self._binding = binding
         self._names = names
         self._compacted = compacted
         self._stopped = stopped
@@ -152,20 +162,14 @@ class _Loader:
 
     def finish(self) -> None:
         self._write_out()
-        self._driver.flush(self._names)
+        self._binding.flush(self._names)
 
     def _write_out(self) -> None:
         if self._stopped():
             raise WritingStopped("loading a snapshot was stopped")
-        self._driver.write(self._writes, wal=False)
+        self._binding.write(self._writes, wal=False)
         self._writes = []
         self._writes_bytes = 0
-
-
-META = "meta"  # the family for metadata of the store; the Raft log keeps its metadata there, too
-
-_GENERATION, _APPLIED = b"store.generation", b"store.applied"
-_FIRST = 1
 
 
 class Generations:
@@ -176,12 +180,12 @@ class Generations:
     if families of the generation in use are missing, and StorageFailed if the database cannot be
     read or written."""
 
-    def __init__(self, driver: Binding) -> None:
-        self._driver = driver
-        families = set(driver.families())
+    def __init__(self, binding: Binding) -> None:
+        self._binding = binding
+        families = set(binding.families())
         if META not in families:
-            driver.create_family(META)
-        number = stored_generation(driver)
+            binding.create_family(META)
+        number = stored_generation(binding)
         self.current = _FIRST if number is None else number
         self._newest = self.current
         names = self.names
@@ -189,12 +193,12 @@ class Generations:
         kept = () if number is None else names
         for family, _ in _numbered(families):
             if family not in kept:
-                driver.drop_family(family)
+                binding.drop_family(family)
         if number is None:
             for name in names:
-                driver.create_family(name)
-            driver.write(self.flip(_FIRST, StoreMeta(SnapshotMeta(), 0)))
-            driver.sync()
+                binding.create_family(name)
+            binding.write(self.flip(_FIRST, StoreMeta(SnapshotMeta(), 0)))
+            binding.sync()
         elif missing := set(names) - families:
             raise StorageDamaged(f"the database lost its families {', '.join(sorted(missing))}")
 
@@ -205,7 +209,7 @@ class Generations:
     def meta(self) -> StoreMeta:
         """Returns the store's metadata as of the last batch. Raises StorageDamaged if the metadata
         is missing or malformed."""
-        data = self._driver.get(META, _APPLIED)
+        data = self._binding.get(META, _APPLIED)
         if data is None:
             raise StorageDamaged("the database does not know what was applied to it")
         return decode_store_meta(data)
@@ -219,10 +223,10 @@ class Generations:
     def drop(self, number: int) -> None:
         """Deletes a generation that is not in use. Any thread may call this method. Raises
         StorageFailed if a family cannot be deleted."""
-        there = set(self._driver.families())
+        there = set(self._binding.families())
         for name in family_names(number):
             if name in there:
-                self._driver.drop_family(name)
+                self._binding.drop_family(name)
 
     def applied(self, meta: StoreMeta) -> Write:
         return META, _APPLIED, encode_store_meta(meta)
@@ -232,9 +236,9 @@ class Generations:
         return [(META, _GENERATION, number.to_bytes(8, "big")), self.applied(meta)]
 
 
-def stored_generation(driver: Binding) -> int | None:
+def stored_generation(binding: Binding) -> int | None:
     """Returns the number of the generation in use, or None if the database is not complete yet."""
-    number = driver.get(META, _GENERATION)
+    number = binding.get(META, _GENERATION)
     return None if number is None else int.from_bytes(number, "big")
 
 

@@ -43,10 +43,10 @@ _SNAPSHOT = struct.Struct(">QQ")
 
 
 class RocksLog:
-    """Implements DurableLog. The caller owns the driver, which stays open after `close`."""
+    """Implements DurableLog. The caller owns the binding, which stays open after `close`."""
 
-    def __init__(self, driver: Binding) -> None:
-        self._driver = driver
+    def __init__(self, binding: Binding) -> None:
+        self._binding = binding
         self._snapshot = SnapshotMeta()
         self._terms = TermRuns(0, 0)
         self._sizes = array("Q")  # size in bytes of each entry after the snapshot
@@ -57,16 +57,16 @@ class RocksLog:
         """Returns the stored log. Also deletes covered entries that remained after a crash, and
         syncs, so that the returned log is durable. Raises StorageDamaged if the log is damaged, and
         StorageFailed if the database cannot be read or written."""
-        driver = self._driver
-        for family in {LOG_FAMILY, META_FAMILY} - set(driver.families()):
-            driver.create_family(family)
+        binding = self._binding
+        for family in {LOG_FAMILY, META_FAMILY} - set(binding.families()):
+            binding.create_family(family)
         hard_state = self._read_hard_state()
         self._snapshot = self._read_snapshot()
         self._terms = TermRuns(self._snapshot.index, self._snapshot.term)
         self._sizes, self._size_bytes = array("Q"), 0
         self._delete_covered()
         entries = self._read_entries()
-        driver.sync()
+        binding.sync()
         self._failure = None
         warnings = []
         last_index = self._terms.last_index
@@ -102,7 +102,7 @@ class RocksLog:
             moved = snapshot is not None and self._take_snapshot(snapshot, batch)
             self._take_entries(entries, batch)
             if batch:
-                self._driver.write(batch)
+                self._binding.write(batch)
             if moved:
                 self._delete_covered()
         except Exception as error:
@@ -111,7 +111,7 @@ class RocksLog:
     def sync(self) -> None:
         self._refuse_if_failed()
         try:
-            self._driver.sync()
+            self._binding.sync()
         except Exception as error:
             raise self._failed("syncing", error) from error
 
@@ -125,9 +125,9 @@ class RocksLog:
         try:
             batch: list[Write] = []
             self._take_snapshot(snapshot, batch)
-            self._driver.write(batch)
+            self._binding.write(batch)
             self._delete_covered()
-            self._driver.sync()
+            self._binding.sync()
         except Exception as error:
             raise self._failed("compacting", error) from error
 
@@ -190,8 +190,8 @@ class RocksLog:
         first. If the node crashes in between, `recover` finds covered entries and deletes them, but
         never finds a gap."""
         start, end = _INDEX.pack(0), _INDEX.pack(self._snapshot.index + 1)
-        if any(True for _ in self._driver.iterate(LOG_FAMILY, start, end)):
-            self._driver.delete_range(LOG_FAMILY, start, end)
+        if any(True for _ in self._binding.iterate(LOG_FAMILY, start, end)):
+            self._binding.delete_range(LOG_FAMILY, start, end)
 
     def _read_hard_state(self) -> tuple[int, int, int]:
         payload = self._read_meta(HARD_STATE_KEY, _HARD_STATE.size)
@@ -209,12 +209,12 @@ class RocksLog:
     def _read_meta(self, key: bytes, bytes_min: int) -> bytes:
         """Returns the value without its checksum, or an empty value if the key was never
         written."""
-        value = self._driver.get(META_FAMILY, key)
+        value = self._binding.get(META_FAMILY, key)
         return b"" if value is None else _verified(key, value, bytes_min, key.decode())
 
     def _read_entries(self) -> list[LogRecord]:
         entries: list[LogRecord] = []
-        for key, value in self._driver.iterate(LOG_FAMILY, b"", None):
+        for key, value in self._binding.iterate(LOG_FAMILY, b"", None):
             what = f"the entry after {self._terms.last_index}"
             payload = _verified(key, value, _ENTRY.size, what)
             (index,) = _INDEX.unpack(key)  # the checksum covers the index, too

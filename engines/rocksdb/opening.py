@@ -41,8 +41,8 @@ def _installed_binding() -> str:
 
 
 def _opener(name: str) -> Opener:
-    """Returns the driver class for a binding. The bindings are imported only here, because they are
-    optional and slow to load."""
+    """Returns the binding class for a binding. The bindings are imported only here, because they
+    are optional and slow to load."""
     try:
         if name == "rocksdict":
             from metastore.engines.rocksdb.rocksdict_binding import RocksdictBinding

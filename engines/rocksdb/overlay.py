@@ -27,11 +27,11 @@ class OverlaidFamily:
     once. The database contains these changes only after the caller has written the result of
     `take`."""
 
-    __slots__ = ("_driver", "_gaps", "_looked_to", "_order", "_written", "name")
+    __slots__ = ("_binding", "_gaps", "_looked_to", "_order", "_written", "name")
 
-    def __init__(self, driver: Binding, name: str) -> None:
+    def __init__(self, binding: Binding, name: str) -> None:
         self.name = name
-        self._driver = driver
+        self._binding = binding
         self._gaps = Gaps()
         self._looked_to = b""  # see `look_for_gap`
         self._written: dict[bytes, bytes | None] = {}
@@ -40,7 +40,7 @@ class OverlaidFamily:
     def get(self, key: bytes) -> bytes | None:
         if key in self._written:
             return self._written[key]
-        return self._driver.get(self.name, key)
+        return self._binding.get(self.name, key)
 
     def set(self, key: bytes, value: bytes | None) -> None:
         """Sets the value of `key`, or deletes `key` if the value is None."""
@@ -69,12 +69,12 @@ class OverlaidFamily:
     def rows(self, start: bytes, end: bytes | None) -> Iterator[Row]:
         """Returns the rows with start <= key < end in key order, as they are at this call. The
         caller must not call `set` while reading the rows."""
-        return self._with_written(self._driver.iterate(self.name, start, end), start, end)
+        return self._with_written(self._binding.iterate(self.name, start, end), start, end)
 
     def rows_now(self, start: bytes, end: bytes | None) -> Iterator[Row]:
         """Returns the same rows as `rows`, but skips gaps. The caller must finish reading before
         anything is written."""
-        iterate, name, gaps = self._driver.iterate, self.name, self._gaps
+        iterate, name, gaps = self._binding.iterate, self.name, self._gaps
         pieces = gaps.pieces(start, end)
         stored = chain.from_iterable(iterate(name, *piece, self._on_gap) for piece in pieces)
         return self._with_written(stored, start, end)
@@ -86,7 +86,7 @@ class OverlaidFamily:
         found: list[Row] = []
         for piece in self._gaps.pieces(start, end):
             left = limit - len(found) if limit else 0
-            rows, _ = self._driver.read(self.name, *piece, self._on_gap, left)
+            rows, _ = self._binding.read(self.name, *piece, self._on_gap, left)
             found += rows
             if 0 < limit == len(found):
                 break
@@ -94,11 +94,11 @@ class OverlaidFamily:
 
     def last(self, start: bytes, end: bytes) -> Row | None:
         """Returns the last row with start <= key < end, or None if there is none."""
-        row = self._driver.last(self.name, start, end)
+        row = self._binding.last(self.name, start, end)
         if not self._written:
             return row
         while row is not None and row[0] in self._written:
-            row = self._driver.last(self.name, start, row[0])
+            row = self._binding.last(self.name, start, row[0])
         for key in self._written_keys(start if row is None else row[0], end, reverse=True):
             value = self._written[key]
             if value is not None:
@@ -112,7 +112,7 @@ class OverlaidFamily:
         total = 0
         for piece in self._gaps.pieces(start, end):
             left = limit - total if limit else 0
-            count, place = self._driver.count(self.name, *piece, self._on_gap, left)
+            count, place = self._binding.count(self.name, *piece, self._on_gap, left)
             total += count
             if place is not None:
                 return total, place

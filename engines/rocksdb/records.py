@@ -19,9 +19,9 @@ from metastore.engines.records import (
     KEY,
     MOD,
     VALUE,
+    ChangePosition,
     KeyValue,
     OldPage,
-    Place,
     is_tombstone,
     record_bytes,
     tombstone,
@@ -42,13 +42,19 @@ from metastore.engines.rocksdb.encoding import (
 from metastore.engines.rocksdb.overlay import MANY, OverlaidFamily
 
 CHANGES_PER_ROW = 128  # a reader of one change decodes its whole row
+_NEWEST = 1 << 64
+_LAST_REVISION = (0xFF << 56) - 1  # the largest that past_key allows; never reached
+# A put needs the previous record of its key. Keys that are written once are often written again
+# soon, so their records stay in memory. The limits allow about 15 MB.
+RECENT_KEYS_MAX = 16_384
+RECENT_BYTES_MAX = 256  # of one encoded record
 
 
 class ChangeList:
     """The changes of one generation. The caller appends new changes to `added`, in order."""
 
-    def __init__(self, driver: Binding, name: str) -> None:
-        self._family = OverlaidFamily(driver, name)
+    def __init__(self, binding: Binding, name: str) -> None:
+        self._family = OverlaidFamily(binding, name)
         self.added: list[Change] = []
 
     def take(self) -> list[Write]:
@@ -56,7 +62,7 @@ class ChangeList:
         self._make_rows()
         return self._family.take()
 
-    def between(self, first: Place, last_revision: int) -> Iterator[Change]:
+    def between(self, first: ChangePosition, last_revision: int) -> Iterator[Change]:
         """Returns the changes from the place `first` to the end of `last_revision`, as they are at
         this call."""
         changes = (change for _, row in self._rows(first) for change in decode_changes(row))
@@ -87,7 +93,7 @@ class ChangeList:
             yield from decode_changes(row)
             self._family.set(stored, None)
 
-    def _rows(self, first: Place) -> Iterable[Row]:
+    def _rows(self, first: ChangePosition) -> Iterable[Row]:
         self._make_rows()
         return self._family.rows(change_key(*first), None)
 
@@ -102,12 +108,6 @@ class ChangeList:
 _Version: TypeAlias = tuple[bytes, int, bytes]
 """(key, mod_revision, encoded record). A live version has _NEWEST instead of its revision, which is
 known only after the record is decoded."""
-_NEWEST = 1 << 64
-_LAST_REVISION = (0xFF << 56) - 1  # the largest that past_key allows; never reached
-# A put needs the previous record of its key. Keys that are written once are often written again
-# soon, so their records stay in memory. The limits allow about 15 MB.
-RECENT_KEYS_MAX = 16_384
-RECENT_BYTES_MAX = 256  # of one encoded record
 
 
 class FamilyNames(NamedTuple):
@@ -116,7 +116,7 @@ class FamilyNames(NamedTuple):
     current: str  # newest versions of live keys
     past: str  # superseded versions and tombstones
     changes: str
-    facts: str  # all of the state except the records
+    meta_rows: str  # all of the state except the records
 
 
 def family_names(generation: int) -> FamilyNames:
@@ -130,10 +130,10 @@ class RocksRecords:
     # more, a search is faster.
     versions_passed = 8
 
-    def __init__(self, driver: Binding, names: FamilyNames, live_keys: int = 0) -> None:
-        self._current = OverlaidFamily(driver, names.current)
-        self._past = OverlaidFamily(driver, names.past)
-        self._changes = ChangeList(driver, names.changes)
+    def __init__(self, binding: Binding, names: FamilyNames, live_keys: int = 0) -> None:
+        self._current = OverlaidFamily(binding, names.current)
+        self._past = OverlaidFamily(binding, names.past)
+        self._changes = ChangeList(binding, names.changes)
         self._recent: dict[bytes, tuple[KeyValue, bytes]] = {}  # live records and their encodings
         self._live_keys = live_keys
         self._counts = RangeCounts()
@@ -143,7 +143,7 @@ class RocksRecords:
         # values are lost at a restart. The first slice then checks changes again that have nothing
         # left to remove.
         self._compacting = 0
-        self._compact_from: Place = (0, 0)
+        self._compact_from: ChangePosition = (0, 0)
 
     def take_writes(self) -> list[Write]:
         """Returns the writes of the batch, which the caller must write to the database before the
@@ -217,8 +217,8 @@ class RocksRecords:
         return self._counts.count(start, end, self._current.count, at_once)
 
     def added_keys(
-        self, start: bytes, end: bytes | None, first: Place, changes_max: int
-    ) -> tuple[int, Place | None]:
+        self, start: bytes, end: bytes | None, first: ChangePosition, changes_max: int
+    ) -> tuple[int, ChangePosition | None]:
         added = 0
         for number, change in enumerate(self._changes.between(first, _LAST_REVISION)):
             if 0 < changes_max == number:

@@ -1,8 +1,8 @@
-"""The driver for the module `rocksdb` (python-rocksdb, faust-streaming-rocksdb and similar).
+"""The binding for the module `rocksdb` (python-rocksdb, faust-streaming-rocksdb and similar).
 
-This driver is for users who already have such a package. `limits` lists what the driver cannot
+This binding is for users who already have such a package. `limits` lists what the binding cannot
 guarantee. If the module is called after its database was closed, the process crashes. Even the
-release of an iterator is such a call. The driver therefore counts its running calls, and begins no
+release of an iterator is such a call. The binding therefore counts its running calls, and begins no
 new call after `close`.
 """
 
@@ -100,7 +100,7 @@ class RocksdbModuleBinding(FailStop):
             return iter(())
         with self._call():
             try:
-                # The driver checks the bounds, because the module leaks the bounds that it is
+                # The binding checks the bounds, because the module leaks the bounds that it is
                 # given.
                 iterator = self._database.iteritems(self._handles[family])
                 rows = self._rows([iterator], start, end)
@@ -228,7 +228,7 @@ class RocksdbModuleBinding(FailStop):
     @contextmanager
     def _call(self) -> Iterator[None]:
         """Surrounds each call to the module. `close` waits until all these calls have ended. Raises
-        StorageFailed if the driver is closed."""
+        StorageFailed if the binding is closed."""
         with self._no_calls:
             if self._is_closed:
                 raise StorageFailed(f"{self.path} is closed")

@@ -1,4 +1,4 @@
-"""The driver for rocksdict, the engine's default binding, which the extra `rocksdb` installs.
+"""The binding for rocksdict, the engine's default binding, which the extra `rocksdb` installs.
 
 The binding has several unexpected behaviours, which are the reason for the unusual code in this
 module. Each such behaviour has a test in tests/test_rocksdb_traps.py.

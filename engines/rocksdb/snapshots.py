@@ -8,7 +8,7 @@ and durable. Everything else is removed at the next start.
 
 The database accepts writes while its checkpoint is created, so a checkpoint can contain more than
 the snapshot. An export leaves out all versions that are newer than the snapshot. All other state
-(the facts) is written into the folder as it was at the moment of the snapshot.
+(the meta rows) is written into the folder as it was at the moment of the snapshot.
 """
 
 import re
@@ -40,11 +40,11 @@ _DATABASE, _FROZEN = "database", "frozen"  # names in the folder of a snapshot
 
 
 class Frozen(NamedTuple):
-    """The data for a new snapshot. `facts` yields the facts as they were at the moment of the
-    snapshot."""
+    """The data for a new snapshot. `meta_rows` yields the meta rows as they were at the moment of
+    the snapshot."""
 
     header: SnapshotHeader
-    facts: Iterator[Row]
+    meta_rows: Iterator[Row]
 
 
 def snapshot_name(meta: SnapshotMeta) -> str:
@@ -93,7 +93,7 @@ class Snapshots:
             if not found[-1].name.startswith(snapshot_name(self._latest)):
                 raise StorageDamaged(f"{found[-1]}: holds {self._latest}")
 
-    def save(self, driver: Binding, frozen: Frozen, outdated: Callable[[], bool]) -> None:
+    def save(self, binding: Binding, frozen: Frozen, outdated: Callable[[], bool]) -> None:
         """Writes the folder of a snapshot under a temporary name, syncs the folder and renames it.
 
         `outdated` returns True if an install has replaced the data of the database. Raises
@@ -103,7 +103,7 @@ class Snapshots:
         aside = path.with_name(path.name + UNFINISHED)
         try:
             if not self._files.is_directory(path):
-                self._fill(aside, driver, frozen, outdated)
+                self._fill(aside, binding, frozen, outdated)
                 self._files.rename(aside, path)
             # Also for a folder that is there: the sync after its rename may have failed.
             self._files.sync_directory(self._directory)
@@ -175,17 +175,17 @@ class Snapshots:
             pass
 
     def _fill(
-        self, aside: Path, driver: Binding, frozen: Frozen, outdated: Callable[[], bool]
+        self, aside: Path, binding: Binding, frozen: Frozen, outdated: Callable[[], bool]
     ) -> None:
         self._files.make_directory(aside)
         described = aside / _FROZEN
-        parts = ((), (), frozen.facts)
+        parts = ((), (), frozen.meta_rows)
         write_snapshot(described, self._files, frozen.header, *parts, self._stopped, self._pause)
-        driver.checkpoint(aside / _DATABASE)
+        binding.checkpoint(aside / _DATABASE)
         self._files.sync_directory(aside)
         # The applied entries must be durable in the database before the node deletes them from its
         # log.
-        driver.sync()
+        binding.sync()
         if self._stopped() or outdated():
             raise WritingStopped(f"{aside.name} was overtaken by an install or a close")
 
@@ -203,7 +203,7 @@ class Snapshots:
             with SnapshotReader(folder / _FROZEN, self._files) as reader:
                 for part in (reader.versions(), reader.order()):
                     for _ in part:
-                        raise StorageDamaged(f"{folder}: records in its facts")
+                        raise StorageDamaged(f"{folder}: records in its meta rows")
                 header = reader.header
                 order = records.shared_revisions(header.compacted_revision, header.revision)
                 with (
@@ -216,7 +216,7 @@ class Snapshots:
                         header,
                         versions,
                         shared,
-                        reader.facts(),
+                        reader.meta_rows(),
                         self._stopped,
                         self._pause,
                     )

@@ -3,7 +3,7 @@
 The changes of applied entries and the new applied index go to the database in one atomic write.
 After a crash, the database contains either the whole write or nothing of it. No entry is therefore
 applied twice or left out. The store does not sync this write. The Raft log syncs the same
-write-ahead log before any other part depends on the write. Only the facts, such as leases and
+write-ahead log before any other part depends on the write. Only the meta rows, such as leases and
 sessions, and the records of the last puts are kept in memory.
 
 A large delete does not fit one write. Its slices are written without the applied index, and the
@@ -38,7 +38,7 @@ from metastore.engines.rocksdb.binding import (
 )
 from metastore.engines.rocksdb.encoding import StoreMeta
 from metastore.engines.rocksdb.loading import (
-    UNFINISHED_FACT,
+    UNFINISHED_ROW,
     Generations,
     Prepared,
     load_snapshot,
@@ -52,18 +52,18 @@ from metastore.engines.rocksdb.snapshots import Frozen, Snapshots
 from metastore.engines.snapshots.background import BackgroundWork, Work
 from metastore.engines.snapshots.digests import hash_reply, reply_or_refusal
 from metastore.engines.snapshots.snapshot_format import SnapshotHeader, WritingStopped
-from metastore.engines.store import StateStore
+from metastore.engines.store import Store
 
 _DATABASE, _SNAPSHOTS = "database", "snapshots"  # names in the store's directory
 _WRITER, _HASHER = "snapshot-writer", "hasher"
 
 
-class RocksStore(StateStore):
-    """Implements contract.Store. The time to open a store depends on the number of leases and
+class RocksStore(Store):
+    """Implements Store. The time to open a store depends on the number of leases and
     sessions, but not on the amount of other data.
 
     `raft_log` uses the same database and must not be used after the store is closed. Tests can pass
-    an open `driver`, which the store also closes. Raises StorageDamaged if stored data is damaged,
+    an open `binding`, which the store also closes. Raises StorageDamaged if stored data is damaged,
     and StorageFailed if the database cannot be opened. Raises EngineMissing if the binding to
     RocksDB is not available."""
 
@@ -73,8 +73,8 @@ class RocksStore(StateStore):
         *,
         node_id: int,
         raft: RaftNode | None = None,
-        driver: Binding | None = None,
-        driver_name: str | None = None,
+        binding: Binding | None = None,
+        binding_name: str | None = None,
         files: Files | None = None,
         work: Work | None = None,
         cache_bytes: int = CACHE_BYTES,
@@ -82,29 +82,29 @@ class RocksStore(StateStore):
     ) -> None:
         self._directory = Path(directory)
         self._files = files if files is not None else Files()
-        self._driver_name = driver_name
+        self._binding_name = binding_name
         self._work: Work = work if work is not None else BackgroundWork()
         self._walks = OpenIterators()
         self._loading = Lock()  # held while a received snapshot is prepared
         self._prepared: Prepared | None = None
         self._installs = 0  # number of installs that have begun
         self._failure: str | None = None
-        self._has_slices = False  # whether the database has UNFINISHED_FACT
-        if driver is None:
-            driver = self._open_driver(cache_bytes, write_buffer_bytes)
-        self._driver = driver
-        self.limits = driver.limits
+        self._has_slices = False  # whether the database has UNFINISHED_ROW
+        if binding is None:
+            binding = self._open_binding(cache_bytes, write_buffer_bytes)
+        self._binding = binding
+        self.limits = binding.limits
         self._snapshots = Snapshots(
             self._directory / _SNAPSHOTS, self._files, self._open_checkpoint, self._work
         )
-        with closing_if_it_fails(driver, directory):
-            self._generations = Generations(driver)
+        with closing_if_it_fails(binding, directory):
+            self._generations = Generations(binding)
             stored = self._generations.meta()
-            self._records, state = open_state(driver, self._generations.names, stored.live_keys)
+            self._records, state = open_state(binding, self._generations.names, stored.live_keys)
             super().__init__(node_id, raft, state)
             self.applied = stored.applied
             self._snapshots.start(stored.applied.index)
-            self.raft_log = RocksLog(driver)
+            self.raft_log = RocksLog(binding)
 
     def _apply(self, entries: Sequence[LogEntry], applied: list[Applied]) -> Sliced[None]:
         """After a failure, the state in memory may be ahead of the database. The store then refuses
@@ -142,9 +142,9 @@ class RocksStore(StateStore):
         except Exception as error:
             raise self._failed(error) from error
 
-    def read(self, request: bytes, room: ResponseBudget | None = None) -> bytes:
+    def read(self, request: bytes, budget: ResponseBudget | None = None) -> bytes:
         self._refuse_if_failed()
-        return super().read(request, room)
+        return super().read(request, budget)
 
     def hash_at(self, revision: int, done: Callable[[bytes], None]) -> None:
         self._refuse_if_busy()
@@ -159,9 +159,9 @@ class RocksStore(StateStore):
         """Starts to compute the digest of the state after `entry`. The digest is computed from the
         database, so that it also reveals errors there."""
         self._write_as_of(entry)
-        facts = self._driver.iterate(self._generations.names.facts, b"", None)
+        meta_rows = self._binding.iterate(self._generations.names.meta_rows, b"", None)
         versions = self._walks.start(self._records.versions())
-        self._start_digest(self._work.start, versions, self._walks.start(facts))
+        self._start_digest(self._work.start, versions, self._walks.start(meta_rows))
 
     def history(self, first: int, last: int, skipped: int = 0) -> Iterator[Event]:
         return self._walks.start(super().history(first, last, skipped))
@@ -198,8 +198,8 @@ class RocksStore(StateStore):
             raise ValueError("a snapshot is already being written")
         keys, names = self._state.keys, self._generations.names
         header = SnapshotHeader(self.applied, keys.revision, keys.compacted_revision)
-        facts = self._walks.start(self._driver.iterate(names.facts, b"", None))
-        save = partial(self._save, Frozen(header, facts), self._installs)
+        meta_rows = self._walks.start(self._binding.iterate(names.meta_rows, b"", None))
+        save = partial(self._save, Frozen(header, meta_rows), self._installs)
         self._work.start(_WRITER, save, done)
         return self.applied
 
@@ -219,7 +219,7 @@ class RocksStore(StateStore):
             try:
                 self._snapshots.make_durable(received)
                 self._prepared = load_snapshot(
-                    self._driver, generation, meta, received, self._files, self._work.is_closing
+                    self._binding, generation, meta, received, self._files, self._work.is_closing
                 )
             except BaseException as error:
                 with suppress(StorageFailed):
@@ -264,36 +264,36 @@ class RocksStore(StateStore):
         with self._loading:
             self._snapshots.close()
         self._walks.close()
-        self._driver.close()
+        self._binding.close()
 
-    def _open_driver(self, cache_bytes: int, write_buffer_bytes: int) -> Binding:
+    def _open_binding(self, cache_bytes: int, write_buffer_bytes: int) -> Binding:
         try:
             self._files.make_directory(self._directory)
         except OSError as error:
             raise StorageFailed(f"making {self._directory}: {error}") from error
         return open_database(
             self._directory / _DATABASE,
-            name=self._driver_name,
+            name=self._binding_name,
             cache_bytes=cache_bytes,
             write_buffer_bytes=write_buffer_bytes,
         )
 
     def _open_checkpoint(self, path: Path) -> tuple[RocksRecords, Callable[[], None]]:
-        driver = self._driver.open_checkpoint(path)
-        number = stored_generation(driver)
+        binding = self._binding.open_checkpoint(path)
+        number = stored_generation(binding)
         if number is None:
-            driver.close()
+            binding.close()
             raise StorageDamaged(f"{path} is no checkpoint of a store")
-        return RocksRecords(driver, family_names(number)), driver.close
+        return RocksRecords(binding, family_names(number)), binding.close
 
     def _flip(self, prepared: Prepared) -> None:
         """Replaces the state with the prepared one in one atomic write. A crash before this write
         leaves the old state, and a crash after it leaves the new state."""
-        facts = prepared.state.take_changed_facts()
-        writes = _fact_writes(family_names(prepared.generation).facts, facts)
+        meta_rows = prepared.state.take_changed_rows()
+        writes = _row_writes(family_names(prepared.generation).meta_rows, meta_rows)
         meta = StoreMeta(prepared.meta, len(prepared.records))
-        self._driver.write([*writes, *self._generations.flip(prepared.generation, meta)])
-        self._driver.sync()
+        self._binding.write([*writes, *self._generations.flip(prepared.generation, meta)])
+        self._binding.sync()
         self._generations.current = prepared.generation
         self._records = prepared.records
         self._prepared = None
@@ -304,29 +304,31 @@ class RocksStore(StateStore):
 
     def _write(self, applied: SnapshotMeta) -> None:
         """Writes one batch: all changes since the last batch, and the applied index after them."""
-        facts = self._state.take_changed_facts()
+        meta_rows = self._state.take_changed_rows()
         if self._has_slices:
-            facts[UNFINISHED_FACT], self._has_slices = None, False
-        self._write_rows(facts, self._generations.applied(StoreMeta(applied, len(self._records))))
+            meta_rows[UNFINISHED_ROW], self._has_slices = None, False
+        self._write_rows(
+            meta_rows, self._generations.applied(StoreMeta(applied, len(self._records)))
+        )
         self.applied = applied
 
     def _write_slice(self) -> None:
         """Writes the changes that `open_state` can undo. All others wait for `_write`."""
-        facts = self._state.take_changed_attachments()
+        meta_rows = self._state.take_changed_attachments()
         if not self._has_slices:
-            facts[UNFINISHED_FACT], self._has_slices = b"%d" % self._state.stored_revision, True
-        self._write_rows(facts)
+            meta_rows[UNFINISHED_ROW], self._has_slices = b"%d" % self._state.stored_revision, True
+        self._write_rows(meta_rows)
 
-    def _write_rows(self, facts: Mapping[bytes, bytes | None], *others: Write) -> None:
-        """Writes one batch: the changed records, the facts and the other rows."""
+    def _write_rows(self, meta_rows: Mapping[bytes, bytes | None], *others: Write) -> None:
+        """Writes one batch: the changed records, the meta rows and the other rows."""
         writes = self._records.take_writes()
-        writes += _fact_writes(self._generations.names.facts, facts)
+        writes += _row_writes(self._generations.names.meta_rows, meta_rows)
         writes += others
-        self._driver.write(writes)
+        self._binding.write(writes)
 
     def _save(self, frozen: Frozen, installs: int) -> Exception | None:
         try:
-            self._snapshots.save(self._driver, frozen, lambda: self._installs != installs)
+            self._snapshots.save(self._binding, frozen, lambda: self._installs != installs)
         except Exception as error:
             return error
         return None
@@ -346,5 +348,5 @@ class RocksStore(StateStore):
         return failure
 
 
-def _fact_writes(family: str, facts: Mapping[bytes, bytes | None]) -> list[Write]:
-    return [(family, name, value) for name, value in facts.items()]
+def _row_writes(family: str, meta_rows: Mapping[bytes, bytes | None]) -> list[Write]:
+    return [(family, name, value) for name, value in meta_rows.items()]

@@ -6,25 +6,15 @@ exception, and must check `is_closing` from time to time.
 
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
-from heapq import merge
-from itertools import islice
+from collections.abc import Callable
 from threading import Event, Lock, Thread
 from typing import Protocol, TypeVar
 
 PAUSE_S = 0.001
 """The pause between two steps of background work, which take about as long. Without the pauses, the
 work would hold Python's lock most of the time, and requests would take twice as long."""
-SORTED_AT_ONCE = 2_000  # items; no other thread can run while they are sorted
 
 T = TypeVar("T")
-
-
-def in_order(items: Iterable[bytes]) -> Iterator[bytes]:
-    """Returns the items in ascending order. Sorts in small steps, so that other threads can run in
-    between. Sorting all ids of a large table at once would block every thread."""
-    rest = iter(items)
-    return merge(*iter(lambda: sorted(islice(rest, SORTED_AT_ONCE)), []))
 
 
 class Work(Protocol):

@@ -19,34 +19,22 @@ import msgpack
 from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.contract import SnapshotMeta, StorageDamaged, StorageFailed
 from metastore.engines.error_results import COMPACTED_AWAY, IN_THE_FUTURE
-from metastore.engines.meta_rows import SCALARS_FACT, Scalars, decode_scalars
-from metastore.engines.records import KEY, MOD, VERSION, KeyValue
+from metastore.engines.meta_rows import SCALARS_ROW, MetaRow, Scalars, decode_scalars
+from metastore.engines.records import KeyValue, visible
 from metastore.engines.snapshots.background import PAUSE_S
 from metastore.transport.protocol.schema import Code, Result, encode_results
 
+DIGEST_BYTES = 16
+DIGEST_FORMAT = 1  # must increase whenever the same state gives another digest; see `digest_of`
+UNREADABLE = bytes(DIGEST_BYTES)  # the digest of a state that can no longer be read from the disk
+PARTS_AT_ONCE = 256  # versions or meta rows between two pauses; takes well under a millisecond
+BYTES_AT_ONCE = 1 << 20
 
-def visible(versions: Iterable[KeyValue], compacted: int, revision: int) -> Iterator[KeyValue]:
-    """Yields the versions that are readable from `compacted` to `revision`.
+CLOSED: Result = (int(Code.FAILED_PRECONDITION), "metastore: the store was closed meanwhile")
 
-    For each key, these are the newest version at `compacted` and all later versions up to
-    `revision`. If the newest version at `compacted` is a tombstone from an earlier revision, it is
-    left out. `versions` must be in the order of Records.versions. The function holds at most two
-    versions in memory, because all versions of the store can belong to one key."""
-    # The newest version of the current key at `compacted`, among the versions read so far.
-    oldest: KeyValue | None = None
-    for record in versions:
-        changed = record[MOD]
-        if oldest is not None and (changed > compacted or record[KEY] != oldest[KEY]):
-            yield oldest
-            oldest = None
-        if changed > revision:
-            continue
-        if changed > compacted:
-            yield record
-        else:
-            oldest = record if record[VERSION] or changed == compacted else None
-    if oldest is not None:
-        yield oldest
+_OK = int(Code.OK)
+_VERSIONS_AT_ONCE = 256  # hashed before other threads may run; takes well under a millisecond
+_NEVER_COMPACTED = -1  # the compact revision that etcd returns if there was no compaction
 
 
 def hash_versions(versions: Iterable[KeyValue], compacted: int, revision: int) -> int:
@@ -59,15 +47,6 @@ def hash_versions(versions: Iterable[KeyValue], compacted: int, revision: int) -
     for record in visible(versions, compacted, revision):
         value = crc32(pack(record), value)
     return value
-
-
-DIGEST_BYTES = 16
-DIGEST_FORMAT = 1  # must increase whenever the same state gives another digest; see `digest_of`
-UNREADABLE = bytes(DIGEST_BYTES)  # the digest of a state that can no longer be read from the disk
-PARTS_AT_ONCE = 256  # versions or facts between two pauses; takes well under a millisecond
-BYTES_AT_ONCE = 1 << 20
-
-Fact = tuple[bytes, bytes]
 
 
 @quick_dataclass(frozen=True, slots=True)
@@ -86,7 +65,7 @@ class FrozenState:
 
     applied: SnapshotMeta
     versions: Iterable[KeyValue]  # as returned by Records.versions
-    facts: Iterable[Fact]  # by ascending name
+    meta_rows: Iterable[MetaRow]  # by ascending name
     compacted: int
     revision: int
 
@@ -126,11 +105,11 @@ def _parts(state: FrozenState) -> Iterator[bytes]:
     for record in visible(state.versions, state.compacted, state.revision):
         yield pack(record)
     scalars = Scalars()  # the default: an engine does not have to store those of an empty store
-    for fact in state.facts:
-        if fact[0] == SCALARS_FACT:
-            scalars = decode_scalars(fact[1])
+    for row in state.meta_rows:
+        if row[0] == SCALARS_ROW:
+            scalars = decode_scalars(row[1])
         else:
-            yield pack(fact)
+            yield pack(row)
     yield pack(scalars._replace(size_bytes=0))
 
 
@@ -145,13 +124,6 @@ def _together(parts: Iterator[bytes]) -> Iterator[bytes]:
             yield b"".join(group)
             group, size = [], 0
     yield b"".join(group)
-
-
-CLOSED: Result = (int(Code.FAILED_PRECONDITION), "metastore: the store was closed meanwhile")
-
-_OK = int(Code.OK)
-_VERSIONS_AT_ONCE = 256  # hashed before other threads may run; takes well under a millisecond
-_NEVER_COMPACTED = -1  # the compact revision that etcd returns if there was no compaction
 
 
 class _Stopped(Exception):

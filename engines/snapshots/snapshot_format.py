@@ -7,11 +7,11 @@ read. A caller that must not act on half a file calls `verify` first, which read
     HEADER    [index, term, configuration, revision, compacted revision]
     VERSIONS  [record, ...]                in key order, per key by ascending mod_revision
     ORDER     [[revision, key, ...], ...]  if a revision has several changes: their order
-    FACTS     [[name, value], ...]         in name order: the whole state except the records
+    META     [[name, value], ...]         in name order: the whole state except the records
     FOOTER    [keys, versions, bytes of the versions]
 
 The blocks (snapshot_blocks.py) are in this order. There can be any number of VERSIONS, ORDER and
-FACTS blocks. Nothing follows the footer. The file contains only versions that can still be read
+META blocks. Nothing follows the footer. The file contains only versions that can still be read
 (`visible` in hashing.py), even if the engine still stores others.
 """
 
@@ -30,15 +30,26 @@ import msgpack
 from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.contract import SnapshotMeta, StorageDamaged
 from metastore.engines.files import Files
-from metastore.engines.records import KEY, MOD, KeyValue, record_bytes
+from metastore.engines.meta_rows import MetaRow
+from metastore.engines.records import KEY, MOD, KeyValue, record_bytes, visible
 from metastore.engines.snapshots.background import PAUSE_S
-from metastore.engines.snapshots.digests import visible
 
 FORMAT_VERSION = 2  # version 1 contained no history
 
 _MAGIC = b"MSTSNAP\xb5"
 _START = struct.Struct("<8sH")
 _BLOCK = struct.Struct("<IIB")
+
+# No other thread can run while a block is packed. Packing must take well under a millisecond.
+BLOCK_ITEMS_MAX = 256
+BLOCK_BYTES = 128 * 1024  # a block of at least this size gets no further item
+UNFINISHED = ".unfinished"  # the suffix of a file that is still being written
+
+_HEADER, _VERSIONS, _ORDER, _META, _FOOTER = 1, 2, 3, 4, 5
+_HEADER_TYPES = (int, int, bytes, int, int)
+_FOOTER_TYPES = (int, int, int)
+_RECORD_TYPES = (bytes, bytes, int, int, int, int)
+_ROW_TYPES = (bytes, bytes)
 
 
 def encode_blocks(contents: Iterable[tuple[int, object]]) -> Iterator[bytes]:
@@ -155,21 +166,8 @@ class BlockReader:
         return data
 
 
-# No other thread can run while a block is packed. Packing must take well under a millisecond.
-BLOCK_ITEMS_MAX = 256
-BLOCK_BYTES = 128 * 1024  # a block of at least this size gets no further item
-UNFINISHED = ".unfinished"  # the suffix of a file that is still being written
-
-_HEADER, _VERSIONS, _ORDER, _FACTS, _FOOTER = 1, 2, 3, 4, 5
-_HEADER_TYPES = (int, int, bytes, int, int)
-_FOOTER_TYPES = (int, int, int)
-_RECORD_TYPES = (bytes, bytes, int, int, int, int)
-_FACT_TYPES = (bytes, bytes)
-
 Order: TypeAlias = tuple[int, Sequence[bytes]]
 """A revision with several changes, and the changed keys in the order of the changes."""
-
-Fact: TypeAlias = tuple[bytes, bytes]
 
 
 @quick_dataclass(frozen=True, slots=True)
@@ -201,7 +199,7 @@ def write_snapshot(
     header: SnapshotHeader,
     versions: Iterable[KeyValue],
     order: Iterable[Order],
-    facts: Iterable[Fact],
+    meta_rows: Iterable[MetaRow],
     stopped: Callable[[], bool] = lambda: False,
     pause: Callable[[float], None] = lambda seconds: None,
 ) -> None:
@@ -209,7 +207,7 @@ def write_snapshot(
 
     Writes a temporary file, syncs it, renames it to `path` and syncs the directory. `versions`
     must be in key order, and per key by ascending revision. Versions that are not visible at the
-    revisions in `header` are left out. `versions`, `order` and `facts` are read one after the
+    revisions in `header` are left out. `versions`, `order` and `meta_rows` are read one after the
     other. `pause` is called with a number of seconds after each block. A node must pass a function
     that sleeps, because its requests and heartbeats must not wait for a snapshot.
 
@@ -219,7 +217,7 @@ def write_snapshot(
     try:
         descriptor = files.create(aside)
         try:
-            for piece in encode_blocks(_contents(header, versions, order, facts)):
+            for piece in encode_blocks(_contents(header, versions, order, meta_rows)):
                 if stopped():
                     raise WritingStopped(f"writing {path.name} was stopped")
                 files.write(descriptor, piece)
@@ -248,7 +246,7 @@ def verify(path: Path, files: Files) -> SnapshotHeader:
     """Reads the whole file to verify it, and returns its header. Raises OSError, and StorageDamaged
     if the file is damaged."""
     with SnapshotReader(path, files) as reader:
-        for part in (reader.versions(), reader.order(), reader.facts()):
+        for part in (reader.versions(), reader.order(), reader.meta_rows()):
             for _ in part:
                 pass
         return reader.header
@@ -266,8 +264,8 @@ def check_bytes(path: Path, files: Files) -> None:
 class SnapshotReader:
     """Reads one file once, from start to end. A context manager.
 
-    `header` is available after opening. The caller then reads versions(), order() and facts() in
-    this order, each to its end. After that, `footer` is correct and the file is verified. All
+    `header` is available after opening. The caller then reads versions(), order() and meta_rows()
+    in this order, each to its end. After that, `footer` is correct and the file is verified. All
     methods raise OSError, and StorageDamaged with the file name and the byte position."""
 
     def __init__(self, path: Path, files: Files) -> None:
@@ -326,17 +324,18 @@ class SnapshotReader:
         if keys:
             yield revision, keys
 
-    def facts(self) -> Iterator[Fact]:
-        """Yields the facts in ascending order of their names, then verifies the end of the file."""
+    def meta_rows(self) -> Iterator[MetaRow]:
+        """Yields the meta rows in ascending order of their names, then verifies the end of the
+        file."""
         last = b""
-        for content in self._blocks.of_kind(_FACTS):
-            for fact in content:
-                if tuple(map(type, fact)) != _FACT_TYPES:
-                    raise self._blocks.damaged("not a fact")
-                if fact[0] <= last:
-                    raise self._blocks.damaged("facts are not in order")
-                last = fact[0]
-                yield fact
+        for content in self._blocks.of_kind(_META):
+            for row in content:
+                if tuple(map(type, row)) != _ROW_TYPES:
+                    raise self._blocks.damaged("not a meta row")
+                if row[0] <= last:
+                    raise self._blocks.damaged("meta rows are not in order")
+                last = row[0]
+                yield row
         promised = SnapshotFooter(*self._blocks.one(_FOOTER, _FOOTER_TYPES))
         self._blocks.end()
         found = self.footer
@@ -349,7 +348,7 @@ def _contents(
     header: SnapshotHeader,
     versions: Iterable[KeyValue],
     order: Iterable[Order],
-    facts: Iterable[Fact],
+    meta_rows: Iterable[MetaRow],
 ) -> Iterator[tuple[int, object]]:
     meta, footer = header.meta, SnapshotFooter()
     revisions = (header.revision, header.compacted_revision)
@@ -358,8 +357,8 @@ def _contents(
         yield _VERSIONS, records
     for orders in _in_blocks(_order_parts(order), _order_bytes):
         yield _ORDER, orders
-    for some_facts in _in_blocks(facts, _fact_bytes):
-        yield _FACTS, some_facts
+    for some_rows in _in_blocks(meta_rows, _row_bytes):
+        yield _META, some_rows
     yield _FOOTER, (footer.key_count, footer.version_count, footer.version_bytes)
 
 
@@ -386,8 +385,8 @@ def _order_bytes(part: tuple[Any, ...]) -> int:
     return sum(map(len, part[1:]))
 
 
-def _fact_bytes(fact: Fact) -> int:
-    return len(fact[0]) + len(fact[1])
+def _row_bytes(row: MetaRow) -> int:
+    return len(row[0]) + len(row[1])
 
 
 def _in_blocks(items: Iterable[Any], bytes_of: Callable[[Any], int]) -> Iterator[list[Any]]:

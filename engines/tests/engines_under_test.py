@@ -29,7 +29,7 @@ ENGINES: dict[str, OPEN] = {"memory": MemoryStore, "rocksdb": RocksStore}
 ENGINES["memory-simulated"] = SimulatedMemoryStore
 ENGINES["rocksdb-simulated"] = SimulatedRocksStore
 if find_spec("rocksdb") is not None:  # the other binding, if installed
-    ENGINES["rocksdb-module"] = partial(RocksStore, driver_name="rocksdb")
+    ENGINES["rocksdb-module"] = partial(RocksStore, binding_name="rocksdb")
 
 ALL = (b"\x00", b"\x00")
 TERM = 3

@@ -37,8 +37,8 @@ class Power:
         self.steps.append(name)
 
 
-class CutDriver:
-    """A driver that fails after the power was cut. Before each checkpoint, `before_checkpoint` is
+class CutBinding:
+    """A binding that fails after the power was cut. Before each checkpoint, `before_checkpoint` is
     called."""
 
     def __init__(self, inner: Binding, power: Power) -> None:
@@ -126,10 +126,10 @@ class CutFiles(Files):
         super().sync_directory(directory)
 
 
-def open_cut_store(power: Power) -> tuple[RocksStore, CutDriver]:
+def open_cut_store(power: Power) -> tuple[RocksStore, CutBinding]:
     power.directory.mkdir(parents=True, exist_ok=True)
-    driver = CutDriver(open_database(power.directory / "database", cache_bytes=1 << 20), power)
-    return RocksStore(power.directory, node_id=7, driver=driver, files=CutFiles(power)), driver
+    binding = CutBinding(open_database(power.directory / "database", cache_bytes=1 << 20), power)
+    return RocksStore(power.directory, node_id=7, binding=binding, files=CutFiles(power)), binding
 
 
 def every_cut(
@@ -142,7 +142,7 @@ def every_cut(
     while True:
         at = tmp_path / str(cut_at)
         power = Power(at / "data", at / "left")
-        store, driver = open_cut_store(power)
+        store, binding = open_cut_store(power)
         try:
             prepare(store)
             power.cut_at = len(power.steps) + cut_at
@@ -151,7 +151,7 @@ def every_cut(
             is_cut = power.is_cut
         finally:
             power.cut_at, power.is_cut = None, False
-            driver.close()
+            binding.close()
         yield power.copy if is_cut else power.directory
         if not is_cut:
             return

@@ -16,9 +16,9 @@ class WrittenRecords(RocksRecords):
     """Writes the batch after every `each` changes, as a store does after an apply. If `each` is 0,
     the batch is never written."""
 
-    def __init__(self, driver: Binding, each: int) -> None:
-        super().__init__(driver, family_names(1))
-        self.driver = driver
+    def __init__(self, binding: Binding, each: int) -> None:
+        super().__init__(binding, family_names(1))
+        self.binding = binding
         self.each = each
         self.made = 0
 
@@ -39,7 +39,7 @@ class WrittenRecords(RocksRecords):
     def end_batch(self) -> None:
         self.made += 1
         if self.each and self.made % self.each == 0:
-            self.driver.write(self.take_writes())
+            self.binding.write(self.take_writes())
 
 
 class SearchingRecords(WrittenRecords):
@@ -61,10 +61,10 @@ def rocks_records(
     each: int, name: str | None = None, made: type[WrittenRecords] = WrittenRecords
 ) -> Iterator[WrittenRecords]:
     with tempfile.TemporaryDirectory() as directory:
-        driver = open_database(Path(directory) / "database", name=name, cache_bytes=1 << 20)
+        binding = open_database(Path(directory) / "database", name=name, cache_bytes=1 << 20)
         try:
             for family in family_names(1):
-                driver.create_family(family)
-            yield made(driver, each)
+                binding.create_family(family)
+            yield made(binding, each)
         finally:
-            driver.close()
+            binding.close()

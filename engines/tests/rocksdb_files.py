@@ -35,13 +35,13 @@ def binding_params() -> list[Any]:
 
 @contextmanager
 def opened(path: Path, name: str = "rocksdict", **arguments: Any) -> Iterator[Binding]:
-    driver = open_database(path, name=name, **arguments)
+    binding = open_database(path, name=name, **arguments)
     try:
-        for family in {LOG, META} - set(driver.families()):
-            driver.create_family(family)
-        yield driver
+        for family in {LOG, META} - set(binding.families()):
+            binding.create_family(family)
+        yield binding
     finally:
-        driver.close()
+        binding.close()
 
 
 def newest_wal(directory: Path) -> Path:

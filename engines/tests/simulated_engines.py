@@ -80,6 +80,6 @@ class SimulatedMemoryStore(Carried, MemoryStore):
 class SimulatedRocksStore(Carried, RocksStore):
     def __init__(self, directory: Path, **arguments: Any) -> None:
         self._disk = disk_of(directory)
-        driver = self._disk.driver(directory / "database")
+        binding = self._disk.binding(directory / "database")
         files, work = self._disk.files, WorkAtOnce()
-        super().__init__(directory, driver=driver, files=files, work=work, **arguments)
+        super().__init__(directory, binding=binding, files=files, work=work, **arguments)

@@ -8,8 +8,7 @@ from typing import Any
 
 from metastore.engines.contract import LogRecord
 from metastore.engines.memory.records import MemoryRecords
-from metastore.engines.records import KEY, MOD, KeyValue
-from metastore.engines.snapshots.digests import visible
+from metastore.engines.records import KEY, MOD, KeyValue, visible
 from metastore.engines.state import State
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import SECRET_BYTES, AuthAction, as_token, as_user, auth
@@ -69,10 +68,10 @@ class Machine:
         return [kv[0] for kv in self.read(*schema.range_(*ALL))[2]]
 
     def reload(self) -> None:
-        """Replaces the state by a copy, as a snapshot does. Only versions, order and facts are
+        """Replaces the state by a copy, as a snapshot does. Only versions, order and meta rows are
         copied.
         """
-        self.state = loaded(self.state, list(self.state.all_facts()))
+        self.state = loaded(self.state, list(self.state.meta_rows()))
 
 
 def visible_versions(state: State) -> list[KeyValue]:

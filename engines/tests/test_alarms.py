@@ -112,9 +112,9 @@ def corrupt() -> Machine:
 def test_a_corrupt_cluster_carries_out_no_write(corrupt: Machine, operation: Any) -> None:
     """As in etcd. A transaction that only reads is refused in the log, but not in a read
     request."""
-    before = list(corrupt.state.all_facts())
+    before = list(corrupt.state.meta_rows())
     assert corrupt.one(*operation) == CORRUPT
-    assert list(corrupt.state.all_facts()) == before
+    assert list(corrupt.state.meta_rows()) == before
     corrupt.run((Op.ALARM_CHANGE, Alarm.CORRUPT, False))
     assert corrupt.one(*operation)[0] == Code.OK
 

@@ -265,9 +265,9 @@ def test_stored_leases_and_their_keys_can_be_loaded_in_any_order(machine: Machin
     grant(machine, 7, 30)
     grant(machine, 8, 40)
     put(machine, b"a", 7)
-    facts = list(machine.state.all_facts())
+    facts = list(machine.state.meta_rows())
     machine.state = loaded(machine.state, facts[::-1])
-    assert list(machine.state.all_facts()) == facts
+    assert list(machine.state.meta_rows()) == facts
     assert changes(machine) == [(7, 30), (8, 40)]
 
 

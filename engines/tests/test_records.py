@@ -13,7 +13,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from metastore.engines.memory.records import MemoryRecords
-from metastore.engines.records import KeyValue, Place, Records, record_bytes, tombstone
+from metastore.engines.records import ChangePosition, KeyValue, Records, record_bytes, tombstone
 from metastore.engines.rocksdb.encoding import encode_record
 from metastore.engines.tests.record_changes import delete, put, versions
 from metastore.engines.tests.rocks_records import PlainRecords, SearchingRecords, rocks_records
@@ -99,7 +99,7 @@ def check_added_keys(
     """The sum must be the same in one call and in slices of one change, even within a revision."""
     assert records.added_keys(start, end, (revision + 1, 0), 0) == (added, None)
     total = 0
-    rest: Place | None = (revision + 1, 0)
+    rest: ChangePosition | None = (revision + 1, 0)
     while rest is not None:
         part, rest = records.added_keys(start, end, rest, 1)
         assert abs(part) <= 1

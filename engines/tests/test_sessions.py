@@ -1,4 +1,5 @@
-"""Sessions: a command is carried out once, however often it arrives (§6.3 of the dissertation)."""
+"""SessionTable: a command is carried out once, however often it arrives (§6.3 of the
+dissertation)."""
 
 from typing import Any
 
@@ -7,7 +8,7 @@ import pytest
 from metastore.engines import sessions
 from metastore.engines.contract import StorageDamaged
 from metastore.engines.memory.records import MemoryRecords
-from metastore.engines.sessions import KEPT_OVERHEAD_BYTES, Sessions
+from metastore.engines.sessions import KEPT_OVERHEAD_BYTES, SessionTable
 from metastore.engines.state import State
 from metastore.engines.tests.state_machine import Machine
 from metastore.transport.protocol import schema
@@ -99,7 +100,7 @@ def test_replies_that_the_client_has_received_are_removed(machine: Machine) -> N
     # The last one and the three before it.
     one_reply = len(schema.encode_results(((0, 50, None),))) + KEPT_OVERHEAD_BYTES
     assert machine.state.sessions.bytes_kept == 4 * one_reply
-    assert len([*machine.state.sessions.reply_facts()]) == 4
+    assert len([*machine.state.sessions.reply_rows()]) == 4
     machine.one(Op.SESSION_CLOSE, 1)
     assert machine.state.sessions.bytes_kept == 0
 
@@ -108,7 +109,7 @@ def test_a_very_large_answered_below_does_not_slow_down_a_session(machine: Machi
     command(machine, 1)
     command(machine, 1 << 62, below=1 << 62)
     assert command(machine, 1) == ANSWERED
-    assert len([*machine.state.sessions.reply_facts()]) == 1
+    assert len([*machine.state.sessions.reply_rows()]) == 1
 
 
 def test_opening_an_open_session_keeps_its_replies(machine: Machine) -> None:
@@ -257,4 +258,4 @@ def test_loading_a_malformed_session_raises_storage_damaged(fact: tuple[bytes, b
 
 
 def test_an_empty_session_table_stores_nothing() -> None:
-    assert [*Sessions().facts(), *Sessions().reply_facts()] == []
+    assert [*SessionTable().meta_rows(), *SessionTable().reply_rows()] == []

@@ -14,8 +14,8 @@ from metastore.engines import sessions
 from metastore.engines import state as state_module
 from metastore.engines.contract import EntryUnreadable, StorageDamaged
 from metastore.engines.memory.records import MemoryRecords
-from metastore.engines.meta_rows import SCALARS_FACT
-from metastore.engines.state import Fact, State
+from metastore.engines.meta_rows import SCALARS_ROW, MetaRow
+from metastore.engines.state import State
 from metastore.engines.tests.state_machine import TERM, Machine, random_entries, visible_versions
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.schema import Code, Op
@@ -27,7 +27,7 @@ ENTRIES = 300
 def everything(state: State) -> tuple[object, ...]:
     """Returns everything that is the same on all replicas. The size is not, because it depends on
     the progress of the physical compaction."""
-    facts = [fact for fact in state.all_facts() if fact[0] != SCALARS_FACT]
+    facts = [fact for fact in state.meta_rows() if fact[0] != SCALARS_ROW]
     keys = state.keys
     scalars = (keys.revision, keys.compacted_revision, state.alarms.as_tuple())
     return facts, scalars, visible_versions(state)
@@ -60,21 +60,21 @@ def test_a_reloaded_state_gives_the_same_replies_as_a_state_that_was_never_reloa
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(12))
-def test_the_changed_facts_add_up_to_all_facts(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_changed_facts_add_up_to_meta_rows(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     if seed % 2:  # small limits, so that sessions and replies are evicted often
         monkeypatch.setattr(sessions, "SESSIONS_MAX", 3)
         monkeypatch.setattr(sessions, "REPLIES_MAX", 2)
     machine = Machine()
-    kept = dict(machine.state.all_facts())
-    machine.state.collects_facts = True
+    kept = dict(machine.state.meta_rows())
+    machine.state.collects_rows = True
     for term, data in random_entries(seed, ENTRIES):
         machine.apply(data, term)
-        for name, value in machine.state.take_changed_facts().items():
+        for name, value in machine.state.take_changed_rows().items():
             if value is None:
                 kept.pop(name, None)
             else:
                 kept[name] = value
-        assert kept == dict(machine.state.all_facts())
+        assert kept == dict(machine.state.meta_rows())
 
 
 def test_facts_are_sorted_by_name() -> None:
@@ -83,7 +83,7 @@ def test_facts_are_sorted_by_name() -> None:
         machine = Machine()
         for term, data in random_entries(seed, ENTRIES):
             machine.apply(data, term)
-            names = [name for name, _ in machine.state.all_facts()]
+            names = [name for name, _ in machine.state.meta_rows()]
             assert names == sorted(set(names))
             kinds |= {name.split(b"/")[0] for name in names}
     assert kinds == {b"auth", b"lease", b"leased", b"reply", b"scalars", b"session"}
@@ -92,11 +92,11 @@ def test_facts_are_sorted_by_name() -> None:
 @pytest.mark.parametrize("seed", range(6))
 def test_an_iterator_over_facts_does_not_return_later_changes(seed: int) -> None:
     machine = Machine()
-    frozen: list[tuple[Iterator[Fact], list[Fact]]] = []
+    frozen: list[tuple[Iterator[MetaRow], list[MetaRow]]] = []
     for number, (term, data) in enumerate(random_entries(seed, ENTRIES)):
         machine.apply(data, term)
         if number % 10 == 0:
-            frozen.append((machine.state.all_facts(), list(machine.state.all_facts())))
+            frozen.append((machine.state.meta_rows(), list(machine.state.meta_rows())))
     for late, early in frozen:
         assert list(late) == early
 
@@ -120,7 +120,7 @@ EDGES = [(1 << 64) - 1, 1 << 63, (1 << 63) - 1, -1, -(1 << 63)]
 @pytest.mark.parametrize("number", EDGES)
 def test_operations_with_the_largest_and_smallest_numbers_get_a_reply(number: int) -> None:
     machine = Machine()
-    machine.state.collects_facts = True
+    machine.state.collects_rows = True
     machine.run(PUT, PUT, (Op.LEASE_GRANT, 1, 30), (Op.SESSION_OPEN, 1))
     for revision, end in itertools.product((0, 2, number), (b"", b"z", b"\0")):
         machine.one(Op.RANGE, b"k", end, number, revision, 0)
@@ -242,24 +242,24 @@ def test_a_read_of_bad_bytes_gets_an_error_reply() -> None:
 def test_changed_facts_are_collected_only_if_enabled() -> None:
     machine = Machine()
     machine.run(PUT, (Op.SESSION_OPEN, 1))
-    assert not machine.state.collects_facts
-    machine.state.collects_facts = True
-    assert machine.state.take_changed_facts() == {}
+    assert not machine.state.collects_rows
+    machine.state.collects_rows = True
+    assert machine.state.take_changed_rows() == {}
     machine.run(PUT, (Op.SESSION_OPEN, 2))
-    assert len(machine.state.take_changed_facts()) == 2  # scalars and the session
-    assert machine.state.take_changed_facts() == {}
+    assert len(machine.state.take_changed_rows()) == 2  # scalars and the session
+    assert machine.state.take_changed_rows() == {}
     machine.run((Op.SESSION_OPEN, 3))
-    machine.state.collects_facts = False
-    assert machine.state.take_changed_facts() == {}
+    machine.state.collects_rows = False
+    assert machine.state.take_changed_rows() == {}
 
 
 def test_a_compaction_step_that_changes_the_size_changes_the_stored_scalars() -> None:
     machine = Machine()
     machine.run(PUT, PUT, PUT)
     machine.run((Op.COMPACT, 4, False))
-    machine.state.collects_facts = True
+    machine.state.collects_rows = True
     assert not machine.state.keys.compact_step(100)
-    assert list(machine.state.take_changed_facts()) == [SCALARS_FACT]
+    assert list(machine.state.take_changed_rows()) == [SCALARS_ROW]
 
 
 @pytest.mark.parametrize(

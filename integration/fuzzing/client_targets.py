@@ -127,7 +127,7 @@ QUESTIONS = tuple(
 _ENCODERS: dict[type, Any] = {
     envelope.Hello: envelope.encode_hello,
     envelope.Request: envelope.encode_request_frame,
-    watches.Watch: watches.encode_watch,
+    watches.WatchCursor: watches.encode_watch,
     watches.Credit: watches.encode_credit,
     watches.Cancel: watches.encode_cancel,
     watches.ProgressRequest: watches.encode_progress_request,
@@ -187,7 +187,7 @@ def _applied(parts: Parts) -> Any:
             if requests:
                 state.apply(LogRecord(3, place, 0, schema.encode_batch(requests)))
         state.read(data)
-    keys = list(state.all_facts())
+    keys = list(state.meta_rows())
     state.let_go()
     return keys
 

@@ -23,8 +23,9 @@ from metastore.engines.contract import SnapshotMeta, StorageDamaged
 from metastore.engines.files import Files
 from metastore.engines.memory import segments
 from metastore.engines.memory.recovery import read_segments
-from metastore.engines.memory.segments import Kind, SegmentStart
+from metastore.engines.memory.segments import RecordKind, SegmentStart
 from metastore.engines.memory.snapshot_files import load_state
+from metastore.engines.meta_rows import SCALARS_ROW
 from metastore.engines.rocksdb import encoding, wal_check
 from metastore.engines.rocksdb.log import (
     HARD_STATE_KEY,
@@ -34,7 +35,6 @@ from metastore.engines.rocksdb.log import (
     RocksLog,
 )
 from metastore.engines.snapshots.snapshot_format import FORMAT_VERSION, verify
-from metastore.engines.state import SCALARS_FACT
 from metastore.node.settings.schema import SettingsInvalid
 from metastore.node.settings.sources import load
 from metastore.node.storage.identity import DataDirectoryForeign, read_identity
@@ -92,7 +92,7 @@ _SNAPSHOT = _blocks(
         (
             (b"lease/" + struct.pack(">q", 7), struct.pack(">qqq?", 60, 30, 1, False)),
             (b"leased/" + struct.pack(">q", 7) + b"b", b""),
-            (SCALARS_FACT, msgpack.packb((4, 1, 300, 200, (), ()))),
+            (SCALARS_ROW, msgpack.packb((4, 1, 300, 200, (), ()))),
         ),
     ),
     (5, (2, 2, 200)),
@@ -100,7 +100,7 @@ _SNAPSHOT = _blocks(
 _SMALL_SNAPSHOT = _blocks(
     (1, (9, 2, _CONFIGURATION, 4, 1)),
     (2, (KV,)),
-    (4, ((SCALARS_FACT, msgpack.packb((4, 1, 300, 200, (), ()))),)),
+    (4, ((SCALARS_ROW, msgpack.packb((4, 1, 300, 200, (), ()))),)),
     (5, (1, 1, 200)),
 )
 
@@ -130,12 +130,12 @@ def _records(*payloads: tuple[int, bytes]) -> Parts:
 _META = SnapshotMeta(4, 2, _CONFIGURATION)
 _START = segments.encode_segment_start(SegmentStart(1, (2, 1, 4), _META, 4, 2))
 _LOG = _records(
-    (Kind.SEGMENT, _START),
-    (Kind.ENTRY, segments.encode_entry(2, 5, 0, schema.encode_batch(REQUESTS[:1]))),
-    (Kind.ENTRY, segments.encode_entry(3, 6, 0, b"")),
-    (Kind.HARD_STATE, segments.encode_hard_state((3, 2, 5))),
-    (Kind.ENTRY, segments.encode_entry(3, 6, 1, b"another")),
-    (Kind.SNAPSHOT, segments.encode_snapshot(SnapshotMeta(5, 2), keeps_suffix=True)),
+    (RecordKind.SEGMENT, _START),
+    (RecordKind.ENTRY, segments.encode_entry(2, 5, 0, schema.encode_batch(REQUESTS[:1]))),
+    (RecordKind.ENTRY, segments.encode_entry(3, 6, 0, b"")),
+    (RecordKind.HARD_STATE, segments.encode_hard_state((3, 2, 5))),
+    (RecordKind.ENTRY, segments.encode_entry(3, 6, 1, b"another")),
+    (RecordKind.SNAPSHOT, segments.encode_snapshot(SnapshotMeta(5, 2), keeps_suffix=True)),
 )
 
 

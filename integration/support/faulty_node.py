@@ -23,13 +23,14 @@ from typing import Any, TypeVar
 
 from node_changes import CHANGES
 
-from metastore.engines.contract import DurableLog, StorageFailed, Store
+from metastore.engines.contract import DurableLog, StorageFailed
 from metastore.engines.files import Files
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.engines.rocksdb.binding import Binding, Write
 from metastore.engines.rocksdb.opening import open_database
 from metastore.engines.rocksdb.store import RocksStore
+from metastore.engines.store import Store
 from metastore.node import opening, process
 from metastore.node.runtime.loop import NodeLoop
 from metastore.node.settings.schema import Settings
@@ -163,7 +164,7 @@ class FaultyFiles(Files):
         self._faults.step("sync_directory", lambda: Files.sync_directory(self, directory))
 
 
-class FaultyDriver:
+class FaultyBinding:
     """A database driver with a possible fault at each step.
 
     As with real drivers, a failed step raises StorageFailed, and so do all later steps. Only a
@@ -246,10 +247,10 @@ def opener(faults: Faults) -> Callable[[Settings, DataDirectory], tuple[Store, D
         database = path / "database"
         directory.check_log(database)
         path.mkdir(exist_ok=True)
-        driver = FaultyDriver(
-            open_database(database, name=settings.rocksdb_driver), database, faults
+        driver = FaultyBinding(
+            open_database(database, name=settings.rocksdb_binding), database, faults
         )
-        rocks = RocksStore(path, node_id=node_id, driver=driver, files=files)
+        rocks = RocksStore(path, node_id=node_id, binding=driver, files=files)
         return rocks, rocks.raft_log
 
     return open_engine

@@ -11,7 +11,7 @@ from itertools import islice
 from typing import Any, Final, TypeVar
 
 from metastore.base.quick_dataclass import quick_dataclass
-from metastore.engines.contract import Store
+from metastore.engines.store import Store
 from metastore.node.access import strangers, token_frames
 from metastore.node.access.held_frames import HeldFrames
 from metastore.node.forwarding.forwarded import is_forwarded

@@ -8,7 +8,7 @@ Allowed frames never wait, so a node that is cut off continues to serve local re
 from collections.abc import Callable
 from typing import Final
 
-from metastore.engines.contract import Store
+from metastore.engines.store import Store
 from metastore.node.raft.node import RaftCore
 from metastore.transport.client_socket import ClientMessage
 from metastore.transport.protocol.envelope import Request, WatchRequest

@@ -23,10 +23,9 @@ from metastore.transport.encryption.curve_keys import (
     CurveClient,
     CurveServer,
 )
-from metastore.transport.encryption.handshake_monitor import HandshakeMonitor
 from metastore.transport.encryption.secret import Secret, SecretFile, curves_of
-from metastore.transport.encryption.zap import ZapHandler
-from metastore.transport.sockets import Watch
+from metastore.transport.handshakes import HandshakeMonitor, ZapHandler
+from metastore.transport.sockets import MonitorHook
 
 _NODES_ONLY = frozenset((PEER_DOMAIN, SNAPSHOT_DOMAIN))
 NOT_A_NODE = "its key does not come from the secret of this cluster"
@@ -126,7 +125,7 @@ class HandshakeAuthenticator:
         security = self._security
         return None if security is None else security.secrets[0].as_server(domain)
 
-    def watch(self, domain: str) -> Watch:
+    def watch(self, domain: str) -> MonitorHook:
         """Returns the function that puts a listening socket under the limits for connections."""
         return partial(self._monitor.watch, domain=domain)
 

@@ -10,8 +10,8 @@ like any other replica.
 from collections.abc import Callable, Collection
 from typing import Any, Protocol
 
-from metastore.engines.contract import Store
 from metastore.engines.snapshots.digests import DIGEST_FORMAT, UNREADABLE, Digest
+from metastore.engines.store import Store
 from metastore.node.consistency import reports
 from metastore.node.consistency.comparison import Answer, Comparison, replicas_of, with_members
 from metastore.node.consistency.reports import Report, Wish

@@ -7,7 +7,7 @@ good as that of any other member, and its vote may be needed.
 
 from typing import Any
 
-from metastore.engines.contract import Store
+from metastore.engines.store import Store
 from metastore.node.raft.node import RaftCore
 from metastore.node.replies import Replies
 from metastore.node.requests.pending_proposals import (

@@ -15,7 +15,7 @@ an earlier release counts a report as malformed and continues.
 
 from collections.abc import Callable, Collection
 
-from metastore.engines.contract import Store
+from metastore.engines.store import Store
 from metastore.node.raft.model import NO_NODE, Role
 from metastore.node.raft.node import RaftCore
 

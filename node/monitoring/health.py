@@ -10,7 +10,7 @@ from dataclasses import field
 from typing import Any
 
 from metastore.base.quick_dataclass import quick_dataclass
-from metastore.engines.contract import Store
+from metastore.engines.store import Store
 from metastore.health.findings import FREE_BYTES_URGENT
 from metastore.node.membership.manager import MembershipManager
 from metastore.node.monitoring.status_board import SyncLatencies

@@ -5,7 +5,7 @@ this moment, the cluster has no quorum for new entries until this node has recei
 a rolling restart must wait until the node is ready.
 """
 
-from metastore.engines.contract import Store
+from metastore.engines.store import Store
 from metastore.node.membership.manager import MembershipManager
 from metastore.node.raft.node import RaftCore
 from metastore.transport.protocol.member_ops import MemberState

@@ -7,7 +7,7 @@ revision.
 
 from contextlib import suppress
 
-from metastore.engines.contract import Store
+from metastore.engines.store import Store
 from metastore.node.monitoring.health import STALLED_SYNC_S
 from metastore.node.monitoring.status_board import StatusBoard
 from metastore.node.raft.model import ProposalDropped, Role

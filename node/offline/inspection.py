@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 from metastore.engines.contract import LogRecord, RecoveredLog, SnapshotMeta
 from metastore.engines.records import KeyValue
-from metastore.engines.sessions import SESSION_FACT
+from metastore.engines.sessions import SESSION_ROW
 from metastore.engines.state import State
 from metastore.node.member_record import (
     RecordDamaged,
@@ -134,8 +134,8 @@ def _state_pieces(stored: Held, wanted: Wanted) -> Iterator[Piece]:
     for token in sorted(state.auth.tokens.values()):
         yield Piece("token", token._asdict())
     yield from _lease_pieces(state)
-    for name, _ in state.sessions.facts():
-        session = int.from_bytes(name[len(SESSION_FACT) :], "big", signed=True)
+    for name, _ in state.sessions.meta_rows():
+        session = int.from_bytes(name[len(SESSION_ROW) :], "big", signed=True)
         yield Piece("session", {"session": f"{session:x}"})
     if wanted.keys:
         for record in _live_keys(state):

@@ -16,16 +16,13 @@ from queue import Queue
 from typing import NamedTuple
 
 from metastore.base import system
-from metastore.engines.contract import LogRecord, RecoveredLog, SnapshotMeta, Store
+from metastore.engines.contract import LogRecord, RecoveredLog, SnapshotMeta
 from metastore.engines.files import Files
 from metastore.engines.memory.records import MemoryRecords
-from metastore.engines.snapshots.snapshot_format import (
-    UNFINISHED,
-    Fact,
-    SnapshotReader,
-    write_snapshot,
-)
+from metastore.engines.meta_rows import MetaRow
+from metastore.engines.snapshots.snapshot_format import UNFINISHED, SnapshotReader, write_snapshot
 from metastore.engines.state import State
+from metastore.engines.store import Store
 from metastore.node.etcd_gateway import TEMPORARY_FOLDER
 from metastore.node.member_record import MemberRecord, Membership, membership_after, membership_of
 from metastore.node.offline.contents import Progress, ReadingFiles
@@ -303,7 +300,7 @@ class Recovery:
     def _write(self, exported: Path, file: Path) -> None:
         with SnapshotReader(exported, ReadingFiles(self._progress)) as reader:
             header = replace(reader.header, meta=self.plan.after)
-            facts = _without_fences(reader.facts())
+            facts = _without_fences(reader.meta_rows())
             write_snapshot(file, Files(), header, reader.versions(), reader.order(), facts)
 
     def _install(self, file: Path) -> tuple[int, int]:
@@ -338,13 +335,13 @@ def _check_node(identity: Identity, node_id: int) -> None:
         raise Refused(f"this is the directory of node {identity.node_id}, not of node {node_id}")
 
 
-def _without_fences(facts: Iterable[Fact]) -> Iterator[Fact]:
+def _without_fences(facts: Iterable[MetaRow]) -> Iterator[MetaRow]:
     """Removes all fences. No other replica is left to differ from, and a fenced node never becomes
     leader."""
     state = State(MemoryRecords(), facts)
     for node_id, _ in state.alarms.fenced():
         state.alarms.unfence(node_id)
-    yield from state.all_facts()
+    yield from state.meta_rows()
 
 
 def _apply(store: Store, entries: Sequence[Entry], membership: Membership) -> None:

@@ -16,12 +16,12 @@ from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
-from metastore.engines.contract import DurableLog, SnapshotMeta, Store
+from metastore.engines.contract import DurableLog, SnapshotMeta
 from metastore.engines.files import Files
 from metastore.engines.memory.records import MemoryRecords
-from metastore.engines.sessions import REPLY_FACT, SESSION_FACT
+from metastore.engines.meta_rows import MetaRow
+from metastore.engines.sessions import REPLY_ROW, SESSION_ROW
 from metastore.engines.snapshots.snapshot_format import (
-    Fact,
     Order,
     SnapshotHeader,
     SnapshotReader,
@@ -29,6 +29,7 @@ from metastore.engines.snapshots.snapshot_format import (
     write_snapshot,
 )
 from metastore.engines.state import State
+from metastore.engines.store import Store
 from metastore.node.member_record import MemberRecord, Membership, first_membership, membership_of
 from metastore.node.membership.address_book import to_record
 from metastore.node.offline.contents import Progress, ReadingFiles
@@ -188,14 +189,14 @@ def _write_restored(backup: Path, target: Path, header: SnapshotHeader, progress
                 if entry[0] >= header.compacted_revision:
                     yield entry
 
-        facts = _facts(reader.facts(), header)
+        facts = _facts(reader.meta_rows(), header)
         write_snapshot(target, Files(), header, reader.versions(), order(), facts)
 
 
-def _facts(facts: Iterable[Fact], header: SnapshotHeader) -> Iterator[Fact]:
+def _facts(facts: Iterable[MetaRow], header: SnapshotHeader) -> Iterator[MetaRow]:
     """Removes all sessions, because the writes of their clients belong to the old history. Resets
     each lease to its full time to live."""
-    kept = [f for f in facts if not f[0].startswith((SESSION_FACT, REPLY_FACT))]
+    kept = [f for f in facts if not f[0].startswith((SESSION_ROW, REPLY_ROW))]
     state = State(MemoryRecords(), kept)
     state.keys.revision = header.revision
     state.keys.compacted_revision = header.compacted_revision
@@ -206,7 +207,7 @@ def _facts(facts: Iterable[Fact], header: SnapshotHeader) -> Iterator[Fact]:
         state.alarms.change(alarm, False)  # the new leader raises the alarm again if necessary
     for node_id, _ in state.alarms.fenced():
         state.alarms.unfence(node_id)  # none of these replicas is a member of the new cluster
-    yield from state.all_facts()
+    yield from state.meta_rows()
 
 
 @contextmanager

@@ -9,11 +9,12 @@ from enum import Enum
 from pathlib import Path
 from typing import NamedTuple, TypeAlias, cast
 
-from metastore.engines.contract import DurableLog, RecoveredLog, SnapshotMeta, StorageDamaged, Store
+from metastore.engines.contract import DurableLog, RecoveredLog, SnapshotMeta, StorageDamaged
 from metastore.engines.records import KEY, LEASE, MOD, KeyValue, is_tombstone, mark_newest
 from metastore.engines.snapshots.hashing import hash_versions
 from metastore.engines.snapshots.snapshot_format import verify as verify_snapshot
 from metastore.engines.state import State
+from metastore.engines.store import Store
 from metastore.node.member_record import MemberRecord, Membership, membership_of
 from metastore.node.offline.contents import Contents, Held, KeptSnapshot, Progress, ReadingFiles
 from metastore.node.offline.directory import (

@@ -13,10 +13,11 @@ from functools import partial
 from typing import TypeAlias
 
 from metastore.base.quick_dataclass import quick_dataclass
-from metastore.engines.contract import SnapshotMeta, Store
+from metastore.engines.contract import SnapshotMeta
 from metastore.engines.files import Files
 from metastore.engines.snapshots.background import BackgroundWork
 from metastore.engines.snapshots.snapshot_format import SnapshotReader
+from metastore.engines.store import Store
 from metastore.transport.protocol.envelope import (
     BackupRequest,
     ClientBackupFrame,

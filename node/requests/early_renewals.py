@@ -8,7 +8,7 @@ store.
 
 from collections.abc import Callable, Sequence
 
-from metastore.engines.contract import Store
+from metastore.engines.store import Store
 from metastore.node.raft.model import Entry, EntryType, Role
 from metastore.node.raft.node import RaftCore
 from metastore.transport.protocol import schema

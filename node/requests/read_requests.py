@@ -10,13 +10,13 @@ from dataclasses import field
 from typing import Final, NamedTuple
 
 from metastore.base.quick_dataclass import quick_dataclass
-from metastore.engines.contract import Store
 from metastore.engines.reading.response_budget import (
-    AnswerTooLarge,
+    BudgetExceeded,
     Kept,
     ReadUnfinished,
     ResponseBudget,
 )
+from metastore.engines.store import Store
 from metastore.node.membership.manager import MembershipManager
 from metastore.node.raft.node import RaftCore
 from metastore.node.replies import Replies
@@ -169,7 +169,7 @@ class StoreReader:
             reply = self._store.read(request.data, budget)
         except ReadUnfinished:
             is_done = False
-        except AnswerTooLarge:
+        except BudgetExceeded:
             if is_full:
                 self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, TOO_MANY)
             else:

@@ -5,8 +5,7 @@ All writes of one turn become one log entry, or several entries if they exceed E
 
 from collections.abc import Callable, Sequence
 
-from metastore.engines.contract import Store
-from metastore.engines.store import READ_BYTES_MAX, READ_KEYS_MAX
+from metastore.engines.store import READ_BYTES_MAX, READ_KEYS_MAX, Store
 from metastore.node.membership.manager import MembershipManager
 from metastore.node.monitoring.request_times import HEADERS, SEVERAL, Groups
 from metastore.node.raft.model import Entry, ProposalDropped, Role

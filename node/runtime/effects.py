@@ -13,9 +13,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Protocol
 
-from metastore.engines.contract import SnapshotMeta, Store
+from metastore.engines.contract import SnapshotMeta
 from metastore.engines.mvcc import DELETED_AT_ONCE
 from metastore.engines.records import Sliced
+from metastore.engines.store import Store
 from metastore.metrics.histogram import DURATION_BOUNDS_S, Histogram
 from metastore.node.raft.messages import (
     InstallSnapshot,

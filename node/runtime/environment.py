@@ -154,7 +154,7 @@ class Environment(Protocol):
         """Returns the seconds since an arbitrary moment. The value never decreases."""
         ...
 
-    def sleepless_clock(self) -> float:
+    def boottime_clock(self) -> float:
         """Like `clock`, but also counts the time in which the machine was suspended, if the system
         supports it."""
         ...

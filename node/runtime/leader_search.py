@@ -9,7 +9,7 @@ This module also starts the first election of a new cluster.
 from collections.abc import Sequence
 from dataclasses import replace
 
-from metastore.engines.contract import Store
+from metastore.engines.store import Store
 from metastore.node.access.node_keys import NodeSecurity
 from metastore.node.codec import MalformedMessage, decode_messages
 from metastore.node.member_record import MemberRecord

@@ -116,7 +116,7 @@ class NodeLoop:
     def __init__(self, node: Node) -> None:
         self.node = node
         self._log = node.log
-        self._clock = node.environment.sleepless_clock
+        self._clock = node.environment.boottime_clock
         self._status = StatusPublisher(node)
         self._shutdown = Shutdown(node, self._clock, node.log)
         self.is_stopped = False

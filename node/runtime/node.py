@@ -7,7 +7,8 @@ them: their construction, the work after a change of the applied state, and thei
 from collections.abc import Collection, Sequence
 from typing import Any
 
-from metastore.engines.contract import DurableLog, Store
+from metastore.engines.contract import DurableLog
+from metastore.engines.store import Store
 from metastore.node.access.admission import AdmissionLimits, RequestAdmission
 from metastore.node.access.held_frames import HeldFrames
 from metastore.node.access.node_keys import NodeSecurity
@@ -108,7 +109,7 @@ class Node:
         self.status_board = StatusBoard(settings, identity, environment.clock)
         store.set_raft_node(self.status_board)
         self.core = self._make_core()
-        self.ticks = Ticks(environment.sleepless_clock, settings.tick_ms / 1000)
+        self.ticks = Ticks(environment.boottime_clock, settings.tick_ms / 1000)
         self._ticks_per_check = max(1, CHECK_MS // settings.tick_ms)
         self._ticks_since_check = 0
         self.disk = environment.make_disk(raft_log, self.inbox.put, settings)
@@ -341,7 +342,7 @@ class Node:
         is_restart = identity.incarnation > 1
         former_lease = FormerLease(self.ticks, settings.election_timeout_ticks, is_restart)
         self.filter = MessageFilter(core, former_lease, self.lost_tail, self.log)
-        self.failover = Failover(core, former_lease, self.environment.sleepless_clock)
+        self.failover = Failover(core, former_lease, self.environment.boottime_clock)
 
     def _make_monitoring(self, identity: Identity) -> None:
         """Creates the components that monitor this node and register it with the cluster."""
@@ -352,7 +353,7 @@ class Node:
             self.store,
             self.disk.latencies,
             settings,
-            self.environment.sleepless_clock,
+            self.environment.boottime_clock,
             self.log,
         )
         self.health.without_address = self.address_book.without_address

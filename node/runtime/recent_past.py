@@ -39,7 +39,7 @@ class RecentPast:
 
     def __init__(self, node: Node) -> None:
         self._node = node
-        self._clock = node.environment.sleepless_clock
+        self._clock = node.environment.boottime_clock
         self._started_s = self._clock()
         self._samples: deque[Sample] = deque(maxlen=SPAN_S // STEP_S)
         self._situations: deque[Situation] = deque(maxlen=SITUATIONS_MAX)

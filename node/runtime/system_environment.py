@@ -206,7 +206,7 @@ class SystemEnvironment:
         self.chance: Chance = SystemRandom()
         self.files = Files()
         self.clock = time.monotonic
-        self.sleepless_clock = clock.now
+        self.boottime_clock = clock.now
 
     @cached_property
     def _context(self) -> "zmq.Context[Any]":
@@ -220,7 +220,7 @@ class SystemEnvironment:
         return int.from_bytes(sha256(system.boot_name() or os.urandom(16)).digest()[:7])
 
     def stamp(self) -> Stamp:
-        return Stamp(self._boot_id, int(self.sleepless_clock() * 1000), time.time_ns() // 1_000_000)
+        return Stamp(self._boot_id, int(self.boottime_clock() * 1000), time.time_ns() // 1_000_000)
 
     def make_inbox(self) -> WakeQueue[Any]:
         return WakeQueue()

@@ -7,7 +7,7 @@ refuses the entry.
 
 from collections.abc import Callable, Sequence
 
-from metastore.engines.contract import Store
+from metastore.engines.store import Store
 from metastore.node.raft.model import ProposalDropped, Role
 from metastore.node.raft.node import RaftCore
 from metastore.node.services.lease_clock import LeaseClock

@@ -17,7 +17,7 @@ from contextlib import suppress
 from heapq import heapify, heappop, heappush
 
 from metastore.base.quick_dataclass import quick_dataclass
-from metastore.engines.contract import Store
+from metastore.engines.store import Store
 from metastore.node.raft.model import ProposalDropped, Role
 from metastore.node.raft.node import RaftCore
 from metastore.transport.protocol import schema

@@ -9,7 +9,7 @@ proposes what these rules decide.
 import math
 from collections import deque
 
-from metastore.engines.contract import Store
+from metastore.engines.store import Store
 from metastore.transport.protocol.schema import Alarm, Op, Operation
 
 QUOTA_CLEAR_SHARE = 0.9  # of the quota; the gap prevents the alarm from changing too often

@@ -5,7 +5,7 @@ replies, or the disk of this node may hang. So a node with watches requests a re
 election timeout, as a linearizable read does, and must apply it in time.
 """
 
-from metastore.engines.contract import Store
+from metastore.engines.store import Store
 from metastore.node.raft.node import RaftCore
 from metastore.node.services.watch_service import WatchService
 

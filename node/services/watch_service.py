@@ -12,7 +12,7 @@ call reads and sends a limited amount. The following turns of the loop do the re
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final, TypeAlias
 
-from metastore.engines.contract import Store
+from metastore.engines.store import Store
 from metastore.engines.watches import (
     PendingEvents,
     Position,
@@ -21,7 +21,7 @@ from metastore.engines.watches import (
     WatchTable,
     normal_range_or_none,
 )
-from metastore.engines.watches.watch_table import Watch as TableWatch
+from metastore.engines.watches import WatchCursor as TableWatch
 from metastore.transport.client_socket import Delivery
 from metastore.transport.protocol.envelope import (
     Cancel,
@@ -32,10 +32,10 @@ from metastore.transport.protocol.envelope import (
     WatchRequest,
     encode_canceled,
     encode_error,
+    encode_event_list,
     encode_events,
     encode_watched,
 )
-from metastore.transport.protocol.watch_frames import encode_event_list
 
 ANSWERS_WAITING_MAX: Final = 40_000  # stored answers for one client without room
 SEND_FRAMES_MAX: Final = 1_024  # frames with events, in one publish or one flush

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from metastore.base import etcd_options
+from metastore.base.etcd_options import TlsFilesInvalid
 from metastore.node.settings.values import (
     MEMBERS_MAX,
     Choice,
@@ -25,7 +26,7 @@ from metastore.transport.addresses import (
     socket_path_or_none,
     split_urls,
 )
-from metastore.transport.errors import BadAddress, TlsFilesInvalid
+from metastore.transport.errors import BadAddress
 
 URLS_MAX = 16
 

@@ -16,8 +16,8 @@ from metastore.engines.contract import (
     RecoveredLog,
     SnapshotMeta,
     StorageDamaged,
-    Store,
 )
+from metastore.engines.store import Store
 from metastore.node.member_record import (
     MemberRecord,
     Membership,

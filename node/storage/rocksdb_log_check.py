@@ -16,7 +16,7 @@ from metastore.node.storage.identity import Identity
 from metastore.node.storage.recovery import LOG_IS_GONE
 
 
-def check_database(database: Path, driver_name: str, identity: Identity) -> None:
+def check_database(database: Path, binding_name: str, identity: Identity) -> None:
     """Raises StorageDamaged if `identity` requires a log and the database does not contain one.
 
     `database` is the folder of RocksDB's files. The function opens the database only for reading.
@@ -27,7 +27,7 @@ def check_database(database: Path, driver_name: str, identity: Identity) -> None
         return
     try:
         driver = open_database(
-            database, name=driver_name, read_only=True, cache_bytes=size, write_buffer_bytes=size
+            database, name=binding_name, read_only=True, cache_bytes=size, write_buffer_bytes=size
         )
         with closing(driver):
             has_log = _contains_log(driver, joined=identity.joined)

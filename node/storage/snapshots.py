@@ -11,8 +11,9 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from metastore.base.quick_dataclass import quick_dataclass
-from metastore.engines.contract import SnapshotMeta, StorageDamaged, StorageFailed, Store
+from metastore.engines.contract import SnapshotMeta, StorageDamaged, StorageFailed
 from metastore.engines.files import Files
+from metastore.engines.store import Store
 from metastore.node.codec import MalformedMessage, unpack_snapshot_facts
 from metastore.node.raft.messages import InstallSnapshot
 from metastore.node.raft.model import Snapshot

@@ -50,7 +50,7 @@ def write_empty_snapshot(folder: Path, meta: SnapshotMeta, files: Files) -> Path
     if path.name not in existing:
         state = empty_state().state
         header = SnapshotHeader(meta, state.keys.revision, state.keys.compacted_revision)
-        write_snapshot(path, files, header, (), (), list(state.all_facts()))
+        write_snapshot(path, files, header, (), (), list(state.meta_rows()))
         for name in existing:
             files.remove(folder / name)
     return path

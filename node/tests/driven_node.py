@@ -109,7 +109,7 @@ class ManualEnvironment:
     def clock(self) -> float:
         return self.now_s
 
-    sleepless_clock = clock
+    boottime_clock = clock
 
     def stamp(self) -> Stamp:
         return Stamp(1, int(self.now_s * 1000), 0)

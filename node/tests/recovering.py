@@ -6,7 +6,8 @@ from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 
-from metastore.engines.contract import LogRecord, Store
+from metastore.engines.contract import LogRecord
+from metastore.engines.store import Store
 from metastore.node.member_record import MemberRecord, encode_edits
 from metastore.node.offline.recover import INDEX_MARGIN, Done, Plan, open_recovery
 from metastore.node.offline.restore import opened_engine

@@ -27,7 +27,7 @@ class Environment(SystemEnvironment):
     def __init__(self) -> None:
         super().__init__()
         self.now_s = 1000.0
-        self.clock = self.sleepless_clock = lambda: self.now_s
+        self.clock = self.boottime_clock = lambda: self.now_s
         self.boot_id, self.wall_s = 1, 1.8e9
         self.replies: list[envelope.NodeFrame] = []
 

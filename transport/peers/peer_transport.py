@@ -32,7 +32,7 @@ from metastore.transport.peers.peer_handshake import (
 from metastore.transport.poller import PolledSocket
 from metastore.transport.sockets import (
     Context,
-    Watch,
+    MonitorHook,
     change_server_key,
     close_router,
     open_router,
@@ -85,7 +85,7 @@ class PeerTransport:
         context: Context,
         *,
         secrets: Sequence[Secret] = (),
-        watch: Watch = None,
+        watch: MonitorHook = None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._context = context

@@ -37,6 +37,26 @@ PROTOCOL_VERSION = 1
 SECOND_VERSION = 2
 REQUEST_ID_MAX = (1 << 64) - 1
 
+INT_64_MAX = (1 << 63) - 1
+
+# encode_events writes the msgpack bytes itself. Many watches share one encoded event list, and only
+# the head before the list differs.
+_EVENTS_HEAD = struct.Struct(">BBBBQBQBI")
+_ARRAY_6, _UINT_64, _BIN_32 = 0x96, 0xCF, 0xC6
+_FALSE, _TRUE = b"\xc2", b"\xc3"
+
+_RECORD = (bytes, bytes, int, int, int, int)
+
+SHA256_BYTES = 32
+_INT_64_MAX = (1 << 63) - 1
+
+# The two most frequent frames are packed with struct, because a msgpack packer would cost more than
+# the rest of the reply. The bytes are valid msgpack: an array of fixed size, with the request id as
+# uint 64 and the request or the results as bin 32.
+_REQUEST = struct.Struct(">BBBBQBBI")
+_RESULTS = struct.Struct(">BBBBQBQBQBI")
+_ARRAY_5, _ARRAY_6, _UINT_64, _BIN_32 = 0x95, 0x96, 0xCF, 0xC6
+
 
 class Kind(IntEnum):
     HELLO = 1  # from a node: WELCOME, the reply
@@ -105,8 +125,6 @@ def check_shape(fields: tuple[Any, ...], shape: tuple[type, ...]) -> None:
             raise Malformed(f"{found} where {expected.__name__} belongs", fields[2])
 
 
-INT_64_MAX = (1 << 63) - 1
-
 KeyValue: TypeAlias = tuple[bytes, bytes, int, int, int, int]
 WatchEvent: TypeAlias = tuple[KeyValue, KeyValue | None]
 """(kv, previous kv), as in schema.py. A kv with version 0 means that the key was deleted. The
@@ -166,12 +184,6 @@ class Canceled(NamedTuple):
 
 ClientWatchFrame: TypeAlias = WatchRequest | Credit | Cancel | ProgressRequest
 NodeWatchFrame: TypeAlias = Watched | Events | Canceled
-
-# encode_events writes the msgpack bytes itself. Many watches share one encoded event list, and only
-# the head before the list differs.
-_EVENTS_HEAD = struct.Struct(">BBBBQBQBI")
-_ARRAY_6, _UINT_64, _BIN_32 = 0x96, 0xCF, 0xC6
-_FALSE, _TRUE = b"\xc2", b"\xc3"
 
 
 def encode_watch(
@@ -247,9 +259,6 @@ def decode_event_list(data: bytes) -> Sequence[WatchEvent]:
     return events
 
 
-_RECORD = (bytes, bytes, int, int, int, int)
-
-
 def _check_record(record: Any) -> None:
     if type(record) is not tuple or tuple(map(type, record)) != _RECORD:
         raise Malformed("a kv is [key, value, create, mod, version, lease]")
@@ -301,10 +310,6 @@ def decode_node_watch_frame(fields: tuple[Any, ...]) -> NodeWatchFrame | None:
 def _check_number(number: int, request_id: int) -> None:
     if not 0 <= number <= INT_64_MAX:
         raise Malformed(f"{number} is negative or does not fit 64 bits", request_id)
-
-
-SHA256_BYTES = 32
-_INT_64_MAX = (1 << 63) - 1
 
 
 class BackupRequest(NamedTuple):
@@ -448,12 +453,6 @@ class Error(NamedTuple):
 ClientFrame: TypeAlias = Hello | Request | ClientWatchFrame | ClientBackupFrame
 NodeFrame: TypeAlias = Welcome | Results | Error | NodeWatchFrame
 
-# The two most frequent frames are packed with struct, because a msgpack packer would cost more than
-# the rest of the reply. The bytes are valid msgpack: an array of fixed size, with the request id as
-# uint 64 and the request or the results as bin 32.
-_REQUEST = struct.Struct(">BBBBQBBI")
-_RESULTS = struct.Struct(">BBBBQBQBQBI")
-_ARRAY_5, _ARRAY_6, _UINT_64, _BIN_32 = 0x95, 0x96, 0xCF, 0xC6
 _REQUEST_HEAD = bytes((_ARRAY_5, PROTOCOL_VERSION, Kind.REQUEST, _UINT_64))
 _READ_LEVEL_MAX = int(ReadLevel.LOCAL)
 

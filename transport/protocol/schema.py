@@ -60,13 +60,11 @@ from typing import Any, NamedTuple, TypeAlias
 
 import msgpack
 
+from metastore.transport.limits import REQUEST_BYTES_MAX as REQUEST_BYTES_MAX
 from metastore.transport.protocol import validation
 from metastore.transport.protocol.read_only_requests import is_read_only as is_read_only
 from metastore.transport.protocol.validation import OPERATIONS_MAX as OPERATIONS_MAX
 from metastore.transport.protocol.validation import MalformedRequest as MalformedRequest
-
-# The size limit of one request: etcd's default limit, plus room for headers and the encoding.
-REQUEST_BYTES_MAX = (1536 + 16) * 1024
 
 Operation: TypeAlias = Sequence[Any]
 Result: TypeAlias = Sequence[Any]

@@ -17,32 +17,8 @@ from metastore.transport.protocol.auth_ops import (
     Permission,
 )
 
-
-class MalformedRequest(ValueError):
-    """The bytes are not a valid request. The message describes what is wrong."""
-
-
 NUMBERS = range(-(1 << 63), 1 << 63)
 IDS = range(1 << 64)  # of nodes and data directories
-
-
-def check_fields(
-    fields: Sequence[Any], shape: Sequence[type], name: str, numbers: range = NUMBERS
-) -> None:
-    """Raises MalformedRequest if the number, the types or the ranges of the fields are wrong.
-
-    `shape` contains the expected types and begins with that of the operation's code. `name` is
-    the operation in the error message."""
-    if len(fields) != len(shape):
-        raise MalformedRequest(f"{name} takes {len(shape) - 1} fields")
-    for value, expected in zip(fields, shape, strict=True):
-        # Not isinstance, which would accept a bool as an int.
-        if type(value) is not expected:
-            found = type(value).__name__
-            raise MalformedRequest(f"{name}: {found} where {expected.__name__} belongs")
-        if isinstance(value, int) and value not in numbers:
-            raise MalformedRequest(f"{name}: {value} does not fit 64 bits")
-
 
 NAME_CHARACTERS_MAX = 1024  # of the name of a user or a role
 PASSWORD_HASH_BYTES_MAX = 1024
@@ -75,6 +51,92 @@ _ARGUMENTS: Mapping[int, tuple[type, ...]] = {
 _PERMISSIONS = frozenset(map(int, Permission))
 _NEEDS = frozenset(map(int, Need))
 _SETS_PASSWORD = (AuthAction.USER_ADD, AuthAction.USER_CHANGE_PASSWORD)
+
+OPERATIONS_MAX = 4096  # per request, without the header that a node adds for a token
+NESTING_MAX = 16  # levels of transactions inside transactions
+
+PUT, DELETE_RANGE, RANGE, FILTERED_RANGE, TXN = 1, 2, 3, 4, 5
+COMPACT, LEASE_GRANT, LEASE_REVOKE, LEASE_KEEP_ALIVE, LEASE_TIME_TO_LIVE = 6, 7, 8, 9, 10
+LEASES, HASH, SESSION, SESSION_OPEN, SESSION_CLOSE, ALARMS = 11, 12, 13, 14, 15, 16
+AS, AS_TOKEN = auth_ops.AS, auth_ops.AS_TOKEN
+AUTH = auth_ops.AUTH  # its shapes are in auth_validation.py
+ALARM_CHANGE, UNFENCE = 19, 20
+EXTENDED_PUT, ADD, CLAIM, SHARED_LEASE_GRANT = 21, 22, 23, 24
+LEASE_EXPIRE, LEASE_CHECKPOINT, ALARM, FENCE, CHECK = 32, 33, 34, 35, 36
+LEASE_STAMP, LEASE_RESUME = 37, 38
+
+SHAPES: dict[int, tuple[type, ...]] = {
+    PUT: (int, bytes, bytes, int, int),
+    DELETE_RANGE: (int, bytes, bytes, int),
+    RANGE: (int, bytes, bytes, int, int, int),
+    FILTERED_RANGE: (int, bytes, bytes, int, int, int, int, int, int, int, int, int),
+    TXN: (int, tuple, tuple, tuple),
+    COMPACT: (int, int, bool),
+    LEASE_GRANT: (int, int, int),
+    LEASE_REVOKE: (int, int),
+    LEASE_KEEP_ALIVE: (int, int),
+    LEASE_TIME_TO_LIVE: (int, int, bool),
+    LEASES: (int,),
+    HASH: (int, int),
+    SESSION: (int, int, int, int),
+    SESSION_OPEN: (int, int),
+    SESSION_CLOSE: (int, int),
+    ALARMS: (int,),
+    ALARM_CHANGE: (int, int, bool),
+    UNFENCE: (int, int),
+    AS: (int, str, int),
+    AS_TOKEN: (int, str),
+    EXTENDED_PUT: (int, bytes, bytes, int, int, int),
+    ADD: (int, bytes, int, int),
+    CLAIM: (int, bytes, bytes, bytes, int),
+    SHARED_LEASE_GRANT: (int, int, int),
+}
+# Only for entries that the leader itself proposes (schema.encode_internal). Clients cannot send
+# these operations, except COMPACT.
+INTERNAL_SHAPES: dict[int, tuple[type, ...]] = {
+    LEASE_EXPIRE: (int, int, int),
+    LEASE_CHECKPOINT: (int, int, int, int),
+    LEASE_STAMP: (int, int, int, int),
+    LEASE_RESUME: (int, int, int, int),
+    ALARM: (int, int, bool),
+    FENCE: (int, int, int, bool),
+    CHECK: (int,),
+    COMPACT: SHAPES[COMPACT],
+}
+# The position of the flags. Unknown flags are refused, not ignored. A later release may define
+# them, and replicas of different releases would then apply the same entry differently.
+_FLAGS_AT = {PUT: 4, DELETE_RANGE: 3, RANGE: 5, FILTERED_RANGE: 5, EXTENDED_PUT: 4, ADD: 3}
+_FLAGS_END = 1 << 9
+_IN_TXN = (PUT, DELETE_RANGE, RANGE, FILTERED_RANGE, TXN, EXTENDED_PUT, ADD, CLAIM)
+_HEADERS = (SESSION, AS, AS_TOKEN)
+_HEADER_PAIRS = ((SESSION, AS), (SESSION, AS_TOKEN), (AS_TOKEN, SESSION))
+_WITH_IDS = (UNFENCE, FENCE)
+_ALARM_CHANGES, _ALARM_MAX = (ALARM, ALARM_CHANGE), 2
+_COMPARE = (int, int, bytes, bytes)  # the operand follows
+_RESULT_MAX, _TARGET_MAX, _VALUE_TARGET = 3, 4, 3
+_ORDER_MAX, _SORT_TARGET_MAX = 2, 4
+
+
+class MalformedRequest(ValueError):
+    """The bytes are not a valid request. The message describes what is wrong."""
+
+
+def check_fields(
+    fields: Sequence[Any], shape: Sequence[type], name: str, numbers: range = NUMBERS
+) -> None:
+    """Raises MalformedRequest if the number, the types or the ranges of the fields are wrong.
+
+    `shape` contains the expected types and begins with that of the operation's code. `name` is
+    the operation in the error message."""
+    if len(fields) != len(shape):
+        raise MalformedRequest(f"{name} takes {len(shape) - 1} fields")
+    for value, expected in zip(fields, shape, strict=True):
+        # Not isinstance, which would accept a bool as an int.
+        if type(value) is not expected:
+            found = type(value).__name__
+            raise MalformedRequest(f"{name}: {found} where {expected.__name__} belongs")
+        if isinstance(value, int) and value not in numbers:
+            raise MalformedRequest(f"{name}: {value} does not fit 64 bits")
 
 
 def check_name(name: str) -> None:
@@ -145,70 +207,8 @@ _CHECKS: Mapping[int, Callable[[Sequence[Any]], None]] = {
     AuthAction.TOKEN_ADD: _check_token,
 }
 
-OPERATIONS_MAX = 4096  # per request, without the header that a node adds for a token
-NESTING_MAX = 16  # levels of transactions inside transactions
 
-PUT, DELETE_RANGE, RANGE, FILTERED_RANGE, TXN = 1, 2, 3, 4, 5
-COMPACT, LEASE_GRANT, LEASE_REVOKE, LEASE_KEEP_ALIVE, LEASE_TIME_TO_LIVE = 6, 7, 8, 9, 10
-LEASES, HASH, SESSION, SESSION_OPEN, SESSION_CLOSE, ALARMS = 11, 12, 13, 14, 15, 16
-AS, AS_TOKEN = auth_ops.AS, auth_ops.AS_TOKEN
-AUTH = auth_ops.AUTH  # its shapes are in auth_validation.py
-ALARM_CHANGE, UNFENCE = 19, 20
-EXTENDED_PUT, ADD, CLAIM, SHARED_LEASE_GRANT = 21, 22, 23, 24
-LEASE_EXPIRE, LEASE_CHECKPOINT, ALARM, FENCE, CHECK = 32, 33, 34, 35, 36
-LEASE_STAMP, LEASE_RESUME = 37, 38
-
-SHAPES: dict[int, tuple[type, ...]] = {
-    PUT: (int, bytes, bytes, int, int),
-    DELETE_RANGE: (int, bytes, bytes, int),
-    RANGE: (int, bytes, bytes, int, int, int),
-    FILTERED_RANGE: (int, bytes, bytes, int, int, int, int, int, int, int, int, int),
-    TXN: (int, tuple, tuple, tuple),
-    COMPACT: (int, int, bool),
-    LEASE_GRANT: (int, int, int),
-    LEASE_REVOKE: (int, int),
-    LEASE_KEEP_ALIVE: (int, int),
-    LEASE_TIME_TO_LIVE: (int, int, bool),
-    LEASES: (int,),
-    HASH: (int, int),
-    SESSION: (int, int, int, int),
-    SESSION_OPEN: (int, int),
-    SESSION_CLOSE: (int, int),
-    ALARMS: (int,),
-    ALARM_CHANGE: (int, int, bool),
-    UNFENCE: (int, int),
-    AS: (int, str, int),
-    AS_TOKEN: (int, str),
-    EXTENDED_PUT: (int, bytes, bytes, int, int, int),
-    ADD: (int, bytes, int, int),
-    CLAIM: (int, bytes, bytes, bytes, int),
-    SHARED_LEASE_GRANT: (int, int, int),
-}
-# Only for entries that the leader itself proposes (schema.encode_internal). Clients cannot send
-# these operations, except COMPACT.
-INTERNAL_SHAPES: dict[int, tuple[type, ...]] = {
-    LEASE_EXPIRE: (int, int, int),
-    LEASE_CHECKPOINT: (int, int, int, int),
-    LEASE_STAMP: (int, int, int, int),
-    LEASE_RESUME: (int, int, int, int),
-    ALARM: (int, int, bool),
-    FENCE: (int, int, int, bool),
-    CHECK: (int,),
-    COMPACT: SHAPES[COMPACT],
-}
 _SIMPLE = {SHAPES[code]: code for code in (DELETE_RANGE, RANGE)}  # the last field is the flags
-# The position of the flags. Unknown flags are refused, not ignored. A later release may define
-# them, and replicas of different releases would then apply the same entry differently.
-_FLAGS_AT = {PUT: 4, DELETE_RANGE: 3, RANGE: 5, FILTERED_RANGE: 5, EXTENDED_PUT: 4, ADD: 3}
-_FLAGS_END = 1 << 9
-_IN_TXN = (PUT, DELETE_RANGE, RANGE, FILTERED_RANGE, TXN, EXTENDED_PUT, ADD, CLAIM)
-_HEADERS = (SESSION, AS, AS_TOKEN)
-_HEADER_PAIRS = ((SESSION, AS), (SESSION, AS_TOKEN), (AS_TOKEN, SESSION))
-_WITH_IDS = (UNFENCE, FENCE)
-_ALARM_CHANGES, _ALARM_MAX = (ALARM, ALARM_CHANGE), 2
-_COMPARE = (int, int, bytes, bytes)  # the operand follows
-_RESULT_MAX, _TARGET_MAX, _VALUE_TARGET = 3, 4, 3
-_ORDER_MAX, _SORT_TARGET_MAX = 2, 4
 
 
 def check_operations(operations: Sequence[Any]) -> None:

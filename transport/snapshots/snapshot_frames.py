@@ -46,7 +46,7 @@ class Chunk(NamedTuple):
     data: bytes
 
 
-class Progress(NamedTuple):
+class Acknowledged(NamedTuple):
     transfer_id: int
     received: int
     rewind: bool
@@ -57,12 +57,12 @@ class Declined(NamedTuple):
     reason: str
 
 
-class Done(NamedTuple):
+class Completed(NamedTuple):
     transfer_id: int
 
 
 SenderFrame: TypeAlias = Offer | Chunk
-ReceiverFrame: TypeAlias = Progress | Declined | Done
+ReceiverFrame: TypeAlias = Acknowledged | Declined | Completed
 
 _SHAPES: dict[int, tuple[type, ...]] = {
     FrameKind.OFFER: (int, int, bytes, bytes),
@@ -112,11 +112,11 @@ def decode_receiver_frame(parts: list[bytes]) -> ReceiverFrame:
     kind, fields = _decode_body(parts)
     if len(parts) == 1:
         if kind == FrameKind.PROGRESS:
-            return Progress(*fields)
+            return Acknowledged(*fields)
         if kind == FrameKind.DECLINED:
             return Declined(fields[0], fields[1][:_REASON_CHARACTERS_MAX])
         if kind == FrameKind.DONE:
-            return Done(*fields)
+            return Completed(*fields)
     raise Malformed(f"kind {kind} with {len(parts)} frames is not a receiver's")
 
 

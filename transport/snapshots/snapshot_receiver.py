@@ -37,7 +37,16 @@ from metastore.transport.snapshots.snapshot_frames import (
 )
 from metastore.transport.snapshots.snapshot_sender import SnapshotSender
 from metastore.transport.socket_thread import Died, SocketThread
-from metastore.transport.sockets import Context, Watch, change_server_key, open_router, receive
+from metastore.transport.sockets import (
+    Context,
+    MonitorHook,
+    change_server_key,
+    open_router,
+    receive,
+)
+
+_log = logging.getLogger("metastore.transport.snapshots.snapshot_receiver")
+_PREPARING_POLL_MS = 20
 
 
 class Preparation:
@@ -88,9 +97,6 @@ class Preparing(NamedTuple):
 
 __all__ = ["SnapshotReceiver", "SnapshotSender"]
 
-_log = logging.getLogger("metastore.transport.snapshots.snapshot_receiver")
-_PREPARING_POLL_MS = 20
-
 
 class SnapshotReceiver:
     """Listens for snapshots from other nodes and stores each file in `directory`.
@@ -127,7 +133,7 @@ class SnapshotReceiver:
         on_received: Callable[[int, dict[str, Any], Path], None],
         died: Died,
         curve: CurveServer | None = None,
-        watch: Watch = None,
+        watch: MonitorHook = None,
     ) -> None:
         clean_directory(directory)
         # Strangers get replies, too. With the id of the directory, they could pose as this node.

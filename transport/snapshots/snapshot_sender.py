@@ -24,8 +24,8 @@ from metastore.transport.peers.peer_connection import PeerConnection, PeerEndpoi
 from metastore.transport.peers.peer_handshake import BootstrapId, Header, encode_header
 from metastore.transport.snapshots.partial_file import digest_of
 from metastore.transport.snapshots.snapshot_frames import (
+    Completed,
     Declined,
-    Done,
     FrameKind,
     ReceiverFrame,
     decode_receiver_frame,
@@ -212,7 +212,7 @@ class _Transfer:
             confirmed_before = self._confirmed
             for frame in self._receive():
                 answered_at = time.monotonic()
-                if isinstance(frame, Done):
+                if isinstance(frame, Completed):
                     return ""
                 if isinstance(frame, Declined):
                     return f"declined: {frame.reason}"

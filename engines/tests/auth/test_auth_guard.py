@@ -140,9 +140,9 @@ def test_an_operation_that_a_user_may_carry_out_succeeds(machine: Machine, name:
 
 @pytest.mark.parametrize("name", DENIED_TO_U)
 def test_a_denied_operation_changes_nothing(machine: Machine, name: str) -> None:
-    before = list(machine.state.all_facts())
+    before = list(machine.state.meta_rows())
     assert one_named(machine, "u", DENIED_TO_U[name]) == DENIED
-    assert list(machine.state.all_facts()) == before
+    assert list(machine.state.meta_rows()) == before
 
 
 @pytest.mark.parametrize("name", DENIED_TO_U)

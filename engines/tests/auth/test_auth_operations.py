@@ -180,10 +180,10 @@ def test_an_auth_operation_over_the_size_limit_is_refused_and_changes_nothing(
 ) -> None:
     machine = Machine()
     machine.run(auth(AuthAction.USER_ADD, "user", b""), auth(AuthAction.ROLE_ADD, "role"))
-    before = list(machine.state.all_facts())
+    before = list(machine.state.meta_rows())
     monkeypatch.setattr(tables, "AUTH_BYTES_MAX", 36)
     assert machine.one(*operation) == (Code.RESOURCE_EXHAUSTED, NO_ROOM)
-    assert list(machine.state.all_facts()) == before
+    assert list(machine.state.meta_rows()) == before
     assert done(machine.one(*auth(AuthAction.USER_DELETE, "user")))
     assert done(machine.one(*auth(AuthAction.ROLE_ADD, "r")))
 
@@ -257,5 +257,5 @@ def test_a_replica_that_was_restarted_reaches_the_limit_with_the_same_change(
         monkeypatch.setattr(tables, "AUTH_BYTES_MAX", 1 << 20)
         assert running.put_user("ann", tables.User(b"hash", 1, ()))
         running.enable(SECRET)
-        restarted.load(running.facts())
+        restarted.load(running.meta_rows())
         assert accepts(running, bytes_max) == accepts(restarted, bytes_max), bytes_max

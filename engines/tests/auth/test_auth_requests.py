@@ -9,7 +9,7 @@ from metastore.engines import error_results
 from metastore.engines.auth import authorizer
 from metastore.engines.auth.authorizer import DENIED, NO_NAME, OLD_REVISION
 from metastore.engines.leases import Leases
-from metastore.engines.sessions import Sessions
+from metastore.engines.sessions import SessionTable
 from metastore.engines.state import HASH_ELSEWHERE
 from metastore.engines.tests.auth_machine import (
     DISABLE,
@@ -129,7 +129,7 @@ def test_a_permitted_operation_can_still_fail_because_of_the_state(
     assert one_named(machine, "u", operation)[0] == code
 
 
-# Sessions and reads
+# SessionTable and reads
 
 
 def test_a_repeated_session_command_stays_denied_after_auth_is_disabled(machine: Machine) -> None:
@@ -180,6 +180,6 @@ def test_internal_entries_of_the_leader_need_no_permission(machine: Machine) -> 
 
 def test_an_unknown_operation_needs_the_role_root() -> None:
     tables = guarded().state.auth
-    judge = authorizer.Authorizer(tables, Leases(), Sessions())
+    judge = authorizer.Authorizer(tables, Leases(), SessionTable())
     for user, expected in (("root", None), ("u", DENIED), ("", NO_NAME)):
         assert judge.refusal_or_none(as_user(user, tables.revision), [(99,)]) == expected

@@ -68,7 +68,7 @@ def test_only_the_owner_and_the_administrator_may_use_a_lease_or_a_session(use: 
     machine = with_tenants(guarded())
     assert done(*with_token(machine, "a", *CREATE))
     machine.reload()
-    list(machine.state.all_facts())  # as for a snapshot, so that the next changes make copies
+    list(machine.state.meta_rows())  # as for a snapshot, so that the next changes make copies
     assert done(*with_token(machine, "a", FIRST, USES["renew"]))
     assert is_denied(with_token(machine, "b", USES[use]))
     assert named(machine, "b", USES[use]) == (DENIED,)

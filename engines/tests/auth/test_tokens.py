@@ -71,6 +71,6 @@ def test_a_refused_token_changes_nothing(text: str, monkeypatch: pytest.MonkeyPa
     machine.run(auth(AuthAction.USER_GRANT, "operator", "web"))
     # There is room for the role and the user, but not for the token as well.
     monkeypatch.setattr(tables, "AUTH_BYTES_MAX", machine.state.auth._size_bytes + 70)
-    before = list(machine.state.all_facts())
+    before = list(machine.state.meta_rows())
     assert text in machine.one(*REFUSED[text])[1]
-    assert list(machine.state.all_facts()) == before
+    assert list(machine.state.meta_rows()) == before

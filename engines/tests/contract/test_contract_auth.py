@@ -125,17 +125,17 @@ def fact(name: bytes, *value: object) -> tuple[bytes, bytes]:
     [
         fact(b"auth/"),
         fact(b"auth/other", 1),
-        fact(tables.SCALARS_FACT, 1, True),
-        fact(tables.SCALARS_FACT, 1, 1, b""),
-        fact(tables.USER_FACT + b"u", b"", 1),
-        fact(tables.USER_FACT + b"u", b"", 1, "r"),
-        fact(tables.USER_FACT + b"u", b"", 1, (b"r",)),
-        fact(tables.USER_FACT + b"\xff", b"", 1, ()),
-        fact(tables.ROLE_FACT + b"r", (0, b"k")),
-        fact(tables.ROLE_FACT + b"r", (3, b"k", b"")),
-        fact(tables.ROLE_FACT + b"r", 7),
-        fact(tables.TOKEN_FACT + b"k", b"u", 1),
-        (tables.ROLE_FACT + b"r", b"\xc1"),
+        fact(tables.SCALARS_ROW, 1, True),
+        fact(tables.SCALARS_ROW, 1, 1, b""),
+        fact(tables.USER_ROW + b"u", b"", 1),
+        fact(tables.USER_ROW + b"u", b"", 1, "r"),
+        fact(tables.USER_ROW + b"u", b"", 1, (b"r",)),
+        fact(tables.USER_ROW + b"\xff", b"", 1, ()),
+        fact(tables.ROLE_ROW + b"r", (0, b"k")),
+        fact(tables.ROLE_ROW + b"r", (3, b"k", b"")),
+        fact(tables.ROLE_ROW + b"r", 7),
+        fact(tables.TOKEN_ROW + b"k", b"u", 1),
+        (tables.ROLE_ROW + b"r", b"\xc1"),
     ],
 )
 def test_loading_a_malformed_user_or_role_raises_storage_damaged(
@@ -146,5 +146,5 @@ def test_loading_a_malformed_user_or_role_raises_storage_damaged(
 
 
 def test_a_new_state_stores_no_auth_data() -> None:
-    names = [name for name, _ in State(MemoryRecords()).all_facts()]
-    assert not [name for name in names if name.startswith(tables.AUTH_FACT)]
+    names = [name for name, _ in State(MemoryRecords()).meta_rows()]
+    assert not [name for name in names if name.startswith(tables.AUTH_ROW)]

@@ -111,12 +111,12 @@ class MemoryLogIsAList(LogIsAList):
 
 class RocksLogIsAList(LogIsAList):
     def opened(self) -> DurableLog:
-        self.driver = open_database(Path(self.directory.name), name="rocksdict")
-        return RocksLog(self.driver)
+        self.binding = open_database(Path(self.directory.name), name="rocksdict")
+        return RocksLog(self.binding)
 
     def closed(self) -> None:
         super().closed()
-        self.driver.close()
+        self.binding.close()
 
     def wanted_size_bytes(self) -> int:
         return sum(8 + 4 + 12 + len(entry.data) for entry in self.entries)

@@ -10,7 +10,7 @@ import pytest
 from metastore.engines.contract import LogRecord, RecoveredLog, SnapshotMeta, StorageDamaged
 from metastore.engines.durable_log import TermRuns
 from metastore.engines.memory.segments import (
-    Kind,
+    RecordKind,
     SegmentStart,
     encode_hard_state,
     encode_record,
@@ -252,11 +252,15 @@ def test_recovery_refuses_an_entry_that_the_snapshot_already_contains(
 def test_recovery_refuses_a_segment_with_a_missing_or_second_start_record(
     tmp_path: Path, place: int
 ) -> None:
-    kinds = [Kind.SEGMENT, Kind.SEGMENT] if place else [Kind.HARD_STATE, Kind.SEGMENT]
+    kinds = (
+        [RecordKind.SEGMENT, RecordKind.SEGMENT]
+        if place
+        else [RecordKind.HARD_STATE, RecordKind.SEGMENT]
+    )
     start = encode_segment_start(SegmentStart(1, (0, 0, 0), SnapshotMeta(), 0, 0))
     data = b""
     for kind in kinds:
-        payload = start if kind == Kind.SEGMENT else encode_hard_state((1, 1, 0))
+        payload = start if kind == RecordKind.SEGMENT else encode_hard_state((1, 1, 0))
         data += encode_record(kind, payload, sequence=1, start=len(data), synced=0)
     (tmp_path / "log-0000000000000001.segment").write_bytes(data)
     with pytest.raises(StorageDamaged, match="inside a segment" if place else "not the start"):

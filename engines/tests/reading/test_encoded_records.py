@@ -9,7 +9,7 @@ from metastore.engines.contract import StorageDamaged
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.reading import ranges
 from metastore.engines.reading.ranges import EncodedRecords, encode_read_results
-from metastore.engines.reading.response_budget import AnswerTooLarge, ResponseBudget
+from metastore.engines.reading.response_budget import BudgetExceeded, ResponseBudget
 from metastore.engines.rocksdb.store import RocksStore
 from metastore.engines.tests.engines_under_test import run_each
 from metastore.transport.protocol.schema import (
@@ -67,7 +67,7 @@ def test_both_engines_send_the_same_bytes(tmp_path: Path, monkeypatch: pytest.Mo
             assert len(replies) == 1
         for store in stores:
             for budget in (ResponseBudget(1 << 20, 298), ResponseBudget(30_000, 1_000)):
-                with pytest.raises(AnswerTooLarge):
+                with pytest.raises(BudgetExceeded):
                     store.read(encode_request([range_(*EVERYTHING)]), budget)
     finally:
         for store in stores:

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from metastore.engines.reading.ranges import SLICE_KEYS
-from metastore.engines.reading.response_budget import FRAMING_BYTES, AnswerTooLarge, ResponseBudget
+from metastore.engines.reading.response_budget import FRAMING_BYTES, BudgetExceeded, ResponseBudget
 from metastore.engines.tests.engines_under_test import ALL, run, run_each
 from metastore.transport.protocol.schema import (
     CompareResult,
@@ -57,14 +57,14 @@ def test_a_reply_over_the_budget_of_bytes_or_keys_is_refused(full: Any) -> None:
     assert size < BYTES
     headers = 100  # larger than everything in the reply except the records
     for room in (ResponseBudget(size - headers, KEYS), ResponseBudget(BYTES, KEYS - 1)):
-        with pytest.raises(AnswerTooLarge):
+        with pytest.raises(BudgetExceeded):
             read(full, room, everything)
 
 
 def test_all_operations_of_a_request_share_one_response_budget(full: Any) -> None:
     everything, one = range_(*ALL), range_(b"0001")
     for operations in ([everything, one], [one, everything], [txn([], [everything, one])]):
-        with pytest.raises(AnswerTooLarge):
+        with pytest.raises(BudgetExceeded):
             read(full, ResponseBudget(BYTES, KEYS), *operations)
 
 
@@ -74,9 +74,9 @@ def test_keys_compared_by_a_transaction_count_towards_the_budget(full: Any, targ
     operation = txn([compare(target, CompareResult.EQUAL, b"\0", operand, b"\0")])
     (answer,) = read(full, ResponseBudget(BYTES, KEYS), operation)
     assert answer[2] is True
-    with pytest.raises(AnswerTooLarge):
+    with pytest.raises(BudgetExceeded):
         read(full, ResponseBudget(BYTES, KEYS - 1), operation)
-    with pytest.raises(AnswerTooLarge):
+    with pytest.raises(BudgetExceeded):
         read(full, ResponseBudget(BYTES, KEYS), operation, operation)
 
 
@@ -84,7 +84,7 @@ def test_lists_of_leases_and_of_lease_keys_count_towards_the_budget(full: Any) -
     run(full, (int(Op.LEASE_GRANT), 7, 60), put(b"leased", b"", lease=7))
     for listing in ((int(Op.LEASES),), (int(Op.LEASE_TIME_TO_LIVE), 7, True)):
         assert read(full, ResponseBudget(10 * FRAMING_BYTES, 0), listing)
-        with pytest.raises(AnswerTooLarge):
+        with pytest.raises(BudgetExceeded):
             read(full, ResponseBudget(10 * FRAMING_BYTES, 0), *[listing] * 10)
 
 
@@ -101,12 +101,12 @@ def test_all_keys_examined_by_a_sorted_range_count_towards_the_budget(full: Any)
     )
     (answer,) = read(full, ResponseBudget(BYTES, KEYS), newest)
     assert [kv[0] for kv in answer[2]] == [b"%04d" % (KEYS - 1)]
-    with pytest.raises(AnswerTooLarge):
+    with pytest.raises(BudgetExceeded):
         read(full, ResponseBudget(BYTES, KEYS - 1), newest)
 
 
 def test_a_log_entry_is_applied_without_a_budget_after_a_refused_read(full: Any) -> None:
-    with pytest.raises(AnswerTooLarge):
+    with pytest.raises(BudgetExceeded):
         read(full, ResponseBudget(BYTES, 1), range_(*ALL))
     _, answer = run(full, put(b"0000", b""), range_(*ALL))
     assert len(answer[2]) == KEYS

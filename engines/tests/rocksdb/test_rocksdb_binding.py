@@ -1,4 +1,4 @@
-"""How a RocksDB binding is found, and how a driver closes while other threads use it."""
+"""How a RocksDB binding is found, and how a binding closes while other threads use it."""
 
 import subprocess
 import sys
@@ -52,9 +52,9 @@ def test_an_unrelated_module_with_the_name_rocksdb_is_refused(tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("name", binding_params())
-def test_each_driver_reports_its_limits(tmp_path: Path, name: str) -> None:
-    with opened(tmp_path, name) as driver:
-        limits = driver.limits
+def test_each_binding_reports_its_limits(tmp_path: Path, name: str) -> None:
+    with opened(tmp_path, name) as binding:
+        limits = binding.limits
     if name == "rocksdict":
         assert any("last write" in limit for limit in limits)
     else:
@@ -83,17 +83,17 @@ class SlowDatabase:
 def test_close_waits_for_running_calls_and_refuses_new_ones(tmp_path: Path, name: str) -> None:
     """The module crashes the process if it is called after its close."""
     slow = SlowDatabase()
-    with opened(tmp_path, name) as driver, ThreadPoolExecutor(2) as threads:
-        inner: Any = driver
+    with opened(tmp_path, name) as binding, ThreadPoolExecutor(2) as threads:
+        inner: Any = binding
         inner._database, database = slow, inner._database
-        reading = threads.submit(driver.get, LOG, b"a")
+        reading = threads.submit(binding.get, LOG, b"a")
         try:
             slow.entered.wait()
-            closing = threads.submit(driver.close)
+            closing = threads.submit(binding.close)
             while not inner._is_closed:
                 pass
             with pytest.raises(StorageFailed, match="closed"):
-                driver.iterate(LOG, b"", None)
+                binding.iterate(LOG, b"", None)
             with pytest.raises(StorageFailed, match="closed"), inner._call():
                 pytest.fail("came in")
         finally:

@@ -58,9 +58,9 @@ def counter_of(store: Any) -> int:
 
 def check_all_there_is(directory: Path) -> None:
     """Checks that there are no column families of an old generation and no unfinished files."""
-    driver = open_database(directory / "database", read_only=True)
-    families = {name.partition(".")[2] for name in driver.families() if "." in name}
-    driver.close()
+    binding = open_database(directory / "database", read_only=True)
+    families = {name.partition(".")[2] for name in binding.families() if "." in name}
+    binding.close()
     assert len(families) == 1
     assert not list((directory / "snapshots").glob("*.unfinished"))
 
@@ -89,10 +89,10 @@ def test_the_applied_index_matches_the_stored_data_after_a_crash_at_any_step(
 def test_a_failed_write_stops_the_store_until_the_store_is_opened_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    store, driver = open_cut_store(Power(tmp_path / "data", tmp_path / "left"))
+    store, binding = open_cut_store(Power(tmp_path / "data", tmp_path / "left"))
     store.apply([entry(1)])
     with monkeypatch.context() as full:
-        full.setattr(driver.inner, "write", no_space)
+        full.setattr(binding.inner, "write", no_space)
         with pytest.raises(StorageFailed, match="no space"):
             store.apply([entry(2)])
     refused: list[Callable[[], object]] = [
@@ -252,7 +252,7 @@ def test_an_interrupted_snapshot_leaves_no_files_and_the_next_one_is_complete(
         for thread in threading.enumerate():
             if thread.name == "snapshot-writer":
                 thread.join()
-        store._driver.power.step("nothing")  # raises PowerLoss if the power was cut in the thread
+        store._binding.power.step("nothing")  # raises PowerLoss if the power was cut in the thread
         store.export_snapshot(meta)
 
     expected = None
@@ -310,7 +310,7 @@ def test_a_delete_is_undone_after_a_crash_at_any_step_of_the_delete_and_of_the_u
         slices = store.apply_in_slices([LogRecord(2, 2, 0, encode_batch([request]))], 1)
         for _ in keys[1:]:
             next(slices)
-        loading.open_state(store._driver, store._generations.names, len(keys))
+        loading.open_state(store._binding, store._generations.names, len(keys))
 
     cuts = 0
     for left in every_cut(tmp_path, fill, delete_and_undo):

@@ -1,4 +1,4 @@
-"""Tests both RocksDB drivers against the interface in binding.py."""
+"""Tests both RocksDB bindings against the interface in binding.py."""
 
 import sys
 from collections.abc import Callable, Iterator, Sequence
@@ -31,136 +31,136 @@ def name(request: pytest.FixtureRequest) -> Any:
 
 
 @pytest.fixture
-def driver(tmp_path: Path, name: str) -> Iterator[Binding]:
-    with opened(tmp_path / "data", name) as driver:
-        driver.write([(LOG, key, value) for key, value in ROWS])
-        yield driver
+def binding(tmp_path: Path, name: str) -> Iterator[Binding]:
+    with opened(tmp_path / "data", name) as binding:
+        binding.write([(LOG, key, value) for key, value in ROWS])
+        yield binding
 
 
 @pytest.mark.parametrize("start", [b"", b"3", b"35", b"9", b"99"])
 @pytest.mark.parametrize("end", [None, b"", b"3", b"35", b"9", b"99"])
 def test_ranges_include_their_start_and_exclude_their_end(
-    driver: Binding, start: bytes, end: bytes | None
+    binding: Binding, start: bytes, end: bytes | None
 ) -> None:
     wanted = [row for row in ROWS if row[0] >= start and (end is None or row[0] < end)]
-    assert list(driver.iterate(LOG, start, end)) == wanted
+    assert list(binding.iterate(LOG, start, end)) == wanted
     if end is not None:
-        assert driver.last(LOG, start, end) == (wanted[-1] if wanted else None)
-    assert driver.read(LOG, start, end) == (wanted, None)
-    assert driver.count(LOG, start, end) == (len(wanted), None)
+        assert binding.last(LOG, start, end) == (wanted[-1] if wanted else None)
+    assert binding.read(LOG, start, end) == (wanted, None)
+    assert binding.count(LOG, start, end) == (len(wanted), None)
     for limit in range(1, len(ROWS) + 1):
-        rows, place = driver.read(LOG, start, end, limit=limit)
+        rows, place = binding.read(LOG, start, end, limit=limit)
         assert rows == wanted[:limit]
-        assert place is None or driver.read(LOG, place, end) == (wanted[limit:], None)
-        counted, place = driver.count(LOG, start, end, limit=limit)
+        assert place is None or binding.read(LOG, place, end) == (wanted[limit:], None)
+        counted, place = binding.count(LOG, start, end, limit=limit)
         assert counted == len(rows)
         if place is None:
             assert limit > len(wanted)
         else:
-            assert driver.count(LOG, place, end) == (len(wanted) - limit, None)
+            assert binding.count(LOG, place, end) == (len(wanted) - limit, None)
 
 
-def test_a_scan_does_not_return_changes_made_after_its_creation(driver: Binding) -> None:
-    scan = driver.iterate(LOG, b"", None)
-    driver.write([(LOG, b"5", None), (LOG, b"6", b"new"), (LOG, b"55", b"more")])
+def test_a_scan_does_not_return_changes_made_after_its_creation(binding: Binding) -> None:
+    scan = binding.iterate(LOG, b"", None)
+    binding.write([(LOG, b"5", None), (LOG, b"6", b"new"), (LOG, b"55", b"more")])
     assert list(scan) == ROWS
 
 
 @pytest.mark.parametrize("begun", [0, 1])
-def test_a_scan_continues_after_its_column_family_was_dropped(driver: Binding, begun: int) -> None:
+def test_a_scan_continues_after_its_column_family_was_dropped(binding: Binding, begun: int) -> None:
     """A digest or a hash may be under way when a received snapshot replaces the data."""
-    scan = driver.iterate(LOG, b"", None)
+    scan = binding.iterate(LOG, b"", None)
     seen = list(islice(scan, begun))
-    driver.drop_family(LOG)
-    driver.create_family(LOG)
+    binding.drop_family(LOG)
+    binding.create_family(LOG)
     assert [*seen, *scan] == ROWS
 
 
-def test_a_batch_writes_and_deletes_rows_in_several_column_families(driver: Binding) -> None:
-    driver.write([(LOG, b"1", None), (META, b"1", b"one"), (META, b"empty", b"")])
-    assert driver.get(LOG, b"1") is None
-    assert (driver.get(META, b"1"), driver.get(META, b"empty")) == (b"one", b"")
+def test_a_batch_writes_and_deletes_rows_in_several_column_families(binding: Binding) -> None:
+    binding.write([(LOG, b"1", None), (META, b"1", b"one"), (META, b"empty", b"")])
+    assert binding.get(LOG, b"1") is None
+    assert (binding.get(META, b"1"), binding.get(META, b"empty")) == (b"one", b"")
 
 
-def test_a_batch_with_a_family_that_is_not_there_writes_nothing(driver: Binding) -> None:
+def test_a_batch_with_a_family_that_is_not_there_writes_nothing(binding: Binding) -> None:
     with pytest.raises(StorageFailed, match="elsewhere"):
-        driver.write([(LOG, b"a", b"1"), ("elsewhere", b"a", b"1")])
-    assert driver.get(LOG, b"a") is None
+        binding.write([(LOG, b"a", b"1"), ("elsewhere", b"a", b"1")])
+    assert binding.get(LOG, b"a") is None
 
 
-def test_a_range_is_deleted_without_its_end(driver: Binding) -> None:
-    driver.delete_range(LOG, b"2", b"8")
-    assert [key for key, _ in driver.iterate(LOG, b"", None)] == [b"0", b"1", b"8", b"9"]
+def test_a_range_is_deleted_without_its_end(binding: Binding) -> None:
+    binding.delete_range(LOG, b"2", b"8")
+    assert [key for key, _ in binding.iterate(LOG, b"", None)] == [b"0", b"1", b"8", b"9"]
 
 
 @pytest.mark.parametrize("name", binding_params()[1:])
-def test_the_driver_of_the_module_rocksdb_deletes_a_large_range_in_bounded_batches(
-    driver: Binding, monkeypatch: pytest.MonkeyPatch
+def test_the_binding_of_the_module_rocksdb_deletes_a_large_range_in_bounded_batches(
+    binding: Binding, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The driver of rocksdict needs no batches, because RocksDB itself deletes the range."""
+    """The binding of rocksdict needs no batches, because RocksDB itself deletes the range."""
     sizes: list[int] = []
-    write = driver.write
+    write = binding.write
 
     def count(batch: Sequence[Write]) -> None:
         sizes.append(len(batch))
         write(batch)
 
-    monkeypatch.setattr(driver, "write", count)
-    monkeypatch.setattr(sys.modules[type(driver).__module__], "DELETED_AT_ONCE", 3)
-    driver.delete_range(LOG, b"1", b"9")
+    monkeypatch.setattr(binding, "write", count)
+    monkeypatch.setattr(sys.modules[type(binding).__module__], "DELETED_AT_ONCE", 3)
+    binding.delete_range(LOG, b"1", b"9")
     assert sizes == [3, 3, 2]
-    assert [key for key, _ in driver.iterate(LOG, b"", None)] == [b"0", b"9"]
+    assert [key for key, _ in binding.iterate(LOG, b"", None)] == [b"0", b"9"]
 
 
 def test_what_was_written_is_there_after_reopening(tmp_path: Path, name: str) -> None:
     for round_ in range(3):
-        with opened(tmp_path, name) as driver:
-            assert len(list(driver.iterate(LOG, b"", None))) == round_
-            driver.write([(LOG, b"%d" % round_, b"x")])
+        with opened(tmp_path, name) as binding:
+            assert len(list(binding.iterate(LOG, b"", None))) == round_
+            binding.write([(LOG, b"%d" % round_, b"x")])
 
 
 def test_a_flush_makes_rows_durable_that_were_written_without_the_wal(
     tmp_path: Path, name: str
 ) -> None:
-    with opened(tmp_path / "data", name) as driver:
-        driver.write([(LOG, b"a", b"1")], wal=False)
-        driver.flush([LOG])
+    with opened(tmp_path / "data", name) as binding:
+        binding.write([(LOG, b"a", b"1")], wal=False)
+        binding.flush([LOG])
         copy = copied(tmp_path / "data", tmp_path / "copy")
-    with opened(copy, name) as driver:
-        assert driver.get(LOG, b"a") == b"1"
+    with opened(copy, name) as binding:
+        assert binding.get(LOG, b"a") == b"1"
 
 
 def test_rows_written_without_the_wal_and_without_a_flush_are_lost_in_a_crash(
     tmp_path: Path,
 ) -> None:
-    with opened(tmp_path / "data") as driver:
-        driver.write([(LOG, b"a", b"1")], wal=False)
+    with opened(tmp_path / "data") as binding:
+        binding.write([(LOG, b"a", b"1")], wal=False)
         copy = copied(tmp_path / "data", tmp_path / "copy")
-    with opened(copy) as driver:
-        assert driver.get(LOG, b"a") is None
+    with opened(copy) as binding:
+        assert binding.get(LOG, b"a") is None
 
 
 def test_a_column_family_that_is_dropped_and_created_again_is_empty(
     tmp_path: Path, name: str
 ) -> None:
-    with opened(tmp_path, name) as driver:
-        driver.create_family("current.7")
-        driver.write([("current.7", b"a", b"1")])
-        assert driver.families() == ["current.7", LOG, META]
-        driver.drop_family("current.7")
-        assert driver.families() == [LOG, META]
-        driver.create_family("current.7")
-        assert list(driver.iterate("current.7", b"", None)) == []
-    with opened(tmp_path, name) as driver:
-        assert driver.families() == ["current.7", LOG, META]
+    with opened(tmp_path, name) as binding:
+        binding.create_family("current.7")
+        binding.write([("current.7", b"a", b"1")])
+        assert binding.families() == ["current.7", LOG, META]
+        binding.drop_family("current.7")
+        assert binding.families() == [LOG, META]
+        binding.create_family("current.7")
+        assert list(binding.iterate("current.7", b"", None)) == []
+    with opened(tmp_path, name) as binding:
+        assert binding.families() == ["current.7", LOG, META]
 
 
 def test_a_checkpoint_is_a_read_only_copy_without_later_changes(
-    driver: Binding, tmp_path: Path, name: str
+    binding: Binding, tmp_path: Path, name: str
 ) -> None:
-    driver.write([(META, b"last", b"9")])
-    driver.checkpoint(tmp_path / "checkpoint")
-    driver.write([(LOG, b"after", b"x"), (META, b"last", b"after")])
+    binding.write([(META, b"last", b"9")])
+    binding.checkpoint(tmp_path / "checkpoint")
+    binding.write([(LOG, b"after", b"x"), (META, b"last", b"after")])
     reader = open_database(tmp_path / "checkpoint", name=name, read_only=True)
     try:
         assert list(reader.iterate(LOG, b"", None)) == ROWS
@@ -188,52 +188,52 @@ def test_the_database_is_flushed_before_a_checkpoint_is_created(
     make_checkpoint = rocksdict_binding.Checkpoint
 
     def count(database: Any) -> Any:
-        table = driver._tables[LOG]
+        table = binding._tables[LOG]
         unflushed.append(table.property_int_value("rocksdb.num-entries-active-mem-table"))
         return make_checkpoint(database)
 
     monkeypatch.setattr(rocksdict_binding, "Checkpoint", count)
-    with opened(tmp_path / "data") as opened_driver:
-        driver: Any = opened_driver
-        driver.write([(LOG, key, value) for key, value in ROWS])
-        driver.checkpoint(tmp_path / "checkpoint")
+    with opened(tmp_path / "data") as opened_binding:
+        binding: Any = opened_binding
+        binding.write([(LOG, key, value) for key, value in ROWS])
+        binding.checkpoint(tmp_path / "checkpoint")
     assert unflushed == [0]
 
 
 def test_a_checkpoint_at_an_existing_path_fails_and_the_database_stays_usable(
-    driver: Binding, tmp_path: Path
+    binding: Binding, tmp_path: Path
 ) -> None:
     (tmp_path / "taken").mkdir()
     with pytest.raises(StorageFailed, match="taken"):
-        driver.checkpoint(tmp_path / "taken")
-    driver.write([(LOG, b"a", b"1")])
+        binding.checkpoint(tmp_path / "taken")
+    binding.write([(LOG, b"a", b"1")])
 
 
 def test_a_database_that_is_open_elsewhere_is_refused(
-    driver: Binding, tmp_path: Path, name: str
+    binding: Binding, tmp_path: Path, name: str
 ) -> None:
     with pytest.raises(StorageFailed, match="lock"):
         open_database(tmp_path / "data", name=name)
 
 
-def test_a_closed_driver_refuses_every_call_and_releases_the_database(
-    driver: Binding, tmp_path: Path, name: str
+def test_a_closed_binding_refuses_every_call_and_releases_the_database(
+    binding: Binding, tmp_path: Path, name: str
 ) -> None:
-    begun, untouched = driver.iterate(LOG, b"", None), driver.iterate(LOG, b"", None)
+    begun, untouched = binding.iterate(LOG, b"", None), binding.iterate(LOG, b"", None)
     next(begun)
-    driver.close()
-    driver.close()
+    binding.close()
+    binding.close()
     assert list(begun) == list(untouched) == []
     calls: list[Callable[[], object]] = [
-        lambda: driver.get(LOG, b"1"),
-        lambda: driver.iterate(LOG, b"", None),
-        lambda: driver.write([]),
-        lambda: driver.delete_range(LOG, b"", b"z"),
-        driver.sync,
-        lambda: driver.flush([LOG]),
-        lambda: driver.create_family("more"),
-        lambda: driver.drop_family(LOG),
-        lambda: driver.checkpoint(tmp_path / "late"),
+        lambda: binding.get(LOG, b"1"),
+        lambda: binding.iterate(LOG, b"", None),
+        lambda: binding.write([]),
+        lambda: binding.delete_range(LOG, b"", b"z"),
+        binding.sync,
+        lambda: binding.flush([LOG]),
+        lambda: binding.create_family("more"),
+        lambda: binding.drop_family(LOG),
+        lambda: binding.checkpoint(tmp_path / "late"),
     ]
     for call in calls:
         with pytest.raises(StorageFailed, match="closed"):
@@ -253,13 +253,15 @@ class Failing:
 
 
 @pytest.mark.parametrize("first", ["write", "sync"])
-def test_a_driver_refuses_writes_and_syncs_after_a_failed_one(driver: Binding, first: str) -> None:
+def test_a_binding_refuses_writes_and_syncs_after_a_failed_one(
+    binding: Binding, first: str
+) -> None:
     """A9: a successful sync after a failed one does not make the lost data durable."""
-    inner: Any = driver
+    inner: Any = binding
     calls: dict[str, Callable[[], object]] = {
-        "write": lambda: driver.write([(LOG, b"a", b"1")]),
-        "sync": driver.sync,
-        "flush": lambda: driver.flush([LOG]),
+        "write": lambda: binding.write([(LOG, b"a", b"1")]),
+        "sync": binding.sync,
+        "flush": lambda: binding.flush([LOG]),
     }
     working, inner._database = inner._database, Failing()
     with pytest.raises(StorageFailed, match="Input/output"):
@@ -271,21 +273,21 @@ def test_a_driver_refuses_writes_and_syncs_after_a_failed_one(driver: Binding, f
 
 
 def test_a_bad_block_ends_a_scan_with_an_error_and_keeps_no_lock(tmp_path: Path, name: str) -> None:
-    with opened(tmp_path, name) as driver:
+    with opened(tmp_path, name) as binding:
         batch = [(LOG, b"%06d" % number, b"%09d" % number * 20) for number in range(3000)]
-        driver.write(batch)
-        driver.checkpoint(tmp_path / "checkpoint")  # every binding flushes for it
+        binding.write(batch)
+        binding.checkpoint(tmp_path / "checkpoint")  # every binding flushes for it
     files = sorted((tmp_path / "checkpoint").glob("*.sst"), key=lambda file: file.stat().st_size)
     damage(files[-1], files[-1].stat().st_size // 3)
-    with opened(tmp_path / "checkpoint", name) as driver:
+    with opened(tmp_path / "checkpoint", name) as binding:
         with pytest.raises(StorageDamaged, match="Corruption") as kept:
-            list(driver.iterate(LOG, b"", None))
+            list(binding.iterate(LOG, b"", None))
         with pytest.raises(StorageDamaged, match="Corruption"):
-            list(driver.iterate(LOG, b"", None, lambda start, end: None))
+            list(binding.iterate(LOG, b"", None, lambda start, end: None))
         with pytest.raises(StorageDamaged, match="Corruption"):
-            driver.count(LOG, b"", None)
+            binding.count(LOG, b"", None)
         with pytest.raises(StorageDamaged, match="Corruption"):
-            driver.read(LOG, b"", None)
+            binding.read(LOG, b"", None)
     with opened(tmp_path / "checkpoint", name):
         assert kept.value.__traceback__ is not None
 
@@ -293,9 +295,9 @@ def test_a_bad_block_ends_a_scan_with_an_error_and_keeps_no_lock(tmp_path: Path,
 def test_a_database_without_its_file_current_is_refused_as_damaged(
     tmp_path: Path, name: str
 ) -> None:
-    with opened(tmp_path, name) as driver:
-        driver.write([(LOG, b"a", b"1")])
-        driver.checkpoint(tmp_path / "checkpoint")
+    with opened(tmp_path, name) as binding:
+        binding.write([(LOG, b"a", b"1")])
+        binding.checkpoint(tmp_path / "checkpoint")
     checkpoint = tmp_path / "checkpoint"
     for gone in [checkpoint / "CURRENT", *checkpoint.glob("*.log")]:
         gone.unlink()
@@ -305,37 +307,37 @@ def test_a_database_without_its_file_current_is_refused_as_damaged(
 
 
 def test_a_wal_with_a_damaged_record_length_is_refused(tmp_path: Path, name: str) -> None:
-    with opened(tmp_path / "data", name) as driver:
+    with opened(tmp_path / "data", name) as binding:
         for number in range(5):
-            driver.write([(LOG, b"%d" % number, b"x" * 50)])
+            binding.write([(LOG, b"%d" % number, b"x" * 50)])
         before = newest_wal(tmp_path / "data").stat().st_size
-        driver.write([(LOG, b"6", b"x" * 50)])
-        driver.write([(LOG, b"7", b"x" * 50)])
+        binding.write([(LOG, b"6", b"x" * 50)])
+        binding.write([(LOG, b"7", b"x" * 50)])
         copy = copied(tmp_path / "data", tmp_path / "copy")
     damage(newest_wal(copy), before + 5)  # the high byte of the record's length
     with pytest.raises(StorageDamaged, match=f"at byte {before}"):
         open_database(copy, name=name)
 
 
-def test_the_size_of_a_database_is_larger_than_its_rows(driver: Binding) -> None:
-    assert driver.size_bytes() > sum(len(key) + len(value) for key, value in ROWS)
+def test_the_size_of_a_database_is_larger_than_its_rows(binding: Binding) -> None:
+    assert binding.size_bytes() > sum(len(key) + len(value) for key, value in ROWS)
 
 
-def test_a_failed_close_does_not_hide_an_earlier_failure(driver: Binding) -> None:
+def test_a_failed_close_does_not_hide_an_earlier_failure(binding: Binding) -> None:
     """A11: on a full disk, RocksDB also fails to close what it could not write."""
-    inner: Any = driver
+    inner: Any = binding
     working, inner._database = inner._database, Failing()
     with pytest.raises(StorageFailed, match="Input/output"):
-        driver.sync()
-    driver.close()
+        binding.sync()
+    binding.close()
     with pytest.raises(StorageFailed, match="Input/output"):
-        driver.sync()
+        binding.sync()
     working.close()
 
 
-def test_a_failed_close_raises_storage_failed(driver: Binding) -> None:
-    inner: Any = driver
+def test_a_failed_close_raises_storage_failed(binding: Binding) -> None:
+    inner: Any = binding
     working, inner._database = inner._database, Failing()
     with pytest.raises(StorageFailed, match="closing"):
-        driver.close()
+        binding.close()
     working.close()

@@ -60,7 +60,7 @@ def test_a_damaged_snapshot_leaves_no_data_in_the_database(tmp_path: Path) -> No
     store = RocksStore(tmp_path / "data", node_id=7)
     with pytest.raises(StorageDamaged):
         store.prepare_snapshot(meta, received)
-    data = [name for name in store._driver.families() if "." in name]
+    data = [name for name in store._binding.families() if "." in name]
     assert data == sorted(family_names(1))
     store.close()
     source.close()

@@ -30,14 +30,14 @@ def entries(first: int, last: int, term: int = 1) -> list[LogRecord]:
     return [entry(index, term, b"value %d" % index) for index in range(first, last + 1)]
 
 
-def recovered(driver: Binding) -> tuple[RocksLog, RecoveredLog]:
-    log = RocksLog(driver)
+def recovered(binding: Binding) -> tuple[RocksLog, RecoveredLog]:
+    log = RocksLog(binding)
     return log, log.recover()
 
 
 def reopened(path: Path, name: str = "rocksdict") -> RecoveredLog:
-    with opened(path, name) as driver:
-        return RocksLog(driver).recover()
+    with opened(path, name) as binding:
+        return RocksLog(binding).recover()
 
 
 @pytest.fixture(params=binding_params())
@@ -46,10 +46,10 @@ def name(request: pytest.FixtureRequest) -> Any:
 
 
 class Watched:
-    """A driver that records its calls. The method with the name `failing` raises StorageFailed."""
+    """A binding that records its calls. The method with the name `failing` raises StorageFailed."""
 
-    def __init__(self, driver: Binding) -> None:
-        self.driver = driver
+    def __init__(self, binding: Binding) -> None:
+        self.binding = binding
         self.calls: list[str] = []
         self.batches: list[list[Write]] = []
         self.failing = ""
@@ -61,7 +61,7 @@ class Watched:
                 raise StorageFailed(f"{name}: Input/output error")
             if name == "write":
                 self.batches.append(list(arguments[0]))
-            return getattr(self.driver, name)(*arguments, **named)
+            return getattr(self.binding, name)(*arguments, **named)
 
         return call
 
@@ -69,8 +69,8 @@ class Watched:
 def test_what_was_appended_is_recovered_with_its_hard_state_and_snapshot(
     tmp_path: Path, name: str
 ) -> None:
-    with opened(tmp_path, name) as driver:
-        log, found = recovered(driver)
+    with opened(tmp_path, name) as binding:
+        log, found = recovered(binding)
         assert found == RecoveredLog()
         log.append([entry(1), LogRecord(1, 2, 3, b""), entry(3)], (1, 2, 1), None)
         log.append(entries(4, 6), (1, 2, 4), None)
@@ -81,8 +81,8 @@ def test_what_was_appended_is_recovered_with_its_hard_state_and_snapshot(
 
 
 def test_overwriting_an_entry_removes_all_later_entries_in_the_same_batch(tmp_path: Path) -> None:
-    with opened(tmp_path) as driver:
-        watched: Any = Watched(driver)
+    with opened(tmp_path) as binding:
+        watched: Any = Watched(binding)
         log, _ = recovered(watched)
         log.append(entries(1, 9), (1, 1, 0), None)
         log.append(entries(4, 5, term=2), (2, 1, 0), None)
@@ -91,8 +91,8 @@ def test_overwriting_an_entry_removes_all_later_entries_in_the_same_batch(tmp_pa
 
 
 def test_term_and_vote_are_one_value_in_the_same_batch_as_the_entries(tmp_path: Path) -> None:
-    with opened(tmp_path) as driver:
-        watched: Any = Watched(driver)
+    with opened(tmp_path) as binding:
+        watched: Any = Watched(binding)
         log, _ = recovered(watched)
         log.append(entries(1, 2), (5, 3, 0), None)
         (batch,) = watched.batches
@@ -100,8 +100,8 @@ def test_term_and_vote_are_one_value_in_the_same_batch_as_the_entries(tmp_path: 
 
 
 def test_a_snapshot_that_conflicts_with_the_log_removes_all_old_entries(tmp_path: Path) -> None:
-    with opened(tmp_path) as driver:
-        watched: Any = Watched(driver)
+    with opened(tmp_path) as binding:
+        watched: Any = Watched(binding)
         log, _ = recovered(watched)
         log.append(entries(1, 9), None, None)
         other = SnapshotMeta(5, 4, b"other")
@@ -115,12 +115,12 @@ def test_a_snapshot_that_conflicts_with_the_log_removes_all_old_entries(tmp_path
 def test_a_matching_snapshot_keeps_later_entries_and_an_older_one_changes_nothing(
     tmp_path: Path,
 ) -> None:
-    with opened(tmp_path) as driver:
-        log, _ = recovered(driver)
+    with opened(tmp_path) as binding:
+        log, _ = recovered(binding)
         log.append(entries(1, 6), None, None)
         log.append([], None, SNAPSHOT)
         log.append(entries(7, 7), None, SnapshotMeta(2, 1, b"older"))
-        assert len(list(driver.iterate(LOG, b"", None))) == 4
+        assert len(list(binding.iterate(LOG, b"", None))) == 4
         wanted = RecoveredLog((0, 0, 3), SNAPSHOT, tuple(entries(4, 7)))
     assert reopened(tmp_path) == wanted
 
@@ -128,22 +128,22 @@ def test_a_matching_snapshot_keeps_later_entries_and_an_older_one_changes_nothin
 def test_recovery_removes_the_old_entries_left_by_an_interrupted_compaction(
     tmp_path: Path,
 ) -> None:
-    with opened(tmp_path) as driver:
-        watched: Any = Watched(driver)
+    with opened(tmp_path) as binding:
+        watched: Any = Watched(binding)
         log, _ = recovered(watched)
         log.append(entries(1, 6), (1, 0, 3), None)
         watched.failing = "delete_range"
         with pytest.raises(StorageFailed):
             log.compact(SNAPSHOT)
-    with opened(tmp_path) as driver:
-        _, found = recovered(driver)
+    with opened(tmp_path) as binding:
+        _, found = recovered(binding)
         assert found == RecoveredLog((1, 0, 3), SNAPSHOT, tuple(entries(4, 6)), committed_once=3)
-        assert len(list(driver.iterate(LOG, b"", None))) == 3
+        assert len(list(binding.iterate(LOG, b"", None))) == 3
 
 
 def test_an_append_does_not_sync_and_a_compaction_and_a_recovery_do(tmp_path: Path) -> None:
-    with opened(tmp_path) as driver:
-        watched: Any = Watched(driver)
+    with opened(tmp_path) as binding:
+        watched: Any = Watched(binding)
         log, _ = recovered(watched)
         assert watched.calls.count("sync") == 1
         log.append(entries(1, 6), (1, 0, 3), None)
@@ -155,8 +155,8 @@ def test_an_append_does_not_sync_and_a_compaction_and_a_recovery_do(tmp_path: Pa
 
 
 def test_a_commit_index_beyond_the_end_of_the_log_is_lowered_with_a_warning(tmp_path: Path) -> None:
-    with opened(tmp_path) as driver:
-        log, _ = recovered(driver)
+    with opened(tmp_path) as binding:
+        log, _ = recovered(binding)
         log.append(entries(1, 2), (1, 0, 9), None)
     found = reopened(tmp_path)
     assert found.hard_state == (1, 0, 2)
@@ -168,8 +168,8 @@ def test_a_commit_index_beyond_the_end_of_the_log_is_lowered_with_a_warning(tmp_
 def test_entries_that_do_not_continue_the_log_are_refused_and_not_written(
     tmp_path: Path, bad: list[LogRecord]
 ) -> None:
-    with opened(tmp_path) as driver:
-        log, _ = recovered(driver)
+    with opened(tmp_path) as binding:
+        log, _ = recovered(binding)
         log.append([], None, SnapshotMeta(3, 2))
         with pytest.raises(ValueError, match="entry"):
             log.append(bad, None, None)
@@ -180,8 +180,8 @@ def test_entries_that_do_not_continue_the_log_are_refused_and_not_written(
 @pytest.mark.parametrize("failing", ["write", "sync", "delete_range"])
 def test_the_log_refuses_all_calls_after_the_first_failure(tmp_path: Path, failing: str) -> None:
     """A9."""
-    with opened(tmp_path) as driver:
-        watched: Any = Watched(driver)
+    with opened(tmp_path) as binding:
+        watched: Any = Watched(binding)
         log, _ = recovered(watched)
         log.append(entries(1, 4), (1, 0, 4), None)
         calls: list[Callable[[], None]] = [
@@ -200,15 +200,15 @@ def test_the_log_refuses_all_calls_after_the_first_failure(tmp_path: Path, faili
 
 
 def test_calls_before_the_recovery_and_after_the_close_are_refused(tmp_path: Path) -> None:
-    with opened(tmp_path) as driver:
-        log = RocksLog(driver)
+    with opened(tmp_path) as binding:
+        log = RocksLog(binding)
         with pytest.raises(StorageFailed, match="not recovered"):
             log.sync()
         log.recover()
         log.close()
         with pytest.raises(StorageFailed, match="closed"):
             log.append([entry(1)], None, None)
-        driver.sync()  # the log has not closed the driver
+        binding.sync()  # the log has not closed the binding
 
 
 def sealed(key: bytes, payload: bytes) -> bytes:
@@ -235,32 +235,32 @@ def changed(value: bytes) -> bytes:
 def test_recovery_refuses_damaged_and_missing_rows(
     tmp_path: Path, family: str, place: int, change: Callable[[bytes], bytes | None], message: str
 ) -> None:
-    with opened(tmp_path) as driver:
-        log, _ = recovered(driver)
+    with opened(tmp_path) as binding:
+        log, _ = recovered(binding)
         snapshot = SnapshotMeta(1, 1) if family == META else None
         log.append(entries(2, 4) if snapshot else entries(1, 4), (1, 1, 1), snapshot)
-        key, value = list(driver.iterate(family, b"", None))[place]
-        driver.write([(family, key, change(value))])
+        key, value = list(binding.iterate(family, b"", None))[place]
+        binding.write([(family, key, change(value))])
         with pytest.raises(StorageDamaged, match=message):
-            RocksLog(driver).recover()
+            RocksLog(binding).recover()
 
 
 def test_recovery_refuses_an_intact_entry_that_is_stored_under_another_index(
     tmp_path: Path,
 ) -> None:
-    with opened(tmp_path) as driver:
-        log, _ = recovered(driver)
+    with opened(tmp_path) as binding:
+        log, _ = recovered(binding)
         log.append(entries(1, 3), None, None)
-        rows = list(driver.iterate(LOG, b"", None))
-        driver.write([(LOG, rows[2][0], rows[1][1])])
+        rows = list(binding.iterate(LOG, b"", None))
+        binding.write([(LOG, rows[2][0], rows[1][1])])
         with pytest.raises(StorageDamaged):
-            RocksLog(driver).recover()
+            RocksLog(binding).recover()
 
 
 def test_terms_that_go_down_are_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("metastore.engines.rocksdb.log.check_order", lambda *_: None)
-    with opened(tmp_path) as driver:
-        log, _ = recovered(driver)
+    with opened(tmp_path) as binding:
+        log, _ = recovered(binding)
         log.append([entry(1, term=3), entry(2, term=2)], None, None)
         with pytest.raises(StorageDamaged, match="term 2 after 3"):
-            RocksLog(driver).recover()
+            RocksLog(binding).recover()

@@ -19,8 +19,8 @@ def entries(first: int, last: int) -> list[LogRecord]:
 
 
 def reopened(path: Path, name: str = "rocksdict") -> RecoveredLog:
-    with opened(path, name) as driver:
-        return RocksLog(driver).recover()
+    with opened(path, name) as binding:
+        return RocksLog(binding).recover()
 
 
 @pytest.fixture(params=binding_params())
@@ -32,8 +32,8 @@ def synced_one_by_one(path: Path, name: str, count: int) -> tuple[Path, list[int
     """Returns a copy of the database as after a crash, and the end position of each entry in its
     WAL.
     """
-    with opened(path / "data", name) as driver:
-        log = RocksLog(driver)
+    with opened(path / "data", name) as binding:
+        log = RocksLog(binding)
         log.recover()
         ends = []
         for index in range(1, count + 1):
@@ -90,8 +90,8 @@ from metastore.engines.contract import LogRecord
 from metastore.engines.rocksdb.opening import open_database
 from metastore.engines.rocksdb.log import RocksLog
 
-driver = open_database(Path(sys.argv[1]), name=sys.argv[2])
-log = RocksLog(driver)
+binding = open_database(Path(sys.argv[1]), name=sys.argv[2])
+log = RocksLog(binding)
 log.recover()
 for index in range(1, int(sys.argv[3]) + 1):
     log.append([LogRecord(1, index, 0, b"value %d" % index)], (1, 1, index), None)

@@ -17,14 +17,14 @@ pytest.importorskip("rocksdict")
 def test_a_gap_found_by_a_scan_does_not_hide_a_row_of_the_unwritten_batch(tmp_path: Path) -> None:
     """Otherwise range reads would miss the row, and replicas would delete different keys."""
     deleted = [b"%04d" % number for number in range(4 * rocksdict_binding.SKIPPED_MAX)]
-    with opened(tmp_path) as driver:
-        driver.write([(LOG, key, b"old") for key in deleted])
-        driver.write([(LOG, key, None) for key in deleted])
-        family = OverlaidFamily(driver, LOG)
+    with opened(tmp_path) as binding:
+        binding.write([(LOG, key, b"old") for key in deleted])
+        binding.write([(LOG, key, None) for key in deleted])
+        family = OverlaidFamily(binding, LOG)
         family.set(deleted[len(deleted) // 2], b"new")
         expected = [(deleted[len(deleted) // 2], b"new")]
         assert list(family.rows_now(b"", None)) == expected
-        driver.write(family.take())
+        binding.write(family.take())
         assert list(family.rows_now(b"", None)) == expected
         assert family.count(b"0", b"9") == (1, None)
 
@@ -41,14 +41,14 @@ def test_a_family_reads_like_a_sorted_dictionary(
     def key() -> bytes:
         return b"%03d" % chance.randrange(300)
 
-    with opened(tmp_path) as driver:
-        family = OverlaidFamily(driver, LOG)
+    with opened(tmp_path) as binding:
+        family = OverlaidFamily(binding, LOG)
         for _ in range(600):
             start, end = sorted((key(), key()))
             rows = [(one, expected[one]) for one in sorted(expected) if start <= one < end]
             match chance.randrange(10):
                 case 0 | 1:
-                    driver.write(family.take())
+                    binding.write(family.take())
                 case 2 | 3:
                     value = chance.randbytes(2)
                     family.set(start, value)
@@ -76,10 +76,10 @@ def test_a_family_reads_like_a_sorted_dictionary(
 
 def test_rows_after_the_largest_possible_gap_end_are_found(tmp_path: Path) -> None:
     far = [b"\xff" * 17 + b"%04d" % number for number in range(4 * rocksdict_binding.SKIPPED_MAX)]
-    with opened(tmp_path) as driver:
-        driver.write([(LOG, key, b"v") for key in [*far, b"a"]])
-        driver.write([(LOG, key, None) for key in far[:-1]])
-        family = OverlaidFamily(driver, LOG)
+    with opened(tmp_path) as binding:
+        binding.write([(LOG, key, b"v") for key in [*far, b"a"]])
+        binding.write([(LOG, key, None) for key in far[:-1]])
+        family = OverlaidFamily(binding, LOG)
         for _ in range(3):
             assert [key for key, _ in family.rows_now(b"", None)] == [b"a", far[-1]]
             assert [key for key, _ in family.read(b"", None, 0)] == [b"a", far[-1]]
@@ -92,15 +92,15 @@ def test_a_flush_between_the_two_iterators_of_a_count_loses_no_rows(
     """A flush removes deleted rows, so the second iterator can pass the position at which the first
     one gave up."""
     keys = [b"%04d" % number for number in range(200)]
-    with opened(tmp_path) as driver:
-        driver.write([(LOG, key, b"v") for key in keys])
-        driver.write([(LOG, key, None) for key in keys])
-        driver.write([(LOG, b"a%d" % number, b"v") for number in range(5)])
+    with opened(tmp_path) as binding:
+        binding.write([(LOG, key, b"v") for key in keys])
+        binding.write([(LOG, key, None) for key in keys])
+        binding.write([(LOG, b"a%d" % number, b"v") for number in range(5)])
         make_iterator = rocksdict_binding._Scan.iterator
 
         def flushed_before(scan: Any) -> Any:
-            driver.flush([LOG])
+            binding.flush([LOG])
             return make_iterator(scan)
 
         monkeypatch.setattr(rocksdict_binding._Scan, "iterator", flushed_before)
-        assert OverlaidFamily(driver, LOG).count(b"0", b"b") == (5, None)
+        assert OverlaidFamily(binding, LOG).count(b"0", b"b") == (5, None)

@@ -17,14 +17,14 @@ from hardware.open_directories import copy_open_directory
 from metastore.engines.rocksdb.binding import Write
 from metastore.engines.rocksdb.opening import open_database
 from metastore.engines.rocksdb.store import RocksStore
-from metastore.engines.tests.rocks_crashes import CutDriver, CutFiles, Power, PowerLoss
+from metastore.engines.tests.rocks_crashes import CutBinding, CutFiles, Power, PowerLoss
 from metastore.engines.tests.rocksdb.test_rocksdb_crashes import counted, counter_of, entry
 from metastore.engines.tests.rocksdb_files import newest_wal
 
 LAST = 9
 
 
-class ForgettingDriver(CutDriver):
+class ForgettingBinding(CutBinding):
     """Records how much of the WAL the last sync covered. The test discards the rest."""
 
     synced_bytes = 0
@@ -34,14 +34,14 @@ class ForgettingDriver(CutDriver):
         self.synced_bytes = newest_wal(self.power.directory / "database").stat().st_size
 
 
-class LazyDriver(ForgettingDriver):
+class LazyBinding(ForgettingBinding):
     """Twin: reports a sync without doing it."""
 
     def sync(self) -> None:
         self.power.step("sync")
 
 
-class TornDriver(ForgettingDriver):
+class TornBinding(ForgettingBinding):
     """Twin: writes the data of `meta`, including the applied index, separately from the rest of a
     batch.
     """
@@ -62,17 +62,17 @@ def append_sync_apply(store: Any, acknowledged: list[int]) -> None:
         store.apply([entry(index)])
 
 
-def problem_after_cut(at: Path, kind: type[ForgettingDriver], cut_at: int) -> tuple[str, bool]:
+def problem_after_cut(at: Path, kind: type[ForgettingBinding], cut_at: int) -> tuple[str, bool]:
     """Cuts the power before the given step. Returns the first problem or "", and whether the step
     was reached.
     """
     power = Power(at / "data", at / "left")
     power.directory.mkdir(parents=True)
-    driver = kind(open_database(power.directory / "database", cache_bytes=1 << 20), power)
-    store = RocksStore(power.directory, node_id=7, driver=driver, files=CutFiles(power))
+    binding = kind(open_database(power.directory / "database", cache_bytes=1 << 20), power)
+    store = RocksStore(power.directory, node_id=7, binding=binding, files=CutFiles(power))
     store.raft_log.recover()
     acknowledged: list[int] = []
-    driver.synced_bytes = newest_wal(power.directory / "database").stat().st_size
+    binding.synced_bytes = newest_wal(power.directory / "database").stat().st_size
     power.cut_at = len(power.steps) + cut_at
     with suppress(PowerLoss):
         append_sync_apply(store, acknowledged)
@@ -82,7 +82,7 @@ def problem_after_cut(at: Path, kind: type[ForgettingDriver], cut_at: int) -> tu
     store.close()
     killed = shutil.copytree(power.copy, at / "killed")  # the kernel still has all written data
     wal = newest_wal(power.copy / "database")
-    wal.write_bytes(wal.read_bytes()[: driver.synced_bytes])
+    wal.write_bytes(wal.read_bytes()[: binding.synced_bytes])
     return problem(killed, acknowledged) or problem(power.copy, acknowledged), is_cut
 
 
@@ -99,7 +99,7 @@ def problem(left: Path, acknowledged: list[int]) -> str:
         store.close()
 
 
-def problems(tmp_path: Path, kind: type[ForgettingDriver]) -> set[str]:
+def problems(tmp_path: Path, kind: type[ForgettingBinding]) -> set[str]:
     found, cut_at, is_cut = set(), 0, True
     while is_cut:
         text, is_cut = problem_after_cut(tmp_path / str(cut_at), kind, cut_at)
@@ -109,18 +109,18 @@ def problems(tmp_path: Path, kind: type[ForgettingDriver]) -> set[str]:
 
 
 def test_a_crash_loses_no_acknowledged_entry_and_no_entry_is_applied_twice(tmp_path: Path) -> None:
-    assert not problems(tmp_path, ForgettingDriver)
+    assert not problems(tmp_path, ForgettingBinding)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize(
     ("kind", "seen"),
     [
-        (LazyDriver, lambda text: text.startswith("acknowledged")),
-        (TornDriver, lambda text: text.startswith("counted")),
+        (LazyBinding, lambda text: text.startswith("acknowledged")),
+        (TornBinding, lambda text: text.startswith("counted")),
     ],
 )
 def test_a_skipped_sync_or_a_separately_written_applied_index_is_detected(
-    tmp_path: Path, kind: type[ForgettingDriver], seen: Callable[[str], bool]
+    tmp_path: Path, kind: type[ForgettingBinding], seen: Callable[[str], bool]
 ) -> None:
     assert any(map(seen, problems(tmp_path, kind)))

@@ -196,8 +196,8 @@ def test_compaction_reads_no_versions_if_the_changes_contain_the_hidden_revision
         for revision in range(2, 12):
             put(records, b"k", revision)
         delete(records, b"k", 12)
-        monkeypatch.setattr(records.driver, "get", None)
-        monkeypatch.setattr(records.driver, "last", None)
+        monkeypatch.setattr(records.binding, "get", None)
+        monkeypatch.setattr(records.binding, "last", None)
         assert records.compact(13, 100)[0]
         assert versions(records) == []
 
@@ -230,14 +230,14 @@ def test_a_read_of_an_old_revision_skips_most_versions_of_a_key(
             put(records, b"%d" % (revision % 2), revision)
         delete(records, b"1", 1_002)
         read: list[bytes] = []
-        iterate = records.driver.iterate
+        iterate = records.binding.iterate
 
         def counting(*arguments: Any) -> Iterator[Row]:
             for row in iterate(*arguments):
                 read.append(row[0])
                 yield row
 
-        monkeypatch.setattr(records.driver, "iterate", counting)
+        monkeypatch.setattr(records.binding, "iterate", counting)
         for revision, expected in ((5, [4, 5]), (500, [500, 499]), (1_001, [1_000, 1_001])):
             found = records.select_at(b"", None, revision, 0).records
             assert [record[3] for record in found] == expected
@@ -249,14 +249,14 @@ def test_a_range_that_is_read_in_pages_is_counted_once(monkeypatch: pytest.Monke
         for number in range(1_000):
             put(records, b"k%03d" % number, number + 2)
         counted: list[int] = []
-        count = records.driver.count
+        count = records.binding.count
 
         def counting(*arguments: Any) -> tuple[int, bytes | None]:
             found, place = count(*arguments)
             counted.append(found)
             return found, place
 
-        monkeypatch.setattr(records.driver, "count", counting)
+        monkeypatch.setattr(records.binding, "count", counting)
         for first in range(0, 1_000, 10):
             assert records.count(b"k%03d" % first, b"l") == 1_000 - first
         put(records, b"k9999", 2_000)
@@ -292,8 +292,8 @@ def test_a_put_of_a_recent_key_writes_two_rows_and_reads_none(
     with rocks_records(each=0) as records:
         for revision, key in enumerate(keys, 2):
             put(records, key, revision)
-        records.driver.write(records.take_writes())
-        monkeypatch.setattr(records.driver, "get", None)
+        records.binding.write(records.take_writes())
+        monkeypatch.setattr(records.binding, "get", None)
         for revision, key in enumerate(keys, 2 + len(keys)):
             put(records, key, revision)
         assert len(records.take_writes()) == 2 * len(keys) + 1  # one row for all changes

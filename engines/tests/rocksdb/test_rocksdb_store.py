@@ -33,7 +33,7 @@ def fill(store: Any) -> None:
 
 def content(path: Path) -> tuple[Any, ...]:
     with SnapshotReader(path, Files()) as reader:
-        parts = [reader.versions(), reader.order(), reader.facts()]
+        parts = [reader.versions(), reader.order(), reader.meta_rows()]
         return (reader.header, *(list(part) for part in parts))
 
 
@@ -45,7 +45,7 @@ def test_a_snapshot_excludes_entries_applied_between_its_request_and_its_checkpo
     expected = content(quiet.export_snapshot(save(quiet)))
     quiet.close()
 
-    store, driver = open_cut_store(Power(tmp_path / "data", tmp_path / "left"))
+    store, binding = open_cut_store(Power(tmp_path / "data", tmp_path / "left"))
     fill(store)
 
     def meanwhile() -> None:
@@ -55,20 +55,20 @@ def test_a_snapshot_excludes_entries_applied_between_its_request_and_its_checkpo
         assert store.compact_step(100) is True
         run(store, (int(Op.COMPACT), store.revision, True), delete_range(*ALL))
 
-    driver.before_checkpoint = meanwhile
+    binding.before_checkpoint = meanwhile
     assert content(store.export_snapshot(save(store))) == expected
     store.close()
 
 
 def test_a_compaction_delayed_by_a_snapshot_continues_afterwards(tmp_path: Path) -> None:
-    store, driver = open_cut_store(Power(tmp_path / "data", tmp_path / "left"))
+    store, binding = open_cut_store(Power(tmp_path / "data", tmp_path / "left"))
     fill(store)
     size_bytes = store.size_bytes
 
     def meanwhile() -> None:
         run(store, (int(Op.COMPACT), store.revision, True))
 
-    driver.before_checkpoint = meanwhile
+    binding.before_checkpoint = meanwhile
     save(store)
     assert store.size_bytes == size_bytes
     while store.compact_step(3):
@@ -83,9 +83,9 @@ def test_a_snapshot_fails_and_leaves_no_files_if_another_one_is_installed_meanwh
     source = RocksStore(tmp_path / "source", node_id=1)
     fill(source)
     run_each(source, *(put(b"more", b"") for _ in range(9)))
-    store, driver = open_cut_store(Power(tmp_path / "data", tmp_path / "left"))
+    store, binding = open_cut_store(Power(tmp_path / "data", tmp_path / "left"))
     fill(store)
-    driver.before_checkpoint = lambda: install(source, store, tmp_path / "received")
+    binding.before_checkpoint = lambda: install(source, store, tmp_path / "received")
     done: queue.Queue[Exception | None] = queue.Queue()
     meta = store.save_snapshot(done.put)
     assert "overtaken" in str(done.get(timeout=30))
@@ -143,9 +143,9 @@ def test_opening_a_store_does_not_scan_the_keys(tmp_path: Path) -> None:
     store, _ = open_cut_store(power)
     fill(store)
     store.close()
-    again, driver = open_cut_store(power)
+    again, binding = open_cut_store(power)
     assert again.key_count == 7
-    assert driver.iterated == [family_names(1).facts]
+    assert binding.iterated == [family_names(1).meta_rows]
     again.close()
 
 
@@ -158,7 +158,7 @@ def test_preparing_a_snapshot_removes_an_earlier_one_that_was_never_installed(
         fill(source)
         meta = save(source)
         store.prepare_snapshot(meta, export(source, meta, tmp_path / "received"))
-        families = {name.rpartition(".")[2] for name in store._driver.families() if "." in name}
+        families = {name.rpartition(".")[2] for name in store._binding.families() if "." in name}
         assert len(families) == 2
     store.install_snapshot(meta, tmp_path / "received")
     assert hash_of(store) == hash_of(source)
@@ -185,9 +185,9 @@ def test_a_database_with_a_missing_column_family_is_refused_as_damaged(tmp_path:
     store = RocksStore(tmp_path / "data", node_id=7)
     fill(store)
     store.close()
-    driver = open_database(tmp_path / "data" / "database")
-    driver.drop_family(family_names(1).past)
-    driver.close()
+    binding = open_database(tmp_path / "data" / "database")
+    binding.drop_family(family_names(1).past)
+    binding.close()
     with pytest.raises(StorageDamaged, match=r"past\.1"):
         RocksStore(tmp_path / "data", node_id=7)
     open_database(tmp_path / "data" / "database").close()  # the lock is free again

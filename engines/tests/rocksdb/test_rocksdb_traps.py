@@ -1,6 +1,6 @@
-"""Unexpected behaviour of the RocksDB bindings, which explains the design of the drivers.
+"""Unexpected behaviour of the RocksDB bindings, which explains the design of the bindings.
 
-If a release fixes or changes one of these cases, its test fails and the driver may become simpler.
+If a release fixes or changes one of these cases, its test fails and the binding may become simpler.
 A synced write holds the GIL during its fdatasync, and flush_wal does not. This is a matter of
 timing and not tested. test_rocksdb_log_crashes.py tests that flush_wal syncs, and what happens
 after kill -9.
@@ -234,7 +234,7 @@ def test_the_module_rocksdb_has_no_flush_no_delete_range_and_no_recovery_mode(
 
 
 def test_the_module_rocksdb_does_not_report_damage_in_the_middle_of_the_wal(tmp_path: Path) -> None:
-    """This is the first limit that the driver documents."""
+    """This is the first limit that the binding documents."""
     written = module_run(
         tmp_path,
         "for number in range(200): database.put(b'%06d' % number, b'x' * 100)\n"

@@ -11,7 +11,7 @@ import pytest
 
 from metastore.engines.contract import LogRecord, SnapshotMeta, StorageDamaged, StorageFailed
 from metastore.engines.memory.records import MemoryRecords
-from metastore.engines.meta_rows import SCALARS_FACT, Scalars
+from metastore.engines.meta_rows import SCALARS_ROW, Scalars
 from metastore.engines.records import KeyValue, tombstone
 from metastore.engines.snapshots.background import PAUSE_S
 from metastore.engines.snapshots.digests import (
@@ -36,7 +36,7 @@ def frozen(state: State, applied: SnapshotMeta = APPLIED) -> FrozenState:
     return FrozenState(
         applied,
         list(keys.records.versions()),
-        list(state.all_facts()),
+        list(state.meta_rows()),
         keys.compacted_revision,
         keys.revision,
     )
@@ -58,7 +58,7 @@ def replayed(seed: int, count: int) -> State:
 @pytest.mark.parametrize("seed", range(8))
 def test_the_same_log_gives_the_same_digest_at_every_index(seed: int) -> None:
     one, other = State(MemoryRecords()), State(MemoryRecords())
-    other.collects_facts = True  # as in an engine that stores them on disk
+    other.collects_rows = True  # as in an engine that stores them on disk
     for index, (term, data) in enumerate(random_entries(seed, 120), 1):
         entry = LogRecord(term, index, 0, data)
         one.apply(entry)
@@ -127,7 +127,7 @@ def test_the_digest_depends_on_every_fact_and_every_field_of_every_version() -> 
     machine = of_everything()
     whole = frozen(machine.state)
     values = {value_of(machine.state)}
-    facts, versions = list(whole.facts), list(whole.versions)
+    facts, versions = list(whole.meta_rows), list(whole.versions)
     kinds = {name.split(b"/")[0] for name, _ in facts}
     assert kinds == {b"auth", b"lease", b"leased", b"reply", b"scalars", b"session"}
     changed = [altered(facts, versions, change) for change in range(changes_of(facts, versions))]
@@ -146,8 +146,8 @@ def changes_of(facts: Sequence[object], versions: Sequence[KeyValue]) -> int:
 def altered(
     facts: list[tuple[bytes, bytes]], versions: list[KeyValue], change: int
 ) -> tuple[list[tuple[bytes, bytes]], list[KeyValue]]:
-    """Returns a copy with one change: the name or value of a fact, or a field of a version."""
-    facts = [fact for fact in facts if fact[0] != SCALARS_FACT]
+    """Returns a copy with one change: the name or value of a meta row, or a field of a version."""
+    facts = [fact for fact in facts if fact[0] != SCALARS_ROW]
     if change < 2 * len(facts):
         name, value = facts[change // 2]
         facts[change // 2] = (name + b"x", value) if change % 2 else (name, value + b"x")
@@ -166,7 +166,7 @@ def altered(
 
 def test_the_digest_depends_on_all_scalars_except_the_size() -> None:
     def value(scalars: Scalars) -> bytes:
-        facts = [(SCALARS_FACT, scalars.encode())]
+        facts = [(SCALARS_ROW, scalars.encode())]
         digest = digest_of(FrozenState(APPLIED, (), facts, 0, 1), FOREVER)
         assert digest is not None
         return digest.value
@@ -185,7 +185,7 @@ def test_the_digest_depends_on_all_scalars_except_the_size() -> None:
 def test_default_scalars_have_the_same_digest_as_missing_scalars() -> None:
     digests = [
         digest_of(FrozenState(APPLIED, (), facts, 0, 1), FOREVER)
-        for facts in ((), [(SCALARS_FACT, Scalars().encode())])
+        for facts in ((), [(SCALARS_ROW, Scalars().encode())])
     ]
     assert digests[0] == digests[1] is not None
 
@@ -208,7 +208,7 @@ def test_a_damaged_state_has_a_special_digest() -> None:
     assert digest_of(FrozenState(APPLIED, failing(StorageDamaged), (), 0, 9), FOREVER) == Digest(
         APPLIED, UNREADABLE
     )
-    damaged = [(SCALARS_FACT, b"\xc1")]
+    damaged = [(SCALARS_ROW, b"\xc1")]
     digest = digest_of(FrozenState(APPLIED, (), damaged, 0, 9), FOREVER)
     assert digest == Digest(APPLIED, UNREADABLE)
 

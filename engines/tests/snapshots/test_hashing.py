@@ -2,8 +2,8 @@
 
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.mvcc import KeySpace
-from metastore.engines.records import KeyValue, at_once, tombstone
-from metastore.engines.snapshots.digests import hash_versions, visible
+from metastore.engines.records import KeyValue, at_once, tombstone, visible
+from metastore.engines.snapshots.digests import hash_versions
 from metastore.engines.tests.key_spaces import empty_keys
 from metastore.transport.protocol.schema import Op, delete_range, put
 

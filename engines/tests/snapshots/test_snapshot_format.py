@@ -48,7 +48,7 @@ def write(path: Path, versions: Any, order: Any = (), facts: Any = ()) -> Path:
 
 def contents(path: Path) -> tuple[Any, ...]:
     with SnapshotReader(path, Files()) as reader:
-        parts = list(reader.versions()), list(reader.order()), list(reader.facts())
+        parts = list(reader.versions()), list(reader.order()), list(reader.meta_rows())
         return reader.header, *parts, reader.footer
 
 

@@ -35,7 +35,7 @@ def _alter_snapshot(data_dir: Path, key: bytes, value: bytes) -> None:
     records._live[key] = (key, value, *record[2:])
     header = SnapshotHeader(meta, keys.revision, keys.compacted_revision)
     frozen = records.freeze(keys.revision)
-    facts = list(store._state.all_facts())
+    facts = list(store._state.meta_rows())
     path = find_snapshots(folder, files)[-1]
     order = frozen.order(keys.compacted_revision)
     write_snapshot(path, files, header, frozen.versions(), order, facts)
@@ -45,9 +45,9 @@ def _alter_snapshot(data_dir: Path, key: bytes, value: bytes) -> None:
 def _alter_database(data_dir: Path, key: bytes, value: bytes) -> None:
     store = RocksStore(data_dir / "rocksdb", node_id=1)
     family = store._generations.names.current
-    stored = store._driver.get(family, key)
+    stored = store._binding.get(family, key)
     assert stored is not None
     record = decode_record(stored)
-    store._driver.write([(family, key, encode_record((key, value, *record[2:])))])
-    store._driver.sync()
+    store._binding.write([(family, key, encode_record((key, value, *record[2:])))])
+    store._binding.sync()
     store.close()

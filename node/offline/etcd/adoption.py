@@ -16,6 +16,7 @@ from metastore.engines.contract import SnapshotMeta, StorageDamaged
 from metastore.engines.files import Files
 from metastore.engines.leases import LEASE_TTL_MAX_S, LEASE_TTL_MIN_S, LEASES_MAX
 from metastore.engines.memory.records import MemoryRecords
+from metastore.engines.meta_rows import MetaRow
 from metastore.engines.mvcc import FIRST_REVISION
 from metastore.engines.records import (
     CREATE,
@@ -30,7 +31,7 @@ from metastore.engines.records import (
     record_bytes,
     tombstone,
 )
-from metastore.engines.snapshots.snapshot_format import Fact, Order, SnapshotHeader, write_snapshot
+from metastore.engines.snapshots.snapshot_format import Order, SnapshotHeader, write_snapshot
 from metastore.engines.state import State
 from metastore.node.member_record import Membership
 from metastore.node.offline.contents import Progress
@@ -142,9 +143,9 @@ class _EtcdContent:
                 self.keys_without_lease += 1
                 yield (*record[:LEASE], 0)
 
-    def facts(self) -> Iterator[Fact]:
+    def facts(self) -> Iterator[MetaRow]:
         """Yields all facts. The leases have their keys only after all `versions` were read."""
-        yield from self.state.all_facts()
+        yield from self.state.meta_rows()
 
     def _changes(self) -> Iterator[KeyValue]:
         reader = self._reader

@@ -13,10 +13,11 @@ from typing import NamedTuple
 
 from metastore.base.external_sort import ExternalSorter
 from metastore.engines.memory.records import MemoryRecords
+from metastore.engines.meta_rows import MetaRow
 from metastore.engines.records import KEY as RECORD_KEY
 from metastore.engines.records import VALUE, KeyValue, is_tombstone
-from metastore.engines.sessions import REPLY_FACT, SESSION_FACT
-from metastore.engines.snapshots.snapshot_format import Fact, Order, SnapshotHeader, SnapshotReader
+from metastore.engines.sessions import REPLY_ROW, SESSION_ROW
+from metastore.engines.snapshots.snapshot_format import Order, SnapshotHeader, SnapshotReader
 from metastore.engines.state import State
 from metastore.node.offline.contents import Progress, ReadingFiles
 from metastore.node.offline.etcd import buckets
@@ -53,7 +54,7 @@ def export_snapshot(backup: Path, target: Path, progress: Progress) -> Exported:
         with new_snapshot_file(target) as file:
             writer = BoltWriter(file)
             writer.bucket(buckets.KEY, _changes(sorter.sorted(), reader.order(), total, progress))
-            _write_facts(writer, reader.facts())
+            _write_facts(writer, reader.meta_rows())
             writer.bucket(buckets.META, _meta(reader.header))
             for name in buckets.EMPTY:
                 writer.bucket(name, ())
@@ -106,9 +107,9 @@ def _meta(header: SnapshotHeader) -> Iterator[tuple[bytes, bytes]]:
     yield from sorted(values.items())
 
 
-def _write_facts(writer: BoltWriter, facts: Iterable[Fact]) -> None:
+def _write_facts(writer: BoltWriter, facts: Iterable[MetaRow]) -> None:
     # Leave out the sessions, because etcd has none.
-    kept = (fact for fact in facts if not fact[0].startswith((SESSION_FACT, REPLY_FACT)))
+    kept = (fact for fact in facts if not fact[0].startswith((SESSION_ROW, REPLY_ROW)))
     state = State(MemoryRecords(), kept)
     writer.bucket(buckets.LEASE, _leases(state))
     write_auth(writer, state.auth)

@@ -10,8 +10,9 @@ from typing import TypeAlias
 
 import pytest
 
-from metastore.engines.contract import DurableLog, SnapshotMeta, StorageDamaged, Store
+from metastore.engines.contract import DurableLog, SnapshotMeta, StorageDamaged
 from metastore.engines.memory.store import MemoryStore
+from metastore.engines.store import Store
 from metastore.node.member_record import Membership
 from metastore.node.offline.restore import opened_engine
 from metastore.node.raft.messages import AppendEntries, AppendEntriesReply, Message

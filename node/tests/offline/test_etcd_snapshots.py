@@ -9,7 +9,7 @@ import pytest
 
 from metastore.base.external_sort import ExternalSorter
 from metastore.engines.auth.tables import User
-from metastore.engines.contract import LogRecord, SnapshotMeta, StorageDamaged, Store
+from metastore.engines.contract import LogRecord, SnapshotMeta, StorageDamaged
 from metastore.engines.files import Files
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.records import KeyValue, record_bytes
@@ -19,6 +19,7 @@ from metastore.engines.snapshots.snapshot_format import (
     write_snapshot,
 )
 from metastore.engines.state import State
+from metastore.engines.store import Store
 from metastore.node.member_record import Membership
 from metastore.node.offline.etcd import adoption, buckets, export
 from metastore.node.offline.etcd.adoption import adopt_snapshot
@@ -26,10 +27,7 @@ from metastore.node.offline.etcd.bolt import BoltReader
 from metastore.node.offline.etcd.export import export_snapshot
 from metastore.node.offline.etcd.messages import encode
 from metastore.node.offline.etcd.snapshot_file import check_hash
-from metastore.node.offline.restore import (
-    BUMP_REVISION,
-    opened_engine,
-)
+from metastore.node.offline.restore import BUMP_REVISION, opened_engine
 from metastore.node.offline.verify import Verdict, verify_directory
 from metastore.node.storage.identity import open_data_directory
 from metastore.node.tests import etcd_snapshots as etcd
@@ -54,7 +52,7 @@ def contents(path: Path) -> tuple[Any, ...]:
     with SnapshotReader(path, Files()) as reader:
         versions = list(reader.versions())
         order = [(revision, list(keys)) for revision, keys in reader.order()]
-        facts = [fact for fact in reader.facts() if not fact[0].startswith((b"reply", b"sess"))]
+        facts = [fact for fact in reader.meta_rows() if not fact[0].startswith((b"reply", b"sess"))]
         header = reader.header
     facts = [(n, v[:8] + v[16:] if n.startswith(b"lease/") else v) for n, v in facts]
     return header.revision, header.compacted_revision, versions, order, without_size(facts)
@@ -107,7 +105,7 @@ def own_backup(path: Path, compacted: int = 2) -> Path:
     state.keys.revision, state.keys.compacted_revision = 9, compacted
     header = SnapshotHeader(SnapshotMeta(40, 4, Membership().encode()), 9, compacted)
     order = [one for one in ORDER if one[0] >= compacted]
-    write_snapshot(path, Files(), header, VERSIONS, order, state.all_facts())
+    write_snapshot(path, Files(), header, VERSIONS, order, state.meta_rows())
     return path
 
 

@@ -9,12 +9,13 @@ from typing import Any
 import msgpack
 import pytest
 
-from metastore.engines.contract import LogRecord, RecoveredLog, StorageDamaged, Store
+from metastore.engines.contract import LogRecord, RecoveredLog, StorageDamaged
 from metastore.engines.files import Files
-from metastore.engines.leases import LEASE_FACT
+from metastore.engines.leases import LEASE_ROW
 from metastore.engines.memory.wal import WriteAheadLog
-from metastore.engines.meta_rows import SCALARS_FACT
+from metastore.engines.meta_rows import SCALARS_ROW
 from metastore.engines.snapshots.snapshot_format import SnapshotReader, write_snapshot
+from metastore.engines.store import Store
 from metastore.node.offline.restore import (
     BUMP_REVISION,
     Refused,
@@ -131,7 +132,7 @@ def test_restored_leases_have_their_full_time_to_live_and_their_keys(
     backup: Path, tmp_path: Path, engine: str
 ) -> None:
     def checkpointed(name: bytes, value: bytes) -> bytes:
-        is_lease = name.startswith(LEASE_FACT)
+        is_lease = name.startswith(LEASE_ROW)
         return value[:16] + (3).to_bytes(8, "big") + value[24:] if is_lease else value
 
     used = with_facts(backup, tmp_path / "used", checkpointed)
@@ -149,7 +150,7 @@ def with_facts(backup: Path, path: Path, change: Callable[[bytes, bytes], bytes]
     """Writes a copy of the backup with changed facts. Returns its path."""
     with SnapshotReader(backup, Files()) as reader:
         versions, order = list(reader.versions()), list(reader.order())
-        facts = [(name, change(name, value)) for name, value in reader.facts()]
+        facts = [(name, change(name, value)) for name, value in reader.meta_rows()]
         write_snapshot(path, Files(), reader.header, versions, order, facts)
     return path
 
@@ -277,7 +278,7 @@ def test_a_node_refuses_the_directory_of_a_restore_that_crashed(
 
 def test_alarms_and_fences_are_not_restored(backup: Path, tmp_path: Path) -> None:
     def full(name: bytes, value: bytes) -> bytes:
-        is_alarms = name == SCALARS_FACT
+        is_alarms = name == SCALARS_ROW
         if not is_alarms:
             return value
         return msgpack.packb([*msgpack.unpackb(value)[:4], [1], [[3, 33]]])

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from metastore.engines.auth.authorizer import DENIED
-from metastore.engines.auth.tables import TOKEN_FACT, AuthTables, Token, User
+from metastore.engines.auth.tables import TOKEN_ROW, AuthTables, StoredToken, User
 from metastore.engines.files import Files
 from metastore.engines.snapshots.snapshot_format import SnapshotReader, write_snapshot
 from metastore.node.offline.restore import new_identity, opened_engine, restore
@@ -22,11 +22,11 @@ def with_users(backup: Path, path: Path) -> Path:
     tables = AuthTables()
     tables.put_user("root", User(b"hash", 1, ("root",)))
     tables.put_user("u", User(b"hash", 2))
-    tables.change((TOKEN_FACT, KEY, Token("u", 2)))
+    tables.change((TOKEN_ROW, KEY, StoredToken("u", 2)))
     tables.enable(b"s" * 32)
     with SnapshotReader(backup, Files()) as reader:
         versions, order = list(reader.versions()), list(reader.order())
-        facts = sorted([*reader.facts(), *tables.facts()])
+        facts = sorted([*reader.meta_rows(), *tables.meta_rows()])
         write_snapshot(path, Files(), reader.header, versions, order, facts)
     return path
 

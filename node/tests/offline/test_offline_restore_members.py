@@ -45,7 +45,7 @@ def with_members(backup: Path, target: Path, membership: Membership) -> Path:
     with SnapshotReader(backup, Files()) as reader:
         meta = replace(reader.header.meta, configuration=membership.encode())
         header = replace(reader.header, meta=meta)
-        versions, order, facts = (list(reader.versions()), list(reader.order()), reader.facts())
+        versions, order, facts = (list(reader.versions()), list(reader.order()), reader.meta_rows())
         write_snapshot(target, Files(), header, versions, order, facts)
     return target
 

@@ -31,7 +31,7 @@ def flushed(path: Path) -> Path:
     directory = open_data_directory(path, CLUSTER_ID, NODE_ID, "rocksdb")
     with opened_engine(path, directory.identity) as (store, log):
         log.recover()
-        driver = store._driver  # type: ignore[attr-defined]
+        driver = store._binding  # type: ignore[attr-defined]
         driver.flush(driver.families())
     directory.close()
     return path / "rocksdb" / "database"
@@ -138,7 +138,7 @@ def test_a_changed_log_entry_in_rocksdb_is_reported(tmp_path: Path) -> None:
     directory = open_data_directory(path, CLUSTER_ID, NODE_ID, "rocksdb")
     with opened_engine(path, directory.identity) as (store, log):
         log.recover()
-        driver = store._driver  # type: ignore[attr-defined]
+        driver = store._binding  # type: ignore[attr-defined]
         driver.write([("log", (5).to_bytes(8, "big"), b"not what was promised")])
         driver.sync()
     directory.close()
@@ -151,7 +151,7 @@ def test_entries_that_a_crash_left_below_the_snapshot_are_no_damage(tmp_path: Pa
     directory = open_data_directory(path, CLUSTER_ID, NODE_ID, "rocksdb")
     with opened_engine(path, directory.identity) as (store, log):
         log.recover()
-        store._driver.delete_range = lambda *_: None  # type: ignore[attr-defined]
+        store._binding.delete_range = lambda *_: None  # type: ignore[attr-defined]
         meta = store.latest_snapshot()
         assert meta is not None
         log.compact(meta)

@@ -10,9 +10,10 @@ from typing import Any
 import msgpack
 import pytest
 
-from metastore.engines.contract import SnapshotMeta, Store
+from metastore.engines.contract import SnapshotMeta
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.rocksdb.store import RocksStore
+from metastore.engines.store import Store
 from metastore.node.offline.restore import check_backup
 from metastore.node.requests.backups import BACKUPS_MAX, IDLE_MS_MAX, PIECES_MAX, Backups, Done
 from metastore.node.storage.recovery import BOOTSTRAP_INDEX, BOOTSTRAP_TERM

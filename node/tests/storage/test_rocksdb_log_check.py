@@ -68,7 +68,7 @@ def make_with_data_in_files(path: Path) -> tuple[Path, int]:
         store.apply(entries())
         (manifest,) = directory.path.glob("rocksdb/database/MANIFEST-*")
         size_bytes = manifest.stat().st_size
-        driver = store._driver  # type: ignore[attr-defined]
+        driver = store._binding  # type: ignore[attr-defined]
         driver.flush(driver.families())
         copy_open_directory(directory.path, path / "data")
     directory.close()

@@ -8,9 +8,9 @@ import time
 from collections.abc import Callable
 from functools import partial
 
-from metastore.base.system import SLEEPLESS_CLOCK
+from metastore.base.system import BOOTTIME_CLOCK
 
-now: Callable[[], float] = partial(time.clock_gettime, SLEEPLESS_CLOCK)
+now: Callable[[], float] = partial(time.clock_gettime, BOOTTIME_CLOCK)
 """Returns the seconds since an arbitrary moment.
 
 The value never decreases, and it also grows while the machine is suspended."""

@@ -17,6 +17,10 @@ _UNITS_S = {"ns": 1e-9, "us": 1e-6, "µs": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0
 _DURATION_PART = re.compile(r"([0-9]{1,20}(?:\.[0-9]*)?|\.[0-9]+)(ns|us|µs|ms|s|m|h)")
 
 
+class TlsFilesInvalid(Exception):
+    """A file for TLS cannot be used. The message contains the name of the file."""
+
+
 def parse_version(value: object) -> str:
     """Returns a version of etcd 3 unchanged. Raises ValueError for other values."""
     if not isinstance(value, str) or not _VERSION.fullmatch(value):

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any
 
 # macOS has no CLOCK_BOOTTIME, but its CLOCK_MONOTONIC continues during a suspension.
-SLEEPLESS_CLOCK: int = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+BOOTTIME_CLOCK: int = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 SOCKET_PATH_BYTES_MAX = 100  # macOS allows 103, and Linux 107
 WAKE_UP = (1).to_bytes(8, sys.byteorder)  # an eventfd takes only numbers of this size
 # On macOS, fsync leaves the data in the cache of the disk, where a power loss destroys it.

@@ -14,8 +14,7 @@ from functools import reduce
 from pathlib import Path
 from typing import Any
 
-from metastore.base.etcd_options import TLS_VERSIONS
-from metastore.transport.errors import TlsFilesInvalid
+from metastore.base.etcd_options import TLS_VERSIONS, TlsFilesInvalid
 
 # The first protocol in this list that the client offers, too, is used. A proxy offers both, and can
 # pass on gRPC only over HTTP/2.
@@ -35,7 +34,7 @@ _RENAMED = (
     ("_", "-"),
 )
 
-_log = logging.getLogger("metastore.transport.encryption")
+_log = logging.getLogger("metastore.base.tls")
 _Signature = tuple[tuple[int, int, int], ...]
 
 

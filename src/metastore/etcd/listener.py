@@ -21,8 +21,7 @@ from metastore.base import system
 from metastore.base.tls import Tls, TlsFiles
 from metastore.etcd.calls import Peer
 from metastore.etcd.http2.frames import PREFACE
-from metastore.transport.addresses import check_socket_path, socket_path_or_none
-from metastore.transport.urls import TLS_SCHEMES
+from metastore.transport.addresses import TLS_SCHEMES, check_socket_path, socket_path_or_none
 
 CONNECTIONS_MAX = 10_000
 BACKLOG = 1024  # connections that wait to be accepted

@@ -18,13 +18,13 @@ from typing import Any
 import click
 
 from metastore.base import log_lines
+from metastore.base.etcd_options import TlsFilesInvalid
 from metastore.base.service_manager import WATCHDOG_SHARE, ServiceManager
 from metastore.client.errors import InvalidRequest
 from metastore.etcd.access.tokens import TokenSpecInvalid
 from metastore.etcd.calls import ApiError
 from metastore.gateway.server import Gateway
 from metastore.gateway.settings import GatewaySettings, GatewaySettingsInvalid, options
-from metastore.transport.errors import TlsFilesInvalid
 
 EXIT_OK, EXIT_CONFIGURATION, EXIT_NETWORK = 0, 2, 5  # the same codes as the node's
 

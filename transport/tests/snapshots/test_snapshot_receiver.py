@@ -15,10 +15,10 @@ from metastore.transport.errors import BindFailed, Malformed
 from metastore.transport.peers.peer_handshake import Header, encode_header
 from metastore.transport.snapshots.partial_file import IncomingFile
 from metastore.transport.snapshots.snapshot_frames import (
+    Acknowledged,
+    Completed,
     Declined,
-    Done,
     FrameKind,
-    Progress,
     decode_sender_frame,
     encode_body,
     encode_offer,
@@ -38,13 +38,13 @@ def test_every_chunk_is_confirmed_and_the_last_one_ends_the_transfer(
 ) -> None:
     hand = HandSender(raw, receiving.server.address)
     hand.offer()
-    assert hand.hear() == Progress(1, 0, True)
+    assert hand.hear() == Acknowledged(1, 0, True)
     for number in range(4):
         hand.chunk(number)
-        assert hand.hear() == Progress(1, min((number + 1) * CHUNK, len(CONTENT)), False)
-    assert hand.hear() == Done(1)
-    hand.offer()  # as if Done had been lost
-    assert hand.hear() == Done(1)
+        assert hand.hear() == Acknowledged(1, min((number + 1) * CHUNK, len(CONTENT)), False)
+    assert hand.hear() == Completed(1)
+    hand.offer()  # as if Completed had been lost
+    assert hand.hear() == Completed(1)
     assert receiving.arrived.qsize() == 1
 
 
@@ -53,10 +53,10 @@ def test_a_damaged_chunk_is_requested_again(receiving: Any, raw: Any) -> None:
     hand.offer()
     hand.hear()
     hand.chunk(0, crc32=1)
-    assert hand.hear() == Progress(1, 0, True)
+    assert hand.hear() == Acknowledged(1, 0, True)
     assert receiving.server.counters() == {"bad chunk": 1}
     hand.chunk(0)
-    assert hand.hear() == Progress(1, CHUNK, False)
+    assert hand.hear() == Acknowledged(1, CHUNK, False)
 
 
 def test_a_missing_chunk_is_requested_once_and_a_repeated_chunk_is_ignored(
@@ -69,10 +69,10 @@ def test_a_missing_chunk_is_requested_once_and_a_repeated_chunk_is_ignored(
     hand.hear()
     hand.chunk(2)
     hand.chunk(3)
-    assert hand.hear() == Progress(1, CHUNK, True)
+    assert hand.hear() == Acknowledged(1, CHUNK, True)
     hand.chunk(0)
     hand.chunk(1)
-    assert hand.hear() == Progress(1, 2 * CHUNK, False)
+    assert hand.hear() == Acknowledged(1, 2 * CHUNK, False)
 
 
 def test_a_late_chunk_of_another_transfer_is_ignored(receiving: Any, raw: Any) -> None:
@@ -83,7 +83,10 @@ def test_a_late_chunk_of_another_transfer_is_ignored(receiving: Any, raw: Any) -
     hand.chunk(0)
     hand.chunk(1, transfer_id=9)
     hand.chunk(1)
-    assert [hand.hear(), hand.hear()] == [Progress(1, CHUNK, False), Progress(1, 2 * CHUNK, False)]
+    assert [hand.hear(), hand.hear()] == [
+        Acknowledged(1, CHUNK, False),
+        Acknowledged(1, 2 * CHUNK, False),
+    ]
 
 
 def test_a_transfer_resumes_after_the_receiver_restarted(
@@ -98,11 +101,11 @@ def test_a_transfer_resumes_after_the_receiver_restarted(
     again = open_receiver()
     hand = HandSender(raw, again.server.address)
     hand.offer(transfer_id=2)
-    assert hand.hear() == Progress(2, CHUNK, True)
+    assert hand.hear() == Acknowledged(2, CHUNK, True)
     for number in (1, 2, 3):
         hand.chunk(number, transfer_id=2)
         hand.hear()
-    assert hand.hear() == Done(2)
+    assert hand.hear() == Completed(2)
     assert again.arrived.get(timeout=WAIT_S)[2].read_bytes() == CONTENT
 
 
@@ -115,9 +118,9 @@ def test_the_receiver_does_not_read_the_partial_file_again_for_a_new_offer(
     for transfer_id in (1, 2, 3):
         hand = HandSender(raw, receiving.server.address)
         hand.offer(transfer_id)
-        assert hand.hear() == Progress(transfer_id, (transfer_id - 1) * CHUNK, True)
+        assert hand.hear() == Acknowledged(transfer_id, (transfer_id - 1) * CHUNK, True)
         hand.chunk(transfer_id - 1, transfer_id)
-        assert hand.hear() == Progress(transfer_id, transfer_id * CHUNK, False)
+        assert hand.hear() == Acknowledged(transfer_id, transfer_id * CHUNK, False)
     assert len(opened) == 1
 
 
@@ -138,7 +141,7 @@ def test_more_bytes_than_offered_are_refused(receiving: Any, raw: Any) -> None:
     hand.offer(content=CONTENT[:10])
     hand.hear()
     hand.chunk(0)
-    assert hand.hear() == Progress(1, 0, True)
+    assert hand.hear() == Acknowledged(1, 0, True)
 
 
 def test_a_newer_offer_replaces_the_current_transfer_and_its_sender_is_declined(
@@ -149,11 +152,11 @@ def test_a_newer_offer_replaces_the_current_transfer_and_its_sender_is_declined(
     old.hear()
     new = HandSender(raw, receiving.server.address, encode_header(Header(CLUSTER, 3, 77, 1)))
     new.offer(transfer_id=2)
-    assert new.hear() == Progress(2, 0, True)
+    assert new.hear() == Acknowledged(2, 0, True)
     assert old.hear() == Declined(1, "superseded")
     old.chunk(0)
     new.chunk(0, transfer_id=2)
-    assert new.hear() == Progress(2, CHUNK, False)
+    assert new.hear() == Acknowledged(2, CHUNK, False)
 
 
 @pytest.mark.parametrize(
@@ -188,7 +191,7 @@ def test_only_offers_of_current_members_are_accepted(receiving: Any, raw: Any) -
         assert hand.hear() == Declined(1, reason)
     receiving.server.set_members({2: 77}, ())
     hand.offer()
-    assert hand.hear() == Progress(1, 0, True)
+    assert hand.hear() == Acknowledged(1, 0, True)
 
 
 def test_an_offer_of_an_old_incarnation_is_declined(receiving: Any, raw: Any) -> None:
@@ -207,7 +210,7 @@ def test_a_chunk_from_another_connection_is_ignored(receiving: Any, raw: Any) ->
     other = HandSender(raw, receiving.server.address)
     other.chunk(0)
     other.offer(transfer_id=1, digest=DIGEST)
-    assert other.hear() == Progress(1, 0, True)
+    assert other.hear() == Acknowledged(1, 0, True)
 
 
 def test_an_offer_is_declined_while_the_disk_is_full(
@@ -222,7 +225,7 @@ def test_an_offer_is_declined_while_the_disk_is_full(
     assert "no room" in answer.reason
     monkeypatch.undo()
     hand.offer()
-    assert hand.hear() == Progress(1, 0, True)
+    assert hand.hear() == Acknowledged(1, 0, True)
 
 
 def test_the_space_of_an_old_partial_file_counts_as_free_for_the_next_snapshot(
@@ -235,7 +238,7 @@ def test_the_space_of_an_old_partial_file_counts_as_free_for_the_next_snapshot(
     monkeypatch.setattr(shutil, "disk_usage", lambda path: real(path)._replace(free=1))
     hand = HandSender(raw, receiving.server.address)
     hand.offer()
-    assert hand.hear() == Progress(1, 0, True)
+    assert hand.hear() == Acknowledged(1, 0, True)
 
 
 def test_a_callback_that_raises_ends_the_transfer_and_not_the_thread(
@@ -247,7 +250,7 @@ def test_a_callback_that_raises_ends_the_transfer_and_not_the_thread(
     assert isinstance(hand.hear(), Declined)
     receiving.wanted = lambda sender, meta: True
     hand.offer()
-    assert hand.hear() == Progress(1, 0, True)
+    assert hand.hear() == Acknowledged(1, 0, True)
 
 
 @pytest.mark.parametrize(
@@ -276,7 +279,7 @@ def test_a_malformed_frame_is_counted_and_the_next_offer_is_accepted(
     hand = HandSender(raw, receiving.server.address)
     hand.send(*frames)
     hand.offer()
-    assert hand.hear() == Progress(1, 0, True)
+    assert hand.hear() == Acknowledged(1, 0, True)
     assert receiving.server.counters() == {"malformed": 1}
 
 

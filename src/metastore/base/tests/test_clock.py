@@ -16,4 +16,4 @@ def test_the_clock_includes_the_time_during_which_the_machine_is_suspended() -> 
 
 def test_clients_and_nodes_use_the_clock_that_includes_suspended_time() -> None:
     assert ClientMachine().now is clock.now
-    assert NodeMachine().sleepless_clock is clock.now
+    assert NodeMachine().boottime_clock is clock.now

@@ -18,7 +18,7 @@ from metastore.client.cluster.etcd_endpoints import Place, has_distances
 from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.protocol.messages import rpc
-from metastore.transport.addresses import peer_url
+from metastore.transport.addresses import HttpUrl, parse_url, peer_url
 from metastore.transport.errors import BadAddress
 from metastore.transport.protocol import member_ops
 from metastore.transport.protocol.auth_ops import Need
@@ -34,7 +34,6 @@ from metastore.transport.protocol.member_ops import (
     Role,
 )
 from metastore.transport.protocol.schema import Operation
-from metastore.transport.urls import Url, parse_url
 
 PEER_URLS_EXIST = "etcdserver: Peer URLs already exists"
 MEMBER_EXISTS = "etcdserver: member ID already exist"
@@ -53,7 +52,7 @@ STATUS_S_MAX = 2.0
 NODE_ID_MIN, NODE_ID_MAX = (1 << 53) + 1, (1 << 63) - 1
 
 
-def parse_peer_urls(urls: Sequence[str]) -> Sequence[Url]:
+def parse_peer_urls(urls: Sequence[str]) -> Sequence[HttpUrl]:
     """Returns the parsed URLs, at least one. Spaces around them are removed, as in etcd. Raises
     ApiError."""
     try:
@@ -76,7 +75,7 @@ def find_member(members: Sequence[MemberInfo], node_id: int) -> MemberInfo:
 def check_may_add(
     members: Sequence[MemberInfo],
     alive: Collection[int],
-    urls: Collection[Url],
+    urls: Collection[HttpUrl],
     *,
     is_learner: bool,
     learners_max: int = LEARNERS_MAX,
@@ -98,7 +97,7 @@ def check_may_add(
 
 
 def check_places(
-    members: Sequence[MemberInfo], urls: Collection[Url], *, is_new_learner: bool = False
+    members: Sequence[MemberInfo], urls: Collection[HttpUrl], *, is_new_learner: bool = False
 ) -> None:
     """Raises ApiError if a member already uses one of these URLs.
 

@@ -14,6 +14,7 @@ from certificates import Authority
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
+from metastore.base.etcd_options import TlsFilesInvalid
 from metastore.base.tls import Tls, TlsFiles
 from metastore.etcd.tests.grpc.grpc_serving import LIMIT_S, PUT, status_of
 from metastore.etcd.tests.listener.fronting import (
@@ -23,7 +24,6 @@ from metastore.etcd.tests.listener.fronting import (
     fronted,
     secure_channel,
 )
-from metastore.transport.errors import TlsFilesInvalid
 
 
 @pytest.fixture
@@ -211,9 +211,9 @@ def test_the_old_certificate_stays_in_use_if_the_new_files_are_invalid(
             files.cert_file.unlink()
             assert await served_name(fronted_.port, authority.file) == "renewed"
 
-    with caplog.at_level(logging.ERROR, logger="metastore.transport.encryption"):
+    with caplog.at_level(logging.ERROR, logger="metastore.base.tls"):
         asyncio.run(ask())
-    lines = [one.message for one in caplog.records if one.name == "metastore.transport.encryption"]
+    lines = [one.message for one in caplog.records if one.name == "metastore.base.tls"]
     assert len(lines) == 2
     assert str(files.key_file) in lines[0]
     assert f"{files.cert_file}: No such file or directory" in lines[1]

@@ -33,7 +33,7 @@ def write_backup(path: Path, value_bytes: int = 100_000) -> None:
     ]
     meta = SnapshotMeta(50, 3, Membership().encode())
     header = SnapshotHeader(meta, REVISION, 0)
-    write_snapshot(path, Files(), header, versions, (), state.all_facts())
+    write_snapshot(path, Files(), header, versions, (), state.meta_rows())
 
 
 class OneNode:

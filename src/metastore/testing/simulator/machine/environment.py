@@ -361,7 +361,7 @@ class SimulatedEnvironment:
         on_durable: Callable[[Sequence[StorageAppend]], None],
     ) -> None:
         self.chance: Chance = chance
-        self.clock = self.sleepless_clock = clock
+        self.clock = self.boottime_clock = clock
         self.files: Files = disk.files
         self._node_id = node_id
         self._networks = networks

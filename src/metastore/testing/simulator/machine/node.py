@@ -11,10 +11,11 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Protocol
 
-from metastore.engines.contract import DurableLog, Store
+from metastore.engines.contract import DurableLog
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.engines.rocksdb.store import RocksStore
+from metastore.engines.store import Store
 from metastore.node.membership.enrollment import Enrolled, alone_or_none
 from metastore.node.raft.messages import StorageAppend
 from metastore.node.runtime.loop import NodeLoop
@@ -86,7 +87,7 @@ def open_engine(node: "SimulatedNode", process: SimulatedProcess) -> tuple[Store
     if node.settings.engine == "rocksdb":
         database = disk.driver(path / "rocksdb" / "database")
         rocks = RocksStore(
-            path / "rocksdb", node_id=node.node_id, driver=database, files=disk.files, work=work
+            path / "rocksdb", node_id=node.node_id, binding=database, files=disk.files, work=work
         )
         return rocks, rocks.raft_log
     store = MemoryStore(path / "snapshots", node_id=node.node_id, files=disk.files, work=work)
