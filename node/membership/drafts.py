@@ -9,7 +9,7 @@ from metastore.base.quick_dataclass import quick_dataclass
 from metastore.node.member_record import MemberRecord, Membership, encode_edits
 from metastore.node.raft.model import Change, ChangeType, ConfigurationChange, Transition
 from metastore.node.settings.values import MEMBERS_MAX
-from metastore.transport.addresses import parse_connect_address
+from metastore.transport.addresses import names_address, parse_connect_address, split_urls
 from metastore.transport.errors import BadAddress
 from metastore.transport.protocol.member_ops import (
     NO_SUCH_MEMBER,
@@ -18,7 +18,6 @@ from metastore.transport.protocol.member_ops import (
     Role,
 )
 from metastore.transport.protocol.schema import Code
-from metastore.transport.urls import names_address, split_urls
 
 
 @quick_dataclass(frozen=True, slots=True)

@@ -11,7 +11,7 @@ from typing import NamedTuple, TypeAlias, cast
 
 from metastore.engines.contract import DurableLog, RecoveredLog, SnapshotMeta, StorageDamaged
 from metastore.engines.records import KEY, LEASE, MOD, KeyValue, is_tombstone, mark_newest
-from metastore.engines.snapshots.hashing import hash_versions
+from metastore.engines.snapshots.digests import hash_versions
 from metastore.engines.snapshots.snapshot_format import verify as verify_snapshot
 from metastore.engines.state import State
 from metastore.engines.store import Store

@@ -359,7 +359,7 @@ class Settings(CheckingSettings, MetricsSettings, EtcdSettings):
         "See `auto_compact_revisions`.",
         0,
     )
-    rocksdb_driver: str = setting(
+    rocksdb_binding: str = setting(
         Choice("rocksdict", "rocksdb"),
         "The Python binding of the `rocksdb` engine.",
         "If the binding is not installed, the node does not start and prints how to install it.",
