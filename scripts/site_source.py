@@ -1,7 +1,7 @@
 """Prepares the Markdown files of the repository for the site generator Zensical.
 
 The files have the links that work on a code host, so the site keeps their folders: the README is
-the home page, and docs/python/tutorial.md becomes docs/guide/tutorial/. Two things are added. A
+the home page, and docs/python/tutorial.md becomes docs/python/tutorial/. Two things are added. A
 link to a source file becomes plain text, because the site contains only pages and pictures. The
 navigation follows the lists in docs/README.md, so a new page needs an entry only there.
 """
@@ -10,7 +10,6 @@ import json
 import os
 import re
 import shutil
-from collections import Counter
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
@@ -25,7 +24,6 @@ PAGES = (
 )
 PICTURES = ("docs/**/*.svg", "docs/**/*.png")
 LISTING = "docs/README.md"
-UNLISTED = "More"  # the group of new folders whose pages are not in the lists
 _LINK = re.compile(r"(?<!!)\[([^\]]+)\]\((?!https?:|mailto:|#)([^)#\s]+)[^)\s]*\)")
 _ENTRY = re.compile(r"^\* \[([^\]]+)\]\(([^)#\s]+)\)", re.MULTILINE)
 
@@ -36,10 +34,10 @@ def write(root: Path, folder: Path) -> None:
     """Writes the settings and the pages of the site to `folder`. Files that are up to date are not
     touched, so that the preview loads only changed pages again."""
     wanted = {folder / "zensical.toml": _settings(root).encode()}
-    for path in found(root, PAGES):
-        wanted[folder / "pages" / path.relative_to(root)] = page(root, path).encode()
-    for path in found(root, PICTURES):
-        wanted[folder / "pages" / path.relative_to(root)] = path.read_bytes()
+    on_site = {*found(root, PAGES), *found(root, PICTURES)}
+    for path in on_site:
+        content = _page(path, on_site).encode() if path.suffix == ".md" else path.read_bytes()
+        wanted[folder / "pages" / path.relative_to(root)] = content
     for path in [path for path in folder.glob("pages/**/*") if path.is_file()]:
         if path not in wanted:
             path.unlink()
@@ -53,10 +51,9 @@ def clear(folder: Path) -> None:
     shutil.rmtree(folder, ignore_errors=True)
 
 
-def page(root: Path, path: Path) -> str:
+def _page(path: Path, on_site: set[Path]) -> str:
     """Returns the text of a page. A link to an existing file that is not part of the site becomes
     its text. Links without a target stay, and the generator reports them."""
-    on_site = {*found(root, PAGES), *found(root, PICTURES)}
 
     def changed(link: re.Match[str]) -> str:
         target = Path(os.path.normpath(path.parent / link[2]))
@@ -66,25 +63,10 @@ def page(root: Path, path: Path) -> str:
 
 
 def navigation(root: Path) -> Entries:
-    """Returns one group of pages for each heading of docs/README.md that has a list. A listed
-    README brings the pages of its own list along. A page without an entry joins the group that has
-    most pages of its folder."""
-    groups: dict[str, dict[str, str | Entries]] = {}
-    homes: dict[str, Counter[str]] = {}  # folder -> the groups of its pages
-    left = {str(path.relative_to(root)): path for path in found(root, PAGES)}
-    left.pop(LISTING)
-    for section in (root / LISTING).read_text("utf-8").split("\n## ")[1:]:
-        name = section.partition("\n")[0]
-        for title, entry in _entries(root, root / LISTING, section).items():
-            groups.setdefault(name, {})[title] = entry
-            for path in _paths(entry):
-                left.pop(path, None)
-                homes.setdefault(os.path.dirname(path), Counter())[name] += 1
-    for relative, path in left.items():
-        home = homes.get(os.path.dirname(relative), Counter({UNLISTED: 1})).most_common(1)[0][0]
-        title = path.read_text("utf-8").partition("\n")[0].removeprefix("# ")
-        groups.setdefault(home, {})[title] = relative
-    return groups
+    """Returns one group of pages for each heading of docs/README.md. The README of a folder below
+    docs/ brings the pages of its own list along."""
+    sections = (root / LISTING).read_text("utf-8").split("\n## ")[1:]
+    return {text.partition("\n")[0]: _entries(root, root / LISTING, text) for text in sections}
 
 
 def _entries(root: Path, listing: Path, text: str) -> dict[str, str | Entries]:
@@ -93,18 +75,10 @@ def _entries(root: Path, listing: Path, text: str) -> dict[str, str | Entries]:
         target = Path(os.path.normpath(listing.parent / link))
         path = str(target.relative_to(root))
         below = {}
-        if target.name == "README.md" and target.parent.parent == listing.parent:
+        if target.name == "README.md" and listing.parent in target.parent.parents:
             below = _entries(root, target, target.read_text("utf-8"))
         found[title] = {title: path, **below} if below else path
     return found
-
-
-def _paths(entry: str | Entries) -> Iterator[str]:
-    if isinstance(entry, str):
-        yield entry
-    else:
-        for below in entry.values():
-            yield from _paths(below)
 
 
 def _settings(root: Path) -> str:

@@ -9,7 +9,7 @@ import os
 import re
 import subprocess
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -20,6 +20,16 @@ FOLDER = Path(__file__).resolve().parents[2] / "docs" / "python" / "coming-from"
 SYSTEMS = sorted(page.stem for page in FOLDER.glob("*.md") if page.stem != "README")
 # etcd3 creates its client in a function without types, so a type checker finds nothing there.
 COMPARED = [system for system in SYSTEMS if system != "etcd"]
+# Reads only these libraries, because their dependencies would take most of the time.
+MYPY_SETTINGS = """
+[mypy]
+cache_dir = /dev/null
+check_untyped_defs = true
+follow_imports = skip
+follow_untyped_imports = true
+[mypy-consul.*,kazoo.*,psycopg.*,pysyncobj.*,redis.*]
+follow_imports = silent
+"""
 
 
 def programs(system: str) -> tuple[str, str]:
@@ -29,23 +39,14 @@ def programs(system: str) -> tuple[str, str]:
     return before, after
 
 
-def run(program: str, environment: Mapping[str, str]) -> list[str]:
-    done = subprocess.run(
-        [sys.executable, "-c", program],
-        env={**os.environ, **environment},
-        capture_output=True,
-        text=True,
-        timeout=60,
-    )
-    assert done.returncode == 0, done.stderr
-    return done.stdout.splitlines()
-
-
 @pytest.mark.parametrize("system", SYSTEMS)
-def test_the_program_for_metastore_runs(system: str, shared_cluster: SharedCluster) -> None:
-    _, program = programs(system)
-    printed = run(program, {"METASTORE_URL": f"metastore://{shared_cluster.endpoints[0]}"})
-    assert any(line.startswith("one process at a time") for line in printed)
+def test_the_program_for_metastore_runs(
+    system: str, shared_cluster: SharedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("METASTORE_URL", f"metastore://{shared_cluster.endpoints[0]}")
+    printed: list[object] = []
+    exec(programs(system)[1], {"print": lambda *values: printed.extend(values)})
+    assert "one process at a time" in str(printed)
 
 
 def test_the_program_for_etcd_runs_unchanged(make_gateways: Callable[..., GatewayCluster]) -> None:
@@ -54,17 +55,18 @@ def test_the_program_for_etcd_runs_unchanged(make_gateways: Callable[..., Gatewa
     program, _ = programs("etcd")
     port = gateway.etcd_endpoints[0].rpartition(":")[2]
     # etcd3's generated code is from 2018 and needs this setting.
-    environment = {"PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION": "python"}
-    printed = run(program.replace("port=2379", f"port={port}"), environment)
+    environment = os.environ | {"PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION": "python"}
+    command = [sys.executable, "-c", program.replace("port=2379", f"port={port}")]
+    printed = subprocess.check_output(command, env=environment, text=True, timeout=60).splitlines()
     assert printed == ["b'82'", "one process at a time"]
 
 
 def test_the_other_programs_use_the_libraries_correctly(tmp_path: Path) -> None:
     for system in COMPARED:
         (tmp_path / f"for_{system}.py").write_text(programs(system)[0])
-    options = ["--follow-untyped-imports", "--check-untyped-defs", "--config-file", os.devnull]
+    (tmp_path / "mypy.ini").write_text(MYPY_SETTINGS)
     done = subprocess.run(
-        [sys.executable, "-m", "mypy", *options, *(f"for_{system}.py" for system in COMPARED)],
+        [sys.executable, "-m", "mypy", *(f"for_{system}.py" for system in COMPARED)],
         cwd=tmp_path,
         capture_output=True,
         text=True,

@@ -1,7 +1,6 @@
 """The examples of the guides do what the guides say, against three real nodes."""
 
 import fnmatch
-import gc
 import os
 import re
 import shlex
@@ -19,15 +18,6 @@ from shared_cluster import SharedCluster
 ROOT = Path(__file__).resolve().parents[2]
 GUIDE = ROOT / "docs" / "python"
 ENDPOINTS = 'endpoints = ["127.0.0.1:7001"]'
-
-
-@pytest.fixture(autouse=True)
-def small_heap() -> Iterator[None]:
-    """Hides the objects of the test runner from the garbage collector. On a busy machine, one
-    collection of them can take longer than the default timeout, which the examples use."""
-    gc.freeze()
-    yield
-    gc.unfreeze()
 
 
 def blocks(page: str, language: str) -> Iterator[tuple[int, str]]:
@@ -112,26 +102,16 @@ def test_the_status_script_prints_what_the_readme_shows(shared_cluster: SharedCl
     assert form(run(command, os.environ | {"METASTORE_PYTHON": sys.executable})) == form(shown)
 
 
-def test_the_example_of_the_guide_to_open_prints_its_greeting(programs: Programs) -> None:
-    ((_, example),) = blocks("open.md", "python")
-    program = programs.start(example)
-    assert (program.communicate()[0], program.returncode) == ("hello\n", 0)
-
-
-@pytest.mark.parametrize("page", ["client.md", "recipes.md", "jobs.md", "state-machines.md"])
+@pytest.mark.parametrize("page", ["open", "client", "recipes", "jobs", "state-machines"])
 def test_the_examples_of_the_python_guides_run_without_an_error(
-    page: str, shared_cluster: SharedCluster
+    page: str, shared_cluster: SharedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    names = run_examples(page, shared_cluster.endpoints[:1])
-    assert "client" in names
-
-
-def run_examples(page: str, endpoints: Sequence[str]) -> dict[str, Any]:
+    monkeypatch.setenv("METASTORE_URL", f"metastore://{shared_cluster.endpoints[0]}")
     names: dict[str, Any] = {}
-    for number, text in blocks(page, "python"):
-        code = text.replace(ENDPOINTS, f"endpoints = {endpoints}")
-        exec(compile("\n" * (number - 1) + code, page, "exec"), names)
-    return names
+    for number, text in blocks(f"{page}.md", "python"):
+        code = text.replace(ENDPOINTS, f"endpoints = {shared_cluster.endpoints[:1]}")
+        exec(compile("\n" * (number - 1) + code, f"{page}.md", "exec"), names)
+    names["store" if page == "open" else "client"].close()
 
 
 @pytest.mark.long

@@ -1,45 +1,92 @@
-"""Every link in the documents has a target, and every test that they name exists."""
+"""Every link has a target, and every file or test that a page or a comment names exists."""
 
+import ast
 import functools
 import re
+from collections.abc import Iterator
 from pathlib import Path
 
-import pytest
 import tidy
 
 ROOT = Path(__file__).resolve().parents[2]
-PATTERNS = ("*.md", "docs/**/*.md", "integration/*.md", "node/**/*.md")
-PAGES = [page for pattern in PATTERNS for page in sorted(ROOT.glob(pattern))]
-
-
-def anchors_of(page: Path) -> set[str]:
-    """Returns the anchors that GitHub creates for the headings."""
-    headings = re.findall(r"^#+ (.*)$", page.read_text(), re.MULTILINE)
-    return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
-
-
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
-def test_the_links_of_a_page_have_a_target(page: Path) -> None:
-    for link in re.findall(r"\]\((?!https?:|mailto:)([^)\s]+)\)", page.read_text()):
-        path, _, anchor = link.partition("#")
-        target = page.parent / path if path else page
-        assert target.exists(), link
-        if anchor and target.suffix == ".md":
-            assert anchor in anchors_of(target), link
+FOLDERS = ("deploy", "docs", "engines", "integration", "node", "scripts", "src", "transport")
+# Files of a user's program, which the examples name.
+EXAMPLES = {"app.py", "manage.py", "tasks.py", "wsgi.py"}
+FILE = re.compile(r"(?<![\w/.*{}<>-])\w[\w/-]*\.(?:py|md)\b")
+# A folder, a script or a module without its ending.
+QUOTED_PATH = re.compile(rf"`((?:{'|'.join(FOLDERS)}|cli|client|etcd|testing)/[\w/.-]+)[` ]")
 
 
 @functools.cache
-def names_of_tests() -> set[str]:
-    """Returns the names of the test functions and test modules, without the prefix `test_`."""
-    text = "\n".join(f"def {source.path.stem}\n{source.text}" for source in tidy.read_tree())
-    return set(re.findall(r"def test_(\w+)", text))
+def files() -> list[Path]:
+    below = (path for folder in FOLDERS for path in (ROOT / folder).rglob("*"))
+    paths = (path for path in (*ROOT.iterdir(), *below) if path.suffix != ".pyc")
+    return [path for path in paths if path.is_file() or path.is_symlink()]
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
-def test_the_tests_that_a_page_names_exist(page: Path) -> None:
-    text = page.read_text()
-    prose = re.sub(r"```.*?```", "", text, flags=re.DOTALL)
-    named = set(re.findall(r"`(?:[\w/]*/)?test_(\w+)(?:\.py)?`", prose))
-    if page.parent.name == "tests":  # such pages leave out the prefix
-        named |= set(re.findall(r"`(?!test_)((?:[a-z]+_){4,}[a-z]+)`", prose))
-    assert not named - names_of_tests()
+@functools.cache
+def known_paths() -> set[str]:
+    """Returns the paths of all files and folders, also without leading folders and without .py."""
+    known = set(EXAMPLES)
+    for path in files():
+        parts = path.relative_to(ROOT).parts
+        known |= {"/".join(parts[i:end]) for end in range(len(parts) + 1) for i in range(end)}
+    return known | {name.removesuffix(".py") for name in known}
+
+
+def missing_paths(text: str) -> set[str]:
+    cited = FILE.findall(text) + QUOTED_PATH.findall(text)
+    return {path.rstrip("/") for path in cited} - known_paths()
+
+
+def pages() -> Iterator[tuple[Path, str]]:
+    """Yields each Markdown file with its text, without the fenced examples."""
+    for path in files():
+        if path.suffix == ".md":
+            yield path, re.sub(r"```.*?```", "", path.read_text("utf-8"), flags=re.DOTALL)
+
+
+def anchors_of(text: str) -> set[str]:
+    """Returns the anchors that GitHub creates for the headings."""
+    headings = re.findall(r"^#+ (.*)$", text, re.MULTILINE)
+    return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+def test_every_link_has_a_target() -> None:
+    anchors = {page: anchors_of(text) for page, text in pages()}
+    broken = []
+    for page, text in pages():
+        for link in re.findall(r"\]\((?!https?:|mailto:)([^)\s]+)\)", text):
+            path, _, anchor = link.partition("#")
+            target = (page.parent / path).resolve() if path else page
+            if not target.exists() or (anchor and anchor not in anchors.get(target, {anchor})):
+                broken.append(f"{page}: {link}")
+    assert not broken, "\n".join(broken)
+
+
+def test_the_files_and_tests_that_a_page_names_exist() -> None:
+    code = "\n".join(f"def {source.path.stem}\n{source.text}" for source in tidy.read_tree())
+    tests = set(re.findall(r"def test_(\w+)", code))
+    missing = []
+    for page, text in pages():
+        named = set(re.findall(r"`(?:[\w/]*/)?test_(\w+)`", text))
+        if "tests" in page.relative_to(ROOT).parts:  # such pages leave out the prefix
+            named |= set(re.findall(r"`(?!test_)((?:[a-z]+_){4,}[a-z]+)`", text))
+        missing += [f"{page}: {name}" for name in (named - tests) | missing_paths(text)]
+    assert not missing, "\n".join(missing)
+
+
+def prose_of(source: tidy.Source) -> str:
+    """Returns the comments, the docstrings, and the pages that messages name."""
+    documented = (ast.Module, ast.ClassDef, ast.FunctionDef, ast.AsyncFunctionDef)
+    texts = [ast.get_docstring(one) or "" for one in source.nodes if isinstance(one, documented)]
+    texts += [text for _, text in source.comments]
+    return "\n".join(texts + re.findall(r"\bdocs/[\w/-]+\.md", source.text))
+
+
+def test_the_files_that_code_and_deployment_files_name_exist() -> None:
+    # Parsing is slow, so it is done only for files with an unknown path anywhere in their text.
+    texts = {str(one.path): prose_of(one) for one in tidy.read_tree() if missing_paths(one.text)}
+    texts |= {str(one): one.read_text("utf-8") for one in files() if ROOT / "deploy" in one.parents}
+    missing = [f"{path}: {name}" for path, text in texts.items() for name in missing_paths(text)]
+    assert not missing, "\n".join(missing)
