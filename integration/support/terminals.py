@@ -12,6 +12,7 @@ import os
 import re
 import signal
 import subprocess
+import termios
 import threading
 import time
 from collections.abc import Iterator, Mapping
@@ -37,6 +38,7 @@ class Terminal:
         self.lines: list[str] = []
         self._position = 0  # of the next line that was not compared yet
         self._master, slave = os.openpty()
+        termios.tcsetwinsize(slave, (24, 200))  # tables must not wrap, whatever the host name is
         self._shell = subprocess.Popen(
             ["bash", "--norc", "--noprofile", "--noediting", "-i"],
             cwd=folder,
