@@ -69,7 +69,7 @@ class RecoveredLog:
     snapshot: SnapshotMeta = SnapshotMeta()
     entries: Sequence[LogRecord] = ()
     warnings: Sequence[str] = ()  # e.g. "cut a torn record of 17 bytes at FILE:OFFSET"
-    committed_once: int = 0  # the commit index on disk; can be higher than the last entry
+    durable_commit_index: int = 0  # the commit index on disk; can be higher than the last entry
 
 
 class StorageFailed(Exception):

@@ -55,7 +55,7 @@ class Fence:
         if is_fenced == self.is_fenced:
             return False
         self.is_fenced = is_fenced
-        self._core.stand_back(is_fenced)
+        self._core.set_may_lead(not is_fenced)
         if is_fenced:
             self._log.error("this replica is fenced", reason=self.reason)
         else:

@@ -72,7 +72,7 @@ class Draft:
         self.removed: list[int] = []
         # Members whose addresses are accepted, even if the member list contains the same address
         # for another member.
-        self.believed: set[int] = set()
+        self.verified: set[int] = set()
         self.is_replacement = False  # the removed voter has no data any more, and comes back
         self._active = membership.active_ids
         self._raft_changes: list[Change] = []
@@ -179,7 +179,7 @@ def check_places(draft: Draft) -> None:
                 "socket its own",
                 Code.INVALID_ARGUMENT,
             )
-        if record.node_id not in draft.believed:
+        if record.node_id not in draft.verified:
             _check_addresses_of(record, members.values())
 
 

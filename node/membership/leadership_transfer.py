@@ -17,7 +17,7 @@ from metastore.transport.protocol.envelope import ErrorCode
 from metastore.transport.protocol.member_ops import NO_SUCH_MEMBER, Role
 from metastore.transport.protocol.schema import Code
 
-PATIENCE_TIMEOUTS = 2  # in election timeouts; the core cancels a transfer after one
+TRANSFER_TIMEOUTS = 2  # in election timeouts; the core cancels a transfer after one
 
 
 class LeadershipTransfer:
@@ -26,7 +26,7 @@ class LeadershipTransfer:
     def __init__(self, core: RaftCore, replies: Replies, election_timeout_ticks: int) -> None:
         self._core = core
         self._replies = replies
-        self._patience_ticks = PATIENCE_TIMEOUTS * election_timeout_ticks
+        self._timeout_ticks = TRANSFER_TIMEOUTS * election_timeout_ticks
         self._target = NO_NODE
         self._requested_target = NO_NODE
         self._deadline = 0
@@ -53,7 +53,7 @@ class LeadershipTransfer:
         leader can carry out."""
         self._target, self._requested_target = target, wanted
         self._movers, self._askers = movers, askers
-        self._deadline = tick + self._patience_ticks
+        self._deadline = tick + self._timeout_ticks
         self._core.transfer_leadership(target)
 
     def on_tick(self, tick: int) -> None:

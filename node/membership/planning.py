@@ -169,7 +169,7 @@ def _join(draft: Draft, node_id: int, role: str, *values: Any) -> None:
         # The node has the registered data directory, so its new addresses are accepted. If another
         # member is still listed with one of them, that member has also moved and will register
         # again. Otherwise, two members that exchanged their addresses could never register.
-        draft.believed.add(node_id)
+        draft.verified.add(node_id)
     new = replace(
         listed,
         peer=peer,

@@ -38,8 +38,8 @@ from metastore.transport.sockets import Context
 PAUSE_S = 0.025  # after the first round; doubled after each further round
 PAUSE_S_MAX = 1.0
 ENROLLMENT_PAUSE_S_MAX = 0.1  # the start of a new cluster waits for this pause
-PATIENCE_S = 0.25  # for an answer from one address in the first round; doubled likewise
-PATIENCE_S_MAX = 2.0
+TIMEOUT_S = 0.25  # for an answer from one address in the first round; doubled likewise
+TIMEOUT_S_MAX = 2.0
 DECISION_S_MAX = 3.0  # for the leader to commit the registration
 QUIET_S = 5.0  # without a warning, because members start one after the other, and then elect
 ADDRESSES_MAX = 64  # addresses per round, and members used from one answer
@@ -68,7 +68,7 @@ _FOREIGN = (ErrorCode.WRONG_CLUSTER, ErrorCode.WRONG_VERSION)
 
 
 @quick_dataclass(frozen=True, slots=True)
-class RefusedForGood:
+class PermanentRefusal:
     """A permanent refusal: RemovedFromCluster, LostData, OtherBootstrap or JoinRefused."""
 
     error: Exception
@@ -85,7 +85,7 @@ class Asked:
     reasons: str = ""
 
 
-Final: TypeAlias = Registered | Enrolled | RefusedForGood
+Final: TypeAlias = Registered | Enrolled | PermanentRefusal
 Report: TypeAlias = Final | Asked
 
 
@@ -197,11 +197,11 @@ class Registrar:
 
     def _register(self) -> Final:
         self._logged_reasons.clear()
-        pause_s, patience_s, began_s = PAUSE_S, PATIENCE_S, time.monotonic()
+        pause_s, timeout_s, began_s = PAUSE_S, TIMEOUT_S, time.monotonic()
         pause_s_max = ENROLLMENT_PAUSE_S_MAX if self._application.is_enrollment else PAUSE_S_MAX
         while True:
             self._other_bootstrap = None
-            outcome = self._round(patience_s)
+            outcome = self._round(timeout_s)
             if self._other_bootstrap is not None or isinstance(outcome, str):
                 self._report(Asked(self._other_bootstrap, str(outcome)))
             if not isinstance(outcome, str):
@@ -210,9 +210,9 @@ class Registrar:
                 self._log_reason(outcome)
             self._sleep(pause_s)
             pause_s = min(2 * pause_s, pause_s_max)
-            patience_s = min(2 * patience_s, PATIENCE_S_MAX)
+            timeout_s = min(2 * timeout_s, TIMEOUT_S_MAX)
 
-    def _round(self, patience_s: float) -> Final | str:
+    def _round(self, timeout_s: float) -> Final | str:
         """Asks each address once and follows redirects. Returns the result, or the reasons why no
         node accepted the registration."""
         queue = deque(self._candidates())
@@ -221,7 +221,7 @@ class Registrar:
             address = queue.popleft()
             if address in outcomes:
                 continue
-            outcome = self._try_address(address, patience_s)
+            outcome = self._try_address(address, timeout_s)
             if isinstance(outcome, Final):
                 return outcome
             if isinstance(outcome, _NotAccepted) and outcome.apart is not None:
@@ -235,11 +235,11 @@ class Registrar:
         # answer is ignored.
         if answers and all(_is_foreign(outcome, outcomes) for outcome in answers.values()):
             if self._other_bootstrap is not None:
-                return RefusedForGood(self._other_bootstrap)
+                return PermanentRefusal(self._other_bootstrap)
             # The settings of a node that was never registered are wrong. A member continues. Its
             # cluster may have left all addresses that the node knows.
             if not self._was_member:
-                return RefusedForGood(JoinRefused(f"{ONLY_FOREIGN} (they say: {reasons})"))
+                return PermanentRefusal(JoinRefused(f"{ONLY_FOREIGN} (they say: {reasons})"))
         return reasons
 
     def _candidates(self) -> list[str]:
@@ -249,12 +249,12 @@ class Registrar:
         addresses = [leader, *self._addresses(), *self._clients.values()]
         return [address for address in dict.fromkeys(addresses) if address]
 
-    def _try_address(self, address: str, patience_s: float) -> Outcome:
+    def _try_address(self, address: str, timeout_s: float) -> Outcome:
         reason = NOBODY_ANSWERS
         for curve in self._ordered_curves():
             try:
                 with connect_to_node(self._context, address, curve, self._poll) as client:
-                    greeting = client.greet(self._cluster_id, patience_s)
+                    greeting = client.greet(self._cluster_id, timeout_s)
                     if greeting is None:
                         reason = _failure_or_none(client.handshake_event()) or reason
                         continue  # try the next key that the node may have
@@ -297,7 +297,7 @@ class Registrar:
             return self._redirect(error.leader_id)
         text = shortened(error.message or error.code)
         if error.code == ErrorCode.INVALID:
-            return RefusedForGood(JoinRefused(text))
+            return PermanentRefusal(JoinRefused(text))
         return _NotAccepted(text, is_foreign=error.code in _FOREIGN)
 
     def _redirect(self, leader_id: int) -> Outcome:
@@ -310,7 +310,7 @@ class Registrar:
         if isinstance(answer, OtherBootstrap):
             return _NotAccepted(str(answer), is_foreign=True, apart=answer)
         if isinstance(answer, Exception):
-            return RefusedForGood(answer)
+            return PermanentRefusal(answer)
         return _NotAccepted(answer) if isinstance(answer, str) else answer
 
     def _log_reason(self, reason: str) -> None:

@@ -25,7 +25,7 @@ from metastore.engines.snapshots.snapshot_format import SnapshotHeader, verify
 from metastore.engines.state import State
 
 
-class Held(NamedTuple):
+class StoredState(NamedTuple):
     """A state, and the last entry that was applied to it."""
 
     applied: SnapshotMeta
@@ -48,7 +48,7 @@ class Contents(Protocol):
         """Returns the log as the start of a node would recover it."""
         ...
 
-    def stored(self) -> Held:
+    def stored(self) -> StoredState:
         """Returns the stored state, without the entries of the log that come after it."""
         ...
 
@@ -162,13 +162,13 @@ class MemoryContents:
         except WouldWrite:
             return RecoveredLog()
 
-    def stored(self) -> Held:
+    def stored(self) -> StoredState:
         paths = self._snapshot_paths()
         if not paths:
             empty = empty_state()
-            return Held(empty.meta, empty.state)
+            return StoredState(empty.meta, empty.state)
         loaded = load_state(paths[-1], self._files)
-        return Held(loaded.meta, loaded.state)
+        return StoredState(loaded.meta, loaded.state)
 
     def snapshots(self) -> Iterator[KeptSnapshot]:
         for path in self._snapshot_paths():

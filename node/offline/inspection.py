@@ -19,7 +19,7 @@ from metastore.node.member_record import (
     membership_of,
     shown_members,
 )
-from metastore.node.offline.contents import Contents, Held, Progress
+from metastore.node.offline.contents import Contents, Progress, StoredState
 from metastore.node.offline.directory import held as held_directory
 from metastore.node.offline.directory import identity_of, open_contents
 from metastore.node.raft.model import ChangeType, ConfigurationChange, EntryType
@@ -41,7 +41,7 @@ class Piece(NamedTuple):
     fields: dict[str, Any]
 
 
-class Wanted(NamedTuple):
+class Selection(NamedTuple):
     """Selects what to list in addition to the fixed pieces. Entries from `first_index` to
     `last_index` are listed, both included. A `last_index` of 0 means the end of the log. `keys`
     adds all live keys."""
@@ -51,7 +51,7 @@ class Wanted(NamedTuple):
     keys: bool = False
 
 
-def inspect_directory(path: Path, wanted: Wanted, progress: Progress) -> Iterator[Piece]:
+def inspect_directory(path: Path, selection: Selection, progress: Progress) -> Iterator[Piece]:
     """Yields the pieces of the data directory at `path`. Raises DataDirectoryLocked,
     DataDirectoryUnusable, DataDirectoryForeign, EngineMissing, StorageDamaged, StorageFailed or
     OSError."""
@@ -60,11 +60,11 @@ def inspect_directory(path: Path, wanted: Wanted, progress: Progress) -> Iterato
         yield Piece("identity", asdict(identity))
         with open_contents(path, identity.engine, progress) as contents:
             log = contents.log()
-            yield from _log_pieces(contents, log, wanted)
-            yield from _state_pieces(_apply_committed(contents.stored(), log), wanted)
+            yield from _log_pieces(contents, log, selection)
+            yield from _state_pieces(_apply_committed(contents.stored(), log), selection)
 
 
-def _log_pieces(contents: Contents, log: RecoveredLog, wanted: Wanted) -> Iterator[Piece]:
+def _log_pieces(contents: Contents, log: RecoveredLog, selection: Selection) -> Iterator[Piece]:
     term, voted_for, commit = log.hard_state
     yield Piece("hard_state", {"term": term, "voted_for": voted_for, "commit_index": commit})
     yield Piece("log_base", _meta(log.snapshot))
@@ -75,7 +75,7 @@ def _log_pieces(contents: Contents, log: RecoveredLog, wanted: Wanted) -> Iterat
         revisions = {"revision": header.revision, "compacted_revision": header.compacted_revision}
         yield Piece("snapshot", {"file": snapshot.path.name, **_meta(header.meta), **revisions})
     for entry in log.entries:
-        if wanted.first_index <= entry.index and not 0 < wanted.last_index < entry.index:
+        if selection.first_index <= entry.index and not 0 < selection.last_index < entry.index:
             yield Piece("entry", _entry(entry, commit))
 
 
@@ -99,7 +99,7 @@ def _meta(meta: SnapshotMeta) -> dict[str, Any]:
     return fields
 
 
-def _apply_committed(stored: Held, log: RecoveredLog) -> Held:
+def _apply_committed(stored: StoredState, log: RecoveredLog) -> StoredState:
     """Applies the committed entries that follow the stored state. This happens in memory only."""
     applied, state = stored
     if not applied.index:  # a store does not save the initial members, because the log has them
@@ -112,10 +112,10 @@ def _apply_committed(stored: Held, log: RecoveredLog) -> Held:
             else:
                 membership = membership_after(membership, entry)
             applied = SnapshotMeta(entry.index, entry.term, membership.encode())
-    return Held(applied, state)
+    return StoredState(applied, state)
 
 
-def _state_pieces(stored: Held, wanted: Wanted) -> Iterator[Piece]:
+def _state_pieces(stored: StoredState, selection: Selection) -> Iterator[Piece]:
     applied, state = stored
     yield from _member_pieces(applied)
     keys = state.keys
@@ -137,7 +137,7 @@ def _state_pieces(stored: Held, wanted: Wanted) -> Iterator[Piece]:
     for name, _ in state.sessions.meta_rows():
         session = int.from_bytes(name[len(SESSION_ROW) :], "big", signed=True)
         yield Piece("session", {"session": f"{session:x}"})
-    if wanted.keys:
+    if selection.keys:
         for record in _live_keys(state):
             yield Piece("key", _key(record))
 

@@ -20,10 +20,10 @@ from metastore.transport.protocol.envelope import Welcome
 from metastore.transport.request_client import connect_to_node
 from metastore.transport.sockets import Socket
 
-PATIENCE_S = 1.0  # for all greetings together, and once more for all connection attempts
+TIMEOUT_S = 1.0  # for all greetings together, and once more for all connection attempts
 
 
-class Sign(Enum):
+class Liveness(Enum):
     """The state of a member, as far as its client address shows it."""
 
     NONE = "does not answer"
@@ -33,34 +33,36 @@ class Sign(Enum):
     NOT_ASKED = "could not be asked, its address is not known"
 
 
-class Answer(NamedTuple):
+class ProbedMember(NamedTuple):
     node_id: int
     address: str
-    sign: Sign
+    sign: Liveness
 
 
-def still_running(answers: Sequence[Answer], voters_count: int) -> list[int]:
+def still_running(answers: Sequence[ProbedMember], voters_count: int) -> list[int]:
     """Returns the ids of the other members with which the cluster may still work. `voters_count`
     includes the stopped node. Without a leader, members count if they can elect one."""
-    alone = [answer.node_id for answer in answers if answer.sign is Sign.ALONE]
-    running = [answer.node_id for answer in answers if answer.sign in (Sign.LED, Sign.UNCLEAR)]
+    alone = [answer.node_id for answer in answers if answer.sign is Liveness.ALONE]
+    running = [
+        answer.node_id for answer in answers if answer.sign in (Liveness.LED, Liveness.UNCLEAR)
+    ]
     return sorted(running + alone) if len(alone) > voters_count // 2 else running
 
 
-def ask(members: Sequence[MemberRecord], cluster_id: int, patience_s: float) -> list[Answer]:
+def ask(members: Sequence[MemberRecord], cluster_id: int, timeout_s: float) -> list[ProbedMember]:
     """Checks each member, and returns one answer for each of them in the same order.
 
-    `patience_s` limits the greetings of all members together. Members that do not reply to the
+    `timeout_s` limits the greetings of all members together. Members that do not reply to the
     greeting share the same time once more for a plain TCP connection."""
-    deadline = time.monotonic() + patience_s
+    deadline = time.monotonic() + timeout_s
     context: zmq.Context[Socket] = zmq.Context()
     try:
         signs = [_greet(context, member.client, cluster_id, deadline) for member in members]
     finally:
         context.destroy(0)
-    deadline += patience_s
+    deadline += timeout_s
     return [
-        Answer(
+        ProbedMember(
             member.node_id,
             str(NodeAddress(*member.addresses)) or member.client,
             sign or _try_connection(member.client, deadline),
@@ -71,27 +73,27 @@ def ask(members: Sequence[MemberRecord], cluster_id: int, patience_s: float) -> 
 
 def _greet(
     context: "zmq.Context[Socket]", address: str, cluster_id: int, deadline: float
-) -> Sign | None:
+) -> Liveness | None:
     """Returns None if no reply arrived, or none that can be decoded."""
     if not address:
-        return Sign.NOT_ASKED
+        return Liveness.NOT_ASKED
     # The last members of the list also get a moment if the members before them did not reply.
-    patience_s = max(deadline - time.monotonic(), 0.1)
+    timeout_s = max(deadline - time.monotonic(), 0.1)
     try:
         with connect_to_node(context, address, None) as client:
-            answer = client.greet(cluster_id, patience_s)
+            answer = client.greet(cluster_id, timeout_s)
     except BadAddress:
-        return Sign.NOT_ASKED
+        return Liveness.NOT_ASKED
     if not isinstance(answer, Welcome):
         return None
-    return Sign.LED if answer.leader_id else Sign.ALONE
+    return Liveness.LED if answer.leader_id else Liveness.ALONE
 
 
-def _try_connection(address: str, deadline: float) -> Sign:
+def _try_connection(address: str, deadline: float) -> Liveness:
     parsed = parse_connect_address(address)
-    patience_s = max(deadline - time.monotonic(), 0.1)
+    timeout_s = max(deadline - time.monotonic(), 0.1)
     try:
-        socket.create_connection((parsed.host, parsed.port), patience_s).close()
+        socket.create_connection((parsed.host, parsed.port), timeout_s).close()
     except OSError:
-        return Sign.NONE
-    return Sign.UNCLEAR
+        return Liveness.NONE
+    return Liveness.UNCLEAR

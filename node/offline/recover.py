@@ -40,12 +40,12 @@ from metastore.transport.protocol.member_ops import Role
 INDEX_MARGIN = 1_000_000
 
 
-class Refused(Exception):
+class RecoveryRefused(Exception):
     """Raised if the recovery is not allowed. Nothing was changed. The message has the reason."""
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class RecoveryPlan:
     """The planned recovery of a node, which has not changed anything yet.
 
     `before` is the member list at the last index that is certainly committed. `others` are all
@@ -106,9 +106,11 @@ class Plan:
         return sentences
 
 
-def make_plan(path: Path, identity: Identity, progress: Progress, *, is_forced: bool) -> Plan:
-    """Plans the recovery of a data directory that the caller has locked. Raises Refused, and what
-    open_contents raises."""
+def make_plan(
+    path: Path, identity: Identity, progress: Progress, *, is_forced: bool
+) -> RecoveryPlan:
+    """Plans the recovery of a data directory that the caller has locked. Raises RecoveryRefused,
+    and what open_contents raises."""
     with open_contents(path, identity.engine, progress) as contents:
         log, (applied, state) = contents.log(), contents.stored()
         start = max(applied, log.snapshot, key=lambda meta: meta.index)
@@ -116,22 +118,24 @@ def make_plan(path: Path, identity: Identity, progress: Progress, *, is_forced: 
         is_fenced = _is_fenced(identity, state, entries)
     if not start.index:
         if identity.has_log and not identity.joined:
-            raise Refused("this node has lost its log and its data; use another disk")
-        raise Refused("this node has never been part of a cluster; there is nothing to recover")
+            raise RecoveryRefused("this node has lost its log and its data; use another disk")
+        raise RecoveryRefused(
+            "this node has never been part of a cluster; there is nothing to recover"
+        )
     last = entries[-1] if entries else start
     commit = max(log.hard_state[2], start.index)
     before = _membership(start, [entry for entry in entries if entry.index <= commit])
     latest = _membership(start, entries)
     _check(identity.node_id, before, latest, is_forced=is_forced)
     voters = before.voter_ids | latest.voter_ids
-    return Plan(
+    return RecoveryPlan(
         identity,
         before,
         tuple(_record(before, latest, node_id) for node_id in sorted(voters - {identity.node_id})),
         last.index,
         last.term,
         commit,
-        log.committed_once if log.committed_once > last.index else 0,
+        log.durable_commit_index if log.durable_commit_index > last.index else 0,
         _new_start(identity, log, (last.index, last.term), (before, latest)),
         is_fenced,
     )
@@ -155,17 +159,19 @@ def _membership(start: SnapshotMeta, entries: list[LogRecord]) -> Membership:
 
 def _check(node_id: int, before: Membership, latest: Membership, *, is_forced: bool) -> None:
     if node_id in before.removed:
-        raise Refused(f"node {node_id} was removed from the cluster and must not come back")
+        raise RecoveryRefused(f"node {node_id} was removed from the cluster and must not come back")
     member = latest.get(node_id) or before.get(node_id)
     if member is not None and member.role == Role.WITNESS:
-        raise Refused(f"node {node_id} is a witness and holds no data; use a node that does")
+        raise RecoveryRefused(
+            f"node {node_id} is a witness and holds no data; use a node that does"
+        )
     if before.voter_ids == latest.voter_ids == {node_id}:
-        raise Refused(
+        raise RecoveryRefused(
             f"node {node_id} is the only voter already, so no quorum is lost: just start it"
         )
     votes = node_id in before.voter_ids | latest.voter_ids
     if not votes and not is_forced:
-        raise Refused(
+        raise RecoveryRefused(
             f"node {node_id} is not a voter, so it may lack acknowledged writes; use a "
             "voter, or repeat with --force if no voter's disk is left"
         )
@@ -186,7 +192,7 @@ def _new_start(
     voted in it."""
     node_id, (last_index, last_term) = identity.node_id, last_entry
     term = max(last_term, log.hard_state[0])
-    index = max(last_index, log.committed_once) + INDEX_MARGIN
+    index = max(last_index, log.durable_commit_index) + INDEX_MARGIN
     removed_ids = {member.node_id for record in records for member in record.members}
     for record in records:
         removed_ids.update(record.removed, record.leaving, record.active_ids)
@@ -217,13 +223,13 @@ _NOT_COPIED = (LOCK_FILE, TEMPORARY_FOLDER, "lost+found")
 _LINKED = (".sst", ".state")  # files that are never changed once they have their final name
 
 
-class Done(NamedTuple):
+class RecoveryResult(NamedTuple):
     kept: Path  # the copy of the directory as it was
     revision: int
     key_count: int
 
 
-class EndMissing(Exception):
+class RecoveryUnfinished(Exception):
     """Raised if an error occurred after the installation of the new state had begun. The message
     reports whether the directory has the new state, and where the copy of the old directory is."""
 
@@ -232,16 +238,16 @@ class Recovery:
     """The recovery of one data directory, which the caller has locked. The caller reads `plan`
     before it calls `carry_out`."""
 
-    def __init__(self, path: Path, plan: Plan, progress: Progress) -> None:
+    def __init__(self, path: Path, plan: RecoveryPlan, progress: Progress) -> None:
         self.plan = plan
         self._path = path
         self._progress = progress
         self._is_installing = False
 
-    def carry_out(self) -> Done:
+    def carry_out(self) -> RecoveryResult:
         """Makes the node the only member. Raises StorageDamaged, StorageFailed or OSError if the
-        recovery failed and the directory is unchanged. Raises EndMissing after any error if the
-        directory may have changed."""
+        recovery failed and the directory is unchanged. Raises RecoveryUnfinished after any error if
+        the directory may have changed."""
         kept = self._path / f"{KEPT}{self.plan.after.index}"
         work, file = self._path / _WORK, self._path / _RECOVERED
         self._remove_leftovers(kept)
@@ -251,7 +257,7 @@ class Recovery:
             try:
                 _copy(self._path, work)
                 self._write_new_state(work, file)
-                return Done(kept, *self._install(file))
+                return RecoveryResult(kept, *self._install(file))
             finally:
                 shutil.rmtree(work, ignore_errors=True)
                 file.unlink(missing_ok=True)
@@ -259,7 +265,7 @@ class Recovery:
             if self._is_installing and (state := self._new_state_or_empty()):
                 reason = str(error) or type(error).__name__
                 text = f"{state}; the directory as it was: {kept}; what failed: {reason}"
-                raise EndMissing(text) from error
+                raise RecoveryUnfinished(text) from error
             # The copy has the size of the directory, and a full disk may have caused the error.
             with suppress(OSError):
                 self._remove_leftovers(kept)
@@ -322,8 +328,8 @@ def open_recovery(
     """Locks the data directory, so that no node can start in it, and plans the recovery.
     `is_forced` allows the recovery of a node that does not vote.
 
-    Raises Refused, DataDirectoryLocked, DataDirectoryUnusable, DataDirectoryForeign, EngineMissing,
-    StorageDamaged, StorageFailed or OSError."""
+    Raises RecoveryRefused, DataDirectoryLocked, DataDirectoryUnusable, DataDirectoryForeign,
+    EngineMissing, StorageDamaged, StorageFailed or OSError."""
     with held(path, alone=True):
         identity = identity_of(path)
         _check_node(identity, node_id)
@@ -332,7 +338,9 @@ def open_recovery(
 
 def _check_node(identity: Identity, node_id: int) -> None:
     if identity.node_id != node_id:
-        raise Refused(f"this is the directory of node {identity.node_id}, not of node {node_id}")
+        raise RecoveryRefused(
+            f"this is the directory of node {identity.node_id}, not of node {node_id}"
+        )
 
 
 def _without_fences(facts: Iterable[MetaRow]) -> Iterator[MetaRow]:

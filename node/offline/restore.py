@@ -49,7 +49,7 @@ _RESTORED = "restored.state"
 _ADOPTED = "adopted.state"
 
 
-class Refused(Exception):
+class RestoreRefused(Exception):
     """Raised if the request does not describe a valid member of a cluster. Nothing was restored."""
 
 
@@ -92,7 +92,7 @@ def restore(
     `bump_revision` is added to the revision, and 0 keeps the revision and the history. The default
     is BUMP_REVISION for a backup, and 0 for an etcd snapshot, as in etcd's own restore.
 
-    Raises Refused, StorageDamaged if the backup is damaged or incomplete, StorageFailed,
+    Raises RestoreRefused, StorageDamaged if the backup is damaged or incomplete, StorageFailed,
     EngineMissing, OSError, and what new_data_directory raises. After an error the directory is as
     it was before."""
     _own_member(identity.node_id, members)
@@ -135,21 +135,21 @@ def _fill(
 
 
 def _own_member(node_id: int, members: Sequence[MemberRecord]) -> MemberRecord:
-    """Returns the member with this id. Raises Refused if `members` does not contain it."""
+    """Returns the member with this id. Raises RestoreRefused if `members` does not contain it."""
     for member in members:
         if member.node_id == node_id:
             return member
     listed = ", ".join(str(member.node_id) for member in members)
-    raise Refused(f"node {node_id} is not one of the members ({listed})")
+    raise RestoreRefused(f"node {node_id} is not one of the members ({listed})")
 
 
 def _removed(old_membership: Membership, members: Sequence[MemberRecord]) -> tuple[int, ...]:
     """Returns the nodes that were removed from the old cluster. The same nodes are removed from the
     new cluster. Otherwise a removed node whose disk still exists could return because of the
-    restore. Raises Refused if `members` contains one of them."""
+    restore. Raises RestoreRefused if `members` contains one of them."""
     for member in members:
         if member.node_id in (*old_membership.removed, *old_membership.leaving):
-            raise Refused(
+            raise RestoreRefused(
                 f"node {member.node_id} was removed from the cluster of the backup, and its disk "
                 "may still be somewhere; use another id"
             )
@@ -159,15 +159,15 @@ def _removed(old_membership: Membership, members: Sequence[MemberRecord]) -> tup
 def _new_header(
     old_header: SnapshotHeader, backup: Path, members: Sequence[MemberRecord], bump_revision: int
 ) -> SnapshotHeader:
-    """Returns the header of the restored state. Raises Refused if the members or numbers are not
-    valid."""
+    """Returns the header of the restored state. Raises RestoreRefused if the members or numbers are
+    not valid."""
     removed = _removed(membership_of(old_header.meta, backup), members)
     # The old cluster may have continued after the backup, so the index is increased like the
     # revision. Lease ids are derived from indexes, and no id may be used for two leases.
     index = old_header.meta.index + (bump_revision or BUMP_REVISION)
     revision = old_header.revision + bump_revision
     if max(index, revision) > REVISION_MAX:
-        raise Refused(
+        raise RestoreRefused(
             f"revision {old_header.revision} or index {old_header.meta.index} + "
             f"{bump_revision or BUMP_REVISION} does not fit 64 bits"
         )

@@ -24,7 +24,7 @@ from metastore.engines.rocksdb.records import RocksRecords, family_names
 from metastore.engines.rocksdb.snapshots import snapshot_name
 from metastore.engines.snapshots.snapshot_format import UNFINISHED, SnapshotHeader, verify
 from metastore.engines.state import State
-from metastore.node.offline.contents import Held, KeptSnapshot, Progress, ReadingFiles
+from metastore.node.offline.contents import KeptSnapshot, Progress, ReadingFiles, StoredState
 
 Shown: TypeAlias = tuple[str, str]
 """(the folder in which the database was opened, the real folder of the database)"""
@@ -44,7 +44,7 @@ def real_names(folders: Shown) -> Iterator[None]:
         raise kind(text) from error
 
 
-class UnwrittenDriver:
+class ReadOnlyBinding:
     """A Binding for recovery code that also repairs the database. Deleted ranges are hidden from
     later reads, and other repairs do nothing. So recovery has the same result as with repairs."""
 
@@ -145,7 +145,7 @@ def open_rocksdb(path: Path, progress: Progress) -> Iterator["RocksContents"]:
 class RocksContents:
     """Implements Contents."""
 
-    def __init__(self, path: Path, driver: UnwrittenDriver, progress: Progress) -> None:
+    def __init__(self, path: Path, driver: ReadOnlyBinding, progress: Progress) -> None:
         self._snapshots = path / "snapshots"
         self._driver = driver
         self._files = ReadingFiles(progress)
@@ -153,7 +153,7 @@ class RocksContents:
     def log(self) -> RecoveredLog:
         return RocksLog(self._driver).recover()
 
-    def stored(self) -> Held:
+    def stored(self) -> StoredState:
         return _read_state(self._driver)
 
     def snapshots(self) -> Iterator[KeptSnapshot]:
@@ -176,17 +176,17 @@ class RocksContents:
         return header
 
 
-def _read_state(driver: UnwrittenDriver) -> Held:
+def _read_state(driver: ReadOnlyBinding) -> StoredState:
     number = stored_generation(driver) if META in driver.families() else None
     if number is None:  # the first start was interrupted, and the next start begins again
-        return Held(SnapshotMeta(), State(RocksRecords(driver, family_names(1))))
+        return StoredState(SnapshotMeta(), State(RocksRecords(driver, family_names(1))))
     meta = Generations(driver).meta()
     _, state = open_state(driver, family_names(number), meta.live_keys, may_write=False)
-    return Held(meta.applied, state)
+    return StoredState(meta.applied, state)
 
 
 @contextmanager
-def _open_copy(database: Path) -> Iterator[UnwrittenDriver]:
+def _open_copy(database: Path) -> Iterator[ReadOnlyBinding]:
     if not database.is_dir():
         raise StorageDamaged(f"{database} is missing")
     parent = temporary_folder(database.parent)
@@ -201,7 +201,7 @@ def _open_copy(database: Path) -> Iterator[UnwrittenDriver]:
                 write_buffer_bytes=_BUFFERS_BYTES,
             )
         try:
-            yield UnwrittenDriver(driver, folders)
+            yield ReadOnlyBinding(driver, folders)
         finally:
             driver.close()
 

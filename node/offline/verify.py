@@ -7,7 +7,7 @@ If one part cannot be read, the other parts are still checked.
 from collections.abc import Callable, Iterator
 from enum import Enum
 from pathlib import Path
-from typing import NamedTuple, TypeAlias, cast
+from typing import NamedTuple, cast
 
 from metastore.engines.contract import DurableLog, RecoveredLog, SnapshotMeta, StorageDamaged
 from metastore.engines.records import KEY, LEASE, MOD, KeyValue, is_tombstone, mark_newest
@@ -16,7 +16,13 @@ from metastore.engines.snapshots.snapshot_format import verify as verify_snapsho
 from metastore.engines.state import State
 from metastore.engines.store import Store
 from metastore.node.member_record import MemberRecord, Membership, membership_of
-from metastore.node.offline.contents import Contents, Held, KeptSnapshot, Progress, ReadingFiles
+from metastore.node.offline.contents import (
+    Contents,
+    KeptSnapshot,
+    Progress,
+    ReadingFiles,
+    StoredState,
+)
 from metastore.node.offline.directory import (
     BAD,
     identity_of,
@@ -33,7 +39,7 @@ from metastore.node.storage.identity import DataDirectoryForeign, Identity
 from metastore.node.storage.recovery import recover
 
 
-class Verdict(Enum):
+class Integrity(Enum):
     """The result of a check, from best to worst."""
 
     SOUND = "sound"
@@ -42,13 +48,10 @@ class Verdict(Enum):
     DAMAGED = "damaged"
 
 
-class Finding(NamedTuple):
-    verdict: Verdict
+class CheckedPart(NamedTuple):
+    verdict: Integrity
     part: str  # "identity", "log", ...
     sentence: str  # with the file and the byte or index if something is wrong
-
-
-Findings: TypeAlias = Iterator[Finding]
 
 
 def verify_directory(
@@ -58,7 +61,7 @@ def verify_directory(
     cluster_id: int | None = None,
     node_id: int | None = None,
     is_quick: bool = False,
-) -> Findings:
+) -> Iterator[CheckedPart]:
     """Yields the findings for a data directory. `cluster_id` and `node_id` are the expected ids, or
     None if every id is right. With `is_quick`, only the identity and the log are checked, and not
     the snapshots and the state, which can be much larger.
@@ -69,11 +72,11 @@ def verify_directory(
         try:
             identity = identity_of(path)
         except DataDirectoryForeign as error:
-            yield Finding(Verdict.DAMAGED, "identity", str(error))
+            yield CheckedPart(Integrity.DAMAGED, "identity", str(error))
             return
         yield from _check_identity(identity, cluster_id, node_id)
         if not identity.has_log and not log_of(path, identity).exists():
-            yield Finding(Verdict.SOUND, "log", "nothing was ever written here")
+            yield CheckedPart(Integrity.SOUND, "log", "nothing was ever written here")
             return
         try:
             with open_contents(path, identity.engine, progress) as contents:
@@ -85,14 +88,14 @@ def verify_directory(
             yield _failure("database", error)
 
 
-def verify_file(path: Path, progress: Progress) -> Findings:
+def verify_file(path: Path, progress: Progress) -> Iterator[CheckedPart]:
     """Checks one file: a snapshot, a backup or an etcd snapshot."""
     try:
         if is_etcd_snapshot(path):
             check_hash(path, progress)
             header = check_snapshot(path, progress)
-            yield Finding(
-                Verdict.SOUND,
+            yield CheckedPart(
+                Integrity.SOUND,
                 "snapshot",
                 f"{path.name}: of an etcd, index {header.meta.index}, term {header.meta.term}, "
                 f"revision {header.revision}, compacted {header.compacted_revision}",
@@ -102,30 +105,36 @@ def verify_file(path: Path, progress: Progress) -> Findings:
     except BAD as error:
         yield _failure("snapshot", error)
         return
-    yield Finding(
-        Verdict.SOUND,
+    yield CheckedPart(
+        Integrity.SOUND,
         "snapshot",
         f"{path.name}: index {header.meta.index}, term {header.meta.term}, "
         f"revision {header.revision}, compacted {header.compacted_revision}",
     )
 
 
-def _check_identity(identity: Identity, cluster_id: int | None, node_id: int | None) -> Findings:
+def _check_identity(
+    identity: Identity, cluster_id: int | None, node_id: int | None
+) -> Iterator[CheckedPart]:
     for name, value, expected in (
         ("cluster_id", identity.cluster_id, cluster_id),
         ("node_id", identity.node_id, node_id),
     ):
         if expected is not None and expected != value:
-            yield Finding(Verdict.DAMAGED, "identity", f"belongs to {name} {value}, not {expected}")
-    yield Finding(
-        Verdict.SOUND,
+            yield CheckedPart(
+                Integrity.DAMAGED, "identity", f"belongs to {name} {value}, not {expected}"
+            )
+    yield CheckedPart(
+        Integrity.SOUND,
         "identity",
         f"node {identity.node_id} of cluster {identity.cluster_id}, engine {identity.engine}, "
         f"incarnation {identity.incarnation}",
     )
 
 
-def _check_contents(contents: Contents, identity: Identity, progress: Progress) -> Findings:
+def _check_contents(
+    contents: Contents, identity: Identity, progress: Progress
+) -> Iterator[CheckedPart]:
     log = None
     try:
         log = contents.log()
@@ -141,18 +150,20 @@ def _check_contents(contents: Contents, identity: Identity, progress: Progress) 
     state = None
     try:
         state = contents.stored()
-        yield Finding(Verdict.SOUND, "state", check_state(state, progress))
+        yield CheckedPart(Integrity.SOUND, "state", check_state(state, progress))
     except BAD as error:
         yield _failure("state", error)
     if log is not None and state is not None:
         yield from _check_together(log, state, saved, identity)
 
 
-def _check_log(log: RecoveredLog) -> Findings:
+def _check_log(log: RecoveredLog) -> Iterator[CheckedPart]:
     for warning in log.warnings:
         # _check_together reports a wrong commit index in more detail.
         if not warning.startswith("commit index"):
-            yield Finding(Verdict.WARNING, "log", warning.replace("cut a", "a start will cut a"))
+            yield CheckedPart(
+                Integrity.WARNING, "log", warning.replace("cut a", "a start will cut a")
+            )
     for entry in log.entries:
         if entry.type not in tuple(EntryType):
             raise StorageDamaged(f"entry {entry.index} is of the unknown type {entry.type}")
@@ -165,33 +176,33 @@ def _check_log(log: RecoveredLog) -> Findings:
     entries = f"{len(log.entries)} entries" + (
         f" ({log.entries[0].index} to {log.entries[-1].index})" if log.entries else ""
     )
-    yield Finding(
-        Verdict.SOUND,
+    yield CheckedPart(
+        Integrity.SOUND,
         "log",
         f"{entries} after snapshot {log.snapshot.index}; term {term}, voted for {voted_for}, "
         f"committed {commit}",
     )
 
 
-def _check_snapshot(snapshot: KeptSnapshot) -> tuple[Finding, SnapshotMeta]:
+def _check_snapshot(snapshot: KeptSnapshot) -> tuple[CheckedPart, SnapshotMeta]:
     try:
         header = snapshot.check()
         membership_of(header.meta, snapshot.path)
     except BAD as error:
         return _failure("snapshot", error), SnapshotMeta()
     sentence = f"{snapshot.path.name}: index {header.meta.index}, revision {header.revision}"
-    return Finding(Verdict.SOUND, "snapshot", sentence), header.meta
+    return CheckedPart(Integrity.SOUND, "snapshot", sentence), header.meta
 
 
 def _check_together(
-    log: RecoveredLog, state: Held, saved: SnapshotMeta, identity: Identity
-) -> Findings:
+    log: RecoveredLog, state: StoredState, saved: SnapshotMeta, identity: Identity
+) -> Iterator[CheckedPart]:
     """Checks log and state together, with the same code as the start of a node."""
     is_empty = not log.snapshot.index and not log.entries and not state.applied.index
     # The log of an initial member is never empty after its first start. A joining node gets its log
     # from the leader.
     if is_empty and (identity.joined or not identity.has_log):
-        yield Finding(Verdict.SOUND, "together", "nothing was ever written here")
+        yield CheckedPart(Integrity.SOUND, "together", "nothing was ever written here")
         return
     initial_members: tuple[MemberRecord, ...] | None = None if identity.joined else ()
     store = _StoreStandIn(state.applied, saved if saved.index else None)
@@ -203,37 +214,35 @@ def _check_together(
             has_log=identity.has_log,
         )
     except StorageDamaged as error:
-        yield Finding(Verdict.DAMAGED, "together", str(error))
+        yield CheckedPart(Integrity.DAMAGED, "together", str(error))
         return
-    if result.committed_once > (last_index := result.mirror.last_index()):
-        yield Finding(
-            Verdict.DAMAGED,
-            "log",
-            f"entries {last_index + 1} to {result.committed_once} were committed and are missing",
-        )
+    committed, last_index = result.durable_commit_index, result.mirror.last_index()
+    if committed > last_index:
+        sentence = f"entries {last_index + 1} to {committed} were committed and are missing"
+        yield CheckedPart(Integrity.DAMAGED, "log", sentence)
     yield from _check_members(result.membership, identity.node_id)
     sentence = f"log and state fit: state at {result.last_applied}, log to {last_index}"
-    yield Finding(Verdict.SOUND, "together", sentence)
+    yield CheckedPart(Integrity.SOUND, "together", sentence)
 
 
-def _check_members(membership: Membership, node_id: int) -> Findings:
+def _check_members(membership: Membership, node_id: int) -> Iterator[CheckedPart]:
     if node_id in membership.removed:
         sentence = f"node {node_id} was removed from the cluster"
-        yield Finding(Verdict.WARNING, "members", sentence)
+        yield CheckedPart(Integrity.WARNING, "members", sentence)
     elif node_id not in membership.active_ids:
         sentence = f"node {node_id} is not a member of the configuration in its log"
-        yield Finding(Verdict.WARNING, "members", sentence)
+        yield CheckedPart(Integrity.WARNING, "members", sentence)
     members = (
         f"{member.node_id} ({member.role}, {membership.state_of(member)})"
         for member in membership.members
     )
     sentence = f"as of index {membership.index}: {', '.join(members) or 'none is known'}"
-    yield Finding(Verdict.SOUND, "members", sentence)
+    yield CheckedPart(Integrity.SOUND, "members", sentence)
 
 
-def _failure(part: str, error: BaseException) -> Finding:
-    verdict = Verdict.DAMAGED if is_damage(error) else Verdict.UNREAD
-    return Finding(verdict, part, text_of(error))
+def _failure(part: str, error: BaseException) -> CheckedPart:
+    verdict = Integrity.DAMAGED if is_damage(error) else Integrity.UNREAD
+    return CheckedPart(verdict, part, text_of(error))
 
 
 class _LogStandIn:
@@ -272,7 +281,7 @@ class _StoreStandIn:
 _PROGRESS_KEYS = 1000  # number of keys between two progress reports
 
 
-def check_state(stored: Held, progress: Progress) -> str:
+def check_state(stored: StoredState, progress: Progress) -> str:
     """Returns a sentence that describes the state. The sentence contains a hash, which is equal on
     all nodes with the same state. Raises StorageDamaged with the key and the revision if the state
     is not consistent."""

@@ -19,7 +19,7 @@ class ReadOnly(Enum):
     LEASE = "lease-based"  # relies on the leader lease; needs check_quorum and bounded clock drift
 
 
-class Chance(Protocol):
+class RandomSource(Protocol):
     """The part of random.Random that the core uses. The caller provides the generator, so that the
     same seed always produces the same run."""
 
@@ -35,7 +35,7 @@ class RaftConfig:
     election_timeout_ticks: int
     heartbeat_ticks: int
     storage: LogReader
-    random: Chance
+    random: RandomSource
     applied: int = 0  # last index that the state machine has already applied
     async_storage_writes: bool = False
     max_append_bytes: int = NO_LIMIT  # limit for one AppendEntries; one entry is always allowed

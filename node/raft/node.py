@@ -283,12 +283,12 @@ class RaftCore:
         NO_NODE if no transfer is in progress, for example because the transfer timed out."""
         return self.raft.transfer_target
 
-    def stand_back(self, wanted: bool) -> None:
-        """Sets whether this node must start no elections, for example because its data are wrong.
+    def set_may_lead(self, may_lead: bool) -> None:
+        """Sets whether this node may start elections. A node with wrong data must not.
 
         The node still votes and acknowledges entries. If the node is already the leader, it remains
         leader until another node is elected."""
-        self.raft.stands_back = wanted
+        self.raft.may_lead = may_lead
 
     def set_witnesses(self, node_ids: frozenset[int]) -> None:
         """Sets which nodes are witnesses, which store log entries without their data.

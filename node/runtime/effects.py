@@ -103,7 +103,7 @@ class Effects:
         self._core = core
         self._store = store
         self._mirror = mirror = recovered.mirror
-        self._committed_once = recovered.committed_once  # see voting_rules.py
+        self._durable_commit_index = recovered.durable_commit_index  # see voting_rules.py
         self._disk = disk
         self._outbox = outbox
         self._snapshots = snapshots
@@ -209,7 +209,7 @@ class Effects:
         if state is not message.hard_state:
             message = replace(message, hard_state=state)
         self._unreported_count += 1
-        self._disk.submit(Append(message, meta, self._committed_once))
+        self._disk.submit(Append(message, meta, self._durable_commit_index))
 
     def _promises_nothing(self, message: StorageAppend) -> bool:
         """Returns whether the message has no entry, no snapshot and no new term or vote.
@@ -327,7 +327,7 @@ class Effects:
         self._unwritten = None
         self._unreported_count += 1
         message = StorageAppend(hard_state=self._latest)
-        self._disk.submit(Append(message, None, self._committed_once, must_last=True))
+        self._disk.submit(Append(message, None, self._durable_commit_index, must_last=True))
 
     def compact(self, meta: SnapshotMeta) -> None:
         self._disk.submit(Compact(meta))

@@ -14,7 +14,7 @@ from metastore.engines.files import Files
 from metastore.node.access.node_keys import NodeSecurity
 from metastore.node.membership.registration_frames import Application
 from metastore.node.monitoring.status_board import StatusBoard, SyncLatencies
-from metastore.node.raft.config import Chance
+from metastore.node.raft.config import RandomSource
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.disk import Append, Compact, Report
 from metastore.node.storage.identity import Identity
@@ -147,7 +147,7 @@ class AllSockets(Protocol):
 class Environment(Protocol):
     """The environment of one node, from its construction until it has stopped."""
 
-    chance: Chance
+    chance: RandomSource
     files: Files  # for all files that do not belong to the engine
 
     def clock(self) -> float:

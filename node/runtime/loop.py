@@ -19,7 +19,7 @@ from metastore.node.exit_codes import ExitCode
 from metastore.node.forwarding import frames
 from metastore.node.membership import follower_reports
 from metastore.node.membership.enrollment import Enrolled
-from metastore.node.membership.registration import Asked, RefusedForGood
+from metastore.node.membership.registration import Asked, PermanentRefusal
 from metastore.node.membership.registration_frames import Registered
 from metastore.node.raft.messages import HeartbeatReply, InstallSnapshot
 from metastore.node.raft.model import RaftError, Role
@@ -348,7 +348,7 @@ class NodeLoop:
             case Asked(refusal, reasons):
                 node.readiness.refused_for = reasons
                 node.lone_voter.on_asked(refusal)
-            case RefusedForGood(error):
+            case PermanentRefusal(error):
                 if isinstance(error, RemovedByRecovery):
                     log = node.core.raft.log
                     error.compare(log.last_index, log.last_term, log.commit_index)

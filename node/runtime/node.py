@@ -335,7 +335,7 @@ class Node:
     def _make_rules(self, identity: Identity) -> None:
         """Creates the rules that restrict the votes of this node."""
         settings, core = self.settings, self.core
-        self.lost_tail = LostTail(core, self.recovered.committed_once)
+        self.lost_tail = LostTail(core, self.recovered.durable_commit_index)
         self.lone_voter = LoneVoter(
             core, bool(settings.join) or self.address_book.has_unknown_hints
         )

@@ -117,7 +117,7 @@ def _symptoms(node: Node, need_snapshot: Container[int]) -> Symptoms:
         unsent_snapshots=[one for one in health.unsent() if one[0] in need_snapshot],
         duplicates=peers.duplicates,
         lossy=sorted(health.lossy),
-        lost_index=node.lost_tail.committed_once if node.lost_tail.is_missing else 0,
+        lost_index=node.lost_tail.durable_commit_index if node.lost_tail.is_missing else 0,
         without_address=() if node.core.leader_id else node.address_book.without_address(),
         listed_count=listed_count if listed_count < len(membership.configuration.voters) else 0,
         has_unknown_members=len(membership.members) == 1 and node.address_book.has_unknown_hints,

@@ -24,7 +24,7 @@ from metastore.node.access.node_keys import HandshakeAuthenticator, NodeSecurity
 from metastore.node.membership.registration import Registrar
 from metastore.node.membership.registration_frames import Application
 from metastore.node.monitoring.status_board import StatusBoard
-from metastore.node.raft.config import Chance
+from metastore.node.raft.config import RandomSource
 from metastore.node.runtime.environment import Inbox, Prepare
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.disk import DiskThread, Report
@@ -203,7 +203,7 @@ class SystemEnvironment:
     """Implements environment.Environment for one node."""
 
     def __init__(self) -> None:
-        self.chance: Chance = SystemRandom()
+        self.chance: RandomSource = SystemRandom()
         self.files = Files()
         self.clock = time.monotonic
         self.boottime_clock = clock.now

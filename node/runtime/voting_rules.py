@@ -59,11 +59,11 @@ class LostTail:
     takes no part in elections until a leader has sent the missing entries. A sole voter has no
     leader to follow, so it continues with the remaining entries.
 
-    `committed_once` is the highest commit index that was ever durable on this node."""
+    `durable_commit_index` is the highest commit index that was ever durable on this node."""
 
-    def __init__(self, core: RaftCore, committed_once: int) -> None:
+    def __init__(self, core: RaftCore, durable_commit_index: int) -> None:
         self._core = core
-        self.committed_once = committed_once
+        self.durable_commit_index = durable_commit_index
 
     @property
     def is_missing(self) -> bool:
@@ -72,7 +72,7 @@ class LostTail:
         The result becomes False permanently when the core has committed the entries that a leader
         sent."""
         core = self._core
-        if core.commit_index >= self.committed_once:
+        if core.commit_index >= self.durable_commit_index:
             return False
         return core.raft.configuration.all_voters != {core.id}
 

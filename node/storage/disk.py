@@ -24,12 +24,12 @@ class Append:
     """A job that writes the entries, the hard state and the snapshot metadata of `message` to the
     log.
 
-    `committed_once` is a commit index that must stay on disk, even if the log ends before this
-    index. `must_last` forces a sync, even if the message contains only a new commit index."""
+    `durable_commit_index` is a commit index that must stay on disk, even if the log ends before
+    this index. `must_last` forces a sync, even if the message contains only a new commit index."""
 
     message: StorageAppend
     snapshot: SnapshotMeta | None = None
-    committed_once: int = 0
+    durable_commit_index: int = 0
     must_last: bool = False
 
 
@@ -105,7 +105,7 @@ class DiskWriter:
         message, state = job.message, job.message.hard_state
         hard_state = None
         if state is not None:
-            commit_index = max(state.commit_index, job.committed_once)
+            commit_index = max(state.commit_index, job.durable_commit_index)
             hard_state = (state.term, state.voted_for, commit_index)
             # No response depends on the commit index, so a new commit index alone usually needs no
             # sync.

@@ -74,16 +74,16 @@ class Recovered:
     """The recovered state of a node.
 
     `membership` is the member list after the last applied entry. `bootstrap` is the bootstrap of
-    the cluster after the last committed entry, or None if the node has no log. `committed_once` is
-    the highest commit index that was ever durable on this node. If this index is higher than the
-    last entry, the node has lost entries that it may have acknowledged (LostTail in
-    voting_rules.py)."""
+    the cluster after the last committed entry, or None if the node has no log.
+    `durable_commit_index` is the highest commit index that was ever durable on this node. If this
+    index is higher than the last entry, the node has lost entries that it may have acknowledged
+    (LostTail in voting_rules.py)."""
 
     mirror: LogMirror
     last_applied: int
     membership: Membership
     warnings: Sequence[str]
-    committed_once: int = 0
+    durable_commit_index: int = 0
     bootstrap: BootstrapId | None = None
 
 
@@ -141,13 +141,13 @@ def recover(
     membership = _membership(store.applied)
     mirror = _make_mirror(base, entries, membership)
     committed_index = max(store.last_applied, _committed_change(entries))
-    hard_state, committed_once = _hard_state(log, base, mirror.last_index(), committed_index)
+    hard_state, durable_commit_index = _hard_state(log, base, mirror.last_index(), committed_index)
     mirror.set_hard_state(hard_state)
     last_applied, warnings = store.last_applied, log.warnings
     bootstrap = _bootstrap(
         membership, entries, range(last_applied + 1, hard_state.commit_index + 1)
     )
-    return Recovered(mirror, last_applied, membership, warnings, committed_once, bootstrap)
+    return Recovered(mirror, last_applied, membership, warnings, durable_commit_index, bootstrap)
 
 
 def _bootstrap(membership: Membership, entries: Sequence[Entry], unapplied: range) -> BootstrapId:
@@ -202,7 +202,7 @@ def _hard_state(
         term, voted_for = base.term, NO_NODE
     commit = max(commit, committed_index)
     hard_state = HardState(term, voted_for, min(commit, last_index))
-    return hard_state, max(commit, log.committed_once)
+    return hard_state, max(commit, log.durable_commit_index)
 
 
 def _committed_change(entries: Sequence[Entry]) -> int:

@@ -13,7 +13,7 @@ from hardware.open_directories import copy_open_directory
 from metastore.engines.contract import LogRecord
 from metastore.node.member_record import MemberRecord
 from metastore.node.offline.restore import opened_engine
-from metastore.node.offline.verify import Finding, Verdict, verify_directory
+from metastore.node.offline.verify import CheckedPart, Integrity, verify_directory
 from metastore.node.storage.identity import open_data_directory
 from metastore.node.storage.recovery import recover
 from metastore.node.tests.bootstrap import initial_members
@@ -129,10 +129,10 @@ def make_unreadable(file: Path) -> None:
     file.symlink_to("/proc/self/mem")
 
 
-def findings(path: Path, **wanted: int) -> list[Finding]:
+def findings(path: Path, **wanted: int) -> list[CheckedPart]:
     return list(verify_directory(path, quiet, **wanted))
 
 
 def damages(path: Path) -> list[tuple[str, str]]:
     found = findings(path)
-    return [(f.part, f.sentence) for f in found if f.verdict is Verdict.DAMAGED]
+    return [(f.part, f.sentence) for f in found if f.verdict is Integrity.DAMAGED]

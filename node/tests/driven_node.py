@@ -65,7 +65,7 @@ class Disk:
                 state = job.message.hard_state
                 hard = None
                 if state:
-                    commit_index = max(state.commit_index, job.committed_once)
+                    commit_index = max(state.commit_index, job.durable_commit_index)
                     hard = (state.term, state.voted_for, commit_index)
                 self.log.append(job.message.entries, hard, job.snapshot)
                 done.append(job.message)

@@ -9,7 +9,7 @@ from pathlib import Path
 from metastore.engines.contract import LogRecord
 from metastore.engines.store import Store
 from metastore.node.member_record import MemberRecord, encode_edits
-from metastore.node.offline.recover import INDEX_MARGIN, Done, Plan, open_recovery
+from metastore.node.offline.recover import INDEX_MARGIN, RecoveryPlan, RecoveryResult, open_recovery
 from metastore.node.offline.restore import opened_engine
 from metastore.node.raft.model import Change, ChangeType, ConfigurationChange, EntryType
 from metastore.node.storage.identity import open_data_directory, read_identity
@@ -53,7 +53,9 @@ def append(path: Path, entries: Sequence[LogRecord], commit: int = LAST_INDEX) -
         log.sync()
 
 
-def run(path: Path, node_id: int = NODE_ID, *, is_forced: bool = False) -> tuple[Plan, Done]:
+def run(
+    path: Path, node_id: int = NODE_ID, *, is_forced: bool = False
+) -> tuple[RecoveryPlan, RecoveryResult]:
     with open_recovery(path, node_id, quiet, is_forced=is_forced) as recovery:
         return recovery.plan, recovery.carry_out()
 

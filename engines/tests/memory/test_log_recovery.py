@@ -104,7 +104,7 @@ def test_a_commit_index_is_never_durable_before_the_entries_up_to_this_index(
         log = WriteAheadLog(tmp_path)
         found = log.recover()
         log.close()
-        message, base = found.committed_once, found.snapshot.index
+        message, base = found.durable_commit_index, found.snapshot.index
         assert message <= base + len(found.entries), end
         assert all(one in committed for one in found.entries if one.index <= message), end
     assert found.hard_state == (2, 0, 4)

@@ -77,7 +77,7 @@ def test_what_was_appended_is_recovered_with_its_hard_state_and_snapshot(
         log.compact(SNAPSHOT)
         log.sync()
     found = reopened(tmp_path, name)
-    assert found == RecoveredLog((1, 2, 4), SNAPSHOT, tuple(entries(4, 6)), committed_once=4)
+    assert found == RecoveredLog((1, 2, 4), SNAPSHOT, tuple(entries(4, 6)), durable_commit_index=4)
 
 
 def test_overwriting_an_entry_removes_all_later_entries_in_the_same_batch(tmp_path: Path) -> None:
@@ -109,7 +109,9 @@ def test_a_snapshot_that_conflicts_with_the_log_removes_all_old_entries(tmp_path
         assert log.size_bytes() == 2 * (8 + 4 + 12 + len(b"value 6"))
         watched.batches.clear()
     found = reopened(tmp_path)
-    assert found == RecoveredLog((4, 0, 5), other, tuple(entries(6, 7, term=4)), committed_once=5)
+    assert found == RecoveredLog(
+        (4, 0, 5), other, tuple(entries(6, 7, term=4)), durable_commit_index=5
+    )
 
 
 def test_a_matching_snapshot_keeps_later_entries_and_an_older_one_changes_nothing(
@@ -137,7 +139,9 @@ def test_recovery_removes_the_old_entries_left_by_an_interrupted_compaction(
             log.compact(SNAPSHOT)
     with opened(tmp_path) as binding:
         _, found = recovered(binding)
-        assert found == RecoveredLog((1, 0, 3), SNAPSHOT, tuple(entries(4, 6)), committed_once=3)
+        assert found == RecoveredLog(
+            (1, 0, 3), SNAPSHOT, tuple(entries(4, 6)), durable_commit_index=3
+        )
         assert len(list(binding.iterate(LOG, b"", None))) == 3
 
 
@@ -160,7 +164,7 @@ def test_a_commit_index_beyond_the_end_of_the_log_is_lowered_with_a_warning(tmp_
         log.append(entries(1, 2), (1, 0, 9), None)
     found = reopened(tmp_path)
     assert found.hard_state == (1, 0, 2)
-    assert found.committed_once == 9, "entries 3 to 9 were committed, though they are gone"
+    assert found.durable_commit_index == 9, "entries 3 to 9 were committed, though they are gone"
     assert "commit index 9" in found.warnings[0]
 
 

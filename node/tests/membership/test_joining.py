@@ -220,7 +220,7 @@ def test_a_node_that_joins_gets_the_leaders_snapshot_and_then_its_entries(
     hand_over_snapshot(alone, joiner)
     assert joiner.store.last_applied == alone.store.last_applied
     assert joiner.membership == alone.membership
-    assert joiner.core.status().configuration.learners == {4}
+    assert joiner.core.raft.configuration.learners == {4}
     for message in joiner.sent():
         alone.step(message)
     ask(alone, 2, put(2))

@@ -62,7 +62,7 @@ def test_an_entry_that_cannot_be_applied_changes_nothing() -> None:
     encoded = server.manager.on_entry(Entry(1, 9, EntryType.CONFIGURATION, data))
     assert encoded == bootstrapped(record(1)).encode()
     assert (server.manager.membership, server.changes) == (bootstrapped(record(1)), [])
-    assert server.core.status().configuration.voters == {1}
+    assert server.core.raft.configuration.voters == {1}
 
 
 def test_each_applied_change_is_logged_with_the_members_and_voters_after_it() -> None:

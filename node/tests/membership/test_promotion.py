@@ -200,7 +200,7 @@ def unfit(cluster: MemberCluster, *node_ids: int) -> None:
     """Marks nodes as unfit on all servers."""
     for server in cluster.servers.values():
         cluster.manager(server.id)._promotion._unfit = lambda: node_ids
-        server.core.stand_back(server.id in node_ids)
+        server.core.set_may_lead(server.id not in node_ids)
 
 
 def test_an_unfit_leader_transfers_its_leadership_to_a_fit_node() -> None:

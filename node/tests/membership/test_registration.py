@@ -57,7 +57,7 @@ def test_the_leader_is_found_through_a_refusal_that_names_it(node: Any, asking: 
 def test_registration_waits_for_a_node_to_answer_and_logs_the_reason_once(
     node: Any, asking: Any, log: Recorder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for name in ("PATIENCE_S", "PATIENCE_S_MAX"):
+    for name in ("TIMEOUT_S", "TIMEOUT_S_MAX"):
         monkeypatch.setattr(registration, name, 0.02)
     later, rounds = free_address(), SimpleQueue[None]()
     asked = asking([])
@@ -72,7 +72,7 @@ def test_registration_waits_for_a_node_to_answer_and_logs_the_reason_once(
         rounds.get(timeout=REPORT_S)
     assert log.reasons.get(timeout=REPORT_S) == f"nobody answers at {shown(later)}"
     assert log.reasons.empty()
-    monkeypatch.setattr(registration, "PATIENCE_S_MAX", 2.0)
+    monkeypatch.setattr(registration, "TIMEOUT_S_MAX", 2.0)
     node(1, later)
     assert isinstance(asked.reports.get(timeout=REPORT_S), Registered)
 

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from metastore.node.membership import registration
-from metastore.node.membership.registration import RefusedForGood, Registered
+from metastore.node.membership.registration import PermanentRefusal, Registered
 from metastore.node.storage.identity import (
     JoinRefused,
     LostData,
@@ -29,7 +29,7 @@ from metastore.transport.protocol.member_ops import LOST_DATA, OTHER_BOOTSTRAP, 
 
 
 def error_of(report: object) -> Exception:
-    assert isinstance(report, RefusedForGood)
+    assert isinstance(report, PermanentRefusal)
     return report.error
 
 
@@ -153,7 +153,7 @@ def test_an_address_of_another_cluster_is_skipped(node: Any, asking: Any) -> Non
 def test_registration_continues_if_one_address_is_foreign_and_another_does_not_answer(
     node: Any, asking: Any, log: Recorder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(registration, "PATIENCE_S", 1.0)  # the stranger must answer in time
+    monkeypatch.setattr(registration, "TIMEOUT_S", 1.0)  # the stranger must answer in time
     stranger, later = node(1), free_address()
     stranger.greeting = failed(ErrorCode.WRONG_CLUSTER, "this is cluster 8")
     asked = asking([stranger.address, later])
@@ -170,7 +170,7 @@ def test_registration_continues_if_one_address_is_foreign_and_another_does_not_a
 def test_a_node_that_sends_garbage_is_skipped(
     node: Any, asking: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(registration, "PATIENCE_S", 0.1)
+    monkeypatch.setattr(registration, "TIMEOUT_S", 0.1)
     foolish, leader = node(1), node(2)
     foolish.greeting = lambda id: b"\xff" * 40
     assert isinstance(asking([foolish.address, leader.address]).answer(), Registered)
@@ -179,7 +179,7 @@ def test_a_node_that_sends_garbage_is_skipped(
 def test_a_reply_with_another_request_id_is_ignored(
     node: Any, asking: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(registration, "PATIENCE_S", 0.1)
+    monkeypatch.setattr(registration, "TIMEOUT_S", 0.1)
     confused, leader = node(1), node(2)
     confused.greeting = lambda id: confused.welcome(id + 1000)
     asked = asking([confused.address, leader.address])

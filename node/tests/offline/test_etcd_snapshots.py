@@ -28,7 +28,7 @@ from metastore.node.offline.etcd.export import export_snapshot
 from metastore.node.offline.etcd.messages import encode
 from metastore.node.offline.etcd.snapshot_file import check_hash
 from metastore.node.offline.restore import BUMP_REVISION, opened_engine
-from metastore.node.offline.verify import Verdict, verify_directory
+from metastore.node.offline.verify import Integrity, verify_directory
 from metastore.node.storage.identity import open_data_directory
 from metastore.node.tests import etcd_snapshots as etcd
 from metastore.node.tests.data_directories import (
@@ -208,7 +208,7 @@ def test_restored_keys_keep_their_revisions_versions_history_and_leases(
         )
         assert (left_s, granted_s, keys) == (100, 100, (b"b",))
     sound = {finding.verdict for finding in verify_directory(tmp_path / "new", quiet)}
-    assert sound == {Verdict.SOUND}
+    assert sound == {Integrity.SOUND}
     assert not list((tmp_path / "new").glob("*.state"))
 
 
@@ -257,7 +257,7 @@ def test_a_key_whose_lease_is_missing_is_restored_without_a_lease(tmp_path: Path
         ((_, _, items, _, _),) = ask(store, schema.range_(b"b"))
         assert items == ((b"b", b"2", 7, 7, 1, 0),)
     assert {finding.verdict for finding in verify_directory(tmp_path / "new", quiet)} == {
-        Verdict.SOUND
+        Integrity.SOUND
     }
 
 

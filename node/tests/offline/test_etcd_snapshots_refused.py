@@ -10,15 +10,15 @@ from metastore.node.offline.etcd import adoption, buckets
 from metastore.node.offline.etcd.bolt import BoltWriter
 from metastore.node.offline.etcd.messages import encode
 from metastore.node.offline.etcd.snapshot_file import is_etcd_snapshot
-from metastore.node.offline.restore import Refused
-from metastore.node.offline.verify import Verdict, verify_file
+from metastore.node.offline.restore import RestoreRefused
+from metastore.node.offline.verify import Integrity, verify_file
 from metastore.node.tests import etcd_snapshots as etcd
 from metastore.node.tests.data_directories import make_backup, quiet
 from metastore.node.tests.etcd_snapshots import KEYS, make
 
 
 def refused(snapshot: Path, tmp_path: Path, **options: Any) -> str:
-    with pytest.raises((StorageDamaged, Refused)) as caught:
+    with pytest.raises((StorageDamaged, RestoreRefused)) as caught:
         make(snapshot, tmp_path / "new", **options)
     left = tmp_path / "new"
     assert not left.exists() or {path.name for path in left.iterdir()} <= {"lock"}
@@ -32,7 +32,7 @@ def test_an_etcd_snapshot_with_a_wrong_hash_is_refused(tmp_path: Path) -> None:
     snapshot.write_bytes(data)
     assert "SHA-256" in refused(snapshot, tmp_path)
     (finding,) = verify_file(snapshot, quiet)
-    assert finding.verdict is Verdict.DAMAGED
+    assert finding.verdict is Integrity.DAMAGED
 
 
 def test_a_truncated_etcd_snapshot_is_refused(tmp_path: Path) -> None:
@@ -74,7 +74,7 @@ def test_an_etcd_snapshot_with_invalid_records_is_refused_with_the_reason(
     assert problem in refused(snapshot, tmp_path)
     assert str(snapshot) in refused(snapshot, tmp_path)
     (finding,) = verify_file(snapshot, quiet)
-    assert finding.verdict is Verdict.DAMAGED
+    assert finding.verdict is Integrity.DAMAGED
 
 
 def test_a_bbolt_database_of_another_program_is_refused(tmp_path: Path) -> None:
@@ -109,5 +109,5 @@ def test_only_files_with_a_bbolt_header_are_recognized_as_etcd_snapshots(tmp_pat
     snapshot.write_bytes(bytes(4096) + snapshot.read_bytes()[4096:])  # one meta page is enough
     assert is_etcd_snapshot(snapshot)
     (finding,) = verify_file(etcd.write(tmp_path / "other", KEYS), quiet)
-    assert finding.verdict is Verdict.SOUND
+    assert finding.verdict is Integrity.SOUND
     assert "revision 7" in finding.sentence

@@ -8,12 +8,12 @@ from contextlib import contextmanager
 import zmq
 
 from metastore.node.member_record import MemberRecord
-from metastore.node.offline.liveness import Answer, Sign, ask, still_running
+from metastore.node.offline.liveness import Liveness, ProbedMember, ask, still_running
 from metastore.transport.protocol import envelope
 from metastore.transport.protocol.member_ops import Role
 
 CLUSTER_ID = 5
-PATIENCE_S = 0.4
+TIMEOUT_S = 0.4
 
 
 def member(node_id: int, client: str) -> MemberRecord:
@@ -53,7 +53,10 @@ def listening() -> Iterator[str]:
 def test_nodes_with_and_without_a_leader_are_distinguished() -> None:
     with node(3) as led, node(0) as alone:
         asked = [member(2, led), member(3, alone)]
-        assert ask(asked, CLUSTER_ID, 5) == [Answer(2, led, Sign.LED), Answer(3, alone, Sign.ALONE)]
+        assert ask(asked, CLUSTER_ID, 5) == [
+            ProbedMember(2, led, Liveness.LED),
+            ProbedMember(3, alone, Liveness.ALONE),
+        ]
 
 
 def test_a_closed_port_a_silent_listener_and_a_missing_address_are_distinguished() -> None:
@@ -62,13 +65,13 @@ def test_a_closed_port_a_silent_listener_and_a_missing_address_are_distinguished
         with socket.create_server(("127.0.0.1", 0)) as server:
             free = f"tcp://127.0.0.1:{server.getsockname()[1]}"
         asked = [member(3, free), member(4, address), gone]
-        signs = [answer.sign for answer in ask(asked, CLUSTER_ID, PATIENCE_S)]
-        assert signs == [Sign.NONE, Sign.UNCLEAR, Sign.NOT_ASKED]
+        signs = [answer.sign for answer in ask(asked, CLUSTER_ID, TIMEOUT_S)]
+        assert signs == [Liveness.NONE, Liveness.UNCLEAR, Liveness.NOT_ASKED]
 
 
 def test_members_without_a_leader_count_as_running_if_they_can_elect_one() -> None:
-    alone = [Answer(node_id, "", Sign.ALONE) for node_id in (2, 3)]
+    alone = [ProbedMember(node_id, "", Liveness.ALONE) for node_id in (2, 3)]
     assert still_running(alone, 3) == [2, 3]
     assert still_running(alone, 5) == []
-    assert still_running([*alone, Answer(4, "", Sign.LED)], 5) == [4]
-    assert still_running([Answer(2, "", Sign.NONE), alone[1]], 3) == []
+    assert still_running([*alone, ProbedMember(4, "", Liveness.LED)], 5) == [4]
+    assert still_running([ProbedMember(2, "", Liveness.NONE), alone[1]], 3) == []

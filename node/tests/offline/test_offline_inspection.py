@@ -10,7 +10,7 @@ from metastore.engines.memory.wal import WriteAheadLog
 from metastore.node.member_record import MemberRecord, encode_edits
 from metastore.node.offline.inspection import (
     BYTES_SHOWN_MAX,
-    Wanted,
+    Selection,
     in_words,
     inspect_directory,
     requests_of,
@@ -35,7 +35,7 @@ engines = pytest.mark.parametrize("engine", ENGINES)
 
 def pieces(path: Path, **wanted: Any) -> dict[str, list[dict[str, Any]]]:
     found: dict[str, list[dict[str, Any]]] = {}
-    for kind, fields in inspect_directory(path, Wanted(**wanted), quiet):
+    for kind, fields in inspect_directory(path, Selection(**wanted), quiet):
         found.setdefault(kind, []).append(fields)
     return found
 

@@ -13,7 +13,7 @@ from metastore.base.system import short_path
 from metastore.engines.contract import LogRecord
 from metastore.node.etcd_gateway import TEMPORARY_FOLDER
 from metastore.node.member_record import Membership, encode_edits
-from metastore.node.offline.recover import INDEX_MARGIN, Refused, open_recovery
+from metastore.node.offline.recover import INDEX_MARGIN, RecoveryRefused, open_recovery
 from metastore.node.offline.restore import opened_engine
 from metastore.node.raft.model import (
     Change,
@@ -58,7 +58,7 @@ engines = pytest.mark.parametrize("engine", ENGINES)
 
 
 def refused(path: Path, node_id: int = NODE_ID, **options: bool) -> str:
-    with pytest.raises(Refused) as refusal:
+    with pytest.raises(RecoveryRefused) as refusal:
         run(path, node_id, **options)
     assert not list(path.glob("before-recovery-*"))
     return str(refusal.value)
@@ -177,7 +177,7 @@ def test_the_recovery_plan_names_lost_entries_and_their_indexes_are_not_used_aga
         assert recovery.plan.after.index == LAST_INDEX + 40 + INDEX_MARGIN
         recovery.carry_out()
     with started(path, "memory") as (_, found):
-        assert found.committed_once == found.mirror.last_index()
+        assert found.durable_commit_index == found.mirror.last_index()
 
 
 def test_a_recovered_cluster_that_loses_its_quorum_can_be_recovered_again(tmp_path: Path) -> None:

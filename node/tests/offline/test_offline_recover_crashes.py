@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from metastore.node.offline import recover as recover_module
-from metastore.node.offline.recover import EndMissing
+from metastore.node.offline.recover import RecoveryUnfinished
 from metastore.node.offline.restore import opened_engine
 from metastore.node.tests.data_directories import (
     CONTENTS,
@@ -68,7 +68,7 @@ def test_a_recovery_that_crashes_after_installing_the_new_state_takes_effect(
 ) -> None:
     path = make(tmp_path / "data", engine)
     crashing_at(monkeypatch, "after")
-    with pytest.raises(EndMissing, match="node 1 IS recovered") as reported:
+    with pytest.raises(RecoveryUnfinished, match="node 1 IS recovered") as reported:
         run(path)
     (kept,) = path.glob("before-recovery-*")
     assert f"the directory as it was: {kept};" in str(reported.value)

@@ -18,13 +18,13 @@ from metastore.engines.snapshots.snapshot_format import SnapshotReader, write_sn
 from metastore.engines.store import Store
 from metastore.node.offline.restore import (
     BUMP_REVISION,
-    Refused,
     Restored,
+    RestoreRefused,
     new_identity,
     opened_engine,
     restore,
 )
-from metastore.node.offline.verify import Verdict, verify_directory
+from metastore.node.offline.verify import Integrity, verify_directory
 from metastore.node.storage.identity import DataDirectoryForeign, open_data_directory, read_identity
 from metastore.node.storage.recovery import recover
 from metastore.node.tests.bootstrap import initial_members
@@ -170,7 +170,7 @@ def test_every_member_gets_the_same_state_whatever_its_engine(backup: Path, tmp_
             path = tmp_path / f"{engine}-{node_id}"
             make(backup, path, engine, node_id)
             found = list(verify_directory(path, quiet, cluster_id=NEW_CLUSTER, node_id=node_id))
-            assert {finding.verdict for finding in found} == {Verdict.SOUND}
+            assert {finding.verdict for finding in found} == {Integrity.SOUND}
             message.append([finding.sentence for finding in found if finding.part == "state"])
     assert len(message) == 6
     assert all(one == message[0] for one in message)
@@ -237,7 +237,7 @@ def test_a_backup_that_is_cut_short_is_refused(backup: Path, tmp_path: Path) -> 
 
 
 def test_a_revision_beyond_64_bits_is_refused(backup: Path, tmp_path: Path) -> None:
-    with pytest.raises(Refused, match="does not fit 64 bits"):
+    with pytest.raises(RestoreRefused, match="does not fit 64 bits"):
         make(backup, tmp_path / "new", bump_revision=(1 << 63) - REVISION)
 
 

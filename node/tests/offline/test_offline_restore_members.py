@@ -12,12 +12,12 @@ from metastore.engines.snapshots.snapshot_format import SnapshotReader, write_sn
 from metastore.node.member_record import MemberRecord, Membership, first_membership
 from metastore.node.offline.restore import (
     BUMP_REVISION,
-    Refused,
+    RestoreRefused,
     new_identity,
     opened_engine,
     restore,
 )
-from metastore.node.offline.verify import Verdict, verify_directory
+from metastore.node.offline.verify import Integrity, verify_directory
 from metastore.node.raft.model import ConfigurationState
 from metastore.node.storage.identity import open_data_directory
 from metastore.node.storage.recovery import recover
@@ -102,7 +102,7 @@ def test_a_member_of_the_restored_cluster_cannot_use_the_id_of_a_removed_member(
 ) -> None:
     old = replace(bootstrapped_by(1, 2), removed=(3,))
     used = with_members(backup, tmp_path / "used", old)
-    with pytest.raises(Refused, match=r"node 3 was removed .* use another id"):
+    with pytest.raises(RestoreRefused, match=r"node 3 was removed .* use another id"):
         restore(used, tmp_path / "new", new_identity(NEW_CLUSTER, 1, "memory"), MEMBERS, quiet)
     assert not (tmp_path / "new").exists()
 
@@ -122,12 +122,12 @@ def test_a_witness_of_the_new_cluster_gets_no_data(backup: Path, tmp_path: Path)
     assert made.revision > BUMP_REVISION, "as on all other members"
     files = [file for file in path.rglob("*") if file.is_file()]
     assert not any(b"leased" in file.read_bytes() for file in files)
-    assert not [f for f in verify_directory(path, quiet) if f.verdict is not Verdict.SOUND]
+    assert not [f for f in verify_directory(path, quiet) if f.verdict is not Integrity.SOUND]
 
 
 def test_restore_refuses_a_node_that_is_not_in_the_member_list(
     backup: Path, tmp_path: Path
 ) -> None:
-    with pytest.raises(Refused, match=r"node 4 is not one of the members \(1, 2, 3\)"):
+    with pytest.raises(RestoreRefused, match=r"node 4 is not one of the members \(1, 2, 3\)"):
         restore(backup, tmp_path / "new", new_identity(NEW_CLUSTER, 4, "memory"), MEMBERS, quiet)
     assert not (tmp_path / "new").exists()

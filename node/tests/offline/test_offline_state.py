@@ -8,7 +8,7 @@ from metastore.engines.contract import SnapshotMeta, StorageDamaged
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.records import KeyValue
 from metastore.engines.state import State
-from metastore.node.offline.contents import Held
+from metastore.node.offline.contents import StoredState
 from metastore.node.offline.verify import check_state
 from metastore.node.tests.data_directories import quiet
 
@@ -36,10 +36,10 @@ class Wrong(MemoryRecords):
         return int(str(self._length))
 
 
-def held(records: MemoryRecords, revision: int = 3, compacted: int = 0) -> Held:
+def held(records: MemoryRecords, revision: int = 3, compacted: int = 0) -> StoredState:
     state = State(records)
     state.keys.revision, state.keys.compacted_revision = revision, compacted
-    return Held(SnapshotMeta(3, 1), state)
+    return StoredState(SnapshotMeta(3, 1), state)
 
 
 def test_a_consistent_state_is_described() -> None:
@@ -59,7 +59,9 @@ def test_a_consistent_state_is_described() -> None:
         (held(Wrong([A, B], changes=[A])), "the history has 1 changes after revision 0"),
     ],
 )
-def test_an_inconsistent_state_is_reported_with_the_reason(wrong: Held, message: str) -> None:
+def test_an_inconsistent_state_is_reported_with_the_reason(
+    wrong: StoredState, message: str
+) -> None:
     with pytest.raises(StorageDamaged, match=message.replace("(", r"\(")):
         check_state(wrong, quiet)
 

@@ -10,7 +10,7 @@ import pytest
 from metastore.engines.contract import LogRecord, SnapshotMeta
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.node.offline.restore import opened_engine
-from metastore.node.offline.verify import Verdict, verify_directory, verify_file
+from metastore.node.offline.verify import Integrity, verify_directory, verify_file
 from metastore.node.storage.identity import (
     DataDirectoryLocked,
     DataDirectoryUnusable,
@@ -54,7 +54,7 @@ def test_verify_reports_an_intact_directory_as_sound_and_changes_no_file(
     path = make_directory(tmp_path / "data", engine, snapshot_after=snapshot_after)
     before = fingerprint(path)
     found = findings(path)
-    assert {finding.verdict for finding in found} == {Verdict.SOUND}
+    assert {finding.verdict for finding in found} == {Integrity.SOUND}
     parts = {finding.part for finding in found}
     assert parts == {"identity", "log", "state", "members", "together"} | (
         {"snapshot"} if snapshot_after else set()
@@ -89,7 +89,7 @@ def test_a_directory_without_any_written_data_is_sound(tmp_path: Path, engine: s
         pass
     directory.close()
     found = findings(tmp_path / "data")
-    assert {finding.verdict for finding in found} == {Verdict.SOUND}
+    assert {finding.verdict for finding in found} == {Integrity.SOUND}
     assert found[-1].sentence == "nothing was ever written here"
 
 
@@ -97,7 +97,7 @@ def test_a_directory_without_any_written_data_is_sound(tmp_path: Path, engine: s
 def test_a_directory_with_only_an_identity_file_is_sound(tmp_path: Path, engine: str) -> None:
     """The process was killed during the first start of the node."""
     open_data_directory(tmp_path / "data", CLUSTER_ID, NODE_ID, engine).close()
-    assert {finding.verdict for finding in findings(tmp_path / "data")} == {Verdict.SOUND}
+    assert {finding.verdict for finding in findings(tmp_path / "data")} == {Integrity.SOUND}
 
 
 # --- directories and files that cannot be verified
@@ -157,11 +157,11 @@ def test_a_file_that_cannot_be_read_is_not_reported_as_damaged(tmp_path: Path, e
     file = segment_of(path) if engine == "memory" else next(path.rglob("MANIFEST-*"))
     make_unreadable(file)
     found = findings(path)
-    unread = [finding for finding in found if finding.verdict is Verdict.UNREAD]
+    unread = [finding for finding in found if finding.verdict is Integrity.UNREAD]
     assert [finding.part for finding in unread] == ["log" if engine == "memory" else "database"]
     assert "Input/output error" in unread[0].sentence
     assert str(file) in unread[0].sentence
-    assert not [finding for finding in found if finding.verdict is Verdict.DAMAGED]
+    assert not [finding for finding in found if finding.verdict is Integrity.DAMAGED]
 
 
 def test_a_state_that_is_too_large_for_the_memory_is_not_reported_as_damaged(
@@ -173,8 +173,8 @@ def test_a_state_that_is_too_large_for_the_memory_is_not_reported_as_damaged(
         raise MemoryError
 
     monkeypatch.setattr("metastore.engines.memory.snapshot_files.MemoryRecords", run_out_of_memory)
-    found = [f for f in findings(path) if f.verdict is not Verdict.SOUND]
-    assert [(f.verdict, f.part) for f in found] == [(Verdict.UNREAD, "state")]
+    found = [f for f in findings(path) if f.verdict is not Integrity.SOUND]
+    assert [(f.verdict, f.part) for f in found] == [(Integrity.UNREAD, "state")]
     assert "MemoryError" in found[0].sentence
 
 
@@ -190,7 +190,7 @@ def test_a_directory_with_an_unexpected_cluster_or_node_id_is_reported(
     ours = {"cluster_id": CLUSTER_ID, "node_id": NODE_ID}
     for wanted in ({"cluster_id": 6}, {"node_id": 2}):
         ((name, value),) = wanted.items()
-        bad = [f.sentence for f in findings(path, **wanted) if f.verdict is Verdict.DAMAGED]
+        bad = [f.sentence for f in findings(path, **wanted) if f.verdict is Integrity.DAMAGED]
         assert bad == [f"belongs to {name} {ours[name]}, not {value}"]
 
 
@@ -229,7 +229,7 @@ def test_a_node_that_is_no_member_is_a_warning(tmp_path: Path) -> None:
     path = make_directory(tmp_path / "data", "memory")
     identity = path / "identity"
     identity.write_text(identity.read_text().replace('"node_id": 1', '"node_id": 9'))
-    warnings = [f.sentence for f in findings(path) if f.verdict is Verdict.WARNING]
+    warnings = [f.sentence for f in findings(path) if f.verdict is Integrity.WARNING]
     assert warnings == ["node 9 is not a member of the configuration in its log"]
 
 
@@ -258,7 +258,7 @@ def test_an_incomplete_record_at_the_end_of_the_log_causes_a_warning_and_is_kept
         file.write(b"\xa9MSL torn")
     before = fingerprint(path)
     found = findings(path)
-    warnings = [f.sentence for f in found if f.verdict is Verdict.WARNING]
+    warnings = [f.sentence for f in found if f.verdict is Integrity.WARNING]
     assert warnings == [f"a start will cut a torn record of 9 bytes at {segment}: byte {whole}"]
     assert not damages(path)
     assert fingerprint(path) == before
@@ -341,9 +341,9 @@ def test_an_entry_that_no_node_can_apply_is_found_by_its_index(
 def test_a_backup_is_verified_as_a_file(tmp_path: Path) -> None:
     backup = make_backup(tmp_path / "backup", tmp_path / "data")
     (sound,) = verify_file(backup, quiet)
-    assert sound.verdict is Verdict.SOUND
+    assert sound.verdict is Integrity.SOUND
     assert f"revision {REVISION}" in sound.sentence
     damage(backup, backup.stat().st_size // 2)
     (bad,) = verify_file(backup, quiet)
-    assert bad.verdict is Verdict.DAMAGED
+    assert bad.verdict is Integrity.DAMAGED
     assert bad.sentence.startswith(f"{backup}: before byte ")

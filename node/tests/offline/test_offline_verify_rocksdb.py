@@ -6,7 +6,7 @@ from pathlib import Path
 from metastore.engines.contract import LogRecord
 from metastore.node.offline.restore import opened_engine
 from metastore.node.offline.rocksdb_contents import open_rocksdb
-from metastore.node.offline.verify import Verdict
+from metastore.node.offline.verify import Integrity
 from metastore.node.storage.identity import open_data_directory
 from metastore.node.tests.data_directories import (
     CLUSTER_ID,
@@ -90,7 +90,7 @@ def test_no_room_for_temporary_files_is_no_damage(tmp_path: Path) -> None:
         found = findings(path)
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
-    assert [finding.verdict for finding in found] == [Verdict.SOUND, Verdict.UNREAD]
+    assert [finding.verdict for finding in found] == [Integrity.SOUND, Integrity.UNREAD]
     assert "File too large" in found[1].sentence
 
 

@@ -373,7 +373,7 @@ class Server:
 
     @property
     def voted_for(self) -> int:
-        return self.core.status().voted_for
+        return self.core.raft.voted_for
 
     @property
     def log(self) -> list[Entry]:

@@ -197,8 +197,8 @@ def test_the_loop_can_submit_while_an_idle_log_is_synced() -> None:
 def test_the_disk_thread_never_writes_a_commit_index_below_that_of_lost_entries() -> None:  # A4
     log = RecordingLog()
     disk, reports = started(log)
-    disk.submit(Append(StorageAppend(hard_state=HardState(3, 0, 2)), committed_once=9))
-    disk.submit(Append(StorageAppend(hard_state=HardState(4, 0, 12)), committed_once=9))
+    disk.submit(Append(StorageAppend(hard_state=HardState(3, 0, 2)), durable_commit_index=9))
+    disk.submit(Append(StorageAppend(hard_state=HardState(4, 0, 12)), durable_commit_index=9))
     disk.close(10)
     written = [call for call in log.calls if call.startswith("append")]
     assert written == ["append [] (3, 0, 9)", "append [] (4, 0, 12)"]

@@ -165,7 +165,7 @@ def test_a_thread_that_ends_with_system_exit_is_reported_as_an_error() -> None:
 class Refusing:
     """Replaces a LostTail that keeps all messages from the core."""
 
-    is_missing, committed_once, ticks = True, 9, 0
+    is_missing, durable_commit_index, ticks = True, 9, 0
 
     def refuses(self, message: object) -> bool:
         return True

@@ -44,7 +44,7 @@ def after_the_loss(make_runtime: MakeRuntime, voters: Sequence[int] = (1, 2, 3))
 
 
 def tail_of(node: Runtime) -> LostTail:
-    return LostTail(node.core, node.recovered.committed_once)
+    return LostTail(node.core, node.recovered.durable_commit_index)
 
 
 @pytest.fixture
@@ -119,7 +119,7 @@ def test_the_commit_index_of_lost_entries_is_kept_over_a_restart(
     node.raft_log.close()
     found = WriteAheadLog(tmp_path / "wal").recover()
     assert found.hard_state[0] == 3, "term, vote and commit index were written anew"
-    assert found.committed_once == COMMITTED
+    assert found.durable_commit_index == COMMITTED
 
 
 def test_a_node_with_a_complete_log_refuses_no_election_messages(make_runtime: MakeRuntime) -> None:

@@ -221,7 +221,7 @@ def test_a_commit_index_beyond_the_end_of_the_log_is_reduced_with_a_warning(disk
     assert hard_state.commit_index == 5
     assert len(found.warnings) == 1
     assert "110" in found.warnings[0]
-    assert found.committed_once == 110, "the node must not vote as if it had them"
+    assert found.durable_commit_index == 110, "the node must not vote as if it had them"
 
 
 def test_a_commit_index_of_dropped_entries_is_reduced(disk: Disk) -> None:

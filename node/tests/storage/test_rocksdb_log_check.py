@@ -12,7 +12,7 @@ from hardware.open_directories import copy_open_directory
 from metastore.engines.contract import StorageDamaged
 from metastore.node import logs, opening
 from metastore.node.offline.restore import opened_engine
-from metastore.node.offline.verify import Verdict
+from metastore.node.offline.verify import Integrity
 from metastore.node.runtime.node import Node
 from metastore.node.runtime.system_environment import SystemEnvironment
 from metastore.node.settings.schema import Settings
@@ -108,7 +108,7 @@ def test_a_joining_node_can_start_with_an_empty_log(
     directory.close()
     with pytest.raises(Started):
         start(settings, path, engine)
-    assert {finding.verdict for finding in findings(path)} == {Verdict.SOUND}
+    assert {finding.verdict for finding in findings(path)} == {Integrity.SOUND}
 
 
 def test_a_node_with_snapshots_but_without_its_database_is_refused(

@@ -106,7 +106,7 @@ def test_a_promise_lasts_although_the_follower_has_seen_a_higher_term() -> None:
     request = RequestVote(sender=3, to=2, term=2, last_log_index=9, last_log_term=1)
     follower.step(request)
     assert not follower.core.raft.voted_for
-    follower.core.stand_back(True)
+    follower.core.set_may_lead(False)
     follower.tick(ELECTION_TIMEOUT_TICKS)
     follower.step(request)
     assert follower.core.raft.voted_for == 3

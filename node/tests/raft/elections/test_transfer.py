@@ -115,7 +115,7 @@ def test_a_transfer_target_that_is_behind_catches_up_before_it_leads(
     network.isolate(3)
     network.propose(1)
     network.heal()
-    assert network[1].core.status().progress[3].match_index == 1
+    assert network[1].core.raft.tracker.progress[3].match_index == 1
     transfer(network, 3)
     assert is_led_by(network, 3)
     assert len(network[3].data) == 1
@@ -142,7 +142,7 @@ def test_a_transfer_target_that_needs_a_snapshot_leads_only_after_confirming_it(
     transfer(network, 3)
     assert any(isinstance(message, InstallSnapshot) for message in network.delivered)
     assert (leader.core.role, target(network)) == (Role.LEADER, 3)
-    assert leader.core.status().progress[3].state is ProgressState.SNAPSHOT
+    assert leader.core.raft.tracker.progress[3].state is ProgressState.SNAPSHOT
     assert network[3].core.last_applied == 2
     network.filter = lambda message: True
     network.send(*held)
@@ -204,7 +204,7 @@ def test_no_proposal_is_taken_while_a_transfer_is_pending() -> None:
     transfer(network, 3)
     with pytest.raises(ProposalDropped):
         network.propose(1)
-    assert network[1].core.status().progress[1].match_index == 1
+    assert network[1].core.raft.tracker.progress[1].match_index == 1
     assert network[1].core.last_index == 1
 
 

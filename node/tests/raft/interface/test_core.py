@@ -136,7 +136,7 @@ def test_a_restarted_server_does_not_apply_entries_of_its_state_machine_again() 
 def test_only_the_status_of_a_leader_contains_the_progress_of_the_peers() -> None:
     # RawNodeStatus
     server = Server(1)
-    assert server.core.status().progress == {}
+    assert server.core.raft.tracker.progress == {}
     server.lead()
     status = server.core.status()
     assert (status.id, status.term, status.voted_for, status.leader_id) == (1, 1, 1, 1)
@@ -149,7 +149,7 @@ def test_only_the_status_of_a_leader_contains_the_progress_of_the_peers() -> Non
 def test_a_status_is_a_copy() -> None:
     server = Server(1)
     server.lead()
-    server.core.status().progress[2].become_snapshot(9)
+    server.core.raft.tracker.progress[2].become_snapshot(9)
     check_invariants(server.core.raft)
     server.core.propose(b"data")
     assert {message.to for message in server.read()} == {2, 3}
@@ -226,7 +226,7 @@ def test_a_heartbeat_updates_the_record_of_the_commit_index_sent_to_a_follower()
     server.lead()
     server.core.raft.tracker.progress[2].sent_commit = 0
     server.core.beat()
-    assert server.core.status().progress[2].sent_commit == 1
+    assert server.core.raft.tracker.progress[2].sent_commit == 1
 
 
 def test_an_outdated_append_is_answered_with_the_commit_index() -> None:

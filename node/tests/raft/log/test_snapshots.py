@@ -163,7 +163,7 @@ def test_a_snapshot_replaces_log_and_configuration() -> None:
     install(server, snapshot_of(1, 2, 3))
     log = server.core.raft.log
     assert (log.last_index, log.last_term, log.commit_index) == (INDEX, TERM, INDEX)
-    assert server.core.status().configuration.voters == {1, 2, 3}
+    assert server.core.raft.configuration.voters == {1, 2, 3}
     assert server.read() == [AppendEntriesReply(sender=2, to=1, term=TERM, index=INDEX)]
     assert server.log == []
 
@@ -218,7 +218,7 @@ def test_a_snapshot_sets_the_voters_and_learners(
     server = Server(3, voters=voters, learners=learners)
     install(server, snapshot)
     state = snapshot.configuration
-    configuration = server.core.status().configuration
+    configuration = server.core.raft.configuration
     assert configuration.all_voters == {*state.voters, *state.voters_outgoing}
     assert configuration.learners == set(state.learners)
     tracked = server.core.raft.tracker.progress
@@ -234,7 +234,7 @@ def test_a_node_installs_a_snapshot_from_before_its_own_addition() -> None:
     for server in (Server(3, voters=()), Server(3)):
         install(server, snapshot_of(1, 2))
         assert server.read() == [AppendEntriesReply(sender=3, to=1, term=TERM, index=INDEX)]
-        assert server.core.status().configuration.voters == {1, 2}
+        assert server.core.raft.configuration.voters == {1, 2}
         assert not server.core.raft.is_promotable
         addition = ConfigurationChange((Change(ChangeType.ADD_VOTER, 3),)).encode()
         entry = Entry(TERM, INDEX + 1, EntryType.CONFIGURATION, addition)
@@ -250,7 +250,7 @@ def test_a_node_installs_a_snapshot_from_before_its_own_addition() -> None:
             )
         )
         server.read()
-        assert server.core.status().configuration.voters == {1, 2, 3}
+        assert server.core.raft.configuration.voters == {1, 2, 3}
         assert server.core.raft.is_promotable
 
 

@@ -132,7 +132,7 @@ def test_a_leader_demoted_by_a_joint_change_completes_it_and_still_leads() -> No
     server.core.propose_change(change(*SWAP))
     run(server)
     assert server.core.role is Role.LEADER
-    assert server.core.status().progress[1].is_learner
+    assert server.core.raft.tracker.progress[1].is_learner
     assert not server.core.raft.is_promotable
 
 
@@ -148,7 +148,7 @@ def test_a_joint_configuration_of_a_deposed_leader_is_left_by_the_next_leader() 
     assert server.core.role is Role.FOLLOWER
     server.complete(ready)
     assert run(server) == []
-    assert server.core.status().configuration.to_state() == state([1], [1], [2], auto_leave=True)
+    assert server.core.raft.configuration.to_state() == state([1], [1], [2], auto_leave=True)
     assert server.core.last_index == 2  # only a leader proposes to leave
     server.core.campaign()
     assert run(server) == [state([1], learners=[2])]
@@ -190,7 +190,7 @@ def test_the_same_change_may_be_proposed_twice() -> None:
         again,
         change(ADD_2),
     ]
-    assert server.core.status().configuration.to_state() == state([1, 2])
+    assert server.core.raft.configuration.to_state() == state([1, 2])
 
 
 @pytest.mark.parametrize("leave", [False, True])

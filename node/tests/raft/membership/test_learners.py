@@ -72,7 +72,7 @@ def test_a_learner_receives_the_log_and_the_commit_index() -> None:
     network.beat(1)
     assert network[2].log == network[1].log
     assert network[2].core.commit_index == network[1].core.commit_index == 2
-    assert network[1].core.status().progress[2].match_index == 2
+    assert network[1].core.raft.tracker.progress[2].match_index == 2
 
 
 def test_a_learners_copy_of_an_entry_does_not_help_to_commit_it() -> None:

@@ -39,7 +39,7 @@ def learn(node: int) -> ConfigurationChange:
 
 def members(server: Server) -> tuple[tuple[int, ...], tuple[int, ...]]:
     """Voters and learners."""
-    state = server.core.status().configuration.to_state()
+    state = server.core.raft.configuration.to_state()
     return state.voters, state.learners
 
 
@@ -222,7 +222,7 @@ def test_a_leader_sends_missing_entries_to_a_new_node_as_soon_as_it_is_added() -
     (probe,) = [one for one in server.read() if isinstance(one, AppendEntries)]
     assert (probe.to, probe.prev_log_index) == (2, 1)
     server.step(accept(probe))
-    assert server.core.status().progress[2].match_index == 2
+    assert server.core.raft.tracker.progress[2].match_index == 2
 
 
 def test_a_leader_does_not_step_down_because_a_new_node_has_not_replied_yet() -> None:

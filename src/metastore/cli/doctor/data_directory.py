@@ -5,15 +5,15 @@ from pathlib import Path
 
 from metastore.health.findings import ERROR, NOTE, Finding
 from metastore.node.offline.directory import NOT_READ, identity_of, text_of
-from metastore.node.offline.verify import Verdict, verify_directory
+from metastore.node.offline.verify import Integrity, verify_directory
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.identity import IDENTITY_FILE, DataDirectoryForeign, DataDirectoryLocked
 
-_SEVERITIES = {Verdict.WARNING: NOTE, Verdict.UNREAD: ERROR, Verdict.DAMAGED: ERROR}
+_SEVERITIES = {Integrity.WARNING: NOTE, Integrity.UNREAD: ERROR, Integrity.DAMAGED: ERROR}
 _ADVICE = {
-    Verdict.WARNING: "there is nothing to do: the node repairs this when it starts",
-    Verdict.UNREAD: "check the permissions and the disk, then run `metastore verify {path}`",
-    Verdict.DAMAGED: (
+    Integrity.WARNING: "there is nothing to do: the node repairs this when it starts",
+    Integrity.UNREAD: "check the permissions and the disk, then run `metastore verify {path}`",
+    Integrity.DAMAGED: (
         "keep the directory, and run `metastore verify {path}`; if the other nodes have a "
         "majority, start the node with an empty data_dir"
     ),
@@ -33,7 +33,7 @@ def check_directory(path: Path, settings: Settings | None = None) -> Iterator[Fi
         yield from _check_owner(path, settings)
     try:
         for verdict, part, sentence in verify_directory(path, _no_progress, is_quick=True):
-            if verdict is not Verdict.SOUND:
+            if verdict is not Integrity.SOUND:
                 advice = _ADVICE[verdict].format(path=path) if is_used(path) else _NO_NODE
                 yield Finding(_SEVERITIES[verdict], f"{part} in {path}: {sentence}", advice)
     except DataDirectoryLocked:

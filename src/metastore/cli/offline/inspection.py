@@ -49,11 +49,11 @@ def inspect(
     metastore inspect /var/lib/metastore --from 1200 --keys
     """
     from metastore.node.offline.directory import BAD, NOT_READ, is_damage, text_of
-    from metastore.node.offline.inspection import Wanted, inspect_directory
+    from metastore.node.offline.inspection import Selection, inspect_directory
 
     try:
         with progress_bar() as show:
-            for kind, fields in inspect_directory(data_dir, Wanted(first, last, keys), show):
+            for kind, fields in inspect_directory(data_dir, Selection(first, last, keys), show):
                 if output != TABLE:
                     write_item({"kind": kind, **fields}, output)
                     continue
@@ -123,11 +123,11 @@ def verify(
     metastore verify monday.backup
     """
     from metastore.node.offline.directory import NOT_READ, text_of
-    from metastore.node.offline.verify import Verdict, verify_directory, verify_file
+    from metastore.node.offline.verify import Integrity, verify_directory, verify_file
     from metastore.node.settings.schema import parse_cluster_id
 
     expected_id = None if cluster_id is None else parse_cluster_id(cluster_id)
-    found = {Verdict.SOUND}
+    found = {Integrity.SOUND}
     try:
         with progress_bar() as show:
             if path.is_dir():
@@ -146,9 +146,9 @@ def verify(
     except (*NOT_READ, OSError) as error:
         click.echo(f"metastore: not verified: {text_of(error)}", err=True)
         ctx.exit(ExitCode.UNAVAILABLE)
-    if Verdict.DAMAGED in found:
+    if Integrity.DAMAGED in found:
         click.echo(f"metastore: {path} is damaged", err=True)
         ctx.exit(ExitCode.FAILED)
-    if Verdict.UNREAD in found:
+    if Integrity.UNREAD in found:
         click.echo(f"metastore: {path} is not verified: not all of it could be read", err=True)
         ctx.exit(ExitCode.UNAVAILABLE)

@@ -43,7 +43,7 @@ def recover(ctx: click.Context, data_dir: Path, node_id: int, force: bool, yes: 
     Afterwards, start the node and add new members.
     """
     from metastore.node.offline.directory import BAD, NOT_READ
-    from metastore.node.offline.recover import EndMissing, Refused, open_recovery
+    from metastore.node.offline.recover import RecoveryRefused, RecoveryUnfinished, open_recovery
 
     try:
         with (
@@ -54,20 +54,20 @@ def recover(ctx: click.Context, data_dir: Path, node_id: int, force: bool, yes: 
                 click.echo(sentence)
             running = _running_members(recovery.plan)
             if running and not force:
-                raise Refused(
+                raise RecoveryRefused(
                     f"still running: node {', '.join(map(str, running))}; two clusters with the "
                     "same id would diverge. Stop them first, or repeat with --force"
                 )
             if not yes and not _is_confirmed():
-                raise Refused("not confirmed")
+                raise RecoveryRefused("not confirmed")
             done = recovery.carry_out()
-    except EndMissing as error:
+    except RecoveryUnfinished as error:
         click.echo(f"metastore: {error}", err=True)
         ctx.exit(ExitCode.FAILED)
     except NOT_READ as error:
         click.echo(f"metastore: nothing was changed: {error}", err=True)
         ctx.exit(ExitCode.UNAVAILABLE)
-    except (*BAD, Refused) as error:
+    except (*BAD, RecoveryRefused) as error:
         click.echo(f"metastore: nothing was changed: {error}", err=True)
         ctx.exit(ExitCode.FAILED)
     click.echo(
@@ -81,7 +81,7 @@ def _running_members(plan: Any) -> list[int]:
     cluster may still run."""
     from metastore.node.offline import liveness
 
-    answers = liveness.ask(plan.others, plan.identity.cluster_id, liveness.PATIENCE_S)
+    answers = liveness.ask(plan.others, plan.identity.cluster_id, liveness.TIMEOUT_S)
     for node_id, address, sign in answers:
         click.echo(f"node {node_id} ({address}) {sign.value}")
     return liveness.still_running(answers, len(plan.before.voter_ids))

@@ -125,7 +125,12 @@ def restore(
     (`etcdctl snapshot save`). Then revision and history are kept.
     """
     from metastore.node.offline.directory import BAD, NOT_READ, is_damage, text_of
-    from metastore.node.offline.restore import Refused, initial_members_in, new_identity, restore
+    from metastore.node.offline.restore import (
+        RestoreRefused,
+        initial_members_in,
+        new_identity,
+        restore,
+    )
     from metastore.node.settings.schema import parse_cluster_id
 
     target = _target(ctx, {name: value for name, value in flags.items() if value})
@@ -141,9 +146,9 @@ def restore(
     try:
         with progress_bar() as show:
             result = restore(file, target.data_dir, identity, initial_members, show, **options)
-    except (*NOT_READ, *BAD, Refused) as error:
+    except (*NOT_READ, *BAD, RestoreRefused) as error:
         click.echo(f"metastore: nothing was restored: {text_of(error)}", err=True)
-        is_refused = isinstance(error, Refused) or is_damage(error)
+        is_refused = isinstance(error, RestoreRefused) or is_damage(error)
         ctx.exit(ExitCode.FAILED if is_refused else ExitCode.UNAVAILABLE)
     member = f"node {target.node_id} of cluster {target.cluster_id}"
     click.echo(f"{target.data_dir}: {member}, {_summary(result)}; {_prepare_start(ctx, target)}")

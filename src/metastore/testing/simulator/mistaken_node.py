@@ -103,7 +103,7 @@ class MistakenNodeWatcher:
         core, bootstrap = node.real.core, node.real.address_book.bootstrap
         if bootstrap is None or bootstrap.origin != self._origin:
             raise Violation(f"node {node.node_id} took the log of another bootstrap")
-        voters = core.status().configuration.all_voters
+        voters = core.raft.configuration.all_voters
         if core.role is Role.LEADER and voters != {node.node_id}:
             raise Violation(f"node {node.node_id} of another bootstrap leads {sorted(voters)}")
 

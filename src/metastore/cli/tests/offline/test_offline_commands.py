@@ -229,7 +229,7 @@ def test_recover_is_refused_while_a_process_listens_at_another_voters_address(
 ) -> None:
     from metastore.node.offline import liveness
 
-    monkeypatch.setattr(liveness, "PATIENCE_S", 0.2)
+    monkeypatch.setattr(liveness, "TIMEOUT_S", 0.2)
     path = tmp_path / "data"
     with socket.create_server(("127.0.0.1", 0)) as server:
         restore(backup, path, "--members", f"1,127.0.0.1:{server.getsockname()[1] - 1}")

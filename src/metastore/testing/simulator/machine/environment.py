@@ -18,12 +18,12 @@ from metastore.node.membership.registration import (
     NOBODY_ANSWERS,
     Asked,
     Final,
-    RefusedForGood,
+    PermanentRefusal,
     Report,
 )
 from metastore.node.membership.registration_frames import Application
 from metastore.node.monitoring.status_board import StatusBoard
-from metastore.node.raft.config import Chance
+from metastore.node.raft.config import RandomSource
 from metastore.node.raft.messages import StorageAppend
 from metastore.node.runtime.environment import Inbox, Prepare
 from metastore.node.runtime.system_environment import RECEIVED_FOLDER
@@ -179,7 +179,7 @@ class SimulatedRegistrar:
             self._reason = answer
             self._next()
         else:
-            self._end(RefusedForGood(answer) if isinstance(answer, Exception) else answer)
+            self._end(PermanentRefusal(answer) if isinstance(answer, Exception) else answer)
         return True
 
     def _end(self, outcome: Final) -> None:
@@ -354,13 +354,13 @@ class SimulatedEnvironment:
         disk: Disk,
         process: SimulatedProcess,
         clock: Callable[[], float],
-        chance: Chance,
+        chance: RandomSource,
         *,
         on_arrival: Callable[[], None],
         on_appending: Callable[[Append], None],
         on_durable: Callable[[Sequence[StorageAppend]], None],
     ) -> None:
-        self.chance: Chance = chance
+        self.chance: RandomSource = chance
         self.clock = self.boottime_clock = clock
         self.files: Files = disk.files
         self._node_id = node_id
