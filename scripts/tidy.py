@@ -26,6 +26,8 @@ COMMANDS = sorted(
 PRODUCT_LINES_MAX = 80_000
 REPOSITORY_LINES_MAX = 219_000
 FILE_LINES_MAX = 600
+# Files with another limit. `Client` is one class, and its docstrings are the reference for users.
+LONG_FILES = {"src/metastore/client/client.py": 760}
 FUNCTION_LINES_MAX = 60
 POSITIONAL_MAX = 7  # parameters of a constructor
 
@@ -167,8 +169,9 @@ class Source:
 
 
 def check_file_length(source: Source) -> Iterator[str]:
-    if len(source.lines) > FILE_LINES_MAX:
-        yield f"{len(source.lines)} lines, at most {FILE_LINES_MAX}"
+    lines_max = LONG_FILES.get(str(source.path), FILE_LINES_MAX)
+    if len(source.lines) > lines_max:
+        yield f"{len(source.lines)} lines, at most {lines_max}"
 
 
 def check_function_length(source: Source) -> Iterator[str]:

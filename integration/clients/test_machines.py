@@ -22,7 +22,7 @@ from metastore import (
     Unavailable,
     aio,
 )
-from metastore.client.coordination import BlockingSteps
+from metastore.client.client import BlockingSteps
 from metastore.client.machines import command_log, follower
 from metastore.testing import SimulatedCluster
 
@@ -332,15 +332,14 @@ def test_a_burst_needs_about_one_request_for_each_command_even_if_tasks_are_canc
 
     async def main() -> None:
         async with aio.Client(shared_cluster.endpoints) as client:
-            for name in ("txn", "range"):
-                monkeypatch.setattr(client, name, AsyncMock(wraps=getattr(client, name)))
+            monkeypatch.setattr(client, "_perform", perform := AsyncMock(wraps=client._perform))
             journal = client.state_machine("copies/burst", Journal())
             tasks = [asyncio.create_task(journal.apply(number)) for number in range(400)]
             await tasks[0]
             for task in tasks[1::7]:
                 task.cancel()
             results = await asyncio.gather(*tasks, return_exceptions=True)
-            assert sum(getattr(client, name).call_count for name in ("txn", "range")) < 450
+            assert 300 < perform.call_count < 450
             lines = await journal.read(lines_of)
             assert len(set(lines)) == len(lines)
             for number, result in enumerate(results):

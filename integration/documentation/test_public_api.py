@@ -10,7 +10,7 @@ import sys
 from collections.abc import Callable, Iterator
 from functools import cache
 from pathlib import Path
-from typing import Any, TypeVar, get_args, get_origin, get_overloads, get_type_hints
+from typing import Any, TypeVar, Unpack, get_args, get_origin, get_overloads, get_type_hints
 
 import pytest
 from tenants import add_token, url_of
@@ -95,7 +95,9 @@ def test_no_public_signature_has_any_or_untyped_options() -> None:
             if Any in parts_of(list(hints.values())) or "return" not in hints:
                 problems.append(f"{function.__qualname__}: Any")
             for name, parameter in inspect.signature(function).parameters.items():
-                if parameter.kind is parameter.VAR_KEYWORD or name not in (*hints, "self"):
+                is_typed = get_origin(hints.get(name)) is Unpack
+                is_open = parameter.kind is parameter.VAR_KEYWORD and not is_typed
+                if is_open or name not in (*hints, "self"):
                     problems.append(f"{function.__qualname__}: {parameter}")
     assert problems == []
     assert {"Future", "Opening", "Subject"} <= {thing.__name__ for thing in public_things()}

@@ -1,19 +1,21 @@
 """The Python client of MetaStore: `Client`, its results and its errors.
 
-    client         the class Client; its methods are in calls/ and in coordination.py
-    errors         all errors as a tree, sorted by what the caller must do
-    results, ops   the results of calls, and the operations of transactions; also member_results.py
-    keys, members  key ranges and member definitions; comparisons.py builds conditions
-    tokens         the operations on tokens, and their results
-    target         selects the cluster from arguments or variables; arguments.py checks arguments
-    process_bound  objects that belong to one process, and what a fork does to them
-    futures        pipelines: many requests in flight
-    recipes/       locks, queues and more; leases/ renews their leases; watches/ has the watches
-    jobs/          `every` and `once`: jobs that run in one process
-    machines/      replicated state machines
-    connections/   sends the requests and decides about retries
-    aio/           the client for asyncio
-    cluster/       status, health and backups of a whole cluster
+    client, aio/        the class Client with all its calls, for threads and for asyncio
+    admin, pipeline     the calls of `client.admin`, and many requests in flight
+    jobs/               `every` and `once`: jobs that run in one process
+    machines/           replicated state machines
+    recipes/            locks, queues and more; leases/ renews their leases
+    watch               delivers every change of a key or a range once and in order
+    cluster/            status and backups of a whole cluster
+    connections/        sends the requests and decides about retries
+    system_environment  the real sockets, threads and clock, which the simulator replaces
+    target              selects the cluster from arguments or variables
+    namespace, paging   adds a prefix to all keys; reads many keys at one revision
+    ops, comparisons    operations and conditions; members and tokens have those of `admin`
+    results, errors     what calls return and raise
+    arguments           checks keys, ranges and other arguments
+    coroutine_runner    lets the threaded client run the coroutines that both clients share
+    process_bound       objects that belong to one process, and what a fork does to them
 
 Programs import the public names from `metastore` and `metastore.aio`.
 """

@@ -16,13 +16,11 @@ from metastore.client.connections.discovery import Discovery
 from metastore.client.connections.driver import Predicate
 from metastore.client.coroutine_runner import run
 from metastore.client.errors import Unavailable
-from metastore.client.leases.keeper import Keeper
 from metastore.client.members import Change, MemberRole
-from metastore.client.pipeline import check_batch
 from metastore.client.process_bound import ProcessBound
+from metastore.client.recipes.steps import Steps
 from metastore.client.results import (
     AlarmList,
-    BatchResult,
     Done,
     HashResult,
     LeaderMoved,
@@ -30,11 +28,12 @@ from metastore.client.results import (
     Member,
     MemberList,
     ReplicaCheck,
+    check_batch,
     decode_only,
 )
 from metastore.client.tokens import Prefixes, TokenInfo, TokenList
 from metastore.transport.protocol import member_ops
-from metastore.transport.protocol.envelope import MemberAddresses, ReadLevel
+from metastore.transport.protocol.envelope import MemberAddresses
 from metastore.transport.protocol.schema import Operation
 
 # The minimum default time limits, in seconds. A change needs two commits and, if the leader must
@@ -46,18 +45,10 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-class AdminSteps(Protocol):
+class AdminSteps(Steps, Protocol):
     """The steps that the threaded and the asyncio client implement for the administration."""
 
-    keeper: Keeper
     discovery: Discovery
-
-    async def perform(
-        self,
-        operations: Sequence[Operation],
-        timeout_s: float | None = None,
-        level: ReadLevel = ReadLevel.LINEARIZABLE,
-    ) -> list[BatchResult]: ...
 
     async def greet_nodes(self, is_done: Predicate, limit_s: float) -> bool:
         """Greets all nodes until `is_done`. Returns False after `limit_s` seconds."""
@@ -115,9 +106,10 @@ class AsyncAdmin(ProcessBound):
         The status of a node that does not answer in time has an `error`. Raises Unavailable if the
         client has no member list and no node answers.
         """
+        deadline = self._steps.now() + self._limit(timeout_s)
         nodes = await self.known_nodes(timeout_s=timeout_s)
         addresses = [node.status for node in nodes]
-        replies = await self._steps.ask_statuses(addresses, self._limit(timeout_s))
+        replies = await self._steps.ask_statuses(addresses, max(0, deadline - self._steps.now()))
         return {node.node_id: decode_status(node.node_id, replies[node.status]) for node in nodes}
 
     async def members(
@@ -125,8 +117,7 @@ class AsyncAdmin(ProcessBound):
     ) -> tuple[Member, ...]:
         """Returns the members, sorted by node id, including those that have not joined yet.
         `known_nodes` works without a Raft leader."""
-        results = await self._steps.perform([member_ops.members()], timeout_s, to_level(level))
-        return decode_only(results, MemberList).members
+        return (await self._call(member_ops.members(), MemberList, timeout_s, level)).members
 
     async def member_add(
         self,
@@ -182,22 +173,22 @@ class AsyncAdmin(ProcessBound):
     ) -> tuple[Member, ...]:
         """Applies 1 to 16 changes, all of them or none. `metastore.members` creates the
         changes."""
-        done = await self._change(members.change_of(changes, force=force), timeout_s)
-        return decode_only(done, MemberList).members
+        change = members.change_of(changes, force=force)
+        limit_s = self._limit(timeout_s, CHANGE_S_MIN)
+        return (await self._call(change, MemberList, limit_s)).members
 
     async def move_leader(self, node_id: int = 0, *, timeout_s: float | None = None) -> int:
         """Makes another member the Raft leader, and returns the id of this member. If
         `node_id` is 0, the cluster chooses the most suitable member."""
-        done = await self._change(members.move_of(node_id), timeout_s)
-        return decode_only(done, LeaderMoved).leader_id
+        change, limit_s = members.move_of(node_id), self._limit(timeout_s, CHANGE_S_MIN)
+        return (await self._call(change, LeaderMoved, limit_s)).leader_id
 
     async def check_replicas(self, *, timeout_s: float | None = None) -> ReplicaCheck:
         """Compares the data of all replicas at one log entry. Each node reads all its data for
         this, while it continues to serve requests. If `timeout_s` is None, the limit of the client
         applies, but at least 60 seconds."""
         limit_s = self._limit(timeout_s, CHECK_S_MIN)
-        results = await self._steps.perform([member_ops.check_replicas()], limit_s)
-        return decode_only(results, ReplicaCheck)
+        return await self._call(member_ops.check_replicas(), ReplicaCheck, limit_s)
 
     async def token_add(
         self,
@@ -219,13 +210,12 @@ class AsyncAdmin(ProcessBound):
         Raises RequestRefused if there are prefixes, and the user has other roles or shares its
         role with other users.
         """
-        results = await self._steps.perform([tokens.add(user, public_key, read, write)], timeout_s)
-        return decode_only(results, TokenList).tokens[0]
+        operation = tokens.add(user, public_key, read, write)
+        return (await self._call(operation, TokenList, timeout_s)).tokens[0]
 
     async def tokens(self, *, timeout_s: float | None = None) -> tuple[TokenInfo, ...]:
         """Returns all tokens, sorted by user and id."""
-        results = await self._steps.perform([tokens.list_all()], timeout_s)
-        return decode_only(results, TokenList).tokens
+        return (await self._call(tokens.list_all(), TokenList, timeout_s)).tokens
 
     async def token_revoke(
         self, user: str, token_id: int | None = None, *, timeout_s: float | None = None
@@ -235,8 +225,7 @@ class AsyncAdmin(ProcessBound):
 
         Raises RequestRefused with the `code` 5 if there is no such token.
         """
-        results = await self._steps.perform([tokens.revoke(user, token_id)], timeout_s)
-        return decode_only(results, TokenList).tokens
+        return (await self._call(tokens.revoke(user, token_id), TokenList, timeout_s)).tokens
 
     async def compact(
         self, revision: int, *, physical: bool = False, timeout_s: float | None = None
@@ -247,37 +236,32 @@ class AsyncAdmin(ProcessBound):
         waits until the old versions of up to 1,000 changes are deleted.
         """
         operation = ops.compact(revision, physical=physical)
-        results = await self._steps.perform([operation], timeout_s)
-        return decode_only(results, Done).revision
+        return (await self._call(operation, Done, timeout_s)).revision
 
     async def hash(
         self, revision: int = 0, *, level: Level = "linearizable", timeout_s: float | None = None
     ) -> HashResult:
         """Returns a hash of all data that is visible at `revision`. 0 means the newest one. With
         level="local", the hash covers the data of the node that answers."""
-        results = await self._steps.perform([ops.hash(revision)], timeout_s, to_level(level))
-        return decode_only(results, HashResult)
+        return await self._call(ops.hash(revision), HashResult, timeout_s, level)
 
     async def leases(
         self, *, level: Level = "linearizable", timeout_s: float | None = None
     ) -> tuple[int, ...]:
         """Returns the ids of all leases."""
-        results = await self._steps.perform([ops.leases()], timeout_s, to_level(level))
-        return decode_only(results, LeaseList).leases
+        return (await self._call(ops.leases(), LeaseList, timeout_s, level)).leases
 
     async def revoke(self, lease: ops.LeaseLike, *, timeout_s: float | None = None) -> int:
         """Ends a lease at once, for example one from `leases`, and deletes its keys. Returns the
         revision of the store. Raises RequestRefused if the lease does not exist."""
-        results = await self._steps.perform([ops.lease_revoke(lease)], timeout_s)
-        return decode_only(results, Done).revision
+        return (await self._call(ops.lease_revoke(lease), Done, timeout_s)).revision
 
     async def alarms(
         self, *, level: Level = "linearizable", timeout_s: float | None = None
     ) -> AlarmList:
         """Returns the active alarms and the fenced replicas. The result is false if there are none.
         A fenced replica serves no clients, because its data differ from those of the others."""
-        results = await self._steps.perform([ops.alarms()], timeout_s, to_level(level))
-        return decode_only(results, AlarmList)
+        return await self._call(ops.alarms(), AlarmList, timeout_s, level)
 
     async def disarm(self, *, timeout_s: float | None = None) -> AlarmList:
         """Clears all alarms and fences, and returns those that were active.
@@ -285,13 +269,21 @@ class AsyncAdmin(ProcessBound):
         If the cause still exists, the alarm or fence returns. NOSPACE returns at once, and the
         fence of a replica that differs returns at the next comparison of all replicas.
         """
+        deadline = self._steps.now() + self._limit(timeout_s)
         if found := await self.alarms(timeout_s=timeout_s):
             operations = ops.clearing(found.alarms, found.fenced)
-            check_batch(operations, await self._steps.perform(operations, timeout_s))
+            results = await self._steps.perform(operations, deadline - self._steps.now())
+            check_batch(operations, results)
         return found
 
-    async def _change(self, operation: Operation, timeout_s: float | None) -> list[BatchResult]:
-        return await self._steps.perform([operation], self._limit(timeout_s, CHANGE_S_MIN))
+    async def _call(
+        self,
+        operation: Operation,
+        kind: type[T],
+        timeout_s: float | None,
+        level: Level = "linearizable",
+    ) -> T:
+        return decode_only(await self._steps.perform([operation], timeout_s, to_level(level)), kind)
 
     def _limit(self, timeout_s: float | None, default_s_min: float = 0.0) -> float:
         """Returns the seconds that a call may take."""

@@ -130,7 +130,7 @@ def check_function(name: str, function: object) -> None:
 
 
 def check_operations(name: str, operations: Sequence[Any]) -> None:
-    """Checks a list of operations made by metastore.client.ops."""
+    """Checks a list of operations made by metastore.ops."""
     if not isinstance(operations, list | tuple):
         raise InvalidRequest(f"{name} must be a list of operations, not {_as_text(operations)}")
     if operations and isinstance(operations[0], int):
@@ -138,7 +138,7 @@ def check_operations(name: str, operations: Sequence[Any]) -> None:
     for position, operation in enumerate(operations):
         is_operation = isinstance(operation, list | tuple) and operation
         if not is_operation or not isinstance(operation[0], int):
-            text = f"{name}[{position}] must be an operation made by metastore.client.ops"
+            text = f"{name}[{position}] must be an operation made by metastore.ops"
             raise InvalidRequest(f"{text}, not {_as_text(operation)}")
 
 

@@ -1,31 +1,82 @@
 """The client of a cluster: one object for all calls and for any number of threads.
 
-Users start here. Every call waits for its result for at most `timeout_s` seconds. The module
-errors.py explains the errors, and routing.py decides which requests are sent again. The calls are
-defined in calls/key_calls.py and coordination.py, and those of `admin` in calls/admin.py.
+Users start here. errors.py explains the errors, and connections/routing.py decides which requests
+are sent again. The calls of `client.admin` are in admin.py.
 """
 
 import os
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from datetime import timedelta, tzinfo
+from functools import partial
+from typing import Any, Self, TypeVar, Unpack
 
 import zmq
 
+from metastore.client import ops
 from metastore.client.admin import Admin
-from metastore.client.arguments import check_default_timeout
-from metastore.client.connections.connection import PendingRequest
+from metastore.client.arguments import (
+    Level,
+    check_callback,
+    check_default_timeout,
+    check_number,
+    check_operations,
+    check_timeout,
+    key_range,
+    to_level,
+)
+from metastore.client.comparisons import Comparison
+from metastore.client.connections.connection import PendingRequest, decode_call
 from metastore.client.connections.discovery import Discovery
-from metastore.client.connections.driver import Driver
+from metastore.client.connections.driver import Driver, Predicate
 from metastore.client.connections.routing import HEADER_BYTES_MAX
-from metastore.client.coordination import BlockingSteps, Coordination
+from metastore.client.coroutine_runner import SharedIterator, run, run_each
 from metastore.client.errors import InvalidRequest
-from metastore.client.jobs.periodic import stop_jobs
+from metastore.client.jobs.function import JobFunction
+from metastore.client.jobs.once import ThreadedOnce
+from metastore.client.jobs.periodic import (
+    Definition,
+    PeriodicJob,
+    ThreadedScheduler,
+    start,
+    stop_jobs,
+)
 from metastore.client.leases.background import BackgroundEnvironment
 from metastore.client.leases.keeper import RELEASE_S, Keeper, in_use_except_by
+from metastore.client.machines.replicated import GivenMachine, ReplicatedMachine
+from metastore.client.namespace import WHOLE_STORE
+from metastore.client.ops import Operation
+from metastore.client.paging import scan_pages
 from metastore.client.pipeline import WINDOW_COUNT, Pipeline
+from metastore.client.process_bound import ProcessBound
+from metastore.client.recipes.barrier import Barrier
+from metastore.client.recipes.contender import TTL_S, LockOptions
+from metastore.client.recipes.counter import Counter
+from metastore.client.recipes.election import Election
+from metastore.client.recipes.leader import Leader, Leadership, ThreadedCampaign
+from metastore.client.recipes.lease import Lease
+from metastore.client.recipes.lock import Lock, Semaphore
+from metastore.client.recipes.mirror import Mirror
+from metastore.client.recipes.registry import Registry
+from metastore.client.recipes.steps import Steps
+from metastore.client.recipes.work_queue import Queue, QueueOptions
+from metastore.client.results import (
+    BatchResult,
+    DeleteResult,
+    KeyValue,
+    PutResult,
+    RangeResult,
+    TimeToLive,
+    TxnResult,
+    check_batch,
+    decode_get,
+    decode_only,
+)
 from metastore.client.system_environment import SystemEnvironment
 from metastore.client.target import Target, find_target
+from metastore.client.watch import Event, Feed, Watch, WatchOptions, make_stream, open_watch
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ReadLevel
 
@@ -35,7 +86,74 @@ OPERATIONS_MAX = schema.OPERATIONS_MAX - 1
 REQUEST_BYTES_MAX = schema.REQUEST_BYTES_MAX - HEADER_BYTES_MAX
 
 
-class Client(Coordination):
+T = TypeVar("T")
+
+
+class BaseClient(ProcessBound):
+    """The state that the threaded and the asyncio client both have. It sends nothing."""
+
+    _namespace = WHOLE_STORE
+    _origin: Self | None = None  # in a namespace, the client that the program has created
+
+    def __init__(
+        self,
+        endpoints: str | Sequence[str] | Target | None = None,
+        *,
+        timeout_s: float = TIMEOUT_S,
+        is_pinned: bool = False,
+        use_sessions: bool = True,
+        secret_file: str | os.PathLike[str] | None = None,
+        context: "zmq.Context[zmq.Socket[bytes]] | None" = None,
+        environment: BackgroundEnvironment | None = None,
+    ) -> None:
+        check_default_timeout(timeout_s)
+        self._timeout_s = timeout_s
+        self._use_sessions = use_sessions
+        self._environment = environment = environment or SystemEnvironment(context)
+        target = find_target(endpoints, secret_file)
+        self._security = target.security
+        self._discovery = Discovery(target.endpoints, is_pinned)
+        self._driver = Driver(self._environment, self._discovery, self._security)
+        self._keeper = Keeper(self._driver, environment, timeout_s)
+        self._set_up()
+
+    def _set_up(self) -> None:
+        """Adds the state that only one of the two clients has."""
+
+    def __repr__(self) -> str:
+        scope = f" namespace={self._namespace.prefix!r}" if self._namespace.prefix else ""
+        closed = " closed" if self._keeper.is_closing else ""
+        return f"<{type(self).__name__} of {self._discovery.addresses}{scope}{closed}>"
+
+    def namespace(self, prefix: str | bytes) -> Self:
+        """Returns a client that sees only the keys that start with `prefix`, and sees them without
+        it. `client.namespace("shop/").put("a", "1")` writes the key `shop/a`.
+
+        This holds for all calls, watches and recipes, except those of `admin`. Namespaces can be
+        nested. A namespace shares the connections and the leases of this client, and ends with
+        it. Its own `close` does nothing. Only a token can prevent access to the other keys.
+        """
+        scoped = object.__new__(type(self))
+        vars(scoped).update(vars(self))
+        scoped._namespace, scoped._origin = self._namespace.nested(prefix), self._origin or self
+        return scoped
+
+    def _limit(self, timeout_s: float | None) -> float:
+        """Returns the seconds that a call may take. Raises InvalidRequest if `timeout_s` is not a
+        number."""
+        if timeout_s is None:
+            return self._timeout_s
+        check_timeout(timeout_s)
+        return timeout_s
+
+    def _make_call(
+        self, operations: Sequence[Operation], timeout_s: float | None, level: ReadLevel
+    ) -> PendingRequest:
+        deadline = self._driver.now() + self._limit(timeout_s)
+        return make_call(operations, deadline, level, use_sessions=self._use_sessions)
+
+
+class Client(BaseClient):
     """A client of one cluster. One address is enough, because the nodes report the addresses of the
     other nodes.
 
@@ -59,6 +177,14 @@ class Client(Coordination):
     Unavailable if the process has too few file descriptors left. The client sends nothing before
     the first call.
 
+    Keys, values and names are bytes, or text that the client encodes as UTF-8. Many calls have
+    these two arguments:
+
+    level: the consistency of a read. "linearizable" (the default) returns the newest data. "lease"
+        does the same with fewer messages, but relies on the clock of the Raft leader. "local"
+        returns the data of the node that answers, which can be outdated.
+    timeout_s: the time limit of a call in seconds. If None, the limit of the client applies.
+
     Every call can raise these errors:
 
     InvalidRequest: an argument is wrong.
@@ -68,31 +194,168 @@ class Client(Coordination):
     ClientClosed: the client was closed before the call.
     """
 
-    def __init__(
-        self,
-        endpoints: str | Sequence[str] | Target | None = None,
-        *,
-        timeout_s: float = TIMEOUT_S,
-        is_pinned: bool = False,
-        use_sessions: bool = True,
-        secret_file: str | os.PathLike[str] | None = None,
-        context: "zmq.Context[zmq.Socket[bytes]] | None" = None,
-        environment: BackgroundEnvironment | None = None,
-    ) -> None:
-        check_default_timeout(timeout_s)
-        self._timeout_s = timeout_s
-        self._use_sessions = use_sessions
-        self._environment = environment = environment or SystemEnvironment(context)
-        target = find_target(endpoints, secret_file)
-        self._security = target.security
-        self._discovery = Discovery(target.endpoints, is_pinned)
-        self._driver = Driver(self._environment, self._discovery, self._security)
-        self._keeper = Keeper(self._driver, environment, timeout_s)
-
     @property
     def admin(self) -> Admin:
         """The administration of the cluster: status, members, tokens, compaction and alarms."""
         return Admin(BlockingSteps(self))
+
+    def put(
+        self,
+        key: str | bytes,
+        value: str | bytes | None = None,
+        *,
+        timeout_s: float | None = None,
+        **options: Unpack[ops.PutOptions],
+    ) -> PutResult:
+        """Stores a value under a key. With `prev_kv`, the result contains the previous value.
+
+        json: an object to store as JSON in place of `value`. `KeyValue.json` reads it.
+        lease: a Lease or its id. The cluster deletes the key when this lease ends.
+        ttl_s: the cluster deletes the key after this number of seconds, at least 2, also if the
+            program has ended. A later put of the key replaces this time.
+        if_absent: stores nothing if the key exists. The result is then false.
+        ignore_value, ignore_lease: the key keeps its current value or lease. The key must exist.
+
+        Raises InvalidRequest if the value is missing without `ignore_value`. Raises RequestRefused
+        if the lease does not exist, or if a key that must exist does not.
+        """
+        operation = ops.put(key, value, **options)
+        return decode_only(self._do([operation], timeout_s), PutResult)
+
+    def get(
+        self,
+        key: str | bytes,
+        *,
+        revision: int = 0,
+        level: Level = "linearizable",
+        timeout_s: float | None = None,
+    ) -> KeyValue | None:
+        """Returns the key with its value, or None if the key does not exist. `revision` 0 means the
+        newest one. Raises Compacted if the revision was compacted."""
+        operation = ops.get(key, revision=revision)
+        return decode_get(self._do([operation], timeout_s, to_level(level)))
+
+    def range(
+        self,
+        key: str | bytes,
+        range_end: str | bytes = b"",
+        *,
+        level: Level = "linearizable",
+        timeout_s: float | None = None,
+        **options: Unpack[ops.RangeOptions],
+    ) -> RangeResult:
+        """Returns the keys of [key, range_end), or with `prefix` all keys that start with `key`.
+        Without `range_end` and `prefix`, returns only `key`. Use `scan` for large ranges.
+
+        limit: the maximum number of keys. 0 means no limit.
+        revision: the revision to read. 0 means the newest one.
+        keys_only, count_only: returns the keys without values, or only the number of keys.
+        no_count: does not count the keys beyond the limit.
+        min_mod_revision, max_mod_revision, min_create_revision, max_create_revision: returns only
+            keys whose revisions are within these bounds. 0 means no bound.
+        sort_order: "none", "ascend" or "descend".
+        sort_target: "key", "version", "create", "mod" or "value".
+
+        Raises Compacted if the revision was compacted. Raises AnswerTooLarge if the result does not
+        fit one message.
+        """
+        operation = ops.range(key, range_end, **options)
+        return decode_only(self._do([operation], timeout_s, to_level(level)), RangeResult)
+
+    def scan(
+        self,
+        key: str | bytes,
+        range_end: str | bytes = b"",
+        *,
+        prefix: bool = False,
+        revision: int = 0,
+        keys_only: bool = False,
+        level: Level = "linearizable",
+        timeout_s: float | None = None,
+    ) -> Iterator[KeyValue]:
+        """Yields the keys of [key, range_end), or with `prefix` all keys that start with `key`, in
+        order.
+
+        The client reads the keys in pages. All pages show the same revision: the given one or, if
+        `revision` is 0, the newest one at the first page. Raises Compacted if this revision is
+        compacted before the last page was read. `timeout_s` is the time limit of each page, in
+        seconds. If several threads read the iterator, each key goes to one of them.
+        """
+        start, end = key_range(key, range_end, prefix=prefix)
+        check_number("revision", revision)
+        to_level(level)
+        check_timeout(timeout_s)
+
+        async def read(*arguments: bytes, **options: Any) -> RangeResult:
+            return self.range(*arguments, **options, timeout_s=timeout_s)
+
+        pages = scan_pages(read, start, end, revision=revision, keys_only=keys_only, level=level)
+        return SharedIterator(item for page in run_each(pages) for item in page)
+
+    def delete(
+        self,
+        key: str | bytes,
+        *,
+        prefix: bool = False,
+        prev_kv: bool = False,
+        timeout_s: float | None = None,
+    ) -> DeleteResult:
+        """Deletes the key, or with `prefix` all keys that start with it. With `prev_kv`, the result
+        contains the deleted keys and their values."""
+        return self.delete_range(key, prefix=prefix, prev_kv=prev_kv, timeout_s=timeout_s)
+
+    def delete_range(
+        self,
+        key: str | bytes,
+        range_end: str | bytes = b"",
+        *,
+        prefix: bool = False,
+        prev_kv: bool = False,
+        timeout_s: float | None = None,
+    ) -> DeleteResult:
+        """Deletes the keys of [key, range_end), or with `prefix` all keys that start with `key`.
+        With `prev_kv`, the result contains the deleted keys and their values."""
+        operation = ops.delete(key, range_end, prefix=prefix, prev_kv=prev_kv)
+        return decode_only(self._do([operation], timeout_s), DeleteResult)
+
+    def txn(
+        self,
+        compares: Comparison | Sequence[Comparison],
+        success: Sequence[Operation] = (),
+        failure: Sequence[Operation] = (),
+        *,
+        timeout_s: float | None = None,
+    ) -> TxnResult:
+        """Applies the operations of `success` if all comparisons hold, otherwise those of
+        `failure`.
+
+        All operations are applied at one revision, without other writes in between. `ops` creates
+        operations. `value`, `version`, `create_revision`, `mod_revision` and `lease_of` create
+        comparisons:
+
+            client.txn(version("k") == 0, [ops.put("k", "v")], [ops.get("k")])
+        """
+        operation = ops.txn(compares, success, failure)
+        return decode_only(self._do([operation], timeout_s), TxnResult)
+
+    def batch(
+        self,
+        operations: Sequence[Operation],
+        *,
+        return_refused: bool = False,
+        level: Level = "linearizable",
+        timeout_s: float | None = None,
+    ) -> list[BatchResult]:
+        """Applies operations in order, each at its own revision. `ops` creates operations. A batch
+        is not a transaction.
+
+        Raises RequestsFailed if the cluster refused some of the operations. The other operations
+        were applied. With `return_refused`, the results contain a Refused for each refused
+        operation instead.
+        """
+        check_operations("operations", operations)
+        results = self._do(operations, timeout_s, to_level(level))
+        return results if return_refused else check_batch(operations, results)
 
     def pipeline(self, *, window: int = WINDOW_COUNT, timeout_s: float | None = None) -> Pipeline:
         """Returns a pipeline, which sends requests without waiting for each reply. The end of its
@@ -105,10 +368,231 @@ class Client(Coordination):
         Raises InvalidRequest if `window` is less than 1.
         """
 
-        def make_call(operations: Sequence[schema.Operation], level: ReadLevel) -> PendingRequest:
+        def make_call(operations: Sequence[Operation], level: ReadLevel) -> PendingRequest:
             return self._make_call(operations, timeout_s, level)
 
         return Pipeline(self._driver, make_call, window, self._namespace)
+
+    # Leases, watches and recipes
+
+    def lease(
+        self,
+        ttl_s: int,
+        lease_id: int = 0,
+        *,
+        keep_alive: bool = True,
+        on_lost: Callable[[], object] | None = None,
+        timeout_s: float | None = None,
+    ) -> Lease:
+        """Creates a lease in the cluster. The client renews the lease until it is revoked, which
+        `close` also does.
+
+        ttl_s: the time to live in whole seconds, at least 1. The cluster can grant more.
+        lease_id: the id of the new lease. 0 means that the cluster chooses the id.
+        keep_alive: if False, the client does not renew the lease, which then expires after its time
+            to live.
+        on_lost: called once, by another thread, if the lease ends without `revoke`.
+
+        Raises RequestRefused if a lease with this id already exists.
+        """
+        check_callback("on_lost", on_lost)
+        return run(
+            Lease._grant(self._lock_steps(), ttl_s, lease_id, keep_alive, on_lost, timeout_s)
+        )
+
+    def time_to_live(
+        self, lease: ops.LeaseLike, *, keys: bool = False, timeout_s: float | None = None
+    ) -> TimeToLive:
+        """Returns the remaining and the granted time to live of a lease in seconds, as stored in
+        the cluster. With `keys`, also returns the keys that are attached to the lease."""
+        operation = ops.lease_time_to_live(lease, keys=keys)
+        return decode_only(self._do([operation], timeout_s), TimeToLive)
+
+    def watch(
+        self,
+        key: str | bytes,
+        range_end: str | bytes = b"",
+        *,
+        timeout_s: float | None = None,
+        **options: Unpack[WatchOptions],
+    ) -> Watch:
+        """Returns a watch of the key, of [key, range_end), or with `prefix` of all keys that start
+        with `key`.
+
+        start_revision: the first revision that the watch delivers. With 0, the watch starts after
+            the current revision of its node. If this client has already received a newer revision,
+            the watch starts after that one.
+        prev_kv: events contain the previous key and value.
+        filters: the kinds of events to leave out, "put" or "delete".
+        progress: `revisions` of the watch also yields progress notifications.
+
+        Returns when a node has accepted the watch. Raises Unavailable if no node accepts the watch
+        within `timeout_s` seconds.
+        """
+        stream = make_stream(key, range_end, self._namespace, **options)
+        return open_watch(self._driver, stream, self._limit(timeout_s), self._namespace)
+
+    def _lock_steps(self) -> Steps:
+        """Returns the steps of locks and elections; see recipes/steps.py."""
+        return BlockingSteps(self)
+
+    def lock(
+        self, name: str | bytes, *, blocking: bool = True, **options: Unpack[LockOptions]
+    ) -> Lock:
+        """Returns a lock, which is not acquired yet. Lock describes what it cannot guarantee.
+
+        ttl_s: if this process fails, another client gets the lock after this number of seconds.
+            Default: 10.
+        lease: a lease of the program to use in place of `ttl_s`. By default, all locks, jobs and
+            registrations of this client with the same `ttl_s` share one lease.
+        blocking: if False, nothing waits for another holder. If the lock is taken, `acquire`
+            returns False, and `with` raises TimedOut without running its block.
+        timeout_s: the seconds that `acquire` and a `with` block wait for the lock. None means no
+            limit. After this time, a `with` block raises TimedOut.
+        on_lost: called once, by another thread, if the lock is lost while it is held.
+        """
+        check_callback("on_lost", options.get("on_lost"))
+        return Lock(self, name, blocking=blocking, **options)
+
+    def election(
+        self, name: str | bytes, *, value: str | bytes = b"", **options: Unpack[LockOptions]
+    ) -> Election:
+        """Returns an election, in which the program can be a candidate or only read who leads.
+        Every client can read the `value` of the leader. The other arguments are those of `lock`."""
+        check_callback("on_lost", options.get("on_lost"))
+        return Election(self, name, value=value, **options)
+
+    def semaphore(
+        self,
+        name: str | bytes,
+        limit: int,
+        *,
+        blocking: bool = True,
+        **options: Unpack[LockOptions],
+    ) -> Semaphore:
+        """Returns a lock that up to `limit` clients hold at the same time. The options are those of
+        `lock`."""
+        check_callback("on_lost", options.get("on_lost"))
+        return Semaphore(self, name, limit, blocking=blocking, **options)
+
+    def lead(
+        self,
+        name: str | bytes,
+        work: Callable[[Leadership], T],
+        *,
+        value: str | bytes = b"",
+        ttl_s: int = TTL_S,
+        timeout_s: float | None = None,
+    ) -> T:
+        """Waits until this process leads, calls `work`, and returns its result. Of all processes
+        that call `lead` with this name, only one runs its function at a time.
+
+        `work` gets a Leadership, and must return soon after `leadership.lost` is set. `lead` then
+        waits until this process leads again, and calls `work` again. The leadership ends when
+        `work` returns or raises an exception. If another process leads for `timeout_s` seconds,
+        `lead` raises TimedOut; None means no limit. The other arguments are those of `election`.
+
+        `close` sets `lost`, too. `lead` then raises ClientClosed when `work` has returned.
+        """
+        campaign = ThreadedCampaign(self, name, work, value=value, ttl_s=ttl_s, timeout_s=timeout_s)
+        result: T = run(campaign.lead())
+        return result
+
+    def lead_in_background(
+        self,
+        name: str | bytes,
+        work: Callable[[Leadership], object],
+        *,
+        value: str | bytes = b"",
+        ttl_s: int = TTL_S,
+    ) -> Leader:
+        """Runs `lead` in a new thread, and returns at once. The result has the method `stop`. If
+        `work` raises an exception, the client logs it, and takes part in the election again."""
+        return Leader(ThreadedCampaign(self, name, work, value=value, ttl_s=ttl_s))
+
+    def every(
+        self,
+        schedule: float | timedelta | str,
+        function: JobFunction,
+        *,
+        name: str | None = None,
+        timezone: str | tzinfo = "UTC",
+        at_most_once: bool = False,
+        ttl_s: int = TTL_S,
+    ) -> PeriodicJob:
+        """Runs `function` at each tick of a schedule, in one of all processes that make this call.
+        Returns at once, also without a cluster. The result has the method `stop`.
+
+        schedule: a period in seconds or as a timedelta, whose multiples since 1970 are the ticks.
+            Or a cron expression such as "30 9 * * MON-FRI". Ticks that were missed in an outage or
+            during a long run cause one run.
+        function: a plain function or a coroutine function, without a parameter or with one for the
+            Tick. It runs in a thread of the job. An exception is logged and stored, and ends the
+            tick.
+        name: identifies the job in the cluster. Default: the name of the function.
+        timezone: the zone of a cron expression and of `tick.time`, such as "Europe/Berlin".
+        at_most_once: a run that was interrupted, for example by a crash, is not repeated.
+        ttl_s: if this process fails, another one takes over after at most this number of seconds.
+
+        Raises InvalidRequest if an argument is wrong, or if this client has another job with this
+        name. All other errors go to the logger `metastore.jobs`.
+        """
+        definition = Definition(schedule, function, name, timezone, at_most_once, ttl_s)
+        return start(PeriodicJob(ThreadedScheduler(self, definition)))
+
+    def once(
+        self,
+        name: str,
+        function: JobFunction,
+        *,
+        timeout_s: float | None = None,
+        ttl_s: int = TTL_S,
+    ) -> bool:
+        """Returns when `function` has succeeded in any process, now or at any earlier time. One
+        process calls its function, and the others wait. Returns True in the one that has done it.
+
+        If the function raises an exception, so does this call, and the next process tries. So does
+        the next process if this one fails. `every` describes `function` and `ttl_s`.
+
+        timeout_s: the seconds to wait for other processes and for the cluster, after which the call
+            raises TimedOut. None means no limit. The function itself has no limit.
+        """
+        return run(ThreadedOnce(self, name, function, ttl_s, timeout_s).ensure())
+
+    def counter(self, key: str | bytes) -> Counter:
+        """Returns a counter, which several clients can change at the same time."""
+        return Counter(self, key)
+
+    def queue(self, name: str | bytes, **options: Unpack[QueueOptions]) -> Queue:
+        """Returns a queue of jobs. The options apply to the jobs that this object takes.
+
+        ttl_s: the seconds after which the job of a failed process returns to the queue. Default:
+        10.
+        max_attempts: a job that has failed so often becomes a dead job. None means no limit.
+            Default: 10.
+        retry_delay_s: the seconds between the first failure and the next attempt, 0 or at least 2.
+            The delay doubles with each failure, up to an hour. Default: 2.
+        """
+        return Queue(self, name, **options)
+
+    def registry(self, name: str | bytes) -> Registry:
+        """Returns a registry, in which workers announce themselves."""
+        return Registry(self, name)
+
+    def barrier(self, name: str | bytes, parties: int, *, ttl_s: int = TTL_S) -> Barrier:
+        """Returns a barrier, at which clients wait until `parties` of them have arrived."""
+        return Barrier(self, name, parties, ttl_s)
+
+    def state_machine(
+        self, name: str | bytes, machine: GivenMachine
+    ) -> ReplicatedMachine[GivenMachine]:
+        """Returns the replicated state machine `name`. `machine` is its copy in this process, and
+        must be new; StateMachine describes its methods."""
+        return ReplicatedMachine(self, name, machine)
+
+    def mirror(self, prefix: str | bytes) -> Mirror:
+        """Returns a dict of the keys below `prefix`, without it, which follows the cluster."""
+        return Mirror(self, prefix)
 
     def close(self, timeout_s: float | None = None) -> None:
         """Releases the locks, leaderships, jobs, registrations and renewed leases of this client,
@@ -146,9 +630,20 @@ class Client(Coordination):
     def __exit__(self, *_: object) -> None:
         self.close()
 
+    def _do(
+        self,
+        operations: Sequence[Operation],
+        timeout_s: float | None,
+        level: ReadLevel = ReadLevel.LINEARIZABLE,
+    ) -> list[BatchResult]:
+        if (namespace := self._namespace) is WHOLE_STORE:
+            return decode_call(self._perform(operations, timeout_s, level))
+        call = self._perform(namespace.whole_operations(operations), timeout_s, level)
+        return namespace.short_results(decode_call(call))
+
     def _perform(
         self,
-        operations: Sequence[schema.Operation],
+        operations: Sequence[Operation],
         timeout_s: float | None = None,
         level: ReadLevel = ReadLevel.LINEARIZABLE,
     ) -> PendingRequest:
@@ -157,15 +652,9 @@ class Client(Coordination):
         self._driver.wait_for_end(call)
         return call
 
-    def _make_call(
-        self, operations: Sequence[schema.Operation], timeout_s: float | None, level: ReadLevel
-    ) -> PendingRequest:
-        deadline = self._driver.now() + self._limit(timeout_s)
-        return make_call(operations, deadline, level, use_sessions=self._use_sessions)
-
 
 def make_call(
-    operations: Sequence[schema.Operation],
+    operations: Sequence[Operation],
     deadline: float,
     level: ReadLevel,
     *,
@@ -182,3 +671,73 @@ def make_call(
         text = f"the request has {len(call.request)} bytes, and at most {REQUEST_BYTES_MAX} are "
         raise InvalidRequest(text + "allowed; store a large value in several keys")
     return call
+
+
+class BlockingSteps(Steps):
+    """The steps of the recipes and of `admin` for the threaded client. Each step blocks the thread
+    and never suspends the coroutine (see coroutine_runner.py)."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client._origin or client
+        self.namespace = client._namespace
+        self.keeper = client._keeper
+        self.discovery = client._discovery
+
+    async def sleep(self, seconds: float) -> None:
+        driver = self._client._driver
+        driver.wait(lambda: False, driver.now() + seconds)
+
+    async def feed(self, key: bytes, range_end: bytes, start_revision: int) -> Feed:
+        return Feed(self._client.watch(key, range_end, start_revision=start_revision))
+
+    async def receive(self) -> None:
+        self._client._driver.pump()
+
+    async def perform(
+        self,
+        operations: Sequence[Operation],
+        timeout_s: float | None = None,
+        level: ReadLevel = ReadLevel.LINEARIZABLE,
+    ) -> list[BatchResult]:
+        return self._client._do(operations, timeout_s, level)
+
+    async def greet_nodes(self, is_done: Predicate, limit_s: float) -> bool:
+        return self._client._driver.wait(is_done, self.now() + limit_s, asks=True)
+
+    async def ask_statuses(
+        self, addresses: Sequence[str], limit_s: float
+    ) -> dict[str, dict[str, Any]]:
+        client = self._client
+        return client._environment.ask_statuses(addresses, limit_s, client._security)
+
+    def caller(self) -> object:
+        return threading.current_thread()
+
+    def callback(self, function: Callable[[], object]) -> Callable[[], None]:
+        return partial(_call_in_thread, function, self.keeper.environment.has_threads)
+
+    def watch(self, key: bytes, range_end: bytes, start_revision: int) -> "BlockingWatch":
+        return BlockingWatch(self._client.watch(key, range_end, start_revision=start_revision))
+
+
+class BlockingWatch:
+    def __init__(self, watch: Watch) -> None:
+        self._watch = watch
+
+    async def get(self, timeout_s: float | None = None) -> Event | None:
+        return self._watch.get(timeout_s)
+
+    async def __aenter__(self) -> "BlockingWatch":
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self._watch.close()
+
+
+def _call_in_thread(function: Callable[[], object], has_threads: bool) -> None:
+    """A function of the program can take long, and must not delay the renewal of leases."""
+    if has_threads:
+        with suppress(RuntimeError):  # at the end of the program, no thread can start
+            threading.Thread(target=function, name="metastore-lost", daemon=True).start()
+            return
+    function()

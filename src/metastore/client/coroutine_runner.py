@@ -59,17 +59,9 @@ def _each(generator: AsyncGenerator[T, None]) -> Generator[T, None, None]:
     try:
         while True:
             try:
-                item = run(_next_of(generator))
+                item = run(anext(generator))
             except StopAsyncIteration:
                 return
             yield item
     finally:
-        run(_close(generator))
-
-
-async def _next_of(generator: AsyncGenerator[T, None]) -> T:
-    return await generator.__anext__()
-
-
-async def _close(generator: AsyncGenerator[Any, None]) -> None:
-    await generator.aclose()
+        run(generator.aclose())

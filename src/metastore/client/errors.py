@@ -66,9 +66,8 @@ class Unavailable(OperationalError):
 class NotRaftLeader(Unavailable):
     """The client is pinned to a node that is not the Raft leader.
 
-    Only a witness or a node of an earlier release refuses requests with this error. Other nodes
-    forward requests to the leader. `leader_id` and `leader_address` name the leader if the node has
-    reported it.
+    Only a witness refuses requests with this error. Other nodes forward requests to the leader.
+    `leader_id` and `leader_address` name the leader if the node has reported it.
     """
 
     def __init__(self, message: str, leader_id: int = 0, leader_address: str = "") -> None:

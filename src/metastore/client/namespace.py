@@ -6,12 +6,10 @@ once and then works with whole keys, because all namespaces of a client share it
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import Final, Self, cast, overload
+from typing import Final, cast, overload
 
 from metastore.client.arguments import to_bytes, to_name
-from metastore.client.connections.discovery import Discovery
 from metastore.client.errors import InvalidRequest
-from metastore.client.leases.keeper import Keeper
 from metastore.client.results import (
     BatchResult,
     ClaimResult,
@@ -117,30 +115,3 @@ class Namespace:
 
 
 WHOLE_STORE: Final = Namespace()
-
-
-class Scoped:
-    """The part of both clients that makes namespaces, and shows them."""
-
-    _discovery: Discovery
-    _keeper: Keeper
-    _namespace = WHOLE_STORE
-    _origin: Self | None = None  # in a namespace, the client that the program has created
-
-    def __repr__(self) -> str:
-        scope = f" namespace={self._namespace.prefix!r}" if self._namespace.prefix else ""
-        closed = " closed" if self._keeper.is_closing else ""
-        return f"<{type(self).__name__} of {self._discovery.addresses}{scope}{closed}>"
-
-    def namespace(self, prefix: str | bytes) -> Self:
-        """Returns a client that sees only the keys that start with `prefix`, and sees them without
-        it. `client.namespace("shop/").put("a", "1")` writes the key `shop/a`.
-
-        This holds for all calls, watches and recipes, except those of `admin`. Namespaces can be
-        nested. A namespace shares the connections and the leases of this client, and ends with
-        it. Its own `close` does nothing. Only a token can prevent access to the other keys.
-        """
-        scoped = object.__new__(type(self))
-        vars(scoped).update(vars(self))
-        scoped._namespace, scoped._origin = self._namespace.nested(prefix), self._origin or self
-        return scoped

@@ -22,11 +22,11 @@ async def scan_pages(
     key: bytes,
     range_end: bytes,
     *,
-    revision: int,
-    keys_only: bool,
-    level: Level,
+    revision: int = 0,
+    keys_only: bool = False,
+    level: Level = "linearizable",
     key_after: Callable[[bytes], bytes] = lambda last: last + b"\0",
-) -> AsyncGenerator[tuple[KeyValue, ...], None]:
+) -> AsyncGenerator[RangeResult, None]:
     """Yields all keys of [key, range_end) in order, page by page.
 
     revision: the revision to read. 0 means the revision of the first page.
@@ -56,12 +56,18 @@ async def scan_pages(
         except Compacted as error:
             text = f"revision {revision}, as of which the keys are read, was compacted meanwhile"
             raise Compacted(f"{text}; begin again", error.revision) from None
-        yield page.items
+        yield page
         if not page.more or not page.items:
             return
         revision = revision or page.revision
         key = key_after(page.items[-1].key)
         limit = _next_limit(page, limit)
+
+
+async def read_all(read: ReadPage, key: bytes, range_end: bytes) -> tuple[int, list[KeyValue]]:
+    """Returns the newest revision, and all keys of [key, range_end) at this revision."""
+    pages = [page async for page in scan_pages(read, key, range_end)]
+    return pages[0].revision, [item for page in pages for item in page]
 
 
 def _next_limit(page: RangeResult, limit: int) -> int:

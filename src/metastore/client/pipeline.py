@@ -9,10 +9,10 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, Unpack
 
 from metastore.client import ops
-from metastore.client.arguments import NOT_GIVEN, Level, check_operations, to_level
+from metastore.client.arguments import Level, check_operations, to_level
 from metastore.client.comparisons import Comparison
 from metastore.client.connections.connection import PendingRequest, decode_call
 from metastore.client.connections.driver import Driver
@@ -32,10 +32,10 @@ from metastore.client.results import (
     DeleteResult,
     KeyValue,
     PutResult,
-    RangeResult,
     TxnResult,
+    check_batch,
+    decode_get,
     decode_only,
-    raise_if_refused,
 )
 from metastore.transport.protocol.envelope import ReadLevel
 
@@ -52,9 +52,17 @@ class Future(ProcessBound, Generic[Value]):
     """The result of a request in flight. Any thread can use it. In a forked process, a future
     raises ClientMisused unless it had ended before the fork."""
 
-    __slots__ = ("_call", "_decode", "_driver", "_process_id")
+    __slots__ = ("_call", "_decode", "_driver", "_is_failure_received", "_process_id", "_request")
 
-    def __init__(self, driver: Driver, call: PendingRequest, decode: "Decoder[Value]") -> None:
+    def __init__(
+        self,
+        driver: Driver,
+        call: PendingRequest,
+        decode: "Decoder[Value]",
+        request: tuple[int, Sequence[ops.Operation]],
+    ) -> None:
+        self._request = request  # its position in the pipeline, and the operations of the program
+        self._is_failure_received = False  # whether `result` has raised the error
         self._driver = driver
         self._call = call
         self._decode = decode
@@ -77,13 +85,20 @@ class Future(ProcessBound, Generic[Value]):
         Raises TimeoutError if the request has not ended after `timeout_s` seconds. The request then
         stays in flight. If `timeout_s` is None, only the time limit of the request applies.
         """
-        call = self._call
-        if not self.is_done():
-            if timeout_s is None:
-                self._driver.wait_for_end(call)
-            elif not self._driver.wait(lambda: call.is_done, self._driver.now() + timeout_s):
-                raise TimeoutError(f"no outcome within {timeout_s} s; the request is under way")
-        return self._decode(decode_call(call))
+        call, is_done = self._call, self.is_done()
+        if not (is_done or call.is_sent):
+            with suppress(ClientClosed):  # the error of the call says whether it may have happened
+                self._driver.push()  # now, because another thread may be driving
+        try:
+            if not call.is_done:
+                if timeout_s is None:
+                    self._driver.wait_for_end(call)
+                elif not self._driver.wait(lambda: call.is_done, self._driver.now() + timeout_s):
+                    raise TimeoutError(f"no outcome within {timeout_s} s; the request is in flight")
+            return self._decode(decode_call(call))
+        except MetastoreError:
+            self._is_failure_received = True
+            raise
 
     def exception(self) -> MetastoreError | None:
         """Waits for the end of the request. Returns its error, or None if the request succeeded."""
@@ -126,11 +141,11 @@ class Pipeline(ProcessBound):
         self._namespace = namespace
         self._process_id = os.getpid()
         self._lock = threading.RLock()
-        self._under_way: deque[PipelinedFuture[Any]] = deque()
+        self._under_way: deque[Future[Any]] = deque()
         self._size_bytes = 0  # of the requests in `_under_way`
         self._held_count = 0  # requests that were added since the last `send`
         self._added_count = 0
-        self._failed: list[PipelinedFuture[Any]] = []  # futures of failed requests
+        self._failed: list[Future[Any]] = []  # futures of failed requests
         self._has_block_ended = False  # whether the `with` block has ended
         # When a request was last found to have ended, except by its time limit.
         self._progress_at = driver.now()
@@ -140,18 +155,11 @@ class Pipeline(ProcessBound):
         return f"<Pipeline with {self._added_count} requests, window={self._window}>"
 
     def put(
-        self,
-        key: str | bytes,
-        value: str | bytes | None = None,
-        *,
-        json: object = NOT_GIVEN,
-        lease: ops.LeaseLike = None,
-        ttl_s: int | None = None,
-        if_absent: bool = False,
+        self, key: str | bytes, value: str | bytes | None = None, **options: Unpack[ops.PutOptions]
     ) -> "Future[PutResult]":
         """Adds a request that stores a value, see Client.put."""
-        operation = ops.put(key, value, json=json, lease=lease, ttl_s=ttl_s, if_absent=if_absent)
-        return self._add([operation], decode_put)
+        operation = ops.put(key, value, **options)
+        return self._add([operation], partial(decode_only, expected=PutResult))
 
     def get(self, key: str | bytes, *, level: Level = "linearizable") -> "Future[KeyValue | None]":
         """Adds a request that reads a key, see Client.get."""
@@ -159,7 +167,7 @@ class Pipeline(ProcessBound):
 
     def delete(self, key: str | bytes) -> "Future[DeleteResult]":
         """Adds a request that deletes a key, see Client.delete."""
-        return self._add([ops.delete(key)], decode_delete)
+        return self._add([ops.delete(key)], partial(decode_only, expected=DeleteResult))
 
     def txn(
         self,
@@ -168,7 +176,9 @@ class Pipeline(ProcessBound):
         failure: Sequence[ops.Operation] = (),
     ) -> "Future[TxnResult]":
         """Adds a transaction, see Client.txn."""
-        return self._add([ops.txn(compares, success, failure)], decode_txn)
+        return self._add(
+            [ops.txn(compares, success, failure)], partial(decode_only, expected=TxnResult)
+        )
 
     def batch(
         self,
@@ -193,8 +203,13 @@ class Pipeline(ProcessBound):
         with self._lock:
             self._wait_below(1)
             failed, self._failed = self._failed, []
-        failures = [future.failure() for future in failed if not future.is_failure_received]
-        if found := [failure for failure in failures if failure is not None]:
+        # Remove the tracebacks, which show only internal functions of this client.
+        found = [
+            FailedRequest(*future._request, error.with_traceback(None))
+            for future in failed
+            if not future._is_failure_received and (error := future.exception())
+        ]
+        if found:
             raise RequestsFailed(f"{len(found)} of {self._added_count} requests failed", found)
 
     def send(self) -> None:
@@ -216,7 +231,7 @@ class Pipeline(ProcessBound):
         with suppress(ClientMisused):  # for example, the client was closed in the block
             check_process(self._process_id)
             with self._lock:
-                self._driver.withdraw([future.call for future in self._under_way], error)
+                self._driver.withdraw([future._call for future in self._under_way], error)
 
     def _add(
         self,
@@ -231,11 +246,11 @@ class Pipeline(ProcessBound):
             decode = partial(_decode_short, self._namespace, decode)
         with self._lock:  # the time limit starts afterwards, because another thread may wait here
             call = self._make_call(sent, level)
-            future = PipelinedFuture(self._driver, call, decode, self._added_count, operations)
+            future = Future(self._driver, call, decode, (self._added_count, operations))
             return self._add_future(future)
 
-    def _add_future(self, future: "PipelinedFuture[Value]") -> "Future[Value]":
-        call = future.call
+    def _add_future(self, future: "Future[Value]") -> "Future[Value]":
+        call = future._call
         if self._has_block_ended:
             raise ClientMisused("the `with` block of this pipeline has ended; make a new pipeline")
         size = len(call.plain_request)
@@ -289,7 +304,7 @@ class Pipeline(ProcessBound):
             if not has_room():
                 futures, self._under_way = self._under_way, deque()
                 for future in futures:
-                    if future.call.is_done:
+                    if future._call.is_done:
                         self._note_end(future)
                     else:
                         self._under_way.append(future)
@@ -298,13 +313,13 @@ class Pipeline(ProcessBound):
         has_waited = False
         while self._under_way and not is_below():
             has_waited = True
-            last = max((future.call for future in self._under_way), key=lambda call: call.deadline)
+            last = max((future._call for future in self._under_way), key=lambda call: call.deadline)
             if not self._driver.wait(is_below, last.deadline):
                 self._driver.wait_for_end(last)
         return has_waited
 
-    def _note_end(self, future: "PipelinedFuture[Any]") -> None:
-        call = future.call
+    def _note_end(self, future: "Future[Any]") -> None:
+        call = future._call
         self._size_bytes -= len(call.plain_request)
         if call.has_failure:
             self._failed.append(future)
@@ -313,87 +328,7 @@ class Pipeline(ProcessBound):
             self._progress_at = now
 
 
-class PipelinedFuture(Future[Value]):
-    """A future of a pipeline. `number` is the position of the request, starting at 0.
-    `operations` are those of the program, without the prefix of a namespace."""
-
-    __slots__ = ("_number", "_operations", "is_failure_received")
-
-    def __init__(
-        self,
-        driver: Driver,
-        call: PendingRequest,
-        decode: "Decoder[Value]",
-        number: int,
-        operations: Sequence[ops.Operation],
-    ) -> None:
-        super().__init__(driver, call, decode)
-        self._number = number
-        self._operations = operations
-        self.is_failure_received = False  # whether `result` has raised the error
-
-    def result(self, timeout_s: float | None = None) -> Value:
-        if not (self.is_done() or self._call.is_sent):
-            with suppress(ClientClosed):  # the error of the call says whether it may have happened
-                self._driver.push()  # now, because another thread may be driving
-        try:
-            return super().result(timeout_s)
-        except MetastoreError:
-            self.is_failure_received = True
-            raise
-
-    @property
-    def call(self) -> PendingRequest:
-        return self._call
-
-    def failure(self) -> FailedRequest | None:
-        """Waits for the end of the request. Returns its failure, or None if the request
-        succeeded."""
-        error = self.exception()
-        if error is None:
-            return None
-        # Remove the traceback, which shows only internal functions of this client.
-        return FailedRequest(self._number, self._operations, error.with_traceback(None))
-
-
-def check_batch(
-    operations: Sequence[ops.Operation], results: list[BatchResult]
-) -> list[BatchResult]:
-    """Returns the results. Raises RequestsFailed if the cluster refused any of the operations."""
-    failures = []
-    for number, result in enumerate(results):
-        try:
-            raise_if_refused(result)
-        except MetastoreError as error:
-            plain = error.with_traceback(None)
-            failures.append(FailedRequest(number, [operations[number]], plain))
-    if failures:
-        raise RequestsFailed(f"{len(failures)} of {len(results)} operations failed", failures)
-    return results
-
-
 def _decode_short(
     namespace: Namespace, decode: Decoder[Value], results: list[BatchResult]
 ) -> Value:
     return decode(namespace.short_results(results))
-
-
-def decode_put(results: list[BatchResult]) -> PutResult:
-    return decode_only(results, PutResult)
-
-
-def decode_delete(results: list[BatchResult]) -> DeleteResult:
-    return decode_only(results, DeleteResult)
-
-
-def decode_range(results: list[BatchResult]) -> RangeResult:
-    return decode_only(results, RangeResult)
-
-
-def decode_txn(results: list[BatchResult]) -> TxnResult:
-    return decode_only(results, TxnResult)
-
-
-def decode_get(results: list[BatchResult]) -> KeyValue | None:
-    items = decode_range(results).items
-    return items[0] if items else None

@@ -11,17 +11,19 @@ from typing import Any, TypeAlias, TypeVar, cast, get_origin, overload
 from metastore.client.errors import (
     ClusterCorrupt,
     Compacted,
+    FailedRequest,
     InvalidRequest,
     MetastoreError,
     PermissionDenied,
     RequestRefused,
+    RequestsFailed,
     WrongVersion,
 )
 from metastore.client.tokens import TokenList, decode_tokens
 from metastore.transport.addresses import NodeAddress
 from metastore.transport.protocol import member_ops, schema
 from metastore.transport.protocol.member_ops import MemberInfo, MemberState, Role
-from metastore.transport.protocol.schema import Code, Flag, Op, Operation
+from metastore.transport.protocol.schema import Alarm, Code, Flag, Op, Operation
 
 _FIELDS = tuple(MemberInfo.__annotations__.values())
 
@@ -372,15 +374,15 @@ class HashResult:
 
 @dataclass(frozen=True, slots=True)
 class AlarmList:
-    """The active alarms of the whole cluster: 1 if the store is full (NOSPACE), and 2 if the
-    replicas differ (CORRUPT).
+    """The active alarms of the whole cluster. The `name` of an alarm is "NOSPACE" if the store is
+    full, and "CORRUPT" if the replicas differ.
 
     `fenced` contains (node id, directory id) of each replica that serves no clients because its
     data differ from those of the other replicas. The result is false if both are empty.
     """
 
     revision: int
-    alarms: tuple[int, ...]
+    alarms: tuple[Alarm, ...]
     fenced: tuple[tuple[int, int], ...] = ()
 
     def __bool__(self) -> bool:
@@ -458,7 +460,7 @@ _DECODERS: dict[int, Callable[[Operation, Sequence[Any]], BatchResult]] = {
     Op.LEASE_TIME_TO_LIVE: lambda _, result: TimeToLive(*result[1:]),
     Op.LEASES: lambda _, result: LeaseList(*result[1:]),
     Op.HASH: lambda _, result: HashResult(*result[1:]),
-    Op.ALARMS: lambda _, result: AlarmList(*result[1:]),
+    Op.ALARMS: lambda _, result: AlarmList(result[1], tuple(map(Alarm, result[2])), *result[3:]),
     Op.ALARM_CHANGE: _done,
     Op.UNFENCE: _done,
     Op.SESSION_OPEN: _done,
@@ -518,3 +520,22 @@ def plain_words(message: str) -> str:
     if message == schema.TOO_MANY_OPERATIONS:
         return f"a transaction has too many operations; at most {schema.TXN_OPERATIONS_MAX}"
     return message.removeprefix("etcdserver: ").removeprefix("mvcc: ")
+
+
+def decode_get(results: list[BatchResult]) -> KeyValue | None:
+    items = decode_only(results, RangeResult).items
+    return items[0] if items else None
+
+
+def check_batch(operations: Sequence[Operation], results: list[BatchResult]) -> list[BatchResult]:
+    """Returns the results. Raises RequestsFailed if the cluster refused any of the operations."""
+    failures = []
+    for number, result in enumerate(results):
+        try:
+            raise_if_refused(result)
+        except MetastoreError as error:
+            plain = error.with_traceback(None)
+            failures.append(FailedRequest(number, [operations[number]], plain))
+    if failures:
+        raise RequestsFailed(f"{len(failures)} of {len(results)} operations failed", failures)
+    return results

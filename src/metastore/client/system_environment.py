@@ -1,6 +1,6 @@
 """The real environment of a client: ZeroMQ sockets, threads, the clock and random numbers.
 
-This module implements the interfaces of environment.py.
+This module implements the interfaces of connections/environment.py and leases/background.py.
 """
 
 import logging
@@ -13,7 +13,7 @@ import time
 import weakref
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import zmq
 
@@ -24,11 +24,9 @@ from metastore.client.connections.driver import FOREVER_S
 from metastore.client.connections.environment import CannotConnect
 from metastore.client.connections.sockets import NO_ROOM, SocketChannel, SocketPoll, has_room
 from metastore.client.errors import ClientClosed, Unavailable
+from metastore.client.leases.background import Background
+from metastore.client.leases.lease_state import LeaseState
 from metastore.transport.encryption.curve_keys import CurveClient
-
-if TYPE_CHECKING:
-    from metastore.client.leases.background import Background
-    from metastore.client.leases.lease_state import LeaseState
 
 LOG = logging.getLogger("metastore.client")
 RETRY_S = 0.1
@@ -81,7 +79,7 @@ class SystemEnvironment:
     def make_signal(self) -> threading.Event:
         return threading.Event()
 
-    def run_background(self, background: "Background") -> Callable[[], None]:
+    def run_background(self, background: Background) -> Callable[[], None]:
         """Starts a thread, which ends when the background is stopped or its client is dropped."""
         # A queue instead of an Event, because finalizers and signal handlers can use it safely.
         wake_ups: queue.SimpleQueue[None] = queue.SimpleQueue()
@@ -111,7 +109,7 @@ class SystemEnvironment:
 
         threading.Thread(target=run, name="metastore-pipeline", daemon=True).start()
 
-    def end_with_process(self, lease: "LeaseState") -> None:
+    def end_with_process(self, lease: LeaseState) -> None:
         """Does nothing, because only the node of a folder sees this process."""
 
     def close(self) -> None:

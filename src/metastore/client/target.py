@@ -15,7 +15,7 @@ from metastore.transport.encryption.secret import FilePath
 from metastore.transport.encryption.tokens import Url, is_url, parse_url
 from metastore.transport.errors import BadAddress, UrlInvalid
 
-# The variables of the `metastore` command, see command/main.py
+# The variables of the `metastore` command
 ENDPOINTS_VARIABLE = "METASTORE_ENDPOINTS"
 SECRET_FILE_VARIABLE = "METASTORE_SECRET_FILE"
 URL_VARIABLE = "METASTORE_URL"

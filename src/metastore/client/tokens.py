@@ -4,7 +4,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple, TypeAlias
 
-from metastore.client.arguments import to_bytes
+from metastore.client.arguments import ALL_KEYS, prefix_range
 from metastore.client.errors import InvalidRequest
 from metastore.transport.protocol.auth_ops import ROOT, AuthAction, Permission, auth
 from metastore.transport.protocol.schema import Operation, prefix_end
@@ -27,9 +27,6 @@ class KeyRange(NamedTuple):
         if self.range_end == prefix_end(self.key):
             return f"{key}*"
         return f"{key}..{end.strip(chr(0))}" if end else key
-
-
-ALL_KEYS = KeyRange(b"\0", b"\0")
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,5 +95,4 @@ def _token(
 def _ranges(prefixes: Prefixes) -> list[KeyRange]:
     if isinstance(prefixes, str | bytes) or not isinstance(prefixes, Iterable):
         prefixes = [prefixes]
-    keys = [to_bytes(prefix, "prefix") for prefix in prefixes]
-    return [KeyRange(key, prefix_end(key)) if key else ALL_KEYS for key in keys]
+    return [KeyRange(*prefix_range(prefix)) for prefix in prefixes]

@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Literal, TypeAlias
+from typing import Literal, TypeAlias, TypedDict
 
 from metastore.client.arguments import check_number, check_timeout, key_range
 from metastore.client.connections.driver import Driver, Predicate
@@ -306,16 +306,26 @@ def open_watch(driver: Driver, stream: WatchState, timeout_s: float, namespace: 
     return Watch(driver, stream, namespace)
 
 
+class WatchOptions(TypedDict, total=False):
+    """The options of `Client.watch`."""
+
+    prefix: bool
+    start_revision: int
+    prev_kv: bool
+    filters: EventKind | Sequence[EventKind]
+    progress: bool
+
+
 def make_stream(
     key: str | bytes,
     range_end: str | bytes,
-    *,
-    prefix: bool,
-    start_revision: int,
-    prev_kv: bool,
-    filters: str | Sequence[str],
-    progress: bool,
     namespace: Namespace = WHOLE_STORE,
+    *,
+    prefix: bool = False,
+    start_revision: int = 0,
+    prev_kv: bool = False,
+    filters: str | Sequence[str] = (),
+    progress: bool = False,
 ) -> WatchState:
     """Returns the state of a new watch. Raises InvalidRequest if no node would accept the
     arguments."""

@@ -1,6 +1,6 @@
 """`metastore.open` returns a client of the store in a folder, or of a cluster that runs elsewhere.
 
-aio/opening.py has the same function for asyncio.
+aio.py has the same function for asyncio.
 """
 
 import os

@@ -174,8 +174,8 @@ class Bridge(ForkAware):
         *,
         asks: bool = False,
     ) -> bool:
-        """Waits until `is_done` returns True; see driving.Wait. Returns False after `timeout_s`
-        seconds."""
+        """Waits until `is_done` returns True; see driver_thread.Wait. Returns False after
+        `timeout_s` seconds."""
         thread = self._thread()
         waiting = self._expect(None)
         wait = Wait(is_done, lambda: partial(_complete, waiting), asks=asks)

@@ -6,28 +6,29 @@ ignores the reply, and the cluster may have applied the request.
 """
 
 import asyncio
-import os
 import weakref
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import AsyncGenerator, Callable, Generator, Sequence
 from contextlib import suppress
 from datetime import timedelta, tzinfo
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, TypeVar, Unpack
 
-import zmq
-
-from metastore.base import clock
 from metastore.client import ops
 from metastore.client.admin import AsyncAdmin
 from metastore.client.aio.bridge import Bridge
-from metastore.client.aio.key_calls import KeyCalls
 from metastore.client.aio.watch import Watch
-from metastore.client.arguments import check_default_timeout, check_timeout
-from metastore.client.client import TIMEOUT_S, make_call
+from metastore.client.arguments import (
+    Level,
+    check_number,
+    check_operations,
+    check_timeout,
+    key_range,
+    to_level,
+)
+from metastore.client.client import BaseClient
 from metastore.client.comparisons import Comparison
 from metastore.client.connections.connection import PendingRequest, decode_call
-from metastore.client.connections.discovery import Discovery
-from metastore.client.connections.driver import Driver, Predicate
+from metastore.client.connections.driver import Predicate
 from metastore.client.errors import Unavailable
 from metastore.client.jobs.function import JobFunction
 from metastore.client.jobs.once import AsyncOnce
@@ -38,12 +39,13 @@ from metastore.client.jobs.periodic import (
     start,
     stop_jobs,
 )
-from metastore.client.leases.keeper import RELEASE_S, Keeper, in_use_except_by
+from metastore.client.leases.keeper import RELEASE_S, in_use_except_by
 from metastore.client.machines.replicated import AsyncReplicatedMachine, GivenMachine
-from metastore.client.namespace import WHOLE_STORE, Scoped
-from metastore.client.process_bound import ProcessBound
+from metastore.client.namespace import WHOLE_STORE
+from metastore.client.ops import Operation
+from metastore.client.paging import scan_pages
 from metastore.client.recipes.barrier import AsyncBarrier
-from metastore.client.recipes.contender import TTL_S
+from metastore.client.recipes.contender import TTL_S, LockOptions
 from metastore.client.recipes.counter import AsyncCounter
 from metastore.client.recipes.election import AsyncElection
 from metastore.client.recipes.holder import Opening
@@ -53,18 +55,26 @@ from metastore.client.recipes.lock import AsyncLock, AsyncSemaphore
 from metastore.client.recipes.mirror import AsyncMirror
 from metastore.client.recipes.registry import AsyncRegistry
 from metastore.client.recipes.steps import Steps
-from metastore.client.recipes.work_queue import ATTEMPTS_MAX, RETRY_DELAY_S, AsyncQueue
-from metastore.client.results import BatchResult, RangeResult, TimeToLive, TxnResult, decode_only
-from metastore.client.system_environment import SystemEnvironment
-from metastore.client.target import Target, find_target
-from metastore.client.watch import EventKind, Feed, make_stream
+from metastore.client.recipes.work_queue import AsyncQueue, QueueOptions
+from metastore.client.results import (
+    BatchResult,
+    DeleteResult,
+    KeyValue,
+    PutResult,
+    RangeResult,
+    TimeToLive,
+    TxnResult,
+    check_batch,
+    decode_get,
+    decode_only,
+)
+from metastore.client.watch import Feed, WatchOptions, make_stream
 from metastore.transport.protocol.envelope import ReadLevel
-from metastore.transport.protocol.schema import Operation
 
 T = TypeVar("T")
 
 
-class Client(ProcessBound, Scoped, KeyCalls):
+class Client(BaseClient):
     """The client of one cluster. The arguments are those of the threaded client.
 
     The client belongs to the first event loop that uses it. Another loop can use the client after
@@ -74,32 +84,125 @@ class Client(ProcessBound, Scoped, KeyCalls):
     ClientMisused if another event loop uses the client.
     """
 
-    def __init__(
-        self,
-        endpoints: str | Sequence[str] | Target | None = None,
-        *,
-        timeout_s: float = TIMEOUT_S,
-        is_pinned: bool = False,
-        use_sessions: bool = True,
-        secret_file: str | os.PathLike[str] | None = None,
-        context: "zmq.Context[zmq.Socket[bytes]] | None" = None,
-        environment: SystemEnvironment | None = None,
-    ) -> None:
-        check_default_timeout(timeout_s)
-        self._timeout_s = timeout_s
-        self._use_sessions = use_sessions
-        self._environment = environment or SystemEnvironment(context)
-        target = find_target(endpoints, secret_file)
-        self._security = target.security
-        self._discovery = Discovery(target.endpoints, is_pinned)
-        driver = Driver(self._environment, self._discovery, self._security)
-        self._bridge = Bridge(driver)
-        self._keeper = Keeper(driver, self._environment, timeout_s)
+    def _set_up(self) -> None:
+        self._bridge = Bridge(self._driver)
 
     @property
     def admin(self) -> AsyncAdmin:
         """The administration of the cluster: status, members, tokens, compaction and alarms."""
         return AsyncAdmin(AsyncSteps(self))
+
+    async def put(
+        self,
+        key: str | bytes,
+        value: str | bytes | None = None,
+        *,
+        timeout_s: float | None = None,
+        **options: Unpack[ops.PutOptions],
+    ) -> PutResult:
+        """Stores a value under a key. See metastore.Client.put."""
+        operation = ops.put(key, value, **options)
+        return decode_only(await self._do([operation], timeout_s), PutResult)
+
+    async def get(
+        self,
+        key: str | bytes,
+        *,
+        revision: int = 0,
+        level: Level = "linearizable",
+        timeout_s: float | None = None,
+    ) -> KeyValue | None:
+        """Returns the key with its value, or None if the key does not exist. See
+        metastore.Client.get."""
+        operation = ops.get(key, revision=revision)
+        return decode_get(await self._do([operation], timeout_s, to_level(level)))
+
+    async def range(
+        self,
+        key: str | bytes,
+        range_end: str | bytes = b"",
+        *,
+        level: Level = "linearizable",
+        timeout_s: float | None = None,
+        **options: Unpack[ops.RangeOptions],
+    ) -> RangeResult:
+        """Returns the keys of [key, range_end), or with `prefix` all keys that start with `key`.
+        See metastore.Client.range."""
+        operation = ops.range(key, range_end, **options)
+        return decode_only(await self._do([operation], timeout_s, to_level(level)), RangeResult)
+
+    def scan(
+        self,
+        key: str | bytes,
+        range_end: str | bytes = b"",
+        *,
+        prefix: bool = False,
+        revision: int = 0,
+        keys_only: bool = False,
+        level: Level = "linearizable",
+        timeout_s: float | None = None,
+    ) -> AsyncGenerator[KeyValue, None]:
+        """Yields the keys of [key, range_end), or with `prefix` all keys that start with `key`, in
+        order. See metastore.Client.scan."""
+        start, end = key_range(key, range_end, prefix=prefix)
+        check_number("revision", revision)
+        to_level(level)
+        check_timeout(timeout_s)
+        read = partial(self.range, timeout_s=timeout_s)
+        pages = scan_pages(read, start, end, revision=revision, keys_only=keys_only, level=level)
+        return (item async for page in pages for item in page)
+
+    async def delete(
+        self,
+        key: str | bytes,
+        *,
+        prefix: bool = False,
+        prev_kv: bool = False,
+        timeout_s: float | None = None,
+    ) -> DeleteResult:
+        """Deletes the key, or with `prefix` all keys that start with it. See
+        metastore.Client.delete."""
+        return await self.delete_range(key, prefix=prefix, prev_kv=prev_kv, timeout_s=timeout_s)
+
+    async def delete_range(
+        self,
+        key: str | bytes,
+        range_end: str | bytes = b"",
+        *,
+        prefix: bool = False,
+        prev_kv: bool = False,
+        timeout_s: float | None = None,
+    ) -> DeleteResult:
+        """Deletes the keys of [key, range_end), or with `prefix` all keys that start with `key`.
+        See metastore.Client.delete_range."""
+        operation = ops.delete(key, range_end, prefix=prefix, prev_kv=prev_kv)
+        return decode_only(await self._do([operation], timeout_s), DeleteResult)
+
+    async def txn(
+        self,
+        compares: Comparison | Sequence[Comparison],
+        success: Sequence[Operation] = (),
+        failure: Sequence[Operation] = (),
+        *,
+        timeout_s: float | None = None,
+    ) -> TxnResult:
+        """Applies the operations of `success` if all comparisons hold, otherwise those of
+        `failure`. See metastore.Client.txn."""
+        operation = ops.txn(compares, success, failure)
+        return decode_only(await self._do([operation], timeout_s), TxnResult)
+
+    async def batch(
+        self,
+        operations: Sequence[Operation],
+        *,
+        return_refused: bool = False,
+        level: Level = "linearizable",
+        timeout_s: float | None = None,
+    ) -> list[BatchResult]:
+        """Applies operations in order, each at its own revision. See metastore.Client.batch."""
+        check_operations("operations", operations)
+        results = await self._do(operations, timeout_s, to_level(level))
+        return results if return_refused else check_batch(operations, results)
 
     def lease(
         self,
@@ -137,12 +240,8 @@ class Client(ProcessBound, Scoped, KeyCalls):
         key: str | bytes,
         range_end: str | bytes = b"",
         *,
-        prefix: bool = False,
-        start_revision: int = 0,
-        prev_kv: bool = False,
-        filters: EventKind | Sequence[EventKind] = (),
-        progress: bool = False,
         timeout_s: float | None = None,
+        **options: Unpack[WatchOptions],
     ) -> Watch:
         """Returns a watch; see the threaded client.
 
@@ -150,16 +249,7 @@ class Client(ProcessBound, Scoped, KeyCalls):
         calls are sent when a node has accepted the watch. If no event loop is running, the watch
         begins at its first use.
         """
-        stream = make_stream(
-            key,
-            range_end,
-            prefix=prefix,
-            start_revision=start_revision,
-            prev_kv=prev_kv,
-            filters=filters,
-            progress=progress,
-            namespace=self._namespace,
-        )
+        stream = make_stream(key, range_end, self._namespace, **options)
         return Watch(self._bridge, stream, self._limit(timeout_s), self._namespace)
 
     def _lock_steps(self) -> Steps:
@@ -167,71 +257,29 @@ class Client(ProcessBound, Scoped, KeyCalls):
         return AsyncSteps(self)
 
     def lock(
-        self,
-        name: str | bytes,
-        *,
-        ttl_s: int = TTL_S,
-        lease: AsyncLease | None = None,
-        blocking: bool = True,
-        timeout_s: float | None = None,
-        on_lost: Callable[[], object] | None = None,
+        self, name: str | bytes, *, blocking: bool = True, **options: Unpack[LockOptions]
     ) -> AsyncLock:
         """Returns a lock with this name, which is not acquired yet. The arguments are those of the
         threaded client, but the event loop calls `on_lost`, which can be a coroutine function."""
-        return AsyncLock(
-            self,
-            name,
-            ttl_s=ttl_s,
-            lease=lease,
-            blocking=blocking,
-            timeout_s=timeout_s,
-            on_lost=on_lost,
-        )
+        return AsyncLock(self, name, blocking=blocking, **options)
 
     def election(
-        self,
-        name: str | bytes,
-        *,
-        value: str | bytes = b"",
-        ttl_s: int = TTL_S,
-        lease: AsyncLease | None = None,
-        timeout_s: float | None = None,
-        on_lost: Callable[[], object] | None = None,
+        self, name: str | bytes, *, value: str | bytes = b"", **options: Unpack[LockOptions]
     ) -> AsyncElection:
         """Returns an election with this name. The object can be a candidate, or only read who
         leads."""
-        return AsyncElection(
-            self,
-            name,
-            value=value,
-            ttl_s=ttl_s,
-            lease=lease,
-            timeout_s=timeout_s,
-            on_lost=on_lost,
-        )
+        return AsyncElection(self, name, value=value, **options)
 
     def semaphore(
         self,
         name: str | bytes,
         limit: int,
         *,
-        ttl_s: int = TTL_S,
-        lease: AsyncLease | None = None,
         blocking: bool = True,
-        timeout_s: float | None = None,
-        on_lost: Callable[[], object] | None = None,
+        **options: Unpack[LockOptions],
     ) -> AsyncSemaphore:
         """Returns a lock that up to `limit` clients hold at the same time."""
-        return AsyncSemaphore(
-            self,
-            name,
-            limit,
-            ttl_s=ttl_s,
-            lease=lease,
-            blocking=blocking,
-            timeout_s=timeout_s,
-            on_lost=on_lost,
-        )
+        return AsyncSemaphore(self, name, limit, blocking=blocking, **options)
 
     async def lead(
         self,
@@ -246,8 +294,8 @@ class Client(ProcessBound, Scoped, KeyCalls):
         processes that call `lead` with this name, only one runs its coroutine at a time. If the
         leadership is lost, the coroutine is cancelled, and started again when this process leads
         again."""
-        options: dict[str, Any] = {"value": value, "ttl_s": ttl_s, "timeout_s": timeout_s}
-        result: T = await AsyncCampaign(self, name, work, **options).lead()
+        campaign = AsyncCampaign(self, name, work, value=value, ttl_s=ttl_s, timeout_s=timeout_s)
+        result: T = await campaign.lead()
         return result
 
     def lead_in_background(
@@ -288,18 +336,9 @@ class Client(ProcessBound, Scoped, KeyCalls):
         """Returns a counter, which several clients can change at the same time."""
         return AsyncCounter(self, key)
 
-    def queue(
-        self,
-        name: str | bytes,
-        *,
-        ttl_s: int = TTL_S,
-        max_attempts: int | None = ATTEMPTS_MAX,
-        retry_delay_s: int = RETRY_DELAY_S,
-    ) -> AsyncQueue:
+    def queue(self, name: str | bytes, **options: Unpack[QueueOptions]) -> AsyncQueue:
         """Returns a queue of jobs. The options are those of the threaded client."""
-        return AsyncQueue(
-            self, name, ttl_s=ttl_s, max_attempts=max_attempts, retry_delay_s=retry_delay_s
-        )
+        return AsyncQueue(self, name, **options)
 
     def registry(self, name: str | bytes) -> AsyncRegistry:
         """Returns a registry, in which workers announce themselves."""
@@ -367,20 +406,8 @@ class Client(ProcessBound, Scoped, KeyCalls):
     ) -> PendingRequest:
         return await self._bridge.perform(self._make_call(operations, timeout_s, level))
 
-    def _make_call(
-        self, operations: Sequence[Operation], timeout_s: float | None, level: ReadLevel
-    ) -> PendingRequest:
-        deadline = clock.now() + self._limit(timeout_s)
-        return make_call(operations, deadline, level, use_sessions=self._use_sessions)
 
-    def _limit(self, timeout_s: float | None) -> float:
-        if timeout_s is None:
-            return self._timeout_s
-        check_timeout(timeout_s)
-        return timeout_s
-
-
-class AsyncSteps:
+class AsyncSteps(Steps):
     """The steps of the recipes and of `admin`. Each step suspends the coroutine while it waits."""
 
     def __init__(self, client: Client) -> None:
@@ -388,20 +415,6 @@ class AsyncSteps:
         self.namespace = client._namespace
         self.keeper = client._keeper
         self.discovery = client._discovery
-
-    async def txn(
-        self,
-        compares: Comparison | Sequence[Comparison],
-        success: Sequence[Operation],
-        failure: Sequence[Operation] = (),
-    ) -> TxnResult:
-        return await self._client.txn(compares, success, failure)
-
-    async def range(self, key: bytes, range_end: bytes, **options: Any) -> RangeResult:
-        return await self._client.range(key, range_end, **options)
-
-    def now(self) -> float:
-        return clock.now()
 
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)

@@ -46,7 +46,7 @@ def _repeats_itself(operations: Sequence[schema.Operation]) -> bool:
 
 
 class PendingRequest:
-    """A request and its state.
+    """One request: its operations, its progress and its result.
 
     is_sent: the request was sent on its current connection, and there is no reply yet.
     is_lost: the request was sent before, and the client can no longer receive the reply. The
@@ -202,8 +202,6 @@ class Connection:
         self.address = address_for_client(endpoint)  # for messages, as users write it
         self.curve = curve
         self.refusal = ""  # why the node refused this client, if this broke the connection
-        # True if the node forwards requests to the leader. Nodes of earlier releases do not.
-        self.forwards = True
         self.is_ready = False
         self.is_broken = False
         self.is_closed = False

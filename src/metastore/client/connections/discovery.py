@@ -60,6 +60,7 @@ class Discovery:
         self.is_pinned = is_pinned
         self.cluster_id = 0  # 0: no node has reported it yet
         self.leader_id = 0  # 0: no leader was reported
+        self.known_revision = 0  # the highest revision in any reply so far
         self.members: dict[int, MemberAddresses] = {}  # a witness has no client address
         self._members_source_id = 0  # the node that reported `members`
         self.reason = "no node has been reached yet"  # why there is no leader to send requests to
@@ -74,7 +75,6 @@ class Discovery:
         # True while the client cannot reach the leader, and another node forwards requests to it.
         self.is_detouring = False
         self._fenced: dict[str, float] = {}  # endpoint -> time until which the client avoids it
-        self._not_forwarding: set[str] = set()  # connected nodes of earlier releases
         self._refusing: set[str] = set()  # endpoints that refused this client at the last attempt
         self._silent_leaders: set[str] = set()  # endpoints of leaders that stopped answering
 
@@ -145,6 +145,7 @@ class Discovery:
         """Removes all information about a cluster that was replaced by another one."""
         LOG.warning("cluster replaced: cluster_id=%x", self.cluster_id)
         self.cluster_id = self.leader_id = self._logged_leader_id = self._members_source_id = 0
+        self.known_revision = 0
         self.members.clear()
         self._node_of.clear()
         self._answered.clear()
@@ -200,12 +201,11 @@ class Discovery:
             self._refusing.add(endpoint)
         else:
             self._refusing.discard(endpoint)
-        # Keep the reason that an operator must fix: a refusal, a node of an earlier release, or a
-        # missing leader. The reason of a node that is only down must not replace it.
-        self._not_forwarding.discard(endpoint)
+        # Keep the reason that an operator must fix: a refusal or a missing leader. The reason of a
+        # node that is only down must not replace it.
         self._silent_leaders.discard(endpoint)
         lacks_leader = self.reason == NO_LEADER and self._node_of.keys() - {endpoint}
-        if is_refusal or not (self._refusing or self._not_forwarding or lacks_leader):
+        if is_refusal or not (self._refusing or lacks_leader):
             self.reason = f"{address_for_client(endpoint)}: {reason}"
         if endpoint in self._node_of:
             self._lost_at[endpoint] = now
@@ -219,14 +219,6 @@ class Discovery:
         if endpoint == self.leader_endpoint_or_none() and not self.is_detouring:
             self.leader_id = self._logged_leader_id = 0
         self._node_of.pop(endpoint, None)  # another node may answer there next
-
-    def on_not_forwarding(self, endpoint: str) -> None:
-        """Processes the reply of a node that cannot forward writes to the leader."""
-        self._not_forwarding.add(endpoint)
-        self.reason = (
-            f"{address_for_client(endpoint)} is of an earlier release, which does not forward "
-            "writes, and the leader cannot be reached from here"
-        )
 
     def on_reached(self, endpoint: str) -> None:
         self._pauses.pop(endpoint, None)
@@ -406,8 +398,7 @@ class ConnectionPool:
         """Returns the connection to the leader itself. While another node forwards, the client
         tries to reach the leader only every DIRECT_AGAIN_S seconds. Otherwise a host name that
         cannot be resolved could delay all connections."""
-        is_served = self._detour is not None and self._detour.forwards
-        if is_served and endpoint not in self.connections:
+        if self._detour is not None and endpoint not in self.connections:
             if endpoint == self._unreached_leader and now < self._next_dial_at:
                 return None
             self._unreached_leader, self._next_dial_at = endpoint, now + DIRECT_AGAIN_S

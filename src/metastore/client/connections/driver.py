@@ -155,7 +155,7 @@ class Driver(ForkAware):
     def patience_s(self) -> float:
         """The longest time in seconds that the driving thread may wait for messages before its next
         turn."""
-        is_parked = bool(self._router.parked) or self._router.watching.is_unsettled
+        is_parked = self._router.parked or self._router.watching.unsettled
         return PARKED_POLL_S if is_parked else SWEEP_S
 
     def pump(self) -> None:
@@ -227,7 +227,7 @@ class Driver(ForkAware):
     @property
     def known_revision(self) -> int:
         """The highest revision in any reply so far."""
-        return self._router.watching.known_revision
+        return self._router.discovery.known_revision
 
     def open_stream(self, stream: WatchState) -> None:
         """Adds a watch, which is sent to a node at the next turn. Raises ClientClosed or
@@ -291,7 +291,7 @@ class Driver(ForkAware):
         """Returns the batches that have arrived for each watch, and the error that follows them.
         The caller must report the batches with `give_back` after processing them."""
         with self._lock:
-            return [(stream, *self._router.watching.lend(stream)) for stream in streams]
+            return [(stream, stream.lend(), stream.error) for stream in streams]
 
     def give_back(self, counts: Iterable[tuple[WatchState, int]]) -> None:
         """Reports how many batches of each watch the caller has processed."""

@@ -251,7 +251,8 @@ class Router:
         calls."""
         if self.parked:
             self._route_parked(now)
-        self.watching.resume(now)
+        if self.watching.streams:
+            self.watching.resume(now)
         self.send()
 
     def send(self) -> None:
@@ -276,10 +277,10 @@ class Router:
                 if not is_leader_sought:
                     is_leader_sought, leader = True, self.nodes.leader_or_none(now)
                 connection = leader
-            if connection is None or not self._may_carry(connection, call):
+            if connection is None:
                 call.reason = self.discovery.reason
                 self.parked.append(call)
-            elif self.watching.must_wait(call, now):
+            elif call.follows and self.watching.must_wait(call, now):
                 call.reason = "no node has accepted a watch that the program made before"
                 self.parked.append(call)
             elif call.wants_session and not self._sessions.admit(call, now):
@@ -295,15 +296,9 @@ class Router:
             if opening is not None:
                 self._queue(leader, opening)
 
-    def _may_carry(self, connection: Connection, call: PendingRequest) -> bool:
-        """Returns whether the node can serve the call or forward it. A pinned client always sends
-        the call, so that the program receives the error of the node."""
-        is_direct = call.is_read or not self.nodes.is_detour(connection)
-        return is_direct or connection.forwards or self.discovery.is_pinned
-
     def _queue(self, connection: Connection, call: PendingRequest) -> None:
         # Every node can serve reads without forwarding them.
-        is_forwarded = self.nodes.is_detour(connection) and connection.forwards and not call.is_read
+        is_forwarded = self.nodes.is_detour(connection) and not call.is_read
         connection.queue(self.nodes.next_id(), call, is_forwarded=is_forwarded)
 
     # Inwards
@@ -394,7 +389,8 @@ class Router:
         try:
             results = schema.decode_results(reply.results)
             refusal = self._sessions.refusal_or_none(call, results)
-            self.watching.note_revision(call.revision_in(results))
+            if (revision := call.revision_in(results)) > self.discovery.known_revision:
+                self.discovery.known_revision = revision
         except Exception:
             text = "the node's answer cannot be read; is it of another version?"
             call.fail(WrongVersion(text) if call.is_read else unknown_of(call, text))
@@ -420,9 +416,7 @@ class Router:
         call.reason = text
         if failure.code in (ErrorCode.UNAVAILABLE, ErrorCode.OUTCOME_UNKNOWN):
             self.nodes.ask_for_leader(connection, failure.leader_id, now)  # its news end the pause
-        if call.is_forwarded and failure.code == ErrorCode.WRONG_VERSION:
-            self._on_not_forwarding(connection, call)
-        elif call.is_forwarded and failure.code in _TRY_LATER:
+        if call.is_forwarded and failure.code in _TRY_LATER:
             self.nodes.on_detour_failed(connection)
             self.discovery.on_unavailable(now)
             self._park(call)
@@ -441,12 +435,6 @@ class Router:
             call.fail(unknown_of(call, text))
         else:
             self._refuse(call, refusal_error(failure.code, text), is_answered=True)
-
-    def _on_not_forwarding(self, connection: Connection, call: PendingRequest) -> None:
-        connection.forwards = False
-        self.discovery.on_not_forwarding(connection.endpoint)
-        self.nodes.on_detour_failed(connection)
-        self._park(call)
 
     def _retry_elsewhere(self, call: PendingRequest, text: str, leader_id: int) -> None:
         endpoint = self.discovery.leader_endpoint_or_none()

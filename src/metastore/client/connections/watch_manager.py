@@ -30,9 +30,8 @@ class WatchManager:
 
     def __init__(self, nodes: ConnectionPool) -> None:
         self._nodes = nodes
-        self.known_revision = 0  # the highest revision in any reply so far
-        self._streams: dict[WatchState, None] = {}
-        self._unsettled: dict[WatchState, None] = {}  # watches that no node serves
+        self.streams: dict[WatchState, None] = {}
+        self.unsettled: dict[WatchState, None] = {}  # watches that no node serves
         # Watches with a number that no node has accepted yet, in the order of their numbers.
         self._beginning: dict[WatchState, None] = {}
         # Watches that have lost their node and have no other one yet, and since when; oldest first.
@@ -43,38 +42,27 @@ class WatchManager:
         nodes.on_cluster_replaced = self._on_cluster_replaced
 
     @property
-    def is_unsettled(self) -> bool:
-        """True if there is a watch without a node."""
-        return bool(self._unsettled)
-
-    @property
     def is_moving(self) -> bool:
         """True if a watch has lost its node, and no other node has accepted it yet."""
-        return bool(self._moving or self._unsettled)
+        return bool(self._moving or self.unsettled)
 
     def _on_cluster_replaced(self) -> None:
         """Marks all accepted watches as outdated, because their revisions belong to the history of
         the old cluster."""
-        self.known_revision = 0
-        for stream in self._streams:
+        for stream in self.streams:
             stream.is_outdated = stream.is_created
             stream.known_revision = 0
 
-    def note_revision(self, revision: int) -> None:
-        if revision > self.known_revision:
-            self.known_revision = revision
-
     def add(self, stream: WatchState) -> None:
-        self._streams[stream] = self._unsettled[stream] = None
+        self.streams[stream] = self.unsettled[stream] = None
         if stream.number:
             self._beginning[stream] = None
 
     def inherit(self, parent: "WatchManager") -> None:
         """Takes over the watches of the parent process after a fork. No node serves them until
         `reopen`, because the child may never read them."""
-        self.known_revision = parent.known_revision
-        self._streams = dict(parent._streams)
-        for stream in self._streams:
+        self.streams = dict(parent.streams)
+        for stream in self.streams:
             stream.on_news, stream.is_answered = None, False
 
     def reopen(self, stream: WatchState, revision: int) -> None:
@@ -89,7 +77,7 @@ class WatchManager:
         within DELAY_S_MAX, the watch fails and the call is sent.
         """
         since = now
-        while self._beginning and call.follows:
+        while self._beginning:
             stream = next(iter(self._beginning))
             if stream.number > call.follows:
                 break
@@ -119,16 +107,11 @@ class WatchManager:
         self._give_credit(stream, credit)
         return batch
 
-    def lend(self, stream: WatchState) -> tuple[Sequence[Batch], MetastoreError | None]:
-        """Returns all batches that have arrived, and the error that ended the watch after them, or
-        None."""
-        return stream.lend(), stream.error
-
     def give_back(self, stream: WatchState, count: int) -> None:
         self._give_credit(stream, stream.give_back(count))
 
     def ask_progress(self, stream: WatchState) -> None:
-        stream.ask_sign()
+        stream.wants_progress = True
         if (connection := self._connection_or_none(stream)) is not None:
             connection.queue_notice(envelope.encode_progress_request(stream.request_id))
 
@@ -139,7 +122,7 @@ class WatchManager:
             if now - since > MOVE_S_MAX:
                 self._is_outage_logged = True
                 LOG.warning("watches and mirrors are not current: reason=%s", stream.trouble)
-        for stream in list(self._unsettled):
+        for stream in list(self.unsettled):
             if stream.is_created:
                 self._moving.setdefault(stream, now)
             if stream.retry_at > now:
@@ -154,7 +137,7 @@ class WatchManager:
             request_id = self._nodes.next_id()
             frame = stream.opening_frame(request_id, connection.endpoint, now)
             connection.queue_watch(request_id, stream, frame)
-            del self._unsettled[stream]
+            del self.unsettled[stream]
 
     def on_frame(
         self, connection: Connection, frame: Watched | Events | Canceled, now: float
@@ -188,7 +171,7 @@ class WatchManager:
         stream.on_watched(frame)
         # The previous node may have left a request unanswered. After a move, the reply also shows
         # that the watch has caught up.
-        if stream.wants_sign or stream.is_catching_up:
+        if stream.wants_progress or stream.is_catching_up:
             connection.queue_notice(envelope.encode_progress_request(frame.request_id))
         if self._is_outage_logged and not self._moving:
             self._is_outage_logged = False
@@ -238,7 +221,7 @@ class WatchManager:
                 yield connection
 
     def close(self, error: MetastoreError) -> None:
-        for stream in list(self._streams):
+        for stream in list(self.streams):
             self._fail(stream, error)
 
     def _fail(self, stream: WatchState, error: MetastoreError) -> None:
@@ -249,11 +232,11 @@ class WatchManager:
 
     def _detach(self, stream: WatchState, trouble: str, retry_at: float) -> None:
         stream.detach(trouble, retry_at)
-        self._unsettled[stream] = None
+        self.unsettled[stream] = None
 
     def _forget(self, stream: WatchState) -> None:
-        self._streams.pop(stream, None)
-        self._unsettled.pop(stream, None)
+        self.streams.pop(stream, None)
+        self.unsettled.pop(stream, None)
         self._moving.pop(stream, None)
         self._beginning.pop(stream, None)
 

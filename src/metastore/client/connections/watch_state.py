@@ -58,7 +58,7 @@ class WatchState:
         self._fragments: list[WatchEvent] = []  # events of a revision that is not complete yet
         self._credit_owed = 0
         self._lent_count = 0  # batches that were lent and not given back yet
-        self.wants_sign = False  # whether the next progress notification is delivered
+        self.wants_progress = False  # whether the next progress notification is delivered
         self._missed_revision = 0  # the revision of the node to which the watch has moved
 
     @property
@@ -141,8 +141,8 @@ class WatchState:
         if self._fragments:
             return  # the incomplete revision would be skipped if the connection broke now
         self.next_revision = max(self.next_revision, revision + 1)
-        if self._flags & WatchFlag.PROGRESS or self.wants_sign:
-            self.wants_sign = False
+        if self._flags & WatchFlag.PROGRESS or self.wants_progress:
+            self.wants_progress = False
             # A node that is behind reports a lower revision than the node before. Deliver the
             # higher one.
             self._add_progress(max(revision, self.next_revision - 1))
@@ -154,10 +154,6 @@ class WatchState:
             self._batches.pop()
         self._batches.append(Batch(revision, ()))
         self.notify()
-
-    def ask_sign(self) -> None:
-        """Delivers the next progress notification, even if the watch was created without them."""
-        self.wants_sign = True
 
     def notify(self) -> None:
         if self.on_news is not None:

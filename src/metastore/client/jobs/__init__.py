@@ -3,10 +3,8 @@
 periodic    `every`: the leader of a job runs its ticks, and hands the job over
 once        `once`: one process runs a function, and the others wait
 runner      the part that both share: writes the record of a job, and runs its function
-record      what the store contains about a job
 schedule    intervals, cron expressions, and the clock of a job
 function    the function of the program: its name, its argument Tick, and one call of it
-in_loop     the calls of a function that need an event loop
 servers     starts jobs in the workers of a server that has loaded the program before the fork
 listing     reads the jobs, locks, queues and leases of a cluster, for commands and the dashboard
 

@@ -10,7 +10,7 @@ the whole store, not a namespace of it.
 import math
 import re
 from collections import defaultdict
-from collections.abc import AsyncGenerator, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from datetime import datetime
@@ -18,13 +18,13 @@ from typing import Any, Literal, Protocol
 
 from metastore.client import ops
 from metastore.client.arguments import prefix_range
-from metastore.client.client import Client
 from metastore.client.coroutine_runner import run
 from metastore.client.errors import AnswerTooLarge, PermissionDenied, RequestRefused
 from metastore.client.jobs.runner import EVERY, JOBS, ONCE, Outcome, Record, Run, decode_record
 from metastore.client.jobs.schedule import to_datetime
-from metastore.client.paging import scan_pages
+from metastore.client.paging import read_all, scan_pages
 from metastore.client.recipes.lock_queue import label_or_none, name_or_none
+from metastore.client.recipes.steps import LockingClient
 from metastore.client.recipes.work_queue import DeadJob, decode_dead_job, queue_prefix
 from metastore.client.results import (
     BatchResult,
@@ -42,7 +42,7 @@ _JOB_ROLE = "job"
 _IN_QUEUE = re.compile(rb"(.+)/(?:jobs|taken|attempts|dead|errors)/#[0-9]{20}\Z", re.DOTALL)
 
 
-class Reader(Protocol):
+class ListingSteps(Protocol):
     """The steps of recipes/steps.py that a listing needs."""
 
     async def perform(self, operations: Sequence[Operation]) -> list[BatchResult]: ...
@@ -140,7 +140,7 @@ class QueueInfo:
     dead_jobs: tuple[DeadJob, ...]
 
 
-def read_locks(client: Client, prefix: bytes = b"") -> list[LockInfo]:
+def read_locks(client: LockingClient, prefix: bytes = b"") -> list[LockInfo]:
     """Returns the locks, semaphores, elections and barriers that have a participant, by name.
 
     With a prefix, reads all keys that start with it. Without one, needs the permission to read all
@@ -149,7 +149,7 @@ def read_locks(client: Client, prefix: bytes = b"") -> list[LockInfo]:
     return run(Listing(client._lock_steps(), prefix).locks())
 
 
-def read_jobs(client: Client, namespace: bytes = b"") -> list[JobInfo]:
+def read_jobs(client: LockingClient, namespace: bytes = b"") -> list[JobInfo]:
     """Returns the jobs of a namespace, by name. Without a namespace, adds the namespaces in which a
     job has a process now, if the client may list all leases."""
     listing, namespaces = Listing(client._lock_steps()), {namespace}
@@ -165,7 +165,7 @@ class Listing:
     A search of the keys ends after about `searched_keys_max` keys, and then sets `is_partial`."""
 
     def __init__(
-        self, reader: Reader, prefix: bytes = b"", *, searched_keys_max: float = math.inf
+        self, reader: ListingSteps, prefix: bytes = b"", *, searched_keys_max: float = math.inf
     ) -> None:
         self._reader = reader
         self._prefix = prefix
@@ -193,7 +193,7 @@ class Listing:
     async def jobs(self, namespaces: Iterable[bytes]) -> list[JobInfo]:
         jobs = []
         for namespace, kind in ((one, kind) for one in namespaces for kind in (EVERY, ONCE)):
-            items = [item async for page in self._pages(namespace + kind) for item in page]
+            _, items = await read_all(self._reader.range, *prefix_range(namespace + kind))
             queues = _queues(items)
             for item in items:
                 with suppress(RequestRefused, OverflowError):  # not a record, or not a time
@@ -247,9 +247,9 @@ class Listing:
                     keys_of[item.lease].append(item.key)
                 ids = sorted(filter(None, keys_of))
             else:
-                ids = list(decode_only(await self._read_all([ops.leases()]), LeaseList).leases)
+                ids = list(decode_only(await self._perform_all([ops.leases()]), LeaseList).leases)
             reads = [ops.lease_time_to_live(lease, keys=not self._prefix) for lease in ids]
-            results = (decode_only([one], TimeToLive) for one in await self._read_all(reads))
+            results = (decode_only([one], TimeToLive) for one in await self._perform_all(reads))
             self._leases = {
                 lease: _lease_info(lease, found, keys_of.get(lease, found.keys))
                 for lease, found in zip(ids, results, strict=True)
@@ -268,7 +268,7 @@ class Listing:
         """Returns the keys with the prefix that can belong to a lease, a job or a queue."""
         if self._found is None:
             self._found, count = [], 0
-            pages = self._pages(self._prefix, keys_only=True)
+            pages = scan_pages(self._reader.range, *prefix_range(self._prefix), keys_only=True)
             async with aclosing(pages):
                 async for page in pages:
                     if count >= self._searched_keys_max:
@@ -280,16 +280,12 @@ class Listing:
                     )
         return self._found
 
-    def _pages(
-        self, prefix: bytes, *, keys_only: bool = False
-    ) -> AsyncGenerator[tuple[KeyValue, ...], None]:
-        keys, read = prefix_range(prefix), self._reader.range
-        return scan_pages(read, *keys, revision=0, keys_only=keys_only, level="linearizable")
-
     async def _ranges(self, operations: Iterable[Operation]) -> list[RangeResult]:
-        return [decode_only([one], RangeResult) for one in await self._read_all(list(operations))]
+        return [
+            decode_only([one], RangeResult) for one in await self._perform_all(list(operations))
+        ]
 
-    async def _read_all(self, operations: Sequence[Operation]) -> list[BatchResult]:
+    async def _perform_all(self, operations: Sequence[Operation]) -> list[BatchResult]:
         """Sends the reads in requests whose results fit into a message."""
         results: list[BatchResult] = []
         count = BATCH_OPERATIONS

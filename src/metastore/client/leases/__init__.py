@@ -3,7 +3,6 @@
 lease_state   what the client knows about one lease and its entries
 keeper        renews all leases, deletes stray keys, and releases everything at the end
 background    the one thread in which the keeper runs
-async_signal  its signal for coroutines
 
 The objects that a program uses, such as Lease and Lock, are in recipes/.
 """

@@ -50,7 +50,7 @@ class LeaseState:
         self.kept_object: object = None  # a Lease that must live without the program's reference
         self.is_kept = False  # whether the keeper has begun to look after the lease
         self.is_due = False  # whether the keeper must look at the lease now
-        self.wake: Callable[[], None] = _do_nothing  # wakes the keeper; never blocks
+        self.wake: Callable[[], None] = lambda: None  # wakes the keeper; never blocks
         self._process_id = os.getpid()
         # Reentrant, because a signal handler can interrupt a method that holds the lock.
         self._lock = threading.RLock()
@@ -174,7 +174,3 @@ class Entry:
         owner = self.owner()
         if owner is not None and owner._entry is self and self.is_held:
             owner._on_loss(self)
-
-
-def _do_nothing() -> None:
-    """Stands for `LeaseState.wake` while no keeper looks after the lease."""

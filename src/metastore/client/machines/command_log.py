@@ -17,7 +17,7 @@ from metastore.client import ops
 from metastore.client.arguments import prefix_range
 from metastore.client.comparisons import mod_revision, value
 from metastore.client.machines.machine import decode, encode
-from metastore.client.paging import scan_pages
+from metastore.client.paging import read_all
 from metastore.client.recipes.steps import Steps, WatchSteps
 from metastore.client.results import KeyValue, RangeResult
 
@@ -120,5 +120,4 @@ class CommandLog:
         async def read_page(key: bytes, range_end: bytes, **options: Any) -> RangeResult:
             return await self._steps.range(key, range_end, **options | {"revision": 0})
 
-        pages = scan_pages(read_page, start, end, revision=0, keys_only=False, level="linearizable")
-        return [item async for page in pages for item in page]
+        return (await read_all(read_page, start, end))[1]

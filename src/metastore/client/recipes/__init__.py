@@ -2,14 +2,13 @@
 
 lease, lock, election   the objects that a program uses; lock.py also has the semaphore
 leader                  runs a function while this process leads
-work_queue, job         a queue of jobs for several workers
+work_queue              a queue of jobs for several workers
 registry                workers that announce themselves
 mirror                  a dict of all keys with a prefix, which follows the cluster
 counter, barrier        a shared number, and a common start
 holder                  the base of all objects that hold a key under a lease
 contender, lock_queue   the wait for the first place in the queue of a lock, and its keys
 steps                   the requests that both clients implement; all algorithms use these steps
-coroutine_runner        runs the algorithms, which are coroutines, without an event loop
 
 Each algorithm is written once, as coroutines. The asyncio client awaits them, in classes like
 AsyncQueue. The classes of the threaded client, like Queue, run them.

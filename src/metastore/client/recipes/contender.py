@@ -8,6 +8,7 @@ import math
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from typing import TypedDict
 
 from metastore.client import ops
 from metastore.client.arguments import check_timeout, check_ttl
@@ -34,6 +35,15 @@ TTL_S = 10  # the default of all recipes
 LOOK_S = 3.0  # between two checks of the client's own entry during a wait
 REQUEST_S_MIN = 1.0  # for the first request, even if the lock has a shorter limit
 FIRST_READ_KEYS = 32  # a longer queue is read with requests of its own
+
+
+class LockOptions(TypedDict, total=False):
+    """The options of locks, semaphores and elections; see `Client.lock`."""
+
+    ttl_s: int
+    lease: BaseLease | None
+    timeout_s: float | None
+    on_lost: Callable[[], object] | None
 
 
 class Contender(Holder):

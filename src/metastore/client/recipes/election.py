@@ -5,14 +5,13 @@ another client was elected. Send the `fencing_token` to the protected resource; 
 """
 
 import math
-from collections.abc import AsyncGenerator, Callable, Iterator
-from typing import Self
+from collections.abc import AsyncGenerator, Iterator
+from typing import Self, Unpack
 
 from metastore.client import ops
 from metastore.client.arguments import check_timeout, to_bytes
 from metastore.client.coroutine_runner import run, run_each
-from metastore.client.recipes.contender import TTL_S, Contender
-from metastore.client.recipes.lease import BaseLease
+from metastore.client.recipes.contender import Contender, LockOptions
 from metastore.client.recipes.lock_queue import observe
 from metastore.client.recipes.steps import LockingClient
 from metastore.client.results import KeyValue
@@ -29,14 +28,9 @@ class BaseElection(Contender):
         name: str | bytes,
         *,
         value: str | bytes = b"",
-        ttl_s: int = TTL_S,
-        lease: BaseLease | None = None,
-        timeout_s: float | None = None,
-        on_lost: Callable[[], object] | None = None,
+        **options: Unpack[LockOptions],
     ) -> None:
-        super().__init__(
-            client, name, ttl_s=ttl_s, lease=lease, timeout_s=timeout_s, on_lost=on_lost
-        )
+        super().__init__(client, name, **options)
         self._value = to_bytes(value, "value")
 
     @property

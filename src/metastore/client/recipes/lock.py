@@ -10,16 +10,14 @@ than one it has received before. Tokens only grow.
 """
 
 import math
-from collections.abc import Callable
-from typing import Self
+from typing import Self, Unpack
 
 from metastore.client import ops
 from metastore.client.arguments import check_flag, check_number
 from metastore.client.coroutine_runner import run
 from metastore.client.errors import InvalidRequest
 from metastore.client.leases.lease_state import Entry
-from metastore.client.recipes.contender import TTL_S, Contender
-from metastore.client.recipes.lease import BaseLease
+from metastore.client.recipes.contender import Contender, LockOptions
 from metastore.client.recipes.lock_queue import QueueView
 from metastore.client.recipes.steps import LockingClient
 
@@ -36,14 +34,11 @@ class BaseLock(Contender):
         client: LockingClient,
         name: str | bytes,
         *,
-        ttl_s: int = TTL_S,
-        lease: BaseLease | None = None,
         blocking: bool = True,
-        timeout_s: float | None = None,
-        on_lost: Callable[[], object] | None = None,
+        **options: Unpack[LockOptions],
     ) -> None:
-        limit_s = _wait_limit(blocking, timeout_s)
-        super().__init__(client, name, ttl_s=ttl_s, lease=lease, timeout_s=limit_s, on_lost=on_lost)
+        options["timeout_s"] = _wait_limit(blocking, options.get("timeout_s"))
+        super().__init__(client, name, **options)
         self._is_blocking = blocking
 
     @property
@@ -143,21 +138,10 @@ class BaseSemaphore(BaseLock):
         name: str | bytes,
         limit: int,
         *,
-        ttl_s: int = TTL_S,
-        lease: BaseLease | None = None,
         blocking: bool = True,
-        timeout_s: float | None = None,
-        on_lost: Callable[[], object] | None = None,
+        **options: Unpack[LockOptions],
     ) -> None:
-        super().__init__(
-            client,
-            name,
-            ttl_s=ttl_s,
-            lease=lease,
-            blocking=blocking,
-            timeout_s=timeout_s,
-            on_lost=on_lost,
-        )
+        super().__init__(client, name, blocking=blocking, **options)
         check_number("limit", limit, minimum=1)
         self._holders_max = limit
 

@@ -12,13 +12,13 @@ import re
 from collections.abc import AsyncGenerator, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from metastore.client.arguments import prefix_range
 from metastore.client.errors import AnswerTooLarge, Compacted, LeaseLost
 from metastore.client.paging import scan_pages
 from metastore.client.recipes.steps import QueueSteps
-from metastore.client.results import KeyValue, RangeResult
+from metastore.client.results import KeyValue
 
 # The part of an entry's key after the name. A lease id has at most 16 digits.
 _SUFFIX = re.compile(rb"([0-9a-f]{0,16})(?:-[0-9a-f]{0,16}(?:@[^/]*)?)?")
@@ -99,8 +99,14 @@ class LockQueue:
     async def read(self) -> QueueView:
         """Returns all entries of the queue."""
         while True:
+            # Read in the order of the keys, because sorting by creation would read all keys that
+            # start with the name.
+            read, skip = self.steps.range, self._next_candidate
+            pages = scan_pages(read, self.start, self.end, keys_only=True, key_after=skip)
             with suppress(Compacted):  # between two pages: read the queue again
-                return await self._read_once()
+                views = [self.view_of(page.revision, page) async for page in pages]
+                entries = (entry for view in views for entry in view.entries)
+                return self.view_of(views[0].revision, entries)
 
     async def read_until(self, revision: int, count: int) -> QueueView | None:
         """Returns the last `count` entries that were created up to `revision`, or all of them if
@@ -128,29 +134,6 @@ class LockQueue:
             for item in found.items:
                 if self.is_entry(item) and item.create_revision == first.create_revision:
                     return found.revision, item
-
-    async def _read_once(self) -> QueueView:
-        revision = 0
-
-        async def read_page(*arguments: bytes, **options: Any) -> RangeResult:
-            nonlocal revision
-            page = await self.steps.range(*arguments, **options)
-            revision = revision or page.revision
-            return page
-
-        # Read in the order of the keys, because sorting by creation would read all keys that start
-        # with the name.
-        pages = scan_pages(
-            read_page,
-            self.start,
-            self.end,
-            revision=0,
-            keys_only=True,
-            level="linearizable",
-            key_after=self._next_candidate,
-        )
-        entries = [item async for page in pages for item in page if self.is_entry(item)]
-        return self.view_of(revision, entries)
 
     def _next_candidate(self, key: bytes) -> bytes:
         """Returns the smallest key after `key` that can be an entry. Skips all keys that have the

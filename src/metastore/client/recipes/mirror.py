@@ -20,7 +20,7 @@ from collections.abc import (
 )
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, TypeVar, overload
+from typing import TypeVar, overload
 
 from metastore.client.arguments import check_timeout, prefix_range, to_bytes
 from metastore.client.connections.watch_state import CREDIT_FRAMES
@@ -32,10 +32,10 @@ from metastore.client.errors import (
     MetastoreError,
     Unavailable,
 )
-from metastore.client.paging import scan_pages
+from metastore.client.paging import read_all
 from metastore.client.process_bound import ForkAware, ProcessBound, abandon
 from metastore.client.recipes.steps import LockingClient
-from metastore.client.results import KeyValue, RangeResult
+from metastore.client.results import KeyValue
 from metastore.client.watch import Event, Feed, short_event
 
 SETTLE_S = 0.01  # until the next message of the node, if there is one
@@ -187,18 +187,8 @@ class _Copy(ProcessBound, ForkAware, Mapping[str, KeyValue]):
             self._drop_feed()
 
     async def _open(self) -> Feed:
-        revision = 0
-
-        async def read_page(*arguments: bytes, **options: Any) -> RangeResult:
-            nonlocal revision
-            page = await self._steps.range(*arguments, **options)
-            revision = revision or page.revision
-            return page
-
-        pages = scan_pages(
-            read_page, *self._range, revision=0, keys_only=False, level="linearizable"
-        )
-        found = [self._namespace.short_item(item) async for page in pages for item in page]
+        revision, stored = await read_all(self._steps.range, *self._range)
+        found = [self._namespace.short_item(item) for item in stored]
         items = {self._key_of(item): item for item in found}
         feed = self._feed = await self._steps.feed(*self._range, revision + 1)
         if self._is_read:

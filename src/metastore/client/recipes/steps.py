@@ -1,7 +1,7 @@
 """The steps that all recipes consist of, which the threaded and the asyncio client implement.
 
 The recipes are coroutines that call these steps. The steps of the threaded client are in
-coordination.py, those of the asyncio client in aio/client.py, and those of the etcd gateway in
+client.py, those of the asyncio client in aio/client.py, and those of the etcd gateway in
 etcd/services/concurrency.py.
 """
 
@@ -9,11 +9,14 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Protocol
 
+from metastore.client import ops
+from metastore.client.arguments import to_level
 from metastore.client.comparisons import Comparison
 from metastore.client.leases.keeper import Keeper
 from metastore.client.namespace import Namespace
-from metastore.client.results import BatchResult, RangeResult, TxnResult
+from metastore.client.results import BatchResult, RangeResult, TxnResult, decode_only
 from metastore.client.watch import Event, Feed
+from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import Operation
 
 
@@ -49,10 +52,29 @@ class Steps(QueueSteps, Protocol):
     namespace: Namespace
 
     async def perform(
-        self, operations: Sequence[Operation], timeout_s: float | None = None
+        self,
+        operations: Sequence[Operation],
+        timeout_s: float | None = None,
+        level: ReadLevel = ReadLevel.LINEARIZABLE,
     ) -> list[BatchResult]:
         """Sends one request. A refused operation has the result Refused."""
         ...
+
+    async def txn(
+        self,
+        compares: Comparison | Sequence[Comparison],
+        success: Sequence[Operation],
+        failure: Sequence[Operation] = (),
+    ) -> TxnResult:
+        return decode_only(await self.perform([ops.txn(compares, success, failure)]), TxnResult)
+
+    async def range(self, key: bytes, range_end: bytes, **options: Any) -> RangeResult:
+        level = to_level(options.pop("level", "linearizable"))
+        results = await self.perform([ops.range(key, range_end, **options)], None, level)
+        return decode_only(results, RangeResult)
+
+    def now(self) -> float:
+        return self.keeper.now()
 
     def caller(self) -> object:
         """Identifies the current thread or asyncio task."""

@@ -17,7 +17,7 @@ import math
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Generic, Self, TypeVar
+from typing import Generic, Self, TypedDict, TypeVar
 
 from metastore.client import ops
 from metastore.client.arguments import (
@@ -41,7 +41,7 @@ from metastore.client.errors import (
 from metastore.client.leases.background import LOG
 from metastore.client.leases.keeper import undoing
 from metastore.client.leases.lease_state import Entry
-from metastore.client.paging import scan_pages
+from metastore.client.paging import read_all
 from metastore.client.process_bound import ProcessBound
 from metastore.client.recipes.contender import TTL_S
 from metastore.client.recipes.holder import Holder, deletion_of, from_reserve
@@ -252,6 +252,14 @@ NO_RESULT = "its worker has ended or lost its lease, without a result"
 AnyJob = TypeVar("AnyJob", bound=BaseJob)
 
 
+class QueueOptions(TypedDict, total=False):
+    """The options of `Client.queue`."""
+
+    ttl_s: int
+    max_attempts: int | None
+    retry_delay_s: int
+
+
 class BaseQueue(ProcessBound, Generic[AnyJob]):
     """The part that the queues of the threaded and the asyncio client share."""
 
@@ -349,10 +357,8 @@ class BaseQueue(ProcessBound, Generic[AnyJob]):
 
     async def _read(self, kind: str) -> dict[bytes, KeyValue]:
         keys = prefix_range(self._rules.prefix(kind))
-        pages = scan_pages(
-            self._steps.range, *keys, revision=0, keys_only=False, level="linearizable"
-        )
-        return {item.key.removeprefix(keys[0]): item async for page in pages for item in page}
+        _, items = await read_all(self._steps.range, *keys)
+        return {item.key.removeprefix(keys[0]): item for item in items}
 
     async def _end_dead(self, job: DeadJob, *, is_put_back: bool) -> bool:
         dead = self._rules.prefix("dead")

@@ -47,7 +47,6 @@ class FakeNode:
         self.watchers: dict[int, bytes] = {}  # request id of a WATCH -> its sender
         self.answers_watches = True
         self.answers_greetings = True
-        self.forwards = False  # False: refuses to forward, like an earlier release
         self.forwarded: list[Any] = []  # operations of forwarded requests, without header
         self.frames_of_messages: list[int] = []
         self.hellos_count = 0
@@ -196,14 +195,12 @@ class FakeNode:
     def _act(self, identity: bytes, request: envelope.Request) -> bool:
         operations = self.cluster.decode(request.request)
         if request.may_be_forwarded:
-            if self.forwards and self.script and self.script[0] == "hold":
+            if self.script and self.script[0] == "hold":
                 self.script.popleft()
                 self.held.append((identity, request))
-            elif self.forwards:
+            else:
                 self.forwarded.append(operations[operations[0][0] == schema.Op.SESSION :])
                 self._serve(identity, request)
-            else:
-                self._refuse(identity, request, ErrorCode.WRONG_VERSION)
             return False
         if operations[0][0] in (schema.Op.SESSION_OPEN, schema.Op.SESSION_CLOSE):
             is_leading = self.node_id == self.cluster.leader_id

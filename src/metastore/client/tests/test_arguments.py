@@ -216,3 +216,10 @@ def test_a_threaded_client_refuses_a_coroutine_function_as_a_callback(cluster: A
         for use in uses:
             with pytest.raises(InvalidRequest, match="on_lost must be a plain function"):
                 use(on_lost=on_lost)  # type: ignore[operator]
+
+
+@pytest.mark.parametrize("client_class", [Client, aio.Client])
+@pytest.mark.parametrize("method", ["put", "range", "watch", "lock", "election", "queue"])
+def test_a_misspelled_option_is_refused(client_class: Any, method: str) -> None:
+    with pytest.raises(TypeError, match="unexpected keyword argument 'tiemout_s'"):
+        asyncio.run(getattr(client_class(), method)("a", tiemout_s=1))

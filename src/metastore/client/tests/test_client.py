@@ -9,7 +9,6 @@ from metastore import (
     ClientMisused,
     InvalidRequest,
     KeyValue,
-    NotRaftLeader,
     OutcomeUnknown,
     Refused,
     RequestsFailed,
@@ -194,17 +193,6 @@ def test_a_local_read_is_sent_to_the_first_endpoint_and_not_to_the_leader(
         client.get("a", level="lease")
     assert [level for level, _ in cluster[1].requests] == [2]
     assert [level for level, _ in cluster[2].requests] == [0, 1]
-
-
-def test_a_pinned_client_raises_not_leader_instead_of_following_the_redirect(
-    make_cluster: Any,
-) -> None:
-    cluster = make_cluster(2, leader_id=2)
-    with client_of(cluster[1], is_pinned=True) as client, pytest.raises(NotRaftLeader) as caught:
-        client.put("a", "1")
-    assert caught.value.leader_id == 2
-    assert caught.value.leader_address == cluster[2].address
-    assert cluster[2].hellos_count == 0
 
 
 def test_endpoints_of_two_clusters_are_refused(make_cluster: Any) -> None:

@@ -1,6 +1,7 @@
 """Known nodes and their statuses, scans over many pages, and replies that are too large."""
 
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -23,7 +24,7 @@ def test_known_nodes_and_their_statuses_are_available_without_a_leader(
         cluster[2].stop()
         silent = client.admin.status(timeout_s=0.3)[2]
         assert (silent.node_id, silent.state, silent.details) == (2, "unreachable", None)
-        assert "no answer within 0.3 s" in silent.error
+        assert "no answer within 0." in silent.error
 
 
 def test_known_nodes_raises_unavailable_if_no_node_answers(unused_address: str) -> None:
@@ -73,3 +74,15 @@ def test_a_range_with_a_too_large_reply_fails_but_a_scan_reads_smaller_pages(
         found = list(client.scan(b"\0", b"\0"))
     assert [kv.value for kv in found[60:]] == values
     assert len(found) == 80
+
+
+def test_the_steps_of_status_and_disarm_share_one_time_limit(cluster: Any) -> None:
+    cluster.answers[schema.Op.ALARMS] = [0, 3, [1]]
+    cluster.answers[schema.Op.ALARM_CHANGE] = [0, 3]
+    with client_of(cluster.leader) as client:
+        client._environment.ask_statuses = ask = Mock(wraps=client._environment.ask_statuses)
+        client._perform = perform = Mock(wraps=client._perform)
+        client.admin.status(timeout_s=30)
+        assert [alarm.name for alarm in client.admin.disarm(timeout_s=30).alarms] == ["NOSPACE"]
+    assert 0 < ask.call_args.args[1] < 30
+    assert 0 < perform.call_args.args[1] < 30

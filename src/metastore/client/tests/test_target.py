@@ -62,23 +62,14 @@ def test_the_package_exports_the_names_of_the_client_and_a_version() -> None:
         metastore.Cleint  # noqa: B018
 
 
-@pytest.mark.parametrize("name", ["aio", "members", "ops"])
-@pytest.mark.parametrize(
-    "statement",
-    [
-        "import metastore.{name} as found",
-        "import metastore; found = metastore.{name}",
-        "from metastore import {name} as found",
-        "from metastore.{name} import __name__ as _; import metastore; found = metastore.{name}",
-    ],
-)
-def test_a_module_of_the_client_can_be_imported_from_the_package(name: str, statement: str) -> None:
-    code = (
-        f"{statement.format(name=name)}\n"
-        f"import metastore.client.{name}, sys\n"
-        f"sys.exit(found is not metastore.client.{name})"
-    )
-    assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0
+def test_the_public_modules_can_be_imported_in_either_way() -> None:
+    code = """
+import metastore.ops, metastore.client.ops
+from metastore import members
+from metastore.members import remove
+assert metastore.ops is metastore.client.ops and members.remove is remove and metastore.aio.Client
+"""
+    subprocess.run([sys.executable, "-c", code], check=True)
 
 
 def test_importing_the_node_does_not_import_the_client() -> None:

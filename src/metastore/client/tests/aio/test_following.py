@@ -71,4 +71,4 @@ def test_a_client_pinned_to_a_witness_receives_the_address_of_the_leader(make_cl
         pytest.raises(NotRaftLeader) as caught,
     ):
         client.get("a", level="local")
-    assert caught.value.leader_address == cluster[2].address
+    assert (caught.value.leader_id, caught.value.leader_address) == (2, cluster[2].address)

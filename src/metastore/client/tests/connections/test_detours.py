@@ -6,11 +6,10 @@ from typing import Any
 
 import pytest
 
-from metastore import Client, Unavailable
+from metastore import Client
 from metastore.client.connections import discovery
 from metastore.testing.waiting import eventually
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.envelope import ErrorCode
 
 NOBODY = "tcp://127.0.0.1:9"  # where nothing listens
 
@@ -21,7 +20,6 @@ def cut_off(make_cluster: Any) -> Any:
     cluster = make_cluster(3, leader_id=2)
     for node_id in (2, 3):
         cluster[node_id].client_address = NOBODY
-    cluster[1].forwards = True
     cluster[1].default_act = "serve"  # linearizable reads, as every node does
     return cluster
 
@@ -42,7 +40,6 @@ def test_a_client_that_reaches_only_one_follower_can_write_and_read(cut_off: Any
 
 def test_a_pinned_client_writes_through_a_follower(make_cluster: Any) -> None:
     cluster = make_cluster(2, leader_id=2)
-    cluster[1].forwards = True
     with Client(cluster[1].address, is_pinned=True, timeout_s=10) as client:
         client.put("a", "1")
     assert cluster[1].forwarded
@@ -53,7 +50,6 @@ def test_a_client_that_reaches_the_leader_sends_nothing_through_a_follower(
     make_cluster: Any,
 ) -> None:
     cluster = make_cluster(2, leader_id=2)
-    cluster[1].forwards = True
     with Client(cluster[1].address, timeout_s=10) as client:
         client.put("a", "1")
     assert cluster[1].forwarded == []
@@ -64,7 +60,6 @@ def test_a_client_writes_directly_to_the_leader_again_once_the_leader_is_reachab
 ) -> None:
     monkeypatch.setattr(discovery, "REFRESH_S", 0.05)
     cluster = make_cluster(2, leader_id=2)
-    cluster[1].forwards = True
     address, cluster[2].client_address = cluster[2].client_address, NOBODY
     with Client(cluster[1].address, timeout_s=10) as client:
         client.put("a", "1")
@@ -86,7 +81,6 @@ def test_a_write_to_the_leader_does_not_overtake_a_forwarded_one(
     monkeypatch.setattr(discovery, "REFRESH_S", 0.05)
     monkeypatch.setattr(discovery, "DIRECT_AGAIN_S", 0.0)
     cluster = make_cluster(2, leader_id=2)
-    cluster[1].forwards = True
     address, cluster[2].client_address = cluster[2].client_address, NOBODY
     # The client sends a greeting only after the node has answered the previous one.
     with Client(cluster[1].address, timeout_s=10) as client:
@@ -106,22 +100,3 @@ def test_a_write_to_the_leader_does_not_overtake_a_forwarded_one(
         second.join()
     puts = [operation[2] for operation in cluster.applied if operation[0] == schema.Op.PUT]
     assert puts == [b"0", b"1", b"2"]
-
-
-def test_a_client_asks_a_follower_of_an_earlier_release_only_once_to_forward_a_write(
-    cut_off: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    node, refused = cut_off[1], list[str]()
-    node.forwards = False
-    refuse = node._refuse
-
-    def note(identity: bytes, request: Any, code: str) -> None:
-        refused.append(code)
-        refuse(identity, request, code)
-
-    monkeypatch.setattr(node, "_refuse", note)
-    with Client(node.address, timeout_s=2) as client:
-        assert client.get("a") is None  # every node serves reads itself
-        with pytest.raises(Unavailable, match="earlier release, which does not forward writes"):
-            client.put("a", "1")
-    assert refused == [ErrorCode.WRONG_VERSION]

@@ -85,7 +85,6 @@ def test_a_client_does_not_write_to_another_cluster_at_an_advertised_address(
 ) -> None:
     ours, other = make_cluster(2, leader_id=2), make_cluster(1)
     other.cluster_id = ours.cluster_id + 1
-    ours[1].forwards = True
     ours[2].client_address = other[1].client_address
     with Client(ours[1].address, timeout_s=10) as client:
         client.put("a", "1")

@@ -10,7 +10,6 @@ import pytest
 from metastore import (
     Client,
     InvalidRequest,
-    NotRaftLeader,
     OutcomeUnknown,
     RequestRefused,
     Unavailable,
@@ -209,12 +208,6 @@ def test_a_refused_session_ends_the_writes_that_wait_for_it(cluster: Any) -> Non
         with pytest.raises(InvalidRequest, match="no sessions here"):
             client.put("a", "1")
         del cluster.answers[schema.Op.SESSION_OPEN]
-        client.put("a", "1")
-
-
-def test_a_write_of_a_client_pinned_to_a_follower_raises_not_leader(make_cluster: Any) -> None:
-    cluster = make_cluster(2, leader_id=2)
-    with client_of(cluster[1], is_pinned=True) as client, pytest.raises(NotRaftLeader):
         client.put("a", "1")
 
 

@@ -2,6 +2,7 @@
 
 import gc
 import itertools
+import re
 import sys
 from collections.abc import Callable
 from contextlib import suppress
@@ -135,7 +136,7 @@ def test_ctrl_c_at_any_point_leaves_nothing_held(
         calls = itertools.count()
 
         def interrupt(frame: Any, *_: object, calls: Any = calls, number: int = number) -> None:
-            is_ours = any(name in frame.f_code.co_filename for name in ("/recipes/", "/leases/"))
+            is_ours = re.search("/recipes/|/leases/|/coroutine_runner", frame.f_code.co_filename)
             if is_ours and not is_in_event(frame) and next(calls) == number:
                 raise KeyboardInterrupt(frame.f_code.co_name)
 

@@ -7,24 +7,23 @@ from contextvars import Context
 from functools import partial
 from typing import Any
 
-from metastore.client import ops
-from metastore.client.arguments import to_level
 from metastore.client.client import TIMEOUT_S, make_call
-from metastore.client.comparisons import Comparison
 from metastore.client.connections.connection import decode_call
 from metastore.client.connections.driver import FOREVER_S, Predicate
 from metastore.client.connections.watch_state import Batch, WatchState
 from metastore.client.errors import Unavailable
 from metastore.client.leases.keeper import Keeper
 from metastore.client.namespace import WHOLE_STORE
-from metastore.client.results import BatchResult, RangeResult, TxnResult, decode_only
+from metastore.client.recipes.steps import Steps
+from metastore.client.results import BatchResult
 from metastore.client.watch import Event, Feed, Reader, make_stream
 from metastore.testing.simulator.clients.environment import Turning
 from metastore.testing.simulator.simulation import Simulation
+from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import Operation
 
 
-class SimulatedSteps:
+class SimulatedSteps(Steps):
     """The steps of one client. `on_request` is called in the task that has just sent a request."""
 
     def __init__(self, turning: Turning, keeper: Keeper, on_request: Callable[[], None]) -> None:
@@ -62,31 +61,15 @@ class SimulatedSteps:
         self,
         operations: Sequence[Operation],
         timeout_s: float | None = None,
-        level: str = "linearizable",
+        level: ReadLevel = ReadLevel.LINEARIZABLE,
     ) -> list[BatchResult]:
         deadline = self.now() + (TIMEOUT_S if timeout_s is None else timeout_s)
-        call = make_call(operations, deadline, to_level(level), use_sessions=True)
+        call = make_call(operations, deadline, level, use_sessions=True)
         ended = asyncio.Event()
         self.turning.perform(call, lambda _: ended.set())
         self._on_request()
         await ended.wait()
         return decode_call(call)
-
-    async def txn(
-        self,
-        compares: Comparison | Sequence[Comparison],
-        success: Sequence[Operation],
-        failure: Sequence[Operation] = (),
-    ) -> TxnResult:
-        return decode_only(await self.perform([ops.txn(compares, success, failure)]), TxnResult)
-
-    async def range(self, key: bytes, range_end: bytes, **options: Any) -> RangeResult:
-        level = options.pop("level", "linearizable")
-        reading = ops.range(key, range_end, **options)
-        return decode_only(await self.perform([reading], level=level), RangeResult)
-
-    def now(self) -> float:
-        return self.keeper.now()
 
     def caller(self) -> object:
         return asyncio.current_task()
@@ -114,13 +97,7 @@ class SimulatedSteps:
         return Feed(await self._open(key, range_end, start_revision))
 
     async def _open(self, key: bytes, range_end: bytes, start_revision: int) -> "SimulatedWatch":
-        options: dict[str, Any] = {
-            "prefix": False,
-            "prev_kv": False,
-            "filters": (),
-            "progress": False,
-        }
-        stream = make_stream(key, range_end, start_revision=start_revision, **options)
+        stream = make_stream(key, range_end, start_revision=start_revision)
         stream.known_revision = self.turning.driver.known_revision
         self.turning.driver.open_stream(stream)
         self.turning.streams.add(stream)
