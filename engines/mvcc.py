@@ -82,6 +82,7 @@ class KeySpace:
         "_physically_compacted",
         "_put",
         "_slice_keys",
+        "budget",
         "compacted_revision",
         "compaction_pauses",
         "cursors",
@@ -91,7 +92,6 @@ class KeySpace:
         "put_count",
         "records",
         "revision",
-        "room",
         "size_bytes",
         "unreported",
     )
