@@ -299,7 +299,7 @@ class Pipeline(ProcessBound):
             )
 
         def is_below() -> bool:
-            while self._under_way and self._under_way[0].call.is_done:
+            while self._under_way and self._under_way[0]._call.is_done:
                 self._note_end(self._under_way.popleft())
             if not has_room():
                 futures, self._under_way = self._under_way, deque()

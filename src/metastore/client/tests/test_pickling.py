@@ -74,7 +74,7 @@ def test_every_public_name_can_be_pickled_or_refuses_pickling_explicitly(
         for way in WAYS:
             assert way(made) == made
     else:
-        assert isinstance(value, tuple | FunctionType | type), f"{name} is of a new kind"
+        assert isinstance(value, str | tuple | FunctionType | type), f"{name} is of a new kind"
         assert pickle.loads(pickle.dumps(value)) == value
 
 
