@@ -8,19 +8,19 @@ members. All nodes that applied the same entries have the same list.
 import hashlib
 from collections.abc import Iterable, Sequence
 from dataclasses import astuple, field, replace
-from typing import Any
+from typing import TypeAlias
 
 import msgpack
 
+from metastore.base.decoding import checked, unpack
 from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.contract import EntryUnreadable, LogEntry, SnapshotMeta, StorageDamaged
 from metastore.node.raft.changes import Changer, ChangeRefused, restore
-from metastore.node.raft.model import ConfigurationChange, ConfigurationState, Entry
-from metastore.transport.peers.peer_handshake import UNNAMED, BootstrapId
+from metastore.node.raft.model import ConfigurationChange, ConfigurationState
+from metastore.transport.peers.peer_handshake import NO_BOOTSTRAP, BootstrapId
 from metastore.transport.protocol.member_ops import MemberInfo, MemberState, Role
 from metastore.transport.protocol.versions import FIRST_VERSION
 
-_FORMAT_WITH_BOOTSTRAP = 3  # for the member list only, and only if its bootstrap has an origin
 _FORMAT = 2
 _ORIGIN_BYTES = 8
 
@@ -42,10 +42,10 @@ class MemberRecord:
 
     node_id: int
     role: str
-    peer: str
-    client: str
-    status: str
-    snapshot: str
+    peer: str = ""
+    client: str = ""
+    status: str = ""
+    snapshot: str = ""
     directory_id: int = 0
     priority: int = 0
     name: str = ""
@@ -56,6 +56,11 @@ class MemberRecord:
     @property
     def addresses(self) -> tuple[str, str, str, str]:
         return (self.peer, self.client, self.status, self.snapshot)
+
+    def at(self, addresses: Iterable[str]) -> "MemberRecord":
+        """Returns this member with four other addresses."""
+        peer, client, status, snapshot = addresses
+        return replace(self, peer=peer, client=client, status=status, snapshot=snapshot)
 
     @property
     def votes(self) -> bool:
@@ -81,8 +86,8 @@ class Membership:
     removed: tuple[int, ...] = ()
     index: int = 0
     leaving: tuple[int, ...] = ()
-    bootstrap: BootstrapId = UNNAMED
-    recovered_from: tuple[int, ...] = ()
+    bootstrap: BootstrapId = NO_BOOTSTRAP
+    recovered_from: tuple[int, int, int] | None = None
 
     def get(self, node_id: int) -> MemberRecord | None:
         return next((member for member in self.members if member.node_id == node_id), None)
@@ -170,23 +175,7 @@ class Membership:
 
     def encode(self) -> bytes:
         """Returns the list as bytes, for the field `configuration` of a SnapshotMeta."""
-        state = self.configuration
-        parts = (
-            state.voters,
-            state.voters_outgoing,
-            state.learners,
-            state.learners_next,
-            state.auto_leave,
-        )
-        members = [astuple(member) for member in self.members]
-        fields = (parts, members, self.removed, self.index, self.leaving)
-        if self.bootstrap.origin:
-            packed: bytes = msgpack.packb(
-                (_FORMAT_WITH_BOOTSTRAP, *fields, (*self.bootstrap, *self.recovered_from))
-            )
-        else:  # readable for the earlier release that bootstrapped the cluster
-            packed = msgpack.packb((_FORMAT, *fields))
-        return packed
+        return bytes(msgpack.packb((_FORMAT, *astuple(self))))
 
     @classmethod
     def decode(cls, data: bytes) -> "Membership":
@@ -194,33 +183,9 @@ class Membership:
         not joined yet has no list. Raises RecordDamaged."""
         if not data:
             return cls()
-        try:
-            version, *fields = msgpack.unpackb(data, use_list=False)
-            bootstrap, recovered_from = UNNAMED, ()
-            if version == _FORMAT_WITH_BOOTSTRAP:
-                history = fields.pop()
-                version, bootstrap, recovered_from = _FORMAT, _bootstrap(history[:2]), history[2:]
-            _check_format(version)
-            parts, members, removed, index, leaving = fields
-            if type(index) is not int:
-                raise RecordDamaged("the index of an entry is a number")
-            if len(recovered_from) not in (0, 3):
-                raise RecordDamaged("the end of a recovered log is three numbers")
-            records = _records(members)
-            configuration = _configuration(parts)
-            return cls(
-                configuration,
-                records,
-                _ids(removed),
-                index,
-                _ids(leaving),
-                bootstrap,
-                _ids(recovered_from),
-            )
-        except RecordDamaged:
-            raise
-        except Exception as error:  # the decoder's own errors have no common base
-            raise RecordDamaged(f"no record of members: {_describe(error)}") from None
+        membership = checked(cls, _fields_in(data), RecordDamaged)
+        _check_roles(membership.members)
+        return membership
 
 
 def first_membership(
@@ -251,10 +216,13 @@ def _sealed(bootstrap: BootstrapId, put: Iterable[MemberRecord]) -> BootstrapId:
 
     Two restores of one backup have the same origin, because their directories are not known in
     advance. Without different seals, their logs could be joined by mistake."""
-    if not bootstrap.origin or bootstrap.seal:
+    if bootstrap.seal:
         return bootstrap
     directories = (member.directory_id for member in put if member.directory_id)
     return bootstrap._replace(seal=next(directories, 0))
+
+
+_Edits: TypeAlias = tuple[tuple[MemberRecord, ...], tuple[int, ...]]
 
 
 def encode_edits(put: Iterable[MemberRecord] = (), removed: Iterable[int] = ()) -> bytes:
@@ -264,22 +232,17 @@ def encode_edits(put: Iterable[MemberRecord] = (), removed: Iterable[int] = ()) 
     return msgpack.packb((_FORMAT, records, list(removed)))  # type: ignore[no-any-return]
 
 
-def decode_edits(data: bytes) -> tuple[tuple[MemberRecord, ...], tuple[int, ...]]:
+def decode_edits(data: bytes) -> _Edits:
     """Returns (members to add or replace, ids to remove). Raises RecordDamaged."""
     if not data:
         return (), ()
-    try:
-        version, records, removed = msgpack.unpackb(data, use_list=False)
-        _check_format(version)
-        return _records(records), _ids(removed)
-    except RecordDamaged:
-        raise
-    except Exception as error:  # the decoder's own errors have no common base
-        raise RecordDamaged(f"no edits of the members: {_describe(error)}") from None
+    put, removed = checked(_Edits, _fields_in(data), RecordDamaged)
+    _check_roles(put)
+    return put, removed
 
 
 def decode_change(
-    entry: Entry,
+    entry: LogEntry,
 ) -> tuple[ConfigurationChange, tuple[MemberRecord, ...], tuple[int, ...]]:
     """Decodes a committed entry. Returns the Raft change, the members to add or replace, and the
     ids to remove.
@@ -293,47 +256,17 @@ def decode_change(
         raise EntryUnreadable(entry, error) from None
 
 
-def _describe(error: Exception) -> str:
-    """Returns the type and the text of the error. The repr is not used, because that of msgpack's
-    ExtraData contains all decoded data."""
-    return f"{type(error).__name__}: {error}"
+def _fields_in(data: bytes) -> list[object]:
+    """Returns the fields after the number of the format."""
+    match unpack(data, RecordDamaged):
+        case (int(number), *fields) if number == _FORMAT:
+            return fields
+    raise RecordDamaged(f"not a member list of format {_FORMAT}")
 
 
-# Member lists also come from other nodes. Values of a wrong type must not reach a socket.
-_RECORD_TYPES = (int, str, str, str, str, str, int, int, str, str, str, int)
-
-
-def _check_format(version: Any) -> None:
-    if version != _FORMAT:
-        raise RecordDamaged(f"members of format {version}, not {_FORMAT}")
-
-
-def _records(members: Any) -> tuple[MemberRecord, ...]:
-    for values in members:
-        if tuple(map(type, values)) != _RECORD_TYPES or values[1] not in tuple(Role):
-            raise RecordDamaged("a member has fields that no member has")
-    return tuple(MemberRecord(*values) for values in members)
-
-
-def _configuration(parts: Any) -> ConfigurationState:
-    *lists, auto_leave = parts
-    if len(lists) != 4 or type(auto_leave) is not bool:
-        raise RecordDamaged("a configuration is four lists and a flag")
-    voters, outgoing, learners, learners_next = map(_ids, lists)
-    return ConfigurationState(voters, outgoing, learners, learners_next, auto_leave)
-
-
-def _bootstrap(values: Any) -> BootstrapId:
-    origin, seal = _ids(values)
-    if not 0 < origin < 1 << 64 or not 0 <= seal < 1 << 64:
-        raise RecordDamaged("a bootstrap is two numbers of 64 bits")
-    return BootstrapId(origin, seal)
-
-
-def _ids(values: Any) -> tuple[int, ...]:
-    if type(values) is not tuple or any(type(value) is not int for value in values):
-        raise RecordDamaged("ids are numbers")
-    return values
+def _check_roles(members: Iterable[MemberRecord]) -> None:
+    if any(member.role not in tuple(Role) for member in members):
+        raise RecordDamaged("a member has an unknown role")
 
 
 def membership_of(meta: SnapshotMeta, where: object) -> Membership:
@@ -349,18 +282,10 @@ def membership_after(membership: Membership, entry: LogEntry) -> Membership:
     """Returns the member list after a configuration entry. An entry that cannot be applied changes
     nothing, as on every node."""
     try:
-        change = ConfigurationChange.decode(entry.data)
-        put, removed = decode_edits(change.context)
+        change, put, removed = decode_change(entry)
         configuration, progress = restore(membership.configuration, entry.index, 1)
         changer = Changer(configuration, progress, entry.index, 1)
         after = changer.make(change)[0].to_state()
-    except (ChangeRefused, RecordDamaged, ValueError):
+    except (ChangeRefused, EntryUnreadable):
         return membership
     return membership.changed(after, put=put, removed=removed, index=entry.index)
-
-
-def shown_members(membership: Membership) -> list[dict[str, Any]]:
-    """Returns the members as plain values. Directory ids are in hexadecimal, as elsewhere."""
-    return [
-        info._asdict() | {"directory_id": f"{info.directory_id:x}"} for info in membership.infos()
-    ]

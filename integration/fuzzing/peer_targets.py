@@ -33,7 +33,7 @@ from metastore.node.raft.model import (
 )
 from metastore.transport.errors import Malformed
 from metastore.transport.peers.peer_handshake import (
-    UNNAMED,
+    NO_BOOTSTRAP,
     BootstrapId,
     Header,
     PeerVerifier,
@@ -111,7 +111,7 @@ FORWARDED = (
 HEADERS = tuple(
     encode_header(Header(CLUSTER, SENDER, directory, incarnation, to, bootstrap))
     for directory, incarnation, to in ((2, 1, 0), (2, 3, SELF), (9, 1, 0))
-    for bootstrap in (UNNAMED, BootstrapId(7, 8))
+    for bootstrap in (NO_BOOTSTRAP, BootstrapId(7, 8))
 )
 _FACTS = {
     **{"message_term": 3, "index": 9, "term": 2},

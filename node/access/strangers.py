@@ -11,11 +11,11 @@ stranger. Only between `member add` and the first start can anybody claim a memb
 from dataclasses import replace
 
 from metastore.node.member_record import Membership
-from metastore.node.membership.enrollment import Applicant, id_for
+from metastore.node.membership.enrollment import id_for
 from metastore.node.requests.pending_proposals import is_about_members, may_be_read
 from metastore.transport.protocol import member_ops, schema
 from metastore.transport.protocol.envelope import ClientFrame, Hello, Request
-from metastore.transport.protocol.member_ops import JOINS, Change, ChangeKind
+from metastore.transport.protocol.member_ops import Change, Enrollment, Registration, addresses_in
 
 ONLY_THE_GATEWAY = (
     "this node serves clients only through its etcd API; for this protocol, give all members a "
@@ -25,7 +25,6 @@ NOT_ADDED = (
     "no added member waits at this address; run `etcdctl member add` first. If a member has lost "
     "its data, run `etcdctl member remove` before that"
 )
-_ADDRESSES = slice(3, 7)  # of a change that registers a node; the directory id follows
 
 
 def with_own_directory(membership: Membership, node_id: int, directory_id: int) -> Membership:
@@ -48,7 +47,7 @@ def admitted_or_refusal(frame: ClientFrame, membership: Membership) -> ClientFra
     ):
         return ONLY_THE_GATEWAY
     changes = member_ops.decode_member_request(frame.request).changes
-    if len(changes) != 1 or changes[0][0] not in (ChangeKind.ENROLL, *JOINS):
+    if len(changes) != 1 or not isinstance(changes[0], Enrollment | Registration):
         return ONLY_THE_GATEWAY
     change = _registration_or_none(changes[0], membership)
     if change is None:
@@ -57,25 +56,27 @@ def admitted_or_refusal(frame: ClientFrame, membership: Membership) -> ClientFra
     return Request(frame.request_id, frame.read_level, request)
 
 
-def _registration_or_none(change: Change, membership: Membership) -> Change | None:
-    kind, node_id = change[:2]
-    addresses, directory_id = change[_ADDRESSES], change[_ADDRESSES.stop]
+def _registration_or_none(
+    change: Enrollment | Registration, membership: Membership
+) -> Change | None:
+    node_id, addresses, directory_id = change.node_id, addresses_in(change), change.directory_id
     if not membership.index:
         return change  # a bootstrap uses the addresses in the settings
-    if kind == ChangeKind.ENROLL:
+    if isinstance(change, Enrollment):
         if any(member.directory_id == directory_id != 0 for member in membership.members):
             return change  # only asks for the id
-        node_id = id_for(Applicant.of(change), membership)
+        node_id = id_for(change, membership)
     if node_id in membership.removed:
         return change  # the leader refuses it, and the node learns that it must stop
     member = membership.get(node_id)
     if member is None:
         return None
-    if kind in JOINS and member.directory_id == directory_id != 0:
+    if isinstance(change, Registration) and member.directory_id == directory_id != 0:
         # As in etcd, only `member update` moves a member. A sole one registers with itself.
         kept = addresses if len(membership.members) == 1 else member.addresses
-        return (*change[: _ADDRESSES.start], *kept, *change[_ADDRESSES.stop :])
+        peer, client, status, snapshot = kept
+        return change._replace(peer=peer, client=client, status=status, snapshot=snapshot)
     # A restored member is active, but has no directory until it registers.
-    is_restored = kind in JOINS and not member.directory_id
+    is_restored = isinstance(change, Registration) and not member.directory_id
     is_free = is_restored or node_id not in membership.active_ids
     return change if is_free and addresses == member.addresses else None

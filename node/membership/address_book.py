@@ -26,20 +26,15 @@ def to_record(member: Member) -> MemberRecord:
 def own_record(settings: Settings, addresses: Sequence[str], directory_id: int) -> MemberRecord:
     """Returns the record of this node, which it sends to the cluster at every start. `addresses`
     contains its peer, client, status and snapshot address."""
-    peer, client, status, snapshot = addresses
     return MemberRecord(
         settings.node_id,
         settings.role,
-        peer,
-        client,
-        status,
-        snapshot,
         directory_id=directory_id,
         name=settings.name,
         client_urls=",".join(settings.etcd_advertise),
         peer_urls=",".join(settings.etcd_peer_urls),
         version_max=versions.CLUSTER_VERSION_MAX,
-    )
+    ).at(addresses)
 
 
 class _Move(NamedTuple):

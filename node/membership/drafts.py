@@ -9,8 +9,9 @@ from metastore.base.quick_dataclass import quick_dataclass
 from metastore.node.member_record import MemberRecord, Membership, encode_edits
 from metastore.node.raft.model import Change, ChangeType, ConfigurationChange, Transition
 from metastore.node.settings.values import MEMBERS_MAX
-from metastore.transport.addresses import names_address, parse_connect_address, split_urls
+from metastore.transport.addresses import parse_connect_address, split_urls
 from metastore.transport.errors import BadAddress
+from metastore.transport.protocol import schema
 from metastore.transport.protocol.member_ops import (
     NO_SUCH_MEMBER,
     PRIORITY_MAX,
@@ -21,7 +22,7 @@ from metastore.transport.protocol.schema import Code
 
 
 @quick_dataclass(frozen=True, slots=True)
-class Plan:
+class ChangePlan:
     """A change to propose. `leaves` contains the members that the change removes from the
     configuration. If the leader is one of them, it must first transfer its leadership."""
 
@@ -29,32 +30,27 @@ class Plan:
     leaves: frozenset[int] = frozenset()
 
 
-@quick_dataclass(frozen=True, slots=True)
-class Refused:
-    """The request changes nothing. `code` and `message` are its result.
+class ChangeDenied(Exception):
+    """Raised if a request must change nothing. The message contains the operator's next step.
 
-    `may_pass` is True if the reason can disappear, for example when another member starts. In this
-    case, a new leader asks the client to try again, because the leader has no reliable information
-    about the other members yet."""
-
-    code: Code
-    message: str
-    may_pass: bool = False
-
-
-@quick_dataclass(frozen=True, slots=True)
-class Nothing:
-    """There is nothing to change, because the change is already in effect."""
-
-
-class Refusal(Exception):
-    """Stops the planning of a change. The message contains the next step for the operator."""
+    `is_temporary` is True if the reason can disappear, for example when another member starts. A
+    new leader then asks the client to try again, because it knows little about the others yet."""
 
     def __init__(
-        self, message: str, code: Code = Code.FAILED_PRECONDITION, *, may_pass: bool = False
+        self, message: str, code: Code = Code.FAILED_PRECONDITION, *, is_temporary: bool = False
     ) -> None:
         super().__init__(message)
-        self.refused = Refused(code, message, may_pass)
+        self.message = message
+        self.code = code
+        self.is_temporary = is_temporary
+
+    def encode(self) -> bytes:
+        """Returns the results of the request."""
+        return schema.encode_results([(int(self.code), self.message)])
+
+
+def invalid_change(problem: str) -> ChangeDenied:
+    return ChangeDenied(f"metastore: {problem}", Code.INVALID_ARGUMENT)
 
 
 class Draft:
@@ -84,12 +80,12 @@ class Draft:
         return len(self._raft_changes) > 1
 
     def member(self, node_id: int) -> MemberRecord:
-        """Returns the member. Raises Refusal if the member list does not contain it."""
+        """Returns the member. Raises ChangeDenied if the member list does not contain it."""
         found = self.membership.get(node_id)
         if found is None:
             is_removed = node_id in self.membership.removed
             advice = "it was removed and cannot come back" if is_removed else "see `member list`"
-            raise Refusal(f"{NO_SUCH_MEMBER}: {node_id}; {advice}", Code.NOT_FOUND)
+            raise ChangeDenied(f"{NO_SUCH_MEMBER}: {node_id}; {advice}", Code.NOT_FOUND)
         return found
 
     def is_active(self, node_id: int) -> bool:
@@ -108,76 +104,57 @@ class Draft:
         by_id = {member.node_id: member for member in self.membership.members} | self.put
         return {node_id: m for node_id, m in by_id.items() if node_id not in self.removed}
 
-    def finish(self) -> Plan | Nothing:
+    def finish(self) -> ChangePlan | None:
+        """Returns None if the change is already in effect."""
         changed_ids = [*self.put, *self.removed]
         if not self._raft_changes and not changed_ids:
-            return Nothing()
+            return None
         # If only the member list changes, the Raft configuration gets a change without effect.
         changes = tuple(self._raft_changes) or (Change(ChangeType.UPDATE, changed_ids[0]),)
         transition = Transition.JOINT_IMPLICIT if self.is_joint else Transition.AUTO
         context = encode_edits(self.put.values(), self.removed)
         leaves = [change.node_id for change in changes if change.type is ChangeType.REMOVE]
-        return Plan(ConfigurationChange(changes, transition, context), frozenset(leaves))
+        return ChangePlan(ConfigurationChange(changes, transition, context), frozenset(leaves))
 
 
 def check_addresses(node_id: int, addresses: Iterable[str]) -> None:
-    """Raises Refusal if other nodes cannot connect to one of the addresses."""
+    """Raises ChangeDenied if other nodes cannot connect to one of the addresses."""
     for address in addresses:
         try:
-            is_wildcard, problem = parse_connect_address(address).is_wildcard, ""
+            if parse_connect_address(address).is_wildcard:
+                raise BadAddress(f"address {address!r} means all interfaces")
         except BadAddress as error:
-            is_wildcard, problem = False, str(error)
-        if is_wildcard:
-            problem = f"address {address!r}: an address for all interfaces cannot be connected to"
-        if problem:
-            raise Refusal(
-                f"metastore: node {node_id}: {problem}; give one that the others reach it by",
-                Code.INVALID_ARGUMENT,
-            )
+            advice = "use an address that the other nodes can reach"
+            raise invalid_change(f"node {node_id}: {error}; {advice}") from None
 
 
 def check_client_urls(node_id: int, text: str) -> None:
-    """Raises Refusal if etcd clients cannot parse the URLs. Does not check whether a server listens
-    there."""
+    """Raises ChangeDenied if etcd clients cannot parse the URLs. Does not check whether a server
+    listens there."""
     try:
         split_urls(text)
     except BadAddress as error:
-        raise Refusal(
-            f"metastore: node {node_id}: {error}; correct etcd_advertise", Code.INVALID_ARGUMENT
-        ) from None
-
-
-def peer_urls_for(node_id: int, peer: str, *candidates: str) -> str:
-    """Returns the first list of URLs that names the address `peer`, or "". So a member that moves
-    loses its old URLs. Raises Refusal if etcd clients cannot parse the URLs."""
-    try:
-        return next((urls for urls in candidates if names_address(urls, peer)), "")
-    except BadAddress as error:
-        raise Refusal(f"metastore: node {node_id}: {error}", Code.INVALID_ARGUMENT) from None
+        raise invalid_change(f"node {node_id}: {error}; correct etcd_advertise") from None
 
 
 def check_priority(priority: int) -> None:
     if not 0 <= priority <= PRIORITY_MAX:
-        raise Refusal(
-            f"metastore: {priority} is not a priority; take one from 0 to {PRIORITY_MAX}",
-            Code.INVALID_ARGUMENT,
-        )
+        raise invalid_change(f"{priority} is not a priority; take one from 0 to {PRIORITY_MAX}")
 
 
 def check_places(draft: Draft) -> None:
-    """Raises Refusal if an address would be used twice, or if there would be too many members."""
+    """Raises ChangeDenied if an address would be used twice, or if there would be too many
+    members."""
     members = draft.members_after()
     if len(members) > MEMBERS_MAX:
-        raise Refusal(
+        raise ChangeDenied(
             f"metastore: a cluster has at most {MEMBERS_MAX} members; remove one first",
             Code.RESOURCE_EXHAUSTED,
         )
     for record in draft.put.values():
         if len(set(record.addresses)) < len(record.addresses):
-            raise Refusal(
-                f"metastore: node {record.node_id} has one address for two sockets; give each "
-                "socket its own",
-                Code.INVALID_ARGUMENT,
+            raise invalid_change(
+                f"node {record.node_id} has one address for two sockets; give each socket its own"
             )
         if record.node_id not in draft.verified:
             _check_addresses_of(record, members.values())
@@ -189,14 +166,14 @@ def _check_addresses_of(record: MemberRecord, members: Iterable[MemberRecord]) -
             continue
         for address in record.addresses:
             if address in other.addresses:
-                raise Refusal(
+                raise ChangeDenied(
                     f"metastore: {address} is an address of node {other.node_id}; give node "
                     f"{record.node_id} another one, or update or remove node {other.node_id} first"
                 )
 
 
 def check_voters(draft: Draft, alive: Collection[int], *, is_forced: bool) -> None:
-    """Raises Refusal if the cluster could not continue with the new voters.
+    """Raises ChangeDenied if the cluster could not continue with the new voters.
 
     `alive` contains the ids of the running members. `is_forced` allows changes that are only risky.
     A change after which no cluster could work is always refused."""
@@ -205,7 +182,7 @@ def check_voters(draft: Draft, alive: Collection[int], *, is_forced: bool) -> No
     if voters == old_voters:
         return
     if not voters:
-        raise Refusal(
+        raise ChangeDenied(
             "metastore: no voter would be left in the cluster; add another node and wait until it "
             "votes, or stop the nodes to end the cluster"
         )
@@ -216,7 +193,7 @@ def check_voters(draft: Draft, alive: Collection[int], *, is_forced: bool) -> No
     for half in (old_voters, voters) if draft.is_joint else (voters,):
         missing = half.difference(alive)
         if len(half) - len(missing) < len(half) // 2 + 1:
-            raise Refusal(_lost_quorum(half, missing), may_pass=True)
+            raise ChangeDenied(_lost_quorum(half, missing), is_temporary=True)
 
 
 def _check_witnesses(
@@ -225,7 +202,7 @@ def _check_witnesses(
     members = draft.members_after().values()
     witnesses = voters & {m.node_id for m in members if m.role == Role.WITNESS}
     if witnesses == voters:
-        raise Refusal(
+        raise ChangeDenied(
             f"metastore: only witnesses would vote ({_id_list(voters)}), and they hold no data; "
             "add a voter first"
         )
@@ -237,7 +214,7 @@ def _check_witnesses(
     # A cluster can be bootstrapped with too many witnesses. Changes that do not make this worse are
     # allowed.
     if excess > max(0, old_excess) and not is_forced:
-        raise Refusal(
+        raise ChangeDenied(
             f"metastore: witnesses would be the majority ({_id_list(witnesses)} of the voters "
             f"{_id_list(voters)}), and what they acknowledge may be on one node alone; add a voter "
             "first, or repeat with --force"

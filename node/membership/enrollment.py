@@ -14,7 +14,6 @@ different directories at the same address. docs/decisions/0019 has the argument.
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from itertools import count
-from typing import NamedTuple
 
 from metastore.base.quick_dataclass import quick_dataclass
 from metastore.node.member_record import MemberRecord, Membership, first_membership
@@ -23,35 +22,12 @@ from metastore.node.settings.schema import Settings
 from metastore.node.storage.identity import Identity
 from metastore.node.storage.recovery import BOOTSTRAP_INDEX
 from metastore.transport.addresses import NodeAddress
-from metastore.transport.protocol.member_ops import Change, ChangeKind
+from metastore.transport.protocol.member_ops import Enrollment
 
 # An applicant asks several times in this time. After it, the applicant may have joined a cluster.
 APPLICATION_S = 10.0
 HAS_NO_DATA = "a node without data answers"
 OTHER_LIST = "a node without data and with another setting `members` answers"
-
-
-class Applicant(NamedTuple):
-    """A node without data.
-
-    `record.node_id` is the id that its settings demand, or 0 if any id is right. `place` is its id
-    in `members`, or 0. `list_digest` identifies `members`. It is 0 if the node must only join."""
-
-    record: MemberRecord
-    place: int
-    list_digest: int
-
-    @classmethod
-    def of(cls, change: Change) -> "Applicant":
-        """Returns the sender of a change of the kind ENROLL."""
-        _, *fields, place, list_digest = change
-        return cls(MemberRecord(*fields), place, list_digest)
-
-    def as_change(self, node_id: int | None = None) -> Change:
-        """Returns the change of the kind ENROLL, with another id if `node_id` is given."""
-        record = self.record
-        fields = (record.role, *record.addresses, record.directory_id, self.place, self.list_digest)
-        return (ChangeKind.ENROLL, record.node_id if node_id is None else node_id, *fields)
 
 
 @quick_dataclass(frozen=True, slots=True)
@@ -94,21 +70,19 @@ def place_or_none(
     if not node_id:
         return None
     initial_members = with_directories(listed, directories)
-    is_initial_member = (
-        any(m.node_id == node_id for m in initial_members)
-        and list_digest(initial_members) == origin
-    )
+    is_listed = any(member.node_id == node_id for member in listed)
+    is_initial_member = is_listed and list_digest(initial_members) == origin
     return Enrolled(node_id, initial_members if is_initial_member else ())
 
 
-def id_for(applicant: Applicant, membership: Membership) -> int:
+def id_for(applicant: Enrollment, membership: Membership) -> int:
     """Returns the id of the member that the applicant was before it lost its data, or a new id."""
-    own, place = applicant.record, applicant.place
-    if own.node_id:
-        return own.node_id
+    if applicant.node_id:
+        return applicant.node_id
+    place = applicant.place
     for member in membership.members:
         # A restore can leave a member without addresses.
-        if member.peer == own.peer or (not member.peer and member.node_id == place):
+        if member.peer == applicant.peer or (not member.peer and member.node_id == place):
             return member.node_id
     used = {0, *membership.removed, *(member.node_id for member in membership.members)}
     return place if place not in used else next(n for n in count(1) if n not in used)
@@ -134,7 +108,7 @@ class InitialMembers:
         self._on_complete = on_complete
         self._applications: dict[int, tuple[int, float]] = {}  # directory and time, by place
 
-    def on_applicant(self, applicant: Applicant) -> str:
+    def on_applicant(self, applicant: Enrollment) -> str:
         """Returns why the applicant must wait."""
         if not self._digest or not applicant.list_digest:
             return HAS_NO_DATA
@@ -143,15 +117,14 @@ class InitialMembers:
         own, now = self._own, self._clock()
         if own.node_id != self._listed[0].node_id:
             return HAS_NO_DATA
-        self._applications[applicant.place] = (applicant.record.directory_id, now)
+        self._applications[applicant.place] = (applicant.directory_id, now)
         directories = {
             place: directory_id
             for place, (directory_id, applied_s) in self._applications.items()
             if now - applied_s < APPLICATION_S
         }
-        initial_members = with_directories(
-            self._listed, directories | {own.node_id: own.directory_id}
-        )
+        directories[own.node_id] = own.directory_id
+        initial_members = with_directories(self._listed, directories)
         if missing := [member for member in initial_members if not member.directory_id]:
             addresses = ", ".join(str(NodeAddress(*member.addresses)) for member in missing)
             return f"a new cluster would need {addresses} without data, says the first member"

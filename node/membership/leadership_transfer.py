@@ -7,7 +7,7 @@ result: the successor may be too slow, or a third node may win the election.
 from collections.abc import Collection, Sequence
 
 from metastore.node.member_record import Membership
-from metastore.node.membership.drafts import Refused
+from metastore.node.membership.drafts import ChangeDenied
 from metastore.node.raft.model import NO_NODE
 from metastore.node.raft.model import Role as RaftRole
 from metastore.node.raft.node import RaftCore
@@ -86,8 +86,7 @@ class LeadershipTransfer:
         )
         movers, askers = self._end()
         message = f"metastore: {sentence}; check that it runs and can be reached, then try again"
-        reply = schema.encode_results([(int(Code.FAILED_PRECONDITION), message)])
-        self._replies.answer(movers, [reply] * len(movers))
+        self._replies.answer(movers, [ChangeDenied(message).encode()] * len(movers))
         self._replies.refuse(askers, ErrorCode.UNAVAILABLE, sentence)
 
     def _on_new_leader(self, leader: int) -> None:
@@ -108,27 +107,16 @@ def moved_reply(leader_id: int) -> bytes:
     return schema.encode_results([(int(Code.OK), leader_id)])
 
 
-def nobody_can_lead(own_id: int) -> Refused:
-    return Refused(
-        Code.FAILED_PRECONDITION,
-        f"metastore: node {own_id} leads and no other voter that holds data and stays a member "
-        "answers; start or promote one first",
-        may_pass=True,
-    )
-
-
-def why_not_to(node_id: int, membership: Membership, alive: Collection[int]) -> Refused | None:
-    """Returns why the node cannot take the leadership, or None if it can."""
-    member = membership.get(node_id)
+def check_successor(node_id: int, membership: Membership, alive: Collection[int]) -> None:
+    """Raises ChangeDenied if the node cannot take the leadership."""
+    member, node = membership.get(node_id), f"metastore: node {node_id}"
     if member is None:
-        return Refused(Code.NOT_FOUND, f"{NO_SUCH_MEMBER}: {node_id}; see `member list`")
-    may_pass = False
+        raise ChangeDenied(f"{NO_SUCH_MEMBER}: {node_id}; see `member list`", Code.NOT_FOUND)
     if member.role == Role.WITNESS:
-        sentence = "is a witness: it holds no data and cannot lead; choose a voter"
-    elif node_id not in membership.configuration.voters:
-        sentence = "does not vote and so cannot lead; promote it first"
-    elif node_id not in alive:
-        sentence, may_pass = "does not answer; start it first, or choose another one", True
-    else:
-        return None
-    return Refused(Code.FAILED_PRECONDITION, f"metastore: node {node_id} {sentence}", may_pass)
+        raise ChangeDenied(f"{node} is a witness: it holds no data and cannot lead; choose a voter")
+    if node_id not in membership.configuration.voters:
+        raise ChangeDenied(f"{node} does not vote and so cannot lead; promote it first")
+    if node_id not in alive:
+        raise ChangeDenied(
+            f"{node} does not answer; start it first, or choose another one", is_temporary=True
+        )

@@ -10,23 +10,22 @@ next leader. No request ends with an unknown outcome.
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Protocol
+from typing import Protocol
 
 from metastore.base.quick_dataclass import quick_dataclass
 from metastore.node import logs
 from metastore.node.member_record import Membership, decode_change
-from metastore.node.membership.drafts import Refusal, check_addresses
-from metastore.node.membership.enrollment import HAS_NO_DATA, Applicant, id_for
+from metastore.node.membership.drafts import ChangeDenied, ChangePlan, check_addresses
+from metastore.node.membership.enrollment import HAS_NO_DATA, id_for
 from metastore.node.membership.leadership_transfer import (
     LeadershipTransfer,
+    check_successor,
     moved_reply,
-    nobody_can_lead,
-    why_not_to,
 )
-from metastore.node.membership.planning import Nothing, Plan, Refused, plan
+from metastore.node.membership.planning import plan
 from metastore.node.membership.promotion import Promotion
 from metastore.node.raft.changes import ChangeRefused
-from metastore.node.raft.model import NO_NODE, Entry, ProposalDropped
+from metastore.node.raft.model import Entry, ProposalDropped
 from metastore.node.raft.model import Role as RaftRole
 from metastore.node.raft.node import RaftCore
 from metastore.node.replies import Replies, Waiter
@@ -35,20 +34,21 @@ from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ErrorCode
 from metastore.transport.protocol.member_ops import (
     CHECK_REPLICAS,
-    JOINS,
     MEMBERS,
     MOVE_LEADER,
     OTHER_BOOTSTRAP,
-    Change,
+    ChangeById,
     ChangeKind,
+    Enrollment,
+    MemberChange,
+    MemberRequest,
+    Registration,
     decode_member_request,
 )
 from metastore.transport.protocol.schema import Code
 from metastore.transport.protocol.validation import MalformedRequest
 
 GONE_TIMEOUTS = 3  # election timeouts of silence, after which an empty node may replace a member
-
-
 BUSY = "another change of the members is under way, or this leader has only just been elected"
 TOO_EARLY = "this leader has only just been elected and does not know yet who is alive"
 ENROLLING = "the leader is entering this node in the member list"
@@ -88,7 +88,7 @@ class MembershipManager:
         *,
         election_timeout_ticks: int,
         unfit: Callable[[], Collection[int]] = lambda: (),
-        logger: Any = None,
+        logger: logs.Logger | None = None,
     ) -> None:
         """`unfit` returns the members that must not lead, as for Promotion."""
         self.membership = membership
@@ -109,9 +109,8 @@ class MembershipManager:
         self._farewell_ticks = 0
         self._log = logger if logger is not None else logs.get_logger(node_id=core.id)
         self._logged_foreign_nodes: set[int] = set()
-        # Returns why an applicant must wait while this node has no log; see enrollment.Initial
-        # members.
-        self.on_applicant: Callable[[Applicant], str] = lambda applicant: HAS_NO_DATA
+        # Returns why an applicant must wait while this node has no log (enrollment.py).
+        self.on_applicant: Callable[[Enrollment], str] = lambda applicant: HAS_NO_DATA
 
     # Interface for the loop
 
@@ -175,14 +174,20 @@ class MembershipManager:
         """Handles a MEMBER_CHANGE or MOVE_LEADER. The client gets an answer or a refusal, possibly
         later."""
         try:
-            request = decode_member_request(data)
+            self._carry_out(waiter, decode_member_request(data))
         except MalformedRequest as error:
             self._replies.refuse([waiter], ErrorCode.INVALID, str(error))
-            return
+        except ChangeDenied as refusal:
+            if refusal.is_temporary and self._is_new_leader:
+                self._replies.refuse([waiter], ErrorCode.UNAVAILABLE, TOO_EARLY)
+            else:
+                self._replies.answer([waiter], [refusal.encode()])
+
+    def _carry_out(self, waiter: Waiter, request: MemberRequest) -> None:
         if request.operation in (MEMBERS, CHECK_REPLICAS):  # in an unusual encoding
             self._replies.refuse([waiter], ErrorCode.INVALID, "this changes no members")
-        elif request.changes and request.changes[0][0] == ChangeKind.ENROLL:
-            self._enroll(waiter, Applicant.of(request.changes[0]))
+        elif request.changes and isinstance(request.changes[0], Enrollment):
+            self._enroll(waiter, request.changes[0])
         elif self._core.role is not RaftRole.LEADER:
             self._note_joins(request.changes)
             self._replies.refuse_not_leader([waiter])
@@ -196,6 +201,12 @@ class MembershipManager:
             self._change(waiter, request.changes, is_forced=request.is_forced)
 
     @property
+    def _is_new_leader(self) -> bool:
+        """Returns whether this node has led for less than an election timeout."""
+        is_new_term = self._term_led != self._core.term
+        return is_new_term or self._tick - self._led_since < self._timeout_ticks
+
+    @property
     def _is_busy(self) -> bool:
         """Returns whether no change can start now.
 
@@ -204,21 +215,23 @@ class MembershipManager:
         core = self._core
         return self._pending is not None or self._transfer.is_running or not core.may_propose_change
 
-    def _change(self, waiter: Waiter, changes: Sequence[Change], *, is_forced: bool) -> None:
-        match self._plan(changes, is_forced=is_forced):
-            case Nothing():
-                self._replies.answer([waiter], [self.list_reply()])
-            case Refused() as refused:
-                self._log_other_bootstrap(refused, asker=changes[0][1])
-                self._answer_refused(waiter, refused)
-            case Plan() as planned if self._node_id in planned.leaves:
-                self._transfer_first(waiter, planned.leaves)
-            case Plan() as planned:
-                self._propose(planned, [waiter])
+    def _change(self, waiter: Waiter, changes: Sequence[MemberChange], *, is_forced: bool) -> None:
+        try:
+            planned = self._plan(changes, is_forced=is_forced)
+        except ChangeDenied as refusal:
+            self._log_other_bootstrap(refusal, asker=changes[0].node_id)
+            raise
+        if planned is None:
+            self._replies.answer([waiter], [self.list_reply()])
+        elif self._node_id in planned.leaves:
+            # A leader never removes itself. The next leader handles the request.
+            self._transfer.start(self._successor(planned.leaves), self._tick, askers=[waiter])
+        else:
+            self._propose(planned, [waiter])
 
-    def _enroll(self, waiter: Waiter, applicant: Applicant) -> None:
+    def _enroll(self, waiter: Waiter, applicant: Enrollment) -> None:
         """Answers a node without data. It asks again until a member list has its directory."""
-        membership, directory_id = self.membership, applicant.record.directory_id
+        membership, directory_id = self.membership, applicant.directory_id
         directories = [(member.node_id, member.directory_id) for member in membership.members]
         if any(known == directory_id for _, known in directories):
             result = (int(Code.OK), membership.bootstrap.origin, directories)
@@ -230,22 +243,18 @@ class MembershipManager:
         elif self._is_busy:
             self._replies.refuse([waiter], ErrorCode.UNAVAILABLE, BUSY)
         else:
-            match self._plan([applicant.as_change(id_for(applicant, membership))]):
-                case Refused() as refused:
-                    self._answer_refused(waiter, refused)
-                case Plan() as planned:
-                    self._propose(planned, ())
-                    self._replies.refuse([waiter], ErrorCode.UNAVAILABLE, ENROLLING)
+            if planned := self._plan([applicant._replace(node_id=id_for(applicant, membership))]):
+                self._propose(planned, ())
+            self._replies.refuse([waiter], ErrorCode.UNAVAILABLE, ENROLLING)
 
-    def _note_joins(self, changes: Sequence[Change]) -> None:
-        for kind, node_id, *fields in changes:
-            if kind in JOINS:
-                _, peer, _, _, _, directory_id, *_ = fields
-                with suppress(Refusal):
-                    check_addresses(node_id, (peer,))
-                    self._connections.on_join(node_id, directory_id, peer)
+    def _note_joins(self, changes: Sequence[MemberChange]) -> None:
+        for change in changes:
+            if isinstance(change, Registration):
+                with suppress(ChangeDenied):
+                    check_addresses(change.node_id, (change.peer,))
+                    self._connections.on_join(change.node_id, change.directory_id, change.peer)
 
-    def _log_other_bootstrap(self, refused: Refused, *, asker: int) -> None:
+    def _log_other_bootstrap(self, refused: ChangeDenied, *, asker: int) -> None:
         """Logs each node of another bootstrap once. The text of the refusal is advice for the
         operator of that node. On this node, the same advice could make an operator delete the data
         of the majority."""
@@ -258,8 +267,8 @@ class MembershipManager:
             )
 
     def _plan(
-        self, changes: Sequence[Change], *, is_forced: bool = False
-    ) -> Plan | Refused | Nothing:
+        self, changes: Sequence[MemberChange], *, is_forced: bool = False
+    ) -> ChangePlan | None:
         alive = self.presence.alive()
         return plan(
             self.membership,
@@ -271,7 +280,7 @@ class MembershipManager:
             is_forced=is_forced,
         )
 
-    def _propose(self, planned: Plan, waiters: Sequence[Waiter]) -> None:
+    def _propose(self, planned: ChangePlan, waiters: Sequence[Waiter]) -> None:
         try:
             self._core.propose_change(planned.change)
         except ProposalDropped:
@@ -281,46 +290,30 @@ class MembershipManager:
         else:
             self._pending = _Pending(self._core.last_index, self._core.term, waiters)
 
-    def _transfer_first(self, waiter: Waiter, leaves: Collection[int]) -> None:
-        """Transfers the leadership, because a leader never removes itself. The next leader then
-        handles the request, so no member in `leaves` can be the next leader."""
+    def _successor(self, leaves: Collection[int] = ()) -> int:
         successor = self.successor_or_none(leaves)
         if successor is None:
-            self._answer_refused(waiter, nobody_can_lead(self._node_id))
-        else:
-            self._transfer.start(successor, self._tick, askers=[waiter])
-
-    def _answer_refused(self, waiter: Waiter, refused: Refused) -> None:
-        is_new = self._term_led != self._core.term
-        if refused.may_pass and (is_new or self._tick - self._led_since < self._timeout_ticks):
-            self._replies.refuse([waiter], ErrorCode.UNAVAILABLE, TOO_EARLY)
-            return
-        self._replies.answer(
-            [waiter], [schema.encode_results([(int(refused.code), refused.message)])]
-        )
+            raise ChangeDenied(
+                f"metastore: node {self._node_id} leads and no other voter that holds data and "
+                "stays a member answers; start or promote one first",
+                is_temporary=True,
+            )
+        return successor
 
     def _move(self, waiter: Waiter, requested_id: int) -> None:
-        alive = self.presence.alive()
-        target, refused = requested_id, why_not_to(requested_id, self.membership, alive)
-        if requested_id == NO_NODE:
-            successor = self.successor_or_none()
-            target = successor or NO_NODE
-            refused = None if successor else nobody_can_lead(self._node_id)
-        if refused is not None:
-            self._answer_refused(waiter, refused)
-        else:
-            self._transfer.start(target, self._tick, wanted=requested_id, movers=[waiter])
+        target = requested_id or self._successor()
+        check_successor(target, self.membership, self.presence.alive())
+        self._transfer.start(target, self._tick, wanted=requested_id, movers=[waiter])
 
     def _maybe_start_change(self) -> None:
         for node_id in self._promotion.joining(self.membership):
-            planned = self._plan([(ChangeKind.PROMOTE, node_id)])
-            if isinstance(planned, Plan):
-                self._propose(planned, ())
-                return
+            with suppress(ChangeDenied):
+                if planned := self._plan([ChangeById(ChangeKind.PROMOTE, node_id)]):
+                    return self._propose(planned, ())
         self._maybe_transfer()
 
     def _maybe_transfer(self) -> None:
-        if self._tick - self._led_since < self._timeout_ticks:
+        if self._is_new_leader:
             return
         alive = self.presence.alive()
         preferred = self._promotion.preferred_or_none(self.membership, alive, self._tick)
@@ -386,13 +379,10 @@ class MembershipManager:
             self._refuse_pending(ErrorCode.NOT_LEADER, "another leader's change took its place")
             return
         pending.is_applied = True
-        if refused:
-            waiters, self._pending = pending.waiters, None
-            reply = schema.encode_results([(int(Code.FAILED_PRECONDITION), refused)])
-            self._replies.answer(waiters, [reply] * len(waiters))
-        elif not self.membership.configuration.voters_outgoing:
-            waiters, self._pending = pending.waiters, None
-            self._replies.answer(waiters, [self.list_reply()] * len(waiters))
+        if refused or not self.membership.configuration.voters_outgoing:
+            self._pending = None
+            reply = ChangeDenied(refused).encode() if refused else self.list_reply()
+            self._replies.answer(pending.waiters, [reply] * len(pending.waiters))
 
     def _refuse_pending(self, code: ErrorCode, reason: str) -> None:
         pending, self._pending = self._pending, None

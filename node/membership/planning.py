@@ -4,55 +4,56 @@ This module has the rules for each kind of change, and no side effects. Its inpu
 and what the leader knows about the other members. drafts.py has the checks for all changes.
 """
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import replace
-from typing import Any
 
 from metastore.node.member_record import MemberRecord, Membership
 from metastore.node.membership.drafts import (
+    ChangeDenied,
+    ChangePlan,
     Draft,
-    Nothing,
-    Plan,
-    Refusal,
-    Refused,
     check_addresses,
     check_client_urls,
     check_places,
     check_priority,
     check_voters,
-    peer_urls_for,
+    invalid_change,
 )
 from metastore.node.raft.model import ChangeType
 from metastore.node.settings.values import NODE_ID_MAX
+from metastore.transport.addresses import names_address
+from metastore.transport.errors import BadAddress
 from metastore.transport.peers.peer_handshake import BootstrapId
 from metastore.transport.protocol.member_ops import (
     LOST_DATA,
     OTHER_BOOTSTRAP,
     RECOVERED_AT,
     REMOVED,
-    Change,
+    Announcement,
+    ChangeById,
     ChangeKind,
+    Enrollment,
+    MemberChange,
+    MemberUpdate,
+    Registration,
     Role,
+    addresses_in,
 )
-from metastore.transport.protocol.schema import Code
 from metastore.transport.protocol.versions import FIRST_VERSION
-
-__all__ = ["Nothing", "Plan", "Refused", "plan"]
-
-_JOIN_VALUES = 8  # after the role: four addresses, the data directory, the name, two lists of URLs
 
 
 def plan(
     membership: Membership,
-    changes: Sequence[Change],
+    changes: Sequence[MemberChange],
     *,
     own_id: int,
     alive: Collection[int],
     is_caught_up: Callable[[int], bool],
     gone: Collection[int] = (),
     is_forced: bool = False,
-) -> Plan | Refused | Nothing:
-    """Plans all `changes` as one change, or refuses all of them.
+) -> ChangePlan | None:
+    """Plans all `changes` as one change, or raises ChangeDenied. Returns None if they are
+    already in effect.
 
     member_ops.py decodes the `changes`. The current configuration must not be joint. `own_id` is
     the id of this leader. `alive` contains the members that sent a message within an election
@@ -60,128 +61,116 @@ def plan(
     their place. `is_forced` allows changes that are risky while members are down. A change after
     which no cluster could work is always refused."""
     draft = Draft(membership, is_caught_up, gone)
-    try:
-        _check_ids(changes)
-        for kind, node_id, *fields in changes:
-            _RULES[kind](draft, node_id, *fields)
-        check_places(draft)
-        check_voters(draft, set(alive) | {own_id}, is_forced=is_forced)
-    except Refusal as refusal:
-        return refusal.refused
+    _check_ids(changes)
+    for change in changes:
+        _RULES[change.kind](draft, change)
+    check_places(draft)
+    check_voters(draft, set(alive) | {own_id}, is_forced=is_forced)
     return draft.finish()
 
 
-def _check_ids(changes: Sequence[Change]) -> None:
-    ids = [change[1] for change in changes]
+def _check_ids(changes: Sequence[MemberChange]) -> None:
+    ids = [change.node_id for change in changes]
     for node_id in ids:
         if not 1 <= node_id <= NODE_ID_MAX:
-            raise Refusal(
-                f"metastore: {node_id} is not a node id; take one from 1 to {NODE_ID_MAX}",
-                Code.INVALID_ARGUMENT,
-            )
+            raise invalid_change(f"{node_id} is not a node id; take one from 1 to {NODE_ID_MAX}")
         if ids.count(node_id) > 1:
-            raise Refusal(
-                f"metastore: node {node_id} is listed twice; make its changes one after the other",
-                Code.INVALID_ARGUMENT,
+            raise invalid_change(
+                f"node {node_id} is listed twice; make its changes one after the other"
             )
 
 
-def _add(draft: Draft, node_id: int, role: str, *values: Any) -> None:
+def _add(draft: Draft, change: Announcement) -> None:
     """Announces a node. The node becomes part of the Raft configuration when it joins."""
-    *addresses, priority, peer_urls = values
+    node_id, addresses, priority = change.node_id, addresses_in(change), change.priority
     check_addresses(node_id, addresses)
     check_priority(priority)
     listed = draft.membership.get(node_id)
     if listed is not None:
-        if (listed.role, listed.addresses, listed.priority) == (role, tuple(addresses), priority):
+        if (listed.role, listed.addresses, listed.priority) == (change.role, addresses, priority):
             return
-        raise Refusal(
-            f"metastore: node {node_id} is a member already, as something else; see `metastore "
-            f"member list`, and change it with `metastore member update {node_id}`"
+        raise ChangeDenied(
+            f"metastore: node {node_id} is already a member with another role, address or "
+            f"priority; change it with `metastore member update {node_id}`"
         )
     if node_id in draft.membership.removed:
-        raise Refusal(
+        raise ChangeDenied(
             f"metastore: node {node_id} was removed from the cluster, and its id cannot come back; "
             "add it with a new node_id"
         )
-    peer, client, status, snapshot = addresses
-    added = MemberRecord(node_id, role, peer, client, status, snapshot, 0, priority)
-    draft.put[node_id] = replace(added, peer_urls=peer_urls_for(node_id, peer, peer_urls))
+    draft.put[node_id] = _moved(
+        MemberRecord(node_id, change.role, priority=priority), addresses, change.peer_urls
+    )
 
 
-def _enroll(draft: Draft, node_id: int, role: str, *values: Any) -> None:
+def _moved(member: MemberRecord, addresses: Iterable[str], *peer_urls: str) -> MemberRecord:
+    """Returns the member at these addresses, with the first list of `peer_urls` that names its peer
+    address. So a member that moves loses its old URLs."""
+    member = member.at(addresses)
+    try:
+        fitting = next((urls for urls in peer_urls if names_address(urls, member.peer)), "")
+    except BadAddress as error:
+        raise invalid_change(f"node {member.node_id}: {error}") from None
+    return replace(member, peer_urls=fitting)
+
+
+def _enroll(draft: Draft, change: Enrollment) -> None:
     """Reserves a place for an empty data directory. The node joins afterwards, as a learner.
 
     The earlier directory of the member leaves the configuration first. Its votes and its
     acknowledgements must not be counted for the new one."""
-    peer, client, status, snapshot, directory_id, *_ = values
-    _check_applicant(draft.membership, node_id, (peer, client, status, snapshot), directory_id)
+    node_id = change.node_id
+    _check_applicant(draft.membership, change)
     if draft.is_active(node_id):
         if node_id not in draft.gone:
-            raise Refusal(
+            raise ChangeDenied(
                 f"metastore: node {node_id} has another data directory, and has answered recently. "
                 "This node takes its place if it stays silent"
             )
         draft.do(ChangeType.REMOVE, node_id)
         draft.is_replacement = True
-    listed = draft.membership.get(node_id) or MemberRecord(node_id, role, "", "", "", "")
-    draft.put[node_id] = replace(
-        listed,
-        peer=peer,
-        client=client,
-        status=status,
-        snapshot=snapshot,
-        directory_id=directory_id,
-        peer_urls=peer_urls_for(node_id, peer, listed.peer_urls),
-    )
+    listed = draft.membership.get(node_id) or MemberRecord(node_id, change.role)
+    moved = _moved(listed, addresses_in(change), listed.peer_urls)
+    draft.put[node_id] = replace(moved, directory_id=change.directory_id)
 
 
-def _check_applicant(
-    membership: Membership, node_id: int, addresses: Sequence[str], directory_id: int
-) -> None:
-    if directory_id == 0:
-        raise Refusal("metastore: 0 names no data directory", Code.INVALID_ARGUMENT)
-    check_addresses(node_id, addresses)
+def _check_applicant(membership: Membership, change: Enrollment | Registration) -> None:
+    node_id = change.node_id
+    if change.directory_id == 0:
+        raise invalid_change("0 names no data directory")
+    check_addresses(node_id, addresses_in(change))
     if node_id in membership.removed:
-        raise Refusal(
+        raise ChangeDenied(
             f"{REMOVED}; the id {node_id} cannot come back: start it with an empty data_dir and "
             "without node_id"
         )
 
 
-def _join(draft: Draft, node_id: int, role: str, *values: Any) -> None:
-    """Registers a node. Every node sends this request at each start."""
-    *addresses, directory_id, name, client_urls, peer_urls = values[:_JOIN_VALUES]
-    (version_max,) = values[_JOIN_VALUES:] or (FIRST_VERSION,)
-    peer, client, status, snapshot = addresses
-    listed = draft.membership.get(node_id)
-    _check_applicant(draft.membership, node_id, addresses, directory_id)
-    check_client_urls(node_id, client_urls)
-    if listed is None:
-        listed = MemberRecord(node_id, role, peer, client, status, snapshot)
-    elif listed.directory_id not in (0, directory_id):
-        raise Refusal(
+def _join(draft: Draft, change: Registration) -> None:
+    node_id = change.node_id
+    if change.bootstrap is not None:
+        _check_bootstrap(draft.membership, node_id, BootstrapId(*change.bootstrap))
+    _check_applicant(draft.membership, change)
+    check_client_urls(node_id, change.client_urls)
+    listed = draft.membership.get(node_id) or MemberRecord(node_id, change.role)
+    if listed.directory_id not in (0, change.directory_id):
+        raise ChangeDenied(
             f"{LOST_DATA}: another data directory has taken the place of node {node_id}. Check "
             "the setting data_dir of this node. If that directory is lost, start this node with an "
             "empty data_dir"
         )
-    elif listed.directory_id and draft.is_active(node_id):
+    if listed.directory_id and draft.is_active(node_id):
         # The node has the registered data directory, so its new addresses are accepted. If another
         # member is still listed with one of them, that member has also moved and will register
         # again. Otherwise, two members that exchanged their addresses could never register.
         draft.verified.add(node_id)
     new = replace(
-        listed,
-        peer=peer,
-        client=client,
-        status=status,
-        snapshot=snapshot,
-        directory_id=directory_id,
-        name=name,
-        client_urls=client_urls,
         # As in etcd, the URLs of `member add` and `member update` outrank the flags of the node.
-        peer_urls=peer_urls_for(node_id, peer, listed.peer_urls, peer_urls),
-        version_max=version_max,
+        _moved(listed, addresses_in(change), listed.peer_urls, change.peer_urls),
+        directory_id=change.directory_id,
+        name=change.name,
+        client_urls=change.client_urls,
+        version_max=change.version_max,
     )
     _check_version(draft, new)
     if not draft.is_active(node_id):
@@ -195,67 +184,63 @@ def _check_version(draft: Draft, member: MemberRecord) -> None:
     """Refuses a new member of an earlier release, which would stop the writes of clients that
     already use later operations. An existing member may return to an earlier release."""
     if member.version_max < FIRST_VERSION:
-        raise Refusal("metastore: 0 is no cluster version", Code.INVALID_ARGUMENT)
+        raise invalid_change("0 is no cluster version")
     version = draft.membership.cluster_version
     if member.version_max < version and not draft.is_active(member.node_id):
-        raise Refusal(
+        raise ChangeDenied(
             f"metastore: the cluster has version {version}, but the release of node "
             f"{member.node_id} supports only version {member.version_max}; install the release of "
             "the other nodes, and start the node again"
         )
 
 
-def _join_with_log(draft: Draft, node_id: int, role: str, *values: Any) -> None:
-    """Registers a node that already has a log. Refuses the node if its log comes from another
-    bootstrap of the cluster.
+def _check_bootstrap(membership: Membership, node_id: int, bootstrap: BootstrapId) -> None:
+    """Refuses a node whose log comes from another bootstrap of the cluster.
 
     The bootstrap is checked before the data directory. If the node belongs to another cluster of
     the same name, the member list of this cluster says nothing about the node's data. But `recover`
     gives the cluster a new bootstrap, too. The members that it removes must stop."""
-    origin, seal, *version_max = values[_JOIN_VALUES:]
-    membership = draft.membership
-    is_removed, fits = (
-        node_id in membership.removed,
-        membership.bootstrap.fits(BootstrapId(origin, seal)),
-    )
+    is_removed = node_id in membership.removed
+    fits = membership.bootstrap.fits(bootstrap)
     if not fits and membership.recovered_from:
         old_origin, *last_entry = membership.recovered_from
-        if origin == old_origin:
-            raise Refusal(RECOVERED_AT.format(*last_entry))
+        if bootstrap.origin == old_origin:
+            raise ChangeDenied(RECOVERED_AT.format(*last_entry))
         if is_removed:  # before an earlier recovery, so the logs cannot be compared
-            raise Refusal(RECOVERED_AT.format(0, 0))
+            raise ChangeDenied(RECOVERED_AT.format(0, 0))
     if not is_removed and not fits:
-        raise Refusal(
+        raise ChangeDenied(
             f"{OTHER_BOOTSTRAP}: its first start was without the other members, or its settings "
             "listed other ones. The two logs cannot be joined. To keep the data of the cluster "
             f"that answers, start node {node_id} with an empty data_dir. To keep the data of node "
             f"{node_id}, do so with the other nodes. If the nodes were restored with different "
             "members, restore all of them again with the same members"
         )
-    _join(draft, node_id, role, *values[:_JOIN_VALUES], *version_max)
 
 
-def _promote(draft: Draft, node_id: int) -> None:
+def _promote(draft: Draft, change: ChangeById) -> None:
+    node_id = change.node_id
     member = draft.member(node_id)
     if node_id in draft.voters:
         return
     if not draft.is_active(node_id):
-        raise Refusal(
+        raise ChangeDenied(
             f"metastore: node {node_id} has not come yet; start it with an empty data_dir, "
             "and promote it when it has caught up"
         )
     if not draft.is_caught_up(node_id):
-        raise Refusal(
+        raise ChangeDenied(
             f"metastore: node {node_id} has not caught up with the log yet; see that it runs and "
             "is reached, and promote it again later",
-            may_pass=True,
+            is_temporary=True,
         )
     draft.do(ChangeType.ADD_VOTER, node_id)
     if not member.votes:
         draft.put[node_id] = replace(member, role=Role.VOTER.value)
 
 
-def _remove(draft: Draft, node_id: int) -> None:
+def _remove(draft: Draft, change: ChangeById) -> None:
+    node_id = change.node_id
     if node_id in draft.membership.removed:
         return
     draft.member(node_id)
@@ -264,34 +249,22 @@ def _remove(draft: Draft, node_id: int) -> None:
         draft.do(ChangeType.REMOVE, node_id)
 
 
-def _update(draft: Draft, node_id: int, *values: Any) -> None:
-    *addresses, priority, peer_urls = values
-    member = draft.member(node_id)
-    new_addresses = [
-        given or present for given, present in zip(addresses, member.addresses, strict=True)
-    ]
-    peer, client, status, snapshot = new_addresses
-    new_priority = member.priority if priority is None else priority
-    check_priority(new_priority)
-    changed = replace(
-        member,
-        peer=peer,
-        client=client,
-        status=status,
-        snapshot=snapshot,
-        priority=new_priority,
-        peer_urls=peer_urls_for(node_id, peer, peer_urls, member.peer_urls),
-    )
+def _update(draft: Draft, change: MemberUpdate) -> None:
+    member, given = draft.member(change.node_id), addresses_in(change)
+    addresses = [new or present for new, present in zip(given, member.addresses, strict=True)]
+    changed = _moved(member, addresses, change.peer_urls, member.peer_urls)
+    if change.priority is not None:
+        check_priority(change.priority)
+        changed = replace(changed, priority=change.priority)
     if changed != member:
-        check_addresses(node_id, filter(None, addresses))
-        draft.put[node_id] = changed
+        check_addresses(change.node_id, filter(None, given))
+        draft.put[change.node_id] = changed
 
 
 _RULES: dict[int, Callable[..., None]] = {
     ChangeKind.ADD: _add,
     ChangeKind.ENROLL: _enroll,
     ChangeKind.JOIN: _join,
-    ChangeKind.JOIN_WITH_LOG: _join_with_log,
     ChangeKind.PROMOTE: _promote,
     ChangeKind.REMOVE: _remove,
     ChangeKind.UPDATE: _update,

@@ -169,8 +169,8 @@ class Registrar:
         """Starts a registration. While one runs, the call has no effect. `bootstrap` is the
         bootstrap of this node's log, or None if the node has no log."""
         self._request = self._application.encode(bootstrap)
-        # The seal comes with the first registration. Logs of earlier releases have neither.
-        self._was_member = bootstrap is not None and bool(bootstrap.seal or not bootstrap.origin)
+        # The seal comes with the first registration.
+        self._was_member = bootstrap is not None and bool(bootstrap.seal)
         self._leader_id = 0  # the leader of the last registration is not asked first
         self._inbox.put(_Task.REGISTER)
         if self._thread.ident is None:

@@ -6,10 +6,13 @@ listen at a former address of the cluster, so the answers are not trusted.
 
 import re
 from collections.abc import Sequence
+from contextlib import suppress
+from typing import Annotated, TypeAlias
 
+from metastore.base.decoding import decode
 from metastore.base.quick_dataclass import quick_dataclass
 from metastore.node.member_record import MemberRecord
-from metastore.node.membership.enrollment import Applicant, Enrolled, list_digest, place_or_none
+from metastore.node.membership.enrollment import Enrolled, list_digest, place_or_none
 from metastore.node.settings.values import NODE_ID_MAX
 from metastore.node.storage.identity import (
     JoinRefused,
@@ -25,16 +28,21 @@ from metastore.transport.protocol.member_ops import (
     OTHER_BOOTSTRAP,
     RECOVERED_AT,
     REMOVED,
-    Change,
     ChangeKind,
+    Enrollment,
+    MemberChange,
     MemberInfo,
+    Registration,
     member_change,
 )
-from metastore.transport.protocol.versions import FIRST_VERSION
 
 _PREFIX = "metastore: "
 TEXT_CHARACTERS_MAX = 1000  # limit for texts from other nodes, in the log and in errors
-_FIELD_TYPES = tuple(MemberInfo.__annotations__.values())
+# The results of member_ops.py
+_Error: TypeAlias = tuple[int, str]
+_Members: TypeAlias = tuple[int, int, int, int, tuple[MemberInfo, ...]]
+_NodeId: TypeAlias = Annotated[int, range(1, NODE_ID_MAX + 1)]
+_Places: TypeAlias = tuple[int, int, list[tuple[_NodeId, int]]]
 
 
 @quick_dataclass(frozen=True, slots=True)
@@ -68,18 +76,23 @@ class Application:
 
     def encode(self, bootstrap: BootstrapId | None) -> bytes:
         """Returns the request. `bootstrap` is that of the node's log, or None without a log."""
+        own = self.own
+        sender = (own.node_id, own.role, *own.addresses, own.directory_id)
+        change: MemberChange
         if self._listed is None:
-            return encode_join(self.own, bootstrap)
-        applicant = Applicant(self.own, self.place, list_digest(self._listed))
-        return schema.encode_request((member_change((applicant.as_change(),)),))
+            shown = (own.name, own.client_urls, own.peer_urls)
+            change = Registration(ChangeKind.JOIN, *sender, *shown, own.version_max, bootstrap)
+        else:
+            change = Enrollment(ChangeKind.ENROLL, *sender, self.place, list_digest(self._listed))
+        return schema.encode_request([member_change([change])])
 
     def understand(self, data: bytes) -> Registered | Enrolled | Exception | str:
         """Returns the success, the error for which the node must stop, or the reason why it must
         ask again."""
         answer = decode_answer_or_none(data)
         if isinstance(answer, tuple):
-            may_pass = self.is_enrollment and not _is_final_for_applicant(*answer)
-            error = None if may_pass else final_error_or_none(*answer, self.own.node_id)
+            is_temporary = self.is_enrollment and not _is_final_for_applicant(*answer)
+            error = None if is_temporary else final_error_or_none(*answer, self.own.node_id)
             if isinstance(error, OtherBootstrap) and self.is_recovered:
                 # The operator has chosen this node. The old nodes stop when they reach it.
                 return "a node from before the recovery answers"
@@ -89,13 +102,10 @@ class Application:
 
     def _place_or_none(self, listed: Sequence[MemberRecord], data: bytes) -> Enrolled | None:
         try:
-            ((_, origin, pairs),) = schema.decode_results(data)
-            directories = dict(pairs)
-            if not all(type(n) is int and 0 < n <= NODE_ID_MAX for n in directories):
-                return None
-            return place_or_none(listed, self.own.directory_id, origin, directories)
-        except Exception:  # the decoder's own errors have no common base
+            ((_, origin, directories),) = decode(tuple[_Places], data)
+        except ValueError:
             return None
+        return place_or_none(listed, self.own.directory_id, origin, dict(directories))
 
 
 def _is_final_for_applicant(code: int, message: str) -> bool:
@@ -103,44 +113,17 @@ def _is_final_for_applicant(code: int, message: str) -> bool:
     return code == schema.Code.INVALID_ARGUMENT or message.startswith(REMOVED)
 
 
-def encode_join(record: MemberRecord, bootstrap: BootstrapId | None = None) -> bytes:
-    """Returns the registration request of the node with this record. `bootstrap` is the bootstrap
-    of the node's log, or None if the node has no log."""
-    fields = (
-        record.node_id,
-        record.role,
-        *record.addresses,
-        record.directory_id,
-        record.name,
-        record.client_urls,
-        record.peer_urls,
-    )
-    # Leaders of earlier releases do not support JOIN_WITH_LOG. The bootstrap of their clusters has
-    # the origin 0.
-    change: Change = (ChangeKind.JOIN, *fields)
-    if bootstrap is not None and bootstrap.origin:
-        change = (ChangeKind.JOIN_WITH_LOG, *fields, *bootstrap)
-    if record.version_max != FIRST_VERSION:
-        change = (*change, record.version_max)
-    return schema.encode_request((member_change((change,)),))
-
-
 def decode_answer_or_none(data: bytes) -> Registered | tuple[int, str] | None:
     """Returns Registered or the error as (code, message). Returns None if `data` is no answer to a
     registration."""
-    try:
-        (result,) = schema.decode_results(data)
-        if len(result) == 2 and result[0] != schema.Code.OK:
-            code, message = result
-            return (code, message) if (type(code), type(message)) == (int, str) else None
+    with suppress(ValueError):
+        (result,) = decode(tuple[_Error | _Members], data)
+        if len(result) == 2:
+            return None if result[0] == schema.Code.OK else result
         code, leader_id, _, index, members = result
-        if code != schema.Code.OK or (type(leader_id), type(index)) != (int, int):
-            return None
-        if any(tuple(map(type, member)) != _FIELD_TYPES for member in members):
-            return None
-        return Registered(tuple(MemberInfo(*member) for member in members), leader_id, index)
-    except Exception:  # the decoder's own errors have no common base
-        return None
+        if code == schema.Code.OK:
+            return Registered(members, leader_id, index)
+    return None
 
 
 def final_error_or_none(code: int, message: str, node_id: int) -> Exception | None:

@@ -17,7 +17,6 @@ from metastore.node.member_record import (
     decode_edits,
     membership_after,
     membership_of,
-    shown_members,
 )
 from metastore.node.offline.contents import Contents, Progress, StoredState
 from metastore.node.offline.directory import held as held_directory
@@ -144,8 +143,8 @@ def _state_pieces(stored: StoredState, selection: Selection) -> Iterator[Piece]:
 
 def _member_pieces(applied: SnapshotMeta) -> Iterator[Piece]:
     membership = membership_of(applied, "the state")
-    for fields in shown_members(membership):
-        yield Piece("member", fields)
+    for info in membership.infos():
+        yield Piece("member", info._asdict() | {"directory_id": f"{info.directory_id:x}"})
     if membership.removed:
         yield Piece("removed", {"node_ids": list(membership.removed)})
 

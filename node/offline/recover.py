@@ -178,7 +178,7 @@ def _check(node_id: int, before: Membership, latest: Membership, *, is_forced: b
 
 
 def _record(before: Membership, latest: Membership, node_id: int) -> MemberRecord:
-    unknown = MemberRecord(node_id, Role.VOTER.value, "", "", "", "")
+    unknown = MemberRecord(node_id, Role.VOTER.value)
     return latest.get(node_id) or before.get(node_id) or unknown
 
 

@@ -70,7 +70,7 @@ def initial_members_in(value: str | Sequence[str]) -> list[MemberRecord]:
     """Returns the members of the new cluster. `value` is the setting `members`, in which a member
     can also be only a node id. Raises ValueError."""
     return [
-        MemberRecord(number_from(1, NODE_ID_MAX)(text), Role.VOTER.value, "", "", "", "")
+        MemberRecord(number_from(1, NODE_ID_MAX)(text), Role.VOTER.value)
         if text.isdecimal()
         else to_record(parse_member(text, place))
         for place, text in enumerate(split_list(value), 1)

@@ -10,16 +10,12 @@ from collections.abc import Collection, Mapping
 from enum import StrEnum
 from typing import NamedTuple
 
+from metastore.base.decoding import Unsigned
 from metastore.transport.limits import STRANGERS_MAX
 
 MAGIC = b"MSTP"
 PEER_PROTOCOL_VERSION = 3
-# For clusters that an earlier release bootstrapped. Their headers do not name a bootstrap.
-VERSION_WITHOUT_BOOTSTRAP = 2
-_HEADERS = {
-    VERSION_WITHOUT_BOOTSTRAP: struct.Struct(">4sBQQQQQ"),
-    PEER_PROTOCOL_VERSION: struct.Struct(">4sBQQQQQQQ"),
-}
+_HEADER = struct.Struct(">4sBQQQQQQQ")
 
 
 class Refusal(StrEnum):
@@ -58,13 +54,11 @@ class BootstrapId(NamedTuple):
     """Identifies one bootstrap of a cluster. Only logs of the same bootstrap can be joined.
 
     `origin` is computed from the list of initial members, so the initial members agree on it
-    without a message. An `origin` of 0 means that an earlier release bootstrapped the cluster.
-    `seal` is a random number that comes with the first registration. A `seal` of 0 means that this
-    node has not applied the entry of that registration yet.
-    """
+    without a message. `seal` is a random number that comes with the first registration. It is 0
+    until this node has applied the entry of that registration."""
 
-    origin: int = 0
-    seal: int = 0
+    origin: Unsigned = 0
+    seal: Unsigned = 0
 
     def fits(self, other: "BootstrapId") -> bool:
         """Returns whether two logs can come from the same bootstrap."""
@@ -72,7 +66,7 @@ class BootstrapId(NamedTuple):
         return self.origin == other.origin and (self.seal == other.seal or 0 in seals)
 
 
-UNNAMED = BootstrapId()  # for clusters that an earlier release bootstrapped
+NO_BOOTSTRAP = BootstrapId()  # of a node without a log; no cluster has the origin 0
 
 
 class Header(NamedTuple):
@@ -86,20 +80,12 @@ class Header(NamedTuple):
     directory_id: int  # a random id; a node whose disk was emptied gets a new one
     incarnation: int  # increases at every start of the node's process
     to: int = 0
-    bootstrap: BootstrapId = UNNAMED
+    bootstrap: BootstrapId = NO_BOOTSTRAP
 
 
 def encode_header(header: Header) -> bytes:
-    """Returns the header as bytes.
-
-    If an earlier release bootstrapped the cluster, nodes of that release can still be members. The
-    header then has the version that they can read."""
     *fields, bootstrap = header
-    if bootstrap.origin:
-        version = PEER_PROTOCOL_VERSION
-        return _HEADERS[version].pack(MAGIC, version, *fields, *bootstrap)
-    version = VERSION_WITHOUT_BOOTSTRAP
-    return _HEADERS[version].pack(MAGIC, version, *fields)
+    return _HEADER.pack(MAGIC, PEER_PROTOCOL_VERSION, *fields, *bootstrap)
 
 
 def decode_header(data: bytes) -> Header | Refusal:
@@ -108,16 +94,12 @@ def decode_header(data: bytes) -> Header | Refusal:
     # depend on the version.
     if len(data) <= len(MAGIC) or data[: len(MAGIC)] != MAGIC:
         return Refusal.MALFORMED
-    layout = _HEADERS.get(data[len(MAGIC)])
-    if layout is None:
+    if data[len(MAGIC)] != PEER_PROTOCOL_VERSION:
         return Refusal.OTHER_VERSION
-    if len(data) != layout.size:
+    if len(data) != _HEADER.size:
         return Refusal.MALFORMED
-    _, _, cluster_id, node_id, directory_id, incarnation, to, *numbers = layout.unpack(data)
-    bootstrap = BootstrapId(*numbers)
-    if numbers and not bootstrap.origin:
-        return Refusal.MALFORMED
-    return Header(cluster_id, node_id, directory_id, incarnation, to, bootstrap)
+    _, _, cluster_id, node_id, directory_id, incarnation, to, origin, seal = _HEADER.unpack(data)
+    return Header(cluster_id, node_id, directory_id, incarnation, to, BootstrapId(origin, seal))
 
 
 def decode_verdict(parts: list[bytes]) -> Refusal | None:
@@ -167,8 +149,8 @@ class PeerVerifier:
         self._removed: Collection[int] = ()
         self._newest: dict[int, tuple[Header, bytes]] = {}
         self._refused: dict[bytes, None] = {}
-        self._bootstrap: BootstrapId | None = UNNAMED
-        self.speaks_for = UNNAMED  # the bootstrap that this node's own headers must name
+        self._bootstrap: BootstrapId | None = NO_BOOTSTRAP
+        self.speaks_for = NO_BOOTSTRAP  # the bootstrap that this node's own headers must name
         self.knows_bootstrap = True  # False without a log, until a member has sent its bootstrap
         self.accepted: dict[bytes, int] = {}
         self.restarted: set[int] = set()  # peers with a newer process; the user removes them

@@ -9,36 +9,18 @@ strict: if any bytes break the protocol, it raises MalformedRequest and no other
     [MOVE_LEADER, node_id]                         0: the leader chooses the next leader
     [CHECK_REPLICAS]                               compares the data of all replicas
 
-    change = [ADD, node_id, role, peer, client, status, snapshot, priority, peer_urls]
-                                                   announces a node that will join later
-             [JOIN, node_id, role, peer, client, status, snapshot, directory_id, name, client_urls,
-              peer_urls]                           registers a node; sent by the node itself
-             [JOIN_WITH_LOG, ... as JOIN ..., origin, seal]
-                                                   as JOIN, for a node with a log of this bootstrap
-             [ENROLL, node_id, role, peer, client, status, snapshot, directory_id, place, digest]
-                                                   a node without data asks for its place, in a
-                                                   request of its own (membership/enrollment.py)
-             [PROMOTE, node_id]                    makes a learner a voter
-             [REMOVE, node_id]                     permanent: the id cannot be used again
-             [UPDATE, node_id, peer, client, status, snapshot, priority, peer_urls]
-                                                   "" and None keep the present value
-
     MEMBERS, MEMBER_CHANGE  [OK, leader_id, cluster_id, index, [member, ...]]
     MEMBER_CHANGE, ENROLL   [OK, origin, [[node_id, directory_id], ...]]
     MOVE_LEADER             [OK, leader_id]
     CHECK_REPLICAS          [OK, leader_id, index, [[node_id, verdict, digest], ...]]
     error                   [code, message]        as in schema.py
 
-    member = [node_id, role, state, peer, client, status, snapshot, directory_id, priority,
-              name, client_urls, peer_urls]
+A change is one of the records of `MemberChange`, and a member is a `MemberInfo`.
 
 `name` is only for display. `client_urls` contains the URLs of the node's etcd gateway, separated by
 commas, or "" if the node has no gateway. `peer_urls` is the address `peer` in the words of an etcd
 client or flag, or "". For a member list, `index` is the log index of the change that produced it.
 For CHECK_REPLICAS, `index` is the log index at which the data were compared.
-
-JOIN and JOIN_WITH_LOG may end with one more number: the highest cluster version that the node
-supports (versions.py). Without this number, the node supports only the first version.
 
 Every change is idempotent. If a change is already in effect, its result is the same as if the
 leader had just made the change.
@@ -46,10 +28,9 @@ leader had just made the change.
 
 from collections.abc import Sequence
 from enum import IntEnum, StrEnum
-from typing import Any, NamedTuple, TypeAlias
+from typing import Annotated, Any, NamedTuple, TypeAlias
 
-import msgpack
-
+from metastore.base.decoding import Unsigned, checked, unpack
 from metastore.transport.protocol.validation import MalformedRequest
 
 MEMBERS, MEMBER_CHANGE, MOVE_LEADER, CHECK_REPLICAS = 48, 49, 50, 51
@@ -91,7 +72,6 @@ class ChangeKind(IntEnum):
     REMOVE = 4
     UPDATE = 5
     ENROLL = 6
-    JOIN_WITH_LOG = 7
 
 
 class MemberInfo(NamedTuple):
@@ -111,29 +91,98 @@ class MemberInfo(NamedTuple):
     peer_urls: str = ""
 
 
-Change: TypeAlias = tuple[Any, ...]
+_Text: TypeAlias = Annotated[str, range(TEXT_CHARACTERS_MAX + 1)]
 
-_NUMBER, _TEXT, _OR_NONE = (int,), (str,), (int, type(None))
-_ADDRESSES = (_TEXT, _TEXT, _TEXT, _TEXT)
-_JOIN = (_NUMBER, _TEXT, *_ADDRESSES, _NUMBER, _TEXT, _TEXT, _TEXT)
-_CHANGES: dict[int, tuple[tuple[type, ...], ...]] = {
-    ChangeKind.ADD: (_NUMBER, _TEXT, *_ADDRESSES, _NUMBER, _TEXT),
-    ChangeKind.JOIN: _JOIN,
-    ChangeKind.JOIN_WITH_LOG: (*_JOIN, _NUMBER, _NUMBER),
-    ChangeKind.ENROLL: (_NUMBER, _TEXT, *_ADDRESSES, _NUMBER, _NUMBER, _NUMBER),
-    ChangeKind.PROMOTE: (_NUMBER,),
-    ChangeKind.REMOVE: (_NUMBER,),
-    ChangeKind.UPDATE: (_NUMBER, *_ADDRESSES, _OR_NONE, _TEXT),
+
+class Announcement(NamedTuple):
+    """ADD: announces a node that will join later."""
+
+    kind: int
+    node_id: Unsigned
+    role: str
+    peer: _Text
+    client: _Text
+    status: _Text
+    snapshot: _Text
+    priority: Unsigned
+    peer_urls: _Text
+
+
+class Registration(NamedTuple):
+    """JOIN: registers a node. The node itself sends this at each start."""
+
+    kind: int
+    node_id: Unsigned
+    role: str
+    peer: _Text
+    client: _Text
+    status: _Text
+    snapshot: _Text
+    directory_id: Unsigned
+    name: _Text
+    client_urls: _Text
+    peer_urls: _Text
+    version_max: Unsigned  # the highest cluster version that the node supports
+    bootstrap: tuple[Unsigned, Unsigned] | None  # of the node's log; None without a log
+
+
+class Enrollment(NamedTuple):
+    """ENROLL: a node without data asks for its place. `node_id` is 0 if any id is right."""
+
+    kind: int
+    node_id: Unsigned
+    role: str
+    peer: _Text
+    client: _Text
+    status: _Text
+    snapshot: _Text
+    directory_id: Unsigned
+    place: Unsigned  # its id in the setting `members`, or 0
+    list_digest: Unsigned  # identifies the setting `members`; 0 if the node must only join
+
+
+class MemberUpdate(NamedTuple):
+    """UPDATE: changes a member. "" and None keep the present value."""
+
+    kind: int
+    node_id: Unsigned
+    peer: _Text
+    client: _Text
+    status: _Text
+    snapshot: _Text
+    priority: Unsigned | None
+    peer_urls: _Text
+
+
+class ChangeById(NamedTuple):
+    """PROMOTE makes a learner a voter. After REMOVE, the id cannot be used again."""
+
+    kind: int
+    node_id: Unsigned
+
+
+Change: TypeAlias = tuple[Any, ...]  # not checked yet
+AddressChange: TypeAlias = Announcement | Registration | Enrollment | MemberUpdate
+MemberChange: TypeAlias = AddressChange | ChangeById
+_CHANGES: dict[int, type[MemberChange]] = {
+    ChangeKind.ADD: Announcement,
+    ChangeKind.JOIN: Registration,
+    ChangeKind.PROMOTE: ChangeById,
+    ChangeKind.REMOVE: ChangeById,
+    ChangeKind.UPDATE: MemberUpdate,
+    ChangeKind.ENROLL: Enrollment,
 }
-JOINS = (ChangeKind.JOIN, ChangeKind.JOIN_WITH_LOG)
-_WITH_ROLE = (ChangeKind.ADD, ChangeKind.ENROLL, *JOINS)
+
+
+def addresses_in(change: AddressChange) -> tuple[str, str, str, str]:
+    return (change.peer, change.client, change.status, change.snapshot)
 
 
 class MemberRequest(NamedTuple):
     """A decoded request. Fields that the operation does not have are empty."""
 
     operation: int
-    changes: tuple[Change, ...] = ()
+    changes: tuple[MemberChange, ...] = ()
     is_forced: bool = False
     target: int = 0
 
@@ -158,49 +207,31 @@ def decode_member_request(data: bytes) -> MemberRequest:
     """Decodes a request whose first operation is one of MEMBER_OPERATIONS.
 
     Raises MalformedRequest if the request is malformed or contains other operations."""
-    try:
-        operations = msgpack.unpackb(data, use_list=False, strict_map_key=True)
-    except Exception as error:  # the decoder's exceptions have no common base class
-        raise MalformedRequest(f"not msgpack: {error}") from None
+    operations = unpack(data, MalformedRequest)
     if type(operations) is not tuple or len(operations) != 1 or type(operations[0]) is not tuple:
         raise MalformedRequest("an operation on the members is a request of its own")
     operation = operations[0]
     types = tuple(map(type, operation))
     if types == (int,) and operation[0] in (MEMBERS, CHECK_REPLICAS):
         return MemberRequest(operation[0])
-    if types == (int, int) and operation[0] == MOVE_LEADER:
-        _check_number(operation[1])
+    if types == (int, int) and operation[0] == MOVE_LEADER and operation[1] >= 0:
         return MemberRequest(MOVE_LEADER, target=operation[1])
-    if types == (int, tuple, bool) and operation[0] == MEMBER_CHANGE:
-        _check_changes(operation[1])
-        return MemberRequest(MEMBER_CHANGE, operation[1], operation[2])
-    raise MalformedRequest("no operation on the members has these fields")
+    if types != (int, tuple, bool) or operation[0] != MEMBER_CHANGE:
+        raise MalformedRequest("no operation on the members has these fields")
+    _, arrays, is_forced = operation
+    if not 1 <= len(arrays) <= CHANGES_MAX:
+        raise MalformedRequest(f"{len(arrays)} changes; a request can have 1 to {CHANGES_MAX}")
+    changes = tuple(map(_decode_change, arrays))
+    if len(changes) > 1 and any(isinstance(change, Enrollment) for change in changes):
+        raise MalformedRequest("an enrollment is a request of its own")
+    return MemberRequest(MEMBER_CHANGE, changes, is_forced)
 
 
-def _check_changes(changes: tuple[Any, ...]) -> None:
-    if not 1 <= len(changes) <= CHANGES_MAX:
-        raise MalformedRequest(f"{len(changes)} changes, but 1 to {CHANGES_MAX} at once")
-    for change in changes:
-        if type(change) is not tuple or not change or type(change[0]) is not int:
-            raise MalformedRequest("a change is an array that starts with its kind")
-        shape = _CHANGES.get(change[0])
-        if shape is not None and change[0] in JOINS and len(change) == len(shape) + 2:
-            shape = (*shape, _NUMBER)  # with the cluster version
-        if shape is None or len(change) != len(shape) + 1:
-            raise MalformedRequest(f"no change of kind {change[0]} has {len(change)} fields")
-        for value, allowed in zip(change[1:], shape, strict=True):
-            if type(value) not in allowed:
-                raise MalformedRequest(f"a change: {type(value).__name__} in the wrong place")
-            if type(value) is int:
-                _check_number(value)
-            elif type(value) is str and len(value) > TEXT_CHARACTERS_MAX:
-                raise MalformedRequest(f"a text of {len(value)} characters is too long")
-        if change[0] in _WITH_ROLE and change[2] not in tuple(Role):
-            raise MalformedRequest(f"unknown role {change[2]!r}")
-        if change[0] == ChangeKind.ENROLL and len(changes) > 1:
-            raise MalformedRequest("an enrollment is a request of its own")
-
-
-def _check_number(value: int) -> None:
-    if not 0 <= value < 1 << 64:
-        raise MalformedRequest(f"{value} is no number of 64 bits")
+def _decode_change(array: object) -> MemberChange:
+    kind = array[0] if type(array) is tuple and array else None
+    if type(kind) is not int or kind not in _CHANGES:
+        raise MalformedRequest("a change is an array that starts with its kind")
+    change: MemberChange = checked(_CHANGES[kind], array, MalformedRequest)
+    if not isinstance(change, MemberUpdate | ChangeById) and change.role not in tuple(Role):
+        raise MalformedRequest(f"unknown role {change.role[:TEXT_CHARACTERS_MAX]!r}")
+    return change

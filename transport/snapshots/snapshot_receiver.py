@@ -20,7 +20,7 @@ from metastore.transport.counters import ANYBODY, Counters
 from metastore.transport.encryption.curve_keys import CurveServer, Keys
 from metastore.transport.errors import Malformed
 from metastore.transport.peers.peer_handshake import (
-    UNNAMED,
+    NO_BOOTSTRAP,
     BootstrapId,
     Header,
     PeerVerifier,
@@ -140,7 +140,7 @@ class SnapshotReceiver:
         self._header = encode_header(Header(cluster_id, node_id, 0, incarnation))
         self._verifier = PeerVerifier(cluster_id, node_id, {})
         self._members: tuple[Mapping[int, int], Collection[int]] = ({}, ())
-        self._bootstrap: BootstrapId | None = UNNAMED
+        self._bootstrap: BootstrapId | None = NO_BOOTSTRAP
         self._directory = directory
         self._accept = accept
         self._prepare = prepare

@@ -5,7 +5,14 @@ from typing import Any
 
 from metastore.node.member_record import MemberRecord, Membership, first_membership
 from metastore.node.raft.model import ConfigurationState
-from metastore.transport.protocol.member_ops import Change, ChangeKind
+from metastore.transport.peers.peer_handshake import BootstrapId
+from metastore.transport.protocol.member_ops import (
+    Announcement,
+    ChangeById,
+    ChangeKind,
+    MemberUpdate,
+    Registration,
+)
 
 Addresses = tuple[str, str, str, str]
 
@@ -49,8 +56,8 @@ def awaiting(membership: Membership, member: MemberRecord) -> Membership:
     return membership.changed(membership.configuration, put=[member], index=membership.index + 1)
 
 
-def add(node_id: int, role: str = "voter", priority: int = 0, peer_urls: str = "") -> Change:
-    return (ChangeKind.ADD, node_id, role, *places(node_id), priority, peer_urls)
+def add(node_id: int, role: str = "voter", priority: int = 0, peer_urls: str = "") -> Announcement:
+    return Announcement(ChangeKind.ADD, node_id, role, *places(node_id), priority, peer_urls)
 
 
 def join(
@@ -62,18 +69,19 @@ def join(
     name: str = "",
     client_urls: str = "",
     peer_urls: str = "",
-) -> Change:
+    bootstrap: BootstrapId | None = None,
+) -> Registration:
     number = directory(node_id) if directory_id is None else directory_id
-    reported = (number, name, client_urls, peer_urls)
-    return (ChangeKind.JOIN, node_id, role, *places(node_id, host), *reported)
+    reported = (number, name, client_urls, peer_urls, 1, bootstrap)
+    return Registration(ChangeKind.JOIN, node_id, role, *places(node_id, host), *reported)
 
 
-def promote(node_id: int) -> Change:
-    return (ChangeKind.PROMOTE, node_id)
+def promote(node_id: int) -> ChangeById:
+    return ChangeById(ChangeKind.PROMOTE, node_id)
 
 
-def remove(node_id: int) -> Change:
-    return (ChangeKind.REMOVE, node_id)
+def remove(node_id: int) -> ChangeById:
+    return ChangeById(ChangeKind.REMOVE, node_id)
 
 
 def update(
@@ -81,5 +89,5 @@ def update(
     addresses: Addresses = ("", "", "", ""),
     priority: int | None = None,
     peer_urls: str = "",
-) -> Change:
-    return (ChangeKind.UPDATE, node_id, *addresses, priority, peer_urls)
+) -> MemberUpdate:
+    return MemberUpdate(ChangeKind.UPDATE, node_id, *addresses, priority, peer_urls)

@@ -3,11 +3,9 @@ others."""
 
 from dataclasses import replace
 
-import msgpack
 import pytest
 
-from metastore.node.member_record import Membership, RecordDamaged, first_membership
-from metastore.node.membership.drafts import Nothing
+from metastore.node.member_record import Membership, first_membership
 from metastore.node.tests.membership.member_plans import planned, refusal
 from metastore.node.tests.membership.member_records import (
     bootstrapped,
@@ -16,13 +14,10 @@ from metastore.node.tests.membership.member_records import (
     record,
     three,
 )
-from metastore.transport.peers.peer_handshake import UNNAMED, BootstrapId
+from metastore.transport.peers.peer_handshake import BootstrapId
 from metastore.transport.protocol.member_ops import (
-    LOST_DATA,
     OTHER_BOOTSTRAP,
     REMOVED,
-    Change,
-    ChangeKind,
 )
 
 INITIAL_MEMBERS = [record(node_id, directory_id=0) for node_id in (1, 2, 3)]
@@ -68,46 +63,25 @@ def test_the_first_registration_seals_the_bootstrap_and_later_ones_do_not_change
     assert Membership.decode(once.encode()) == once
 
 
-def test_bootstrap_a_cluster_twice_from_the_same_list_gives_two_bootstraps() -> None:
+def test_two_bootstraps_from_the_same_list_do_not_fit() -> None:
     old, new = registered(BOOTSTRAPPED, 1, 77), registered(BOOTSTRAPPED, 1, 78)
     assert not old.bootstrap.fits(new.bootstrap)
     assert old.bootstrap.fits(BOOTSTRAPPED.bootstrap)  # of an initial member that starts late
 
 
-def test_a_cluster_of_an_earlier_release_keeps_its_record_format() -> None:
-    old = replace(three(), bootstrap=UNNAMED)
-    assert registered(old, 1, 78).bootstrap == UNNAMED
-    version, *fields = msgpack.unpackb(old.encode())
-    assert (version, len(fields)) == (2, 5)
-    assert Membership.decode(old.encode()) == old
-
-
-@pytest.mark.parametrize("wrong", [(0, 5), (-1, 5), (5, -1), (5,), (5, 6, 7), ("5", 6), 5])
-def test_a_record_with_an_invalid_bootstrap_is_refused_as_damaged(wrong: object) -> None:
-    *fields, _ = msgpack.unpackb(BOOTSTRAPPED.encode())
-    with pytest.raises(RecordDamaged):
-        Membership.decode(msgpack.packb((*fields, wrong)))
-
-
 # Registration
-
-
-def join_with_log(node_id: int, bootstrap: BootstrapId, directory_id: int | None = None) -> Change:
-    kind, *fields = join(node_id, directory_id=directory_id)
-    assert kind == ChangeKind.JOIN
-    return (ChangeKind.JOIN_WITH_LOG, *fields, *bootstrap)
 
 
 def test_a_member_with_a_log_of_the_same_bootstrap_may_register() -> None:
     for bootstrap in (three().bootstrap, three().bootstrap._replace(seal=0)):
-        assert planned(three(), join_with_log(2, bootstrap)) == Nothing()
+        assert planned(three(), join(2, bootstrap=bootstrap)) is None
 
 
 @pytest.mark.parametrize("node_id", [2, 4])
 def test_a_log_of_another_bootstrap_is_refused_with_the_command_that_repairs_it(
     node_id: int,
 ) -> None:
-    assert refusal(BOOTSTRAPPED, join_with_log(node_id, BootstrapId(5, 6))) == (
+    assert refusal(BOOTSTRAPPED, join(node_id, bootstrap=BootstrapId(5, 6))) == (
         "metastore: this node's log comes from another bootstrap of the cluster: its first "
         "start was without the other members, or its settings listed other ones. The two logs "
         "cannot be joined. To keep the data of the cluster that answers, start node "
@@ -117,17 +91,12 @@ def test_a_log_of_another_bootstrap_is_refused_with_the_command_that_repairs_it(
     )
 
 
-def test_a_member_with_another_data_directory_is_refused_as_lost_data() -> None:
-    other = join_with_log(2, three().bootstrap, directory_id=directory(2) + 1)
-    assert refusal(three(), other).startswith(LOST_DATA)
-
-
 def test_a_refusal_names_the_removal_first_then_another_bootstrap_then_lost_data() -> None:
     cluster = three()
     cluster = cluster.changed(cluster.configuration, removed=[4], index=cluster.index + 1)
-    assert refusal(cluster, join_with_log(4, cluster.bootstrap)).startswith(REMOVED)
-    stranger = join_with_log(2, BootstrapId(5, 6), directory_id=directory(2) + 1)
+    assert refusal(cluster, join(4, bootstrap=cluster.bootstrap)).startswith(REMOVED)
+    stranger = join(2, bootstrap=BootstrapId(5, 6), directory_id=directory(2) + 1)
     assert refusal(cluster, stranger).startswith(OTHER_BOOTSTRAP)
     # `recover` gives the cluster another bootstrap. The members that it removes must learn of it.
-    given_up = join_with_log(4, BootstrapId(5, 6), directory_id=directory(4))
+    given_up = join(4, bootstrap=BootstrapId(5, 6), directory_id=directory(4))
     assert refusal(cluster, given_up).startswith(REMOVED)

@@ -3,7 +3,7 @@
 import pytest
 
 from metastore.node.member_record import Membership
-from metastore.node.membership.registration_frames import encode_join
+from metastore.node.membership.registration_frames import Application
 from metastore.node.tests.membership.member_plans import made, refusal
 from metastore.node.tests.membership.member_records import (
     awaiting,
@@ -42,7 +42,7 @@ def test_the_versions_survive_a_snapshot() -> None:
 @pytest.mark.parametrize("has_log", [False, True])
 def test_the_registration_of_an_upgraded_member_raises_its_version(has_log: bool) -> None:
     upgraded = record(3, version_max=2)
-    request = encode_join(upgraded, three().bootstrap if has_log else None)
+    request = Application(upgraded).encode(three().bootstrap if has_log else None)
     _, put = made(three(), *decode_member_request(request).changes)
     assert put == [upgraded]
 
@@ -60,4 +60,6 @@ def test_a_new_node_of_an_earlier_release_is_refused() -> None:
 
 
 def test_version_zero_is_refused() -> None:
-    assert "no cluster version" in refusal(three(), (*join(3), 0), code=Code.INVALID_ARGUMENT)
+    assert "no cluster version" in refusal(
+        three(), join(3)._replace(version_max=0), code=Code.INVALID_ARGUMENT
+    )

@@ -1,32 +1,33 @@
 """Which place a node without data gets: in a new cluster, or in one that runs."""
 
-from dataclasses import replace
-
 import pytest
 
 from metastore.node.member_record import decode_edits
-from metastore.node.membership.drafts import Plan, Refused
+from metastore.node.membership.drafts import ChangeDenied, ChangePlan
 from metastore.node.membership.enrollment import (
     APPLICATION_S,
     HAS_NO_DATA,
     OTHER_LIST,
-    Applicant,
     Enrolled,
     InitialMembers,
     id_for,
     list_digest,
     place_or_none,
 )
-from metastore.node.membership.planning import plan
 from metastore.node.raft.model import ChangeType, ConfigurationState
-from metastore.node.tests.membership.member_plans import REMOVED_5, made, one, refusal
+from metastore.node.tests.membership.member_plans import REMOVED_5, made, one, planned, refusal
 from metastore.node.tests.membership.member_records import (
     awaiting,
     bootstrapped,
     directory,
     join,
+    places,
     record,
     three,
+)
+from metastore.transport.protocol.member_ops import (
+    ChangeKind,
+    Enrollment,
 )
 
 LISTED = [record(node_id, directory_id=0) for node_id in (1, 2, 3)]
@@ -35,10 +36,12 @@ DIRECTORIES = {node_id: directory(node_id) for node_id in (1, 2, 3)}
 EMPTY = 77  # a directory that no member has
 
 
-def applicant(at: int, place: int = 0, *, demands: int = 0, directory_id: int = EMPTY) -> Applicant:
-    """Returns a node at the addresses of node `at`."""
-    own = replace(record(at, directory_id=directory_id), node_id=demands)
-    return Applicant(own, place, list_digest(LISTED) if place else 0)
+def applicant(
+    at: int, place: int = 0, *, demands: int = 0, directory_id: int = EMPTY
+) -> Enrollment:
+    """Returns the request of a node at the addresses of node `at`."""
+    digest = list_digest(LISTED) if place else 0
+    return Enrollment(ChangeKind.ENROLL, demands, "voter", *places(at), directory_id, place, digest)
 
 
 class Waiting:
@@ -112,46 +115,42 @@ def test_only_a_directory_of_the_bootstrap_writes_the_beginning_of_the_log() -> 
         (applicant(9, place=5), 4),  # 5 was removed
     ],
 )
-def test_the_cluster_chooses_the_id(sender: Applicant, node_id: int) -> None:
+def test_the_cluster_chooses_the_id(sender: Enrollment, node_id: int) -> None:
     assert id_for(sender, REMOVED_5) == node_id
 
 
 def test_a_new_node_gets_a_place_outside_the_configuration() -> None:
     reserved = record(4, directory_id=EMPTY)
-    assert made(three(), applicant(4).as_change(4)) == (one(ChangeType.UPDATE, 4), [reserved])
+    assert made(three(), applicant(4, demands=4)) == (one(ChangeType.UPDATE, 4), [reserved])
 
 
 def test_an_empty_node_never_takes_the_place_of_a_node_that_answers() -> None:
-    assert "node 3 has another data directory" in refusal(three(), applicant(3).as_change(3))
-
-
-def replacement(alive: set[int], gone: set[int]) -> object:
-    changes = [applicant(3).as_change(3)]
-    return plan(three(), changes, own_id=1, alive=alive, is_caught_up=bool, gone=gone)
+    assert "node 3 has another data directory" in refusal(three(), applicant(3, demands=3))
 
 
 def test_an_empty_node_loses_the_vote_of_its_earlier_self_and_joins_as_a_learner() -> None:
-    planned = replacement({2}, {3})
-    assert isinstance(planned, Plan)
-    assert list(planned.change.changes) == one(ChangeType.REMOVE, 3)
-    put, _ = decode_edits(planned.change.context)
+    found = planned(three(), applicant(3, demands=3), alive={2}, gone={3})
+    assert isinstance(found, ChangePlan)
+    assert list(found.change.changes) == one(ChangeType.REMOVE, 3)
+    put, _ = decode_edits(found.change.context)
     after = three().changed(ConfigurationState(voters=(1, 2)), put=put, index=2)
     assert "another data directory has taken the place" in refusal(after, join(3))
     assert made(after, join(3, directory_id=EMPTY))[0] == one(ChangeType.ADD_LEARNER, 3)
 
 
 def test_no_node_is_replaced_if_the_others_have_no_quorum_without_it() -> None:
-    assert isinstance(replacement(set(), {2, 3}), Refused)
+    assert isinstance(
+        planned(three(), applicant(3, demands=3), alive=(), gone={2, 3}), ChangeDenied
+    )
 
 
 def test_a_voter_is_replaced_although_witnesses_are_the_majority_meanwhile() -> None:
     members = bootstrapped(record(1), record(2, "witness"), record(3), record(4, "witness"))
-    changes = [applicant(3).as_change(3)]
-    planned = plan(members, changes, own_id=1, alive={2, 4}, is_caught_up=bool, gone={3})
-    assert isinstance(planned, Plan)
+    found = planned(members, applicant(3, demands=3), alive={2, 4}, gone={3})
+    assert isinstance(found, ChangePlan)
 
 
 def test_an_announced_member_keeps_its_role() -> None:
     announced = awaiting(three(), record(4, "witness", directory_id=0))
-    _, (reserved,) = made(announced, applicant(4).as_change(4))
+    _, (reserved,) = made(announced, applicant(4, demands=4))
     assert (reserved.role, reserved.directory_id) == ("witness", EMPTY)

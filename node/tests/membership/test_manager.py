@@ -22,7 +22,7 @@ from metastore.node.tests.membership.member_records import (
     update,
 )
 from metastore.transport.protocol.envelope import ErrorCode
-from metastore.transport.protocol.member_ops import Change, ChangeKind, MemberState, member_change
+from metastore.transport.protocol.member_ops import Change, MemberState, member_change
 from metastore.transport.protocol.schema import Code
 
 
@@ -274,10 +274,9 @@ def test_removing_an_unknown_member_returns_not_found() -> None:
 
 def test_a_join_from_another_bootstrap_is_logged_once_without_the_advice_for_the_sender() -> None:
     cluster = MemberCluster(3)
-    _, *fields = join(2)
     with capture_logs() as logged:
         for _ in range(2):
-            refused = cluster.ask(member_change([(ChangeKind.JOIN_WITH_LOG, *fields, 5, 6)]))
+            refused = cluster.ask(member_change([join(2)._replace(bootstrap=(5, 6))]))
             assert "start node 2 with an empty data_dir" in refused.fields[0]
     (line,) = logged
     assert (line["event"], line["asker"]) == ("another bootstrap of this cluster exists", 2)

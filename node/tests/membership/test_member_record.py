@@ -53,6 +53,8 @@ def damaged(**fields: object) -> bytes:
         "removed": (),
         "index": 1,
         "leaving": (),
+        "bootstrap": (5, 6),
+        "recovered_from": None,
     }
     return bytes(msgpack.packb(tuple((parts | fields).values())))
 
@@ -81,7 +83,8 @@ def test_a_record_of_this_version_is_read() -> None:
         damaged(members=[(1, "voter", "a", "b", "c", b"d", 0, 0, "", "", "", 1)]),
         damaged(removed=("x",)),
         damaged(index=None),
-        damaged(leaving=1),
+        damaged(bootstrap=(5, -1)),
+        damaged(recovered_from=(1, 2)),
         DEEP_AND_MORE,
     ],
 )

@@ -7,7 +7,7 @@ test_planning_voters.py.
 import pytest
 
 from metastore.node.member_record import MemberRecord, Membership, decode_edits
-from metastore.node.membership.drafts import Nothing, Plan, Refused
+from metastore.node.membership.drafts import ChangeDenied, ChangePlan
 from metastore.node.raft.model import Change as RaftChange
 from metastore.node.raft.model import ChangeType
 from metastore.node.tests.membership.member_plans import (
@@ -46,13 +46,13 @@ def test_adding_a_node_records_it_without_changing_the_raft_configuration() -> N
 
 @pytest.mark.parametrize("known", [record(4, directory_id=0), record(4)])
 def test_adding_a_recorded_node_again_changes_nothing(known: MemberRecord) -> None:
-    assert planned(awaiting(three(), known), add(4)) == Nothing()
+    assert planned(awaiting(three(), known), add(4)) is None
 
 
 def test_adding_a_member_again_with_another_role_is_refused() -> None:
     assert refusal(three(), add(3, "learner")) == (
-        "metastore: node 3 is a member already, as something else; see `metastore member list`, "
-        "and change it with `metastore member update 3`"
+        "metastore: node 3 is already a member with another role, address or priority; "
+        "change it with `metastore member update 3`"
     )
 
 
@@ -87,7 +87,7 @@ def test_the_first_registration_of_an_initial_member_records_its_data_directory(
 
 
 def test_registering_a_member_again_at_the_same_addresses_changes_nothing() -> None:
-    assert planned(three(), join(3, "learner")) == Nothing()
+    assert planned(three(), join(3, "learner")) is None
 
 
 def test_new_addresses_of_a_registering_member_are_recorded() -> None:
@@ -102,7 +102,7 @@ def test_a_new_name_or_client_url_of_a_registering_member_is_recorded() -> None:
     assert (changes, put) == (one(ChangeType.UPDATE, 3), [named])
     membership = bootstrapped(record(1), record(2), named)
     same = join(3, name="c", client_urls="http://here:2379")
-    assert isinstance(planned(membership, same), Nothing)
+    assert planned(membership, same) is None
     _, put = made(membership, join(3, name="c"))
     assert put == [record(3, name="c")]
 
@@ -123,7 +123,7 @@ def test_a_registered_member_may_move_to_the_addresses_of_another_member() -> No
     # Two members may have swapped their addresses. If this were refused, each of them would wait
     # until the record of the other one changes.
     member = record(3)
-    change = (2, 3, "voter", *places(2), member.directory_id, "", "", "")
+    change = (2, 3, "voter", *places(2), member.directory_id, "", "", "", 1, None)
     _, put = made(three(), change)
     assert [one.addresses for one in put] == [places(2)]
 
@@ -161,7 +161,7 @@ def test_promoting_a_witness_makes_it_vote_and_keeps_its_role() -> None:
 
 
 def test_promoting_a_voter_changes_nothing() -> None:
-    assert planned(three(), promote(3)) == Nothing()
+    assert planned(three(), promote(3)) is None
 
 
 def test_a_learner_that_is_behind_is_not_promoted() -> None:
@@ -170,8 +170,8 @@ def test_a_learner_that_is_behind_is_not_promoted() -> None:
         "and promote it again later"
     )
     found = planned(LEARNER_4, promote(4), caught_up=())
-    assert isinstance(found, Refused)
-    assert found.may_pass
+    assert isinstance(found, ChangeDenied)
+    assert found.is_temporary
 
 
 def test_a_node_that_has_not_joined_is_not_promoted() -> None:
@@ -186,7 +186,7 @@ def test_a_node_that_has_not_joined_is_not_promoted() -> None:
 
 def removals(membership: Membership, *changes: Change) -> tuple[list[RaftChange], tuple[int, ...]]:
     found = planned(membership, *changes)
-    assert isinstance(found, Plan), found
+    assert isinstance(found, ChangePlan), found
     put, removed = decode_edits(found.change.context)
     assert not put
     return list(found.change.changes), removed
@@ -202,14 +202,14 @@ def test_a_node_that_never_joined_is_removed_from_the_record() -> None:
 
 
 def test_removing_a_removed_member_changes_nothing() -> None:
-    assert planned(REMOVED_5, remove(5)) == Nothing()
+    assert planned(REMOVED_5, remove(5)) is None
 
 
 def test_a_plan_lists_the_members_that_leave_the_raft_configuration() -> None:
     leaves = {
         change: found.leaves
         for change in (remove(1), join(4), remove(4))
-        if isinstance(found := planned(awaiting(three(), record(4)), change), Plan)
+        if isinstance(found := planned(awaiting(three(), record(4)), change), ChangePlan)
     }
     assert leaves == {remove(1): {1}, join(4): set(), remove(4): set()}
 
@@ -223,7 +223,7 @@ def test_an_update_changes_only_the_given_fields() -> None:
 
 @pytest.mark.parametrize("change", [update(3), update(3, places(3)), update(3, priority=0)])
 def test_an_update_to_the_current_values_changes_nothing(change: Change) -> None:
-    assert planned(three(), change) == Nothing()
+    assert planned(three(), change) is None
 
 
 def test_a_priority_can_be_reset_to_zero() -> None:
@@ -258,4 +258,4 @@ def test_peer_urls_stay_as_they_were_given_until_the_member_moves() -> None:
     assert urls_after(join(4, host="there", peer_urls="https://there:40")) == "https://there:40"
     assert urls_after(join(4, host="there", peer_urls=other)) == ""
     assert urls_after(update(4, places(4, "there"))) == ""
-    assert isinstance(planned(three(), add(4, peer_urls="here:40")), Refused)
+    assert isinstance(planned(three(), add(4, peer_urls="here:40")), ChangeDenied)

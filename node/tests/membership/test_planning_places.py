@@ -3,7 +3,7 @@
 import pytest
 
 from metastore.node.member_record import decode_edits
-from metastore.node.membership.drafts import Plan
+from metastore.node.membership.drafts import ChangePlan
 from metastore.node.raft.model import Change as RaftChange
 from metastore.node.raft.model import ChangeType, ConfigurationState, Transition
 from metastore.node.settings.values import MEMBERS_MAX, NODE_ID_MAX
@@ -27,7 +27,7 @@ from metastore.transport.protocol.schema import Code
 @pytest.mark.parametrize("node_id", [0, NODE_ID_MAX + 1])
 @pytest.mark.parametrize("make", [add, join, remove])
 def test_a_change_with_an_invalid_node_id_is_refused(make: type, node_id: int) -> None:
-    message = refusal(three(), make(node_id), code=Code.INVALID_ARGUMENT)
+    message = refusal(three(), make(4)._replace(node_id=node_id), code=Code.INVALID_ARGUMENT)
     assert message == f"metastore: {node_id} is not a node id; take one from 1 to {NODE_ID_MAX}"
 
 
@@ -49,26 +49,26 @@ BAD = "tcp://*:1"
     "change",
     [
         (1, 4, "voter", *places(4)[:3], BAD, 0, ""),
-        (2, 4, "voter", BAD, *places(4)[1:], 5, "", "", ""),
-        (2, 3, "voter", BAD, *places(3)[1:], directory(3), "", "", ""),
+        (2, 4, "voter", BAD, *places(4)[1:], 5, "", "", "", 1, None),
+        (2, 3, "voter", BAD, *places(3)[1:], directory(3), "", "", "", 1, None),
         update(3, ("", "", BAD, "")),
         (1, 4, "voter", *places(4)[:3], "tcp://0.0.0.0:7044", 0, ""),
         (1, 4, "voter", *places(4)[:3], "", 0, ""),
-        (2, 4, "voter", *places(4)[:3], "nowhere", 5, "", "", ""),
+        (2, 4, "voter", *places(4)[:3], "nowhere", 5, "", "", "", 1, None),
     ],
     ids=str,
 )
 def test_an_address_must_be_one_that_others_can_reach(change: Change) -> None:
     message = refusal(three(), change, code=Code.INVALID_ARGUMENT)
     assert message.startswith(f"metastore: node {change[1]}: address ")
-    assert message.endswith("; give one that the others reach it by")
+    assert message.endswith("; use an address that the other nodes can reach")
 
 
 @pytest.mark.parametrize(
     "change",
     [
         (1, 4, "voter", *places(4)[:3], places(2)[0], 0, ""),
-        (2, 4, "voter", places(2)[0], *places(4)[1:], 5, "", "", ""),
+        (2, 4, "voter", places(2)[0], *places(4)[1:], 5, "", "", "", 1, None),
         update(3, ("", places(2)[0], "", "")),
     ],
     ids=str,
@@ -85,17 +85,17 @@ def test_an_unregistered_initial_member_cannot_register_with_the_address_of_anot
 ):
     membership = bootstrapped(record(1), record(2), record(3, directory_id=0))
     assert "is an address of node 2" in refusal(
-        membership, (2, 3, "voter", *places(2), 5, "", "", "")
+        membership, (2, 3, "voter", *places(2), 5, "", "", "", 1, None)
     )
 
 
 def test_two_members_can_swap_addresses_in_one_request() -> None:
     found = planned(three(), update(2, places(3)), update(3, places(2)))
-    assert isinstance(found, Plan)
+    assert isinstance(found, ChangePlan)
 
 
 def test_an_address_is_free_if_its_member_is_removed_in_the_same_request() -> None:
-    assert isinstance(planned(three(), remove(3), update(2, places(3))), Plan)
+    assert isinstance(planned(three(), remove(3), update(2, places(3))), ChangePlan)
 
 
 @pytest.mark.parametrize("change", [(1, 4, "voter", *places(4)[:3], places(4)[0], 0, "")])
@@ -111,7 +111,7 @@ def test_adding_a_member_to_a_full_cluster_is_refused() -> None:
     full = bootstrapped(record(1), *learners)
     message = refusal(full, add(MEMBERS_MAX + 1), code=Code.RESOURCE_EXHAUSTED)
     assert message == f"metastore: a cluster has at most {MEMBERS_MAX} members; remove one first"
-    assert isinstance(planned(full, remove(9), add(MEMBERS_MAX + 1)), Plan)
+    assert isinstance(planned(full, remove(9), add(MEMBERS_MAX + 1)), ChangePlan)
 
 
 # Several at once
@@ -119,7 +119,7 @@ def test_adding_a_member_to_a_full_cluster_is_refused() -> None:
 
 def test_several_raft_changes_in_one_request_become_one_joint_change() -> None:
     found = planned(LEARNER_4, promote(4), remove(3), update(2, priority=1), add(5))
-    assert isinstance(found, Plan)
+    assert isinstance(found, ChangePlan)
     assert found.change.transition is Transition.JOINT_IMPLICIT
     assert found.change.changes == (
         RaftChange(ChangeType.ADD_VOTER, 4),
@@ -142,5 +142,5 @@ def test_a_plan_uses_the_raft_configuration_and_not_the_recorded_roles() -> None
     configuration = ConfigurationState(voters=(1, 2), learners=(3,))
     demoted = three().changed(configuration, index=9)
     found = planned(demoted, promote(3), caught_up=(3,))
-    assert isinstance(found, Plan)
+    assert isinstance(found, ChangePlan)
     assert found.change.changes == (RaftChange(ChangeType.ADD_VOTER, 3),)

@@ -5,8 +5,8 @@ from collections.abc import Collection
 import pytest
 
 from metastore.node.member_record import Membership
-from metastore.node.membership.drafts import Nothing, Plan, Refused
-from metastore.node.membership.planning import plan
+from metastore.node.membership.drafts import ChangeDenied, ChangePlan
+from metastore.node.tests.membership.member_plans import planned
 from metastore.node.tests.membership.member_records import (
     add,
     bootstrapped,
@@ -24,22 +24,9 @@ def of(*roles: str) -> Membership:
     return bootstrapped(*(record(node_id, role) for node_id, role in enumerate(roles, 1)))
 
 
-def planned(
-    membership: Membership, *changes: Change, alive: Collection[int], is_forced: bool = False
-) -> Plan | Refused | Nothing:
-    return plan(
-        membership,
-        changes,
-        own_id=1,
-        alive=alive,
-        is_caught_up=lambda _: True,
-        is_forced=is_forced,
-    )
-
-
 def refusal(membership: Membership, *changes: Change, alive: Collection[int] = (2, 3, 4)) -> str:
     found = planned(membership, *changes, alive=alive)
-    assert isinstance(found, Refused), found
+    assert isinstance(found, ChangeDenied), found
     assert found.code is Code.FAILED_PRECONDITION
     return found.message
 
@@ -62,31 +49,31 @@ def test_a_quorum_refusal_states_how_many_voters_answer() -> None:
 def test_the_quorum_check_counts_the_voters_after_the_change(change: Change) -> None:
     three = of("voter", "voter", "voter")
     assert "would lose the quorum" in refusal(three, change, alive=(2,))
-    assert isinstance(planned(three, change, alive=(3,)), Plan), "2 is down and not needed"
-    assert isinstance(planned(three, change, alive=(2,), is_forced=True), Plan)
+    assert isinstance(planned(three, change, alive=(3,)), ChangePlan), "2 is down and not needed"
+    assert isinstance(planned(three, change, alive=(2,), is_forced=True), ChangePlan)
 
 
 def test_a_promotion_that_would_lose_the_quorum_is_refused() -> None:
     membership = with_learner(of("voter", "voter", "voter"), record(4, "learner"))
     assert "of the voters 1, 2, 3, 4 only 2 answer" in refusal(membership, promote(4), alive=(2,))
-    assert isinstance(planned(membership, promote(4), alive=(2, 4)), Plan)
+    assert isinstance(planned(membership, promote(4), alive=(2, 4)), ChangePlan)
 
 
 def test_a_quorum_refusal_is_marked_as_temporary() -> None:
     found = planned(of("voter", "voter", "voter"), remove(2), alive=())
-    assert isinstance(found, Refused)
-    assert found.may_pass
+    assert isinstance(found, ChangeDenied)
+    assert found.is_temporary
 
 
 @pytest.mark.parametrize("change", [add(4), join(4), remove(5)], ids=str)
 def test_nonvoting_members_can_be_added_and_removed_while_voters_are_down(change: Change) -> None:
     membership = with_learner(of("voter", "voter", "voter"), record(5, "learner"))
-    assert isinstance(planned(membership, change, alive=()), Plan)
+    assert isinstance(planned(membership, change, alive=()), ChangePlan)
 
 
 def test_a_joint_change_needs_a_quorum_of_the_old_and_of_the_new_voters() -> None:
     five = of(*["voter"] * 5)
-    assert isinstance(planned(five, remove(4), remove(5), alive=(2, 3)), Plan)
+    assert isinstance(planned(five, remove(4), remove(5), alive=(2, 3)), ChangePlan)
     # The new half alone would do: 1 and 2 of 1, 2, 3.
     assert "of the voters 1, 2, 3, 4, 5 only 2 answer" in refusal(
         five, remove(4), remove(5), alive=(2,)
@@ -101,7 +88,7 @@ def test_a_joint_change_needs_a_quorum_of_the_old_and_of_the_new_voters() -> Non
 def test_removing_or_replacing_the_only_voter_is_refused_even_if_forced(change: Change) -> None:
     membership = with_learner(of("voter"), record(2, "learner"))
     found = planned(membership, change, alive=(2,), is_forced=True)
-    assert isinstance(found, Refused)
+    assert isinstance(found, ChangeDenied)
     assert found.message == (
         "metastore: no voter would be left in the cluster; add another node and wait until it "
         "votes, or stop the nodes to end the cluster"
@@ -110,13 +97,14 @@ def test_removing_or_replacing_the_only_voter_is_refused_even_if_forced(change: 
 
 def test_removing_all_voters_at_once_is_refused_even_if_forced() -> None:
     assert isinstance(
-        planned(of("voter", "voter"), remove(1), remove(2), alive=(2,), is_forced=True), Refused
+        planned(of("voter", "voter"), remove(1), remove(2), alive=(2,), is_forced=True),
+        ChangeDenied,
     )
 
 
 def test_a_change_that_leaves_only_witnesses_as_voters_is_refused_even_if_forced() -> None:
     found = planned(of("voter", "witness"), remove(1), alive=(2,), is_forced=True)
-    assert isinstance(found, Refused)
+    assert isinstance(found, ChangeDenied)
     assert found.message == (
         "metastore: only witnesses would vote (2), and they hold no data; add a voter first"
     )
@@ -128,16 +116,16 @@ def test_witnesses_do_not_become_the_majority_unless_forced() -> None:
         "metastore: witnesses would be the majority (2, 3 of the voters 1, 2, 3), and what they "
         "acknowledge may be on one node alone; add a voter first, or repeat with --force"
     )
-    assert isinstance(planned(membership, promote(3), alive=(2, 3), is_forced=True), Plan)
+    assert isinstance(planned(membership, promote(3), alive=(2, 3), is_forced=True), ChangePlan)
 
 
 def test_half_of_the_voters_may_be_witnesses() -> None:
-    assert isinstance(planned(of("voter", "voter", "witness"), remove(2), alive=(3,)), Plan)
+    assert isinstance(planned(of("voter", "voter", "witness"), remove(2), alive=(3,)), ChangePlan)
 
 
 def test_a_cluster_with_a_witness_majority_accepts_another_voter_but_no_more_witnesses() -> None:
     bootstrapped_so = of("voter", "witness", "witness", "witness")
     better = with_learner(bootstrapped_so, record(5))
-    assert isinstance(planned(better, promote(5), alive=(2, 3, 4, 5)), Plan)
+    assert isinstance(planned(better, promote(5), alive=(2, 3, 4, 5)), ChangePlan)
     worse = with_learner(bootstrapped_so, record(5, "witness"))
     assert "would be the majority" in refusal(worse, promote(5), alive=(2, 3, 4, 5))

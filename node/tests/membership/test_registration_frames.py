@@ -8,9 +8,9 @@ import pytest
 from metastore.node.member_record import MemberRecord
 from metastore.node.membership.registration_frames import (
     TEXT_CHARACTERS_MAX,
+    Application,
     Registered,
     decode_answer_or_none,
-    encode_join,
     final_error_or_none,
 )
 from metastore.node.storage.identity import JoinRefused
@@ -23,8 +23,8 @@ INFO = (4, "witness", "member", *PLACES, 99, 0, *REPORTED)
 
 
 def test_an_encoded_join_request_decodes_to_the_same_fields() -> None:
-    (change,) = decode_member_request(encode_join(OWN)).changes
-    assert change[1:] == (4, "witness", *PLACES, 99, *REPORTED)
+    (change,) = decode_member_request(Application(OWN).encode(None)).changes
+    assert change[1:] == (4, "witness", *PLACES, 99, *REPORTED, 1, None)
 
 
 def test_a_registration_reply_contains_the_members_and_the_leader() -> None:

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from metastore.transport.limits import STRANGERS_MAX
 from metastore.transport.peers.peer_handshake import (
     MAGIC,
-    UNNAMED,
+    NO_BOOTSTRAP,
     BootstrapId,
     Header,
     PeerVerifier,
@@ -30,7 +30,7 @@ def header(
     *,
     directory: int = DIRECTORY,
     to: int = 0,
-    bootstrap: BootstrapId = UNNAMED,
+    bootstrap: BootstrapId = NO_BOOTSTRAP,
 ) -> bytes:
     return encode_header(Header(cluster, node, directory, incarnation, to, bootstrap))
 
@@ -61,8 +61,6 @@ def test_a_member_is_accepted(admission: PeerVerifier) -> None:
         (header() + b"x", Refusal.MALFORMED),
         (header()[:-1], Refusal.MALFORMED),
         (header(bootstrap=BOOTSTRAP)[:-1], Refusal.MALFORMED),
-        (of_version(header(), 3) + bytes(16), Refusal.MALFORMED),  # no origin
-        (of_version(header(), 3), Refusal.MALFORMED),
         (of_version(header(), 1), Refusal.OTHER_VERSION),
         (of_version(header(), 4) + b"and longer", Refusal.OTHER_VERSION),
         (header(bootstrap=BOOTSTRAP), Refusal.OTHER_BOOTSTRAP),
@@ -92,12 +90,6 @@ def test_an_old_incarnation_is_refused_after_a_message_of_a_newer_one(
     assert admission.judge(header(incarnation=6)) == PEER
 
 
-def test_a_cluster_of_an_earlier_release_keeps_the_header_format_of_that_release() -> None:
-    assert header(to=3) == b"MSTP\x02" + b"".join(
-        number.to_bytes(8, "big") for number in (CLUSTER, PEER, DIRECTORY, 5, 3)
-    )
-
-
 @pytest.mark.parametrize(
     ("bootstrap", "is_let_in"),
     [
@@ -106,7 +98,7 @@ def test_a_cluster_of_an_earlier_release_keeps_the_header_format_of_that_release
         (BOOTSTRAP._replace(seal=6), False),  # the same list, bootstrapped a second time
         (BOOTSTRAP._replace(origin=1), False),
         (BootstrapId(1, 0), False),
-        (UNNAMED, False),
+        (NO_BOOTSTRAP, False),
     ],
 )
 def test_only_a_node_with_a_log_of_the_same_bootstrap_is_accepted(

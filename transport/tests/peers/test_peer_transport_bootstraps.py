@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from metastore.transport.peers.peer_connection import QUESTION
-from metastore.transport.peers.peer_handshake import UNNAMED, BootstrapId
+from metastore.transport.peers.peer_handshake import NO_BOOTSTRAP, BootstrapId
 from metastore.transport.peers.peer_transport import PeerTransport
 
 BOOTSTRAPPED = BootstrapId(11, 0)
@@ -72,7 +72,7 @@ def test_a_node_without_a_log_sends_nothing_before_it_knows_the_bootstrap(
     pair: tuple[PeerTransport, PeerTransport], eventually: Eventually
 ) -> None:
     leader, joining = pair
-    joining.set_bootstrap(UNNAMED)  # as at its start
+    joining.set_bootstrap(NO_BOOTSTRAP)  # as at its start
     joining.set_bootstrap(None)
     joining.tick()
     eventually(lambda: arrives(leader, joining))

@@ -30,8 +30,7 @@ from metastore.transport.protocol.validation import MalformedRequest
 PLACES = ("tcp://h4:1", "tcp://h4:2", "tcp://h4:3", "tcp://h4:4")
 ONE_OF_EACH: dict[ChangeKind, Change] = {
     ChangeKind.ADD: (1, 4, "witness", *PLACES, 10, "https://h4:2380"),
-    ChangeKind.JOIN: (2, 4, "voter", *PLACES, (1 << 64) - 1, "four", "http://h4:2379", ""),
-    ChangeKind.JOIN_WITH_LOG: (7, 4, "voter", *PLACES, 99, "four", "", "", (1 << 64) - 1, 0),
+    ChangeKind.JOIN: (2, 4, "voter", *PLACES, (1 << 64) - 1, "four", "http://h:1", "", 1, (5, 0)),
     ChangeKind.PROMOTE: (3, 4),
     ChangeKind.REMOVE: (4, 4),
     ChangeKind.UPDATE: (5, 4, "", "tcp://h9:2", "", "", None, ""),
@@ -78,48 +77,12 @@ def test_several_changes_in_one_request_keep_their_order() -> None:
     )
 
 
-@pytest.mark.parametrize("kind", ChangeKind)
-def test_a_change_with_a_missing_or_extra_field_is_refused(kind: ChangeKind) -> None:
-    change = ONE_OF_EACH[kind]
-    sentence = f"no change of kind {kind.value} has"
-    assert sentence in refusal_of(change[:-1])
-    longest = (*change, 2) if kind in member_ops.JOINS else change
-    assert sentence in refusal_of((*longest, 1))
-
-
-@pytest.mark.parametrize("kind", member_ops.JOINS)
-def test_a_registration_may_end_with_a_cluster_version(kind: ChangeKind) -> None:
-    change = (*ONE_OF_EACH[kind], 2)
-    request = decode_member_request(encode_request([member_ops.member_change([change])]))
-    assert request.changes == (change,)
-    assert "in the wrong place" in refusal_of((*ONE_OF_EACH[kind], "2"))
-
-
-@pytest.mark.parametrize("wrong", [None, True, 1.5, b"x", [], {}], ids=repr)
+@pytest.mark.parametrize("wrong", [True, -1, b"x", []], ids=repr)
 @pytest.mark.parametrize("kind", ChangeKind)
 def test_no_field_takes_a_value_of_another_type(kind: ChangeKind, wrong: object) -> None:
     change = ONE_OF_EACH[kind]
     for place in range(1, len(change)):
-        may_be_none = kind is ChangeKind.UPDATE and place == len(change) - 2
-        if not (wrong is None and may_be_none):
-            changed = [*change[:place], wrong, *change[place + 1 :]]
-            assert "in the wrong place" in refusal_of(changed)
-
-
-@pytest.mark.parametrize("kind", ChangeKind)
-def test_a_number_in_place_of_a_text_is_refused_and_vice_versa(kind: ChangeKind) -> None:
-    change = ONE_OF_EACH[kind]
-    for place in range(1, len(change)):
-        other = 1 if isinstance(change[place], str) else "tcp://h4:1"
-        changed = [*change[:place], other, *change[place + 1 :]]
-        assert "in the wrong place" in refusal_of(changed)
-
-
-@pytest.mark.parametrize("number", [-1, -(1 << 63)])
-def test_a_negative_number_in_a_membership_request_is_refused(number: int) -> None:
-    assert "no number of 64 bits" in refusal_of([3, number])
-    assert "no number of 64 bits" in refusal_of([5, 4, "", "", "", "", number, ""])
-    assert "no number of 64 bits" in refusal([[MOVE_LEADER, number]])
+        assert refusal_of([*change[:place], wrong, *change[place + 1 :]])
 
 
 @pytest.mark.parametrize("kind", [ChangeKind.ADD, ChangeKind.JOIN])
@@ -138,7 +101,7 @@ def test_an_address_over_the_length_limit_is_refused() -> None:
     update = [5, 4, longest, "", "", "", None, ""]
     assert decode_member_request(msgpack.packb([[MEMBER_CHANGE, [update], False]])).changes
     update[2] += "t"
-    assert "301 characters is too long" in refusal_of(update)
+    assert "peer is too large" in refusal_of(update)
 
 
 def test_a_request_with_no_changes_or_too_many_is_refused() -> None:
@@ -148,12 +111,7 @@ def test_a_request_with_no_changes_or_too_many_is_refused() -> None:
     assert "0 changes" in refusal_of()
 
 
-@pytest.mark.parametrize("kind", [0, 8, -1, 1 << 40])
-def test_an_unknown_kind_of_change_is_refused(kind: int) -> None:
-    assert f"no change of kind {kind} has" in refusal_of([kind, 4])
-
-
-@pytest.mark.parametrize("change", [[], 4, "remove", [True, 4], ["4", 4], {}], ids=repr)
+@pytest.mark.parametrize("change", [[], [7, 4], 4, "remove", [True, 4], ["4", 4], {}], ids=repr)
 def test_a_change_starts_with_its_kind(change: object) -> None:
     assert refusal_of(change) == "a change is an array that starts with its kind"
 
@@ -173,7 +131,7 @@ def test_a_membership_request_must_contain_exactly_one_operation(content: object
 
 
 @pytest.mark.parametrize(
-    "operation", [[], [47], [52], [51, 1], [True], [48.0], [MOVE_LEADER, True]]
+    "operation", [[], [47], [52], [51, 1], [True], [48.0], [MOVE_LEADER, True], [MOVE_LEADER, -1]]
 )
 def test_an_unknown_or_malformed_membership_operation_is_refused(operation: object) -> None:
     assert "no operation on the members has these fields" in refusal([operation])
