@@ -12,7 +12,6 @@ import os
 import re
 import signal
 import subprocess
-import termios
 import threading
 import time
 from collections.abc import Iterator, Mapping
@@ -38,11 +37,18 @@ class Terminal:
         self.lines: list[str] = []
         self._position = 0  # of the next line that was not compared yet
         self._master, slave = os.openpty()
-        termios.tcsetwinsize(slave, (24, 200))  # tables must not wrap, whatever the host name is
         self._shell = subprocess.Popen(
             ["bash", "--norc", "--noprofile", "--noediting", "-i"],
             cwd=folder,
-            env={**environment, "TERM": "dumb", "PS1": "", "PS2": "", "COLUMNS": "200"},
+            # Without LINES, rich ignores COLUMNS in a dumb terminal, and wraps tables.
+            env={
+                **environment,
+                "TERM": "dumb",
+                "PS1": "",
+                "PS2": "",
+                "COLUMNS": "200",
+                "LINES": "50",
+            },
             preexec_fn=partial(_take_terminal, slave),
         )
         os.close(slave)
