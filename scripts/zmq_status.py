@@ -44,23 +44,32 @@ def arguments() -> argparse.Namespace:
     return options
 
 
+def by_node_id(sockets: list[str], replies: list[dict[str, Any]]) -> dict[int, dict[str, Any]]:
+    """A silent node that is in no member list gets its position in the list as its id."""
+    ids = {one["status"]: one["node_id"] for reply in replies for one in reply.get("members", ())}
+    return {
+        reply.get("node_id") or ids.get(socket, number): reply
+        for number, (socket, reply) in enumerate(zip(sockets, replies, strict=True), 1)
+    }
+
+
 def show(options: argparse.Namespace, security: "ClientSecurity | None") -> bool:
     """Prints the status once. Returns whether the cluster is healthy."""
     from metastore.cli.local import status
+    from metastore.health.verdict import judge
 
-    answers = status.ask_all(options.sockets, "status", security=security)
-    verdict = status.verdict(answers)
+    replies = status.ask_all(options.sockets, "status", security=security)
+    verdict = judge(by_node_id(options.sockets, replies))
     if options.json:
-        for address, answer in zip(options.addresses, answers, strict=True):
-            fields = answer.status if options.full else status.raft_status(answer)
-            document: dict[str, Any] = {"address": address, **fields}
-            if answer.problem:
-                document["problem"] = answer.problem
-            print(json.dumps(document, default=repr), flush=True)
+        for address, reply in zip(options.addresses, replies, strict=True):
+            if "error" in reply:
+                fields = {"problem": reply["error"]["message"]}
+            else:
+                fields = reply if options.full else {name: reply[name] for name in status.COLUMNS}
+            print(json.dumps({"address": address, **fields}, default=repr), flush=True)
     else:
-        print(
-            status.status_table(answers, options.addresses), *verdict.lines(), sep="\n", flush=True
-        )
+        table = status.status_table(replies, {"address": options.addresses})
+        print(table, *verdict.lines(), sep="\n", flush=True)
     return verdict.health.name == "HEALTHY"
 
 

@@ -57,9 +57,9 @@ class Monitor(threading.Thread):
         pids = dict(self._machines.pids)
         places = [self._machines.address(node_id, "status") for node_id in pids]
         at_s = time.monotonic() - self._started_at
-        for answer in ask_all(places, "status", timeout=ASK_S):
-            if answer.status:
-                self._take(answer.status, at_s)
+        for answer in ask_all(places, "status", ASK_S):
+            if "error" not in answer:
+                self._take(answer, at_s)
         names = {f"node {node_id}": pid for node_id, pid in pids.items()} | dict(self._client_pids)
         found = [sample(name, pid, at_s) for name, pid in names.items()]
         self.samples += [one for one in found if one is not None]

@@ -20,7 +20,7 @@ from fault_runs.schedule import Fault, Storm
 from node_processes import eventually
 
 from metastore import Client, MetastoreError
-from metastore.cli.local.status import ask_all
+from metastore.cli.local.status import agreed_leader, ask_all
 
 DISK_FULL = 8  # exit code of a node
 LOOK_S = 0.05
@@ -124,10 +124,8 @@ class Nemesis:
         self._look()
         self._start_missing()  # a node may stop only now because its disk was full
         places = [self._machines.address(one, "status") for one in self._machines.node_ids]
-        answers = [answer.status for answer in ask_all(places, timeout=ASK_S)]
-        followed = {(a.get("term"), a.get("leader_id")) for a in answers}
-        leading = [a["node_id"] for a in answers if a.get("state") == "leader"]
-        return len(followed) == len(leading) == 1 and leading[0] == next(iter(followed))[1]
+        answers = ask_all(places, timeout_s=ASK_S)
+        return bool(agreed_leader(answers))
 
     def _writes(self) -> bool:
         with suppress(MetastoreError):
@@ -190,7 +188,7 @@ class Nemesis:
         there is none.
         """
         places = [self._machines.address(one, "status") for one in sorted(self._machines.pids)]
-        answers = [answer.status for answer in ask_all(places, timeout=ASK_S)]
+        answers = ask_all(places, timeout_s=ASK_S)
         leading = [(a["term"], a["node_id"]) for a in answers if a.get("state") == "leader"]
         return int(max(leading)[1]) if leading else otherwise
 

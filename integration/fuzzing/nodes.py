@@ -1,7 +1,6 @@
 """Starts the nodes that scripts/fuzz attacks: one without keys and one with keys. Each node is a
 separate cluster in a temporary folder."""
 
-import subprocess
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -41,7 +40,7 @@ def own_nodes() -> Iterator[list[Target]]:
     block raises."""
     with tempfile.TemporaryDirectory(prefix="metastore-fuzz-") as temporary:
         folder = Path(temporary)
-        children: list[subprocess.Popen[bytes]] = []
+        children: list[processes.LoggedProcess] = []
         targets = []
         try:
             for name, access in (("open", Access()), ("with-keys", access_with_keys(folder))):
@@ -52,7 +51,7 @@ def own_nodes() -> Iterator[list[Target]]:
                 targets.append(target)
             yield targets
         except Finding as finding:
-            logs = "\n".join(map(processes.log_tail, sorted(folder.glob("*/*.log"))))
+            logs = "\n".join(child.describe() for child in children)
             raise Finding(f"{finding}\nthe ends of the logs:\n{logs}", finding.path) from None
         finally:
             for child in children:
@@ -60,7 +59,7 @@ def own_nodes() -> Iterator[list[Target]]:
                 child.wait()
 
 
-def _start(home: Path, name: str, access: Access) -> "tuple[subprocess.Popen[bytes], Target]":
+def _start(home: Path, name: str, access: Access) -> "tuple[processes.LoggedProcess, Target]":
     laid = layouts.plan(home, 1, "memory", layouts.random_ports(layouts.PORTS_PER_NODE))
     place = laid.nodes[0]
     child = processes.start(laid, place, (*NODE_OPTIONS, *access.options))

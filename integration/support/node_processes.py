@@ -14,21 +14,20 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar
 
-import msgpack
 import psutil
 import pytest
 import zmq
 
 from metastore import Client, RequestRefused
-from metastore.cli.local.status import ask_all
+from metastore.cli.local.status import agreed_leader
 from metastore.client.cluster.etcd_endpoints import DISTANCES
+from metastore.client.cluster.status_client import ask_statuses
 from metastore.client.connections.client_keys import ClientSecurity
 from metastore.node.exit_codes import ExitCode
 from metastore.testing.node_process import NodeFailed, NodeProcess
 from metastore.testing.ports import LOOPBACK, free_ports
 from metastore.testing.waiting import eventually as eventually_or_late
 from metastore.transport.addresses import NodeAddress, parse_node_address
-from metastore.transport.dialing import connect_socket
 
 DEADLINE_S = 30.0
 START_S = 60.0
@@ -60,18 +59,9 @@ def ask_status(
 
     `keys` is needed for nodes that use keys.
     """
-    if keys is not None:
-        (found,) = ask_all([address], method, timeout_ms / 1000, keys)
-        return dict(found.status)
-    request = (context or zmq.Context.instance()).socket(zmq.REQ)
-    request.linger = 0
-    try:
-        connect_socket(request, address)
-        request.send(msgpack.packb({"method": method}))
-        answer = msgpack.unpackb(request.recv()) if request.poll(timeout_ms) else {}
-        return dict(answer)
-    finally:
-        request.close(0)
+    context = context or zmq.Context.instance()
+    reply = ask_statuses(context, [address], timeout_ms / 1000, keys, method)[address]
+    return {} if "error" in reply else reply
 
 
 class NodeProcesses:
@@ -221,8 +211,7 @@ class NodeProcesses:
                 return True
             if not runs:
                 self.wait_gone(node_id)
-                last = "\n".join(process.last_lines())
-                raise NodeFailed(f"node {node_id} did not start: it {process.exit_text}\n{last}")
+                raise NodeFailed(f"node {node_id} did not start: it {process.describe()}")
             return False
 
         try:
@@ -299,14 +288,8 @@ class NodeProcesses:
         """
         asked = list(among) or self.node_ids
 
-        def agreed() -> int | None:
-            answers = [self.status(node_id) for node_id in asked]
-            leaders = {answer.get("leader_id", 0) for answer in answers}
-            terms = {answer.get("term", 0) for answer in answers}
-            leading = [a["node_id"] for a in answers if a.get("state") == "leader"]
-            if len(leaders) == len(terms) == 1 and leading == [*leaders]:
-                return int(leading[0])
-            return None
+        def agreed() -> int:
+            return agreed_leader([self.status(node_id) for node_id in asked])
 
         return eventually(f"nodes {asked} agree on a leader", agreed)
 

@@ -56,10 +56,7 @@ class SharedCluster:
 
     def _statuses_with_leader(self) -> list[Mapping[str, Any]] | None:
         answers = status.ask_all([node.status for node in self.nodes])
-        terms = {answer.status.get("term") for answer in answers}
-        if not status.agreed_leader(answers) or len(terms) != 1:
-            return None
-        return [answer.status for answer in answers]
+        return [*answers] if status.agreed_leader(answers) else None
 
     def empty(self) -> None:
         """Deletes all keys and leases."""

@@ -3,7 +3,6 @@
 A process is identified by its place, which counts from 0.
 """
 
-import subprocess
 import tempfile
 import time
 from collections.abc import Callable
@@ -12,10 +11,11 @@ from typing import Any, NamedTuple, Self, TypeVar
 
 import psutil
 
+from metastore.cli.local.processes import LoggedProcess
+from metastore.testing.waiting import eventually
+
 LOOPBACK = "127.0.0.1"
 WAIT_S = 120.0
-POLL_S = 0.02
-LOG_CHARACTERS = 2_000  # of a process that has ended, in the error
 
 T = TypeVar("T")
 
@@ -35,7 +35,7 @@ class Servers:
         self.missing = ""  # how to install the system, if it is not installed
         self.addresses: list[str] = []  # for clients, by place
         self.start_s = 0.0  # until all processes served
-        self.processes: dict[int, subprocess.Popen[Any]] = {}
+        self.processes: dict[int, LoggedProcess] = {}
         self._options: dict[str, Any] = {}  # for Popen
 
     def _prepare(self, folder: Path) -> list[list[str]]:
@@ -71,10 +71,11 @@ class Servers:
         self._folder.cleanup()
 
     def launch(self, *places: int) -> None:
+        # Linux shares the processors among sessions, so a new session would change the results.
+        options = {"cwd": self._folder.name, "start_new_session": False} | self._options
         for place in places:
-            with self._log(place).open("ab") as log:
-                options = {"stdout": log, "stderr": log, "cwd": self._folder.name} | self._options
-                self.processes[place] = subprocess.Popen(self._commands[place], **options)
+            log = Path(self._folder.name, f"{place}.log")
+            self.processes[place] = LoggedProcess(self._commands[place], log, **options)
 
     def kill(self, *places: int) -> None:
         for place in places:
@@ -116,16 +117,11 @@ class Servers:
         return sum(used.user + used.system for used in times) / len(times)
 
     def _wait_for(self, what: str, condition: Callable[[], T | None]) -> T:
-        deadline = time.monotonic() + WAIT_S
-        while not (found := condition()):
-            for place, process in self.processes.items():
+        def look() -> T | None:
+            found = condition()
+            for process in () if found else self.processes.values():
                 if process.poll() is not None:
-                    log = self._log(place).read_text()[-LOG_CHARACTERS:]
-                    raise RuntimeError(f"a process of {self.name} has ended:\n{log}")
-            if time.monotonic() > deadline:
-                raise RuntimeError(f"{self.name}: waited {WAIT_S:g} s in vain for {what}")
-            time.sleep(POLL_S)
-        return found
+                    raise RuntimeError(f"a process of {self.name} {process.describe()}")
+            return found
 
-    def _log(self, place: int) -> Path:
-        return Path(self._folder.name) / f"{place}.log"
+        return eventually(f"{what} of {self.name}", look, WAIT_S)

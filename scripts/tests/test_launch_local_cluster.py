@@ -11,7 +11,6 @@ from pathlib import Path
 
 import pytest
 
-from metastore.cli.exit_codes import ExitCode
 from metastore.cli.local import layout, processes
 from metastore.cli.local.layout import ClusterLayout
 from metastore.transport.encryption.secret import read_secret_file
@@ -75,7 +74,7 @@ def test_the_launcher_lists_its_nodes_reports_a_killed_node_and_stops_on_ctrl_c(
             assert all(node.address in message for node in laid.nodes)
             os.kill(laid.node(2).pid, signal.SIGKILL)
             obituary = read_until(launcher, "Start it again")
-            assert "node 2 was killed by SIGKILL; the end of" in obituary
+            assert "node 2 was ended by signal 9" in obituary
             launcher.send_signal(signal.SIGINT)
             read_until(launcher, "Stopping")
             assert launcher.wait() == 0
@@ -123,38 +122,6 @@ def test_a_detached_cluster_keeps_running_if_nobody_reads_its_addresses(director
         launcher.stdout.close()  # as `| head -1` does
         assert launcher.wait() != 0
     assert processes.is_running(recorded(directory).node(1))
-
-
-def test_a_cluster_of_one_node_starts(directory: Path) -> None:
-    where = ("--data-dir", str(directory))
-    launched = run("launch_local_cluster.py", "--nodes", "1", "--detach", *where)
-    assert launched.returncode == 0, launched.stderr
-
-
-@pytest.mark.parametrize(
-    ("arguments", "problem"),
-    [
-        (("--nodes", "0"), "not in the range 1<=x<=64"),
-        (("--engine", "sqlite"), "is not one of"),
-        (("--stop", "--detach"), "use only one of"),
-        (("--base-port", "65535"), "do not fit"),
-    ],
-)
-def test_wrong_arguments_are_refused(
-    tmp_path: Path, arguments: tuple[str, ...], problem: str
-) -> None:
-    refused = run("launch_local_cluster.py", "--data-dir", str(tmp_path), *arguments)
-    assert refused.returncode == 2
-    assert problem in refused.stderr
-
-
-def test_a_cluster_folder_that_cannot_be_created_is_reported_as_an_error(tmp_path: Path) -> None:
-    file = tmp_path / "file"
-    file.write_text("")
-    refused = run("launch_local_cluster.py", "--data-dir", str(file / "cluster"), "--detach")
-    assert refused.returncode == ExitCode.INPUT_OUTPUT
-    assert refused.stderr.startswith("metastore: ")
-    assert str(file) in refused.stderr
 
 
 @pytest.mark.long

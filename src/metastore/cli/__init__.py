@@ -1,20 +1,21 @@
 """The `metastore` command. A subcommand is imported only when it is used.
 
-main                    the table of subcommands, and the handling of errors
-addresses               creates a client from options, variables or ./cluster.json
-folder                  the option --dir for a folder of `metastore.open`, and `stop`
-exit_codes              the exit code of each error
-keys, txn, watch        commands for keys; txn_syntax.py parses transactions
-leases, lock, election  commands for leases, locks and elections
-activity                `metastore locks` and `metastore jobs`
-process_tree            stops the command of `metastore lock`, even if `metastore` was killed
-bulk/                   commands that store or print many keys
-cluster/                commands for members, status, replicas, backups, the secret and tokens
-doctor/                 `metastore doctor` finds problems
-local/                  `metastore local`: a cluster on this machine
-serve, ready            run a node, and check that it is ready
-new/                    `metastore new` creates a small project
-offline/                commands for the data directory of a stopped node
-etcd/                   commands that replace etcd, or copy data from and to etcd
-terminal/               how commands read their input and print their results
+main           the table of subcommands, and the handling of errors
+addresses      creates a client from options, variables or ./cluster.json
+folder         the option --dir for a folder of `metastore.open`, and `stop`
+exit_codes     the exit code of each error, and how a command reports a problem
+keys, txn      commands for keys, watches and transactions
+bulk           `load` and `dump` store and print many keys
+leases, lock   commands for leases, locks and elections
+activity       `metastore locks` and `metastore jobs`
+process_tree   stops the command of `metastore lock`, even if `metastore` was killed
+serve, ready   run a node, and check that it is ready
+manual         creates the manual page
+cluster/       commands for members, status, replicas, backups, the secret and tokens
+doctor/        `metastore doctor` finds problems
+local/         `metastore local`: a cluster on this machine
+new/           `metastore new` creates a small project
+offline/       commands for the data directory of a stopped node
+etcd/          commands that replace etcd
+terminal/      how commands read their input and print their results
 """

@@ -8,7 +8,15 @@ from datetime import UTC, datetime
 import click
 
 from metastore.cli.addresses import open_client
-from metastore.cli.terminal.printing import TABLE, output_option, write_document, write_table
+from metastore.cli.exit_codes import warn
+from metastore.cli.terminal.printing import (
+    TABLE,
+    make_table,
+    output_option,
+    printable,
+    table_text,
+    write_document,
+)
 from metastore.client.errors import PermissionDenied
 from metastore.client.jobs.listing import (
     JobInfo,
@@ -103,7 +111,7 @@ def _job_row(job: JobInfo) -> tuple[str, ...]:
 def _result(run: RunInfo) -> str:
     took = "" if run.duration_s is None else f", took {run.duration_s:g} s"
     text = f"{run.outcome} {_when(run.started)} on {run.host}:{run.pid}{took}"
-    return f"{text}\n{_printable(run.error[:ERROR_CHARACTERS_SHOWN])}" if run.error else text
+    return f"{text}\n{printable(run.error[:ERROR_CHARACTERS_SHOWN])}" if run.error else text
 
 
 def _who(one: Participant) -> str:
@@ -120,25 +128,14 @@ def _when(time: datetime | None, past: str = "ago") -> str:
 
 
 def _name(name: bytes) -> str:
-    return _printable(name.decode(errors="backslashreplace"))
-
-
-def _printable(text: str) -> str:
-    """Other users write these texts, so they must not control the terminal."""
-    return "".join(one if one.isprintable() else repr(one)[1:-1] for one in text)
+    return printable(name.decode(errors="backslashreplace"))
 
 
 def _write_rows(columns: Sequence[str], rows: Sequence[Sequence[str]], if_empty: str) -> None:
-    from rich.table import Column, Table
-    from rich.text import Text
-
-    if not rows:
-        click.echo(f"metastore: {if_empty}", err=True)
-        return
-    table = Table(*(Column(name, overflow="fold") for name in columns), box=None, pad_edge=False)
-    for row in rows:
-        table.add_row(*(Text("\n".join(map(_printable, cell.split("\n")))) for cell in row))
-    write_table(table)
+    if rows:
+        click.echo(table_text(make_table(columns, rows, wraps=True)))
+    else:
+        warn(if_empty)
 
 
 def _write_fields(found: Iterable[LockInfo | JobInfo], output: str) -> None:

@@ -1,9 +1,8 @@
-"""Stores many keys quickly, in batches. Several batches are in flight, and failed ones are
-repeated.
+"""`metastore load` and `dump` store and print many keys as JSON lines.
 
-Storing a pair twice gives the same pair, so a batch with an unknown outcome is sent again. Two
-batches with a common key are never in flight together. Otherwise a repetition of the first batch
-could overwrite the second one.
+`load` has several batches in flight. Storing a pair twice gives the same pair, so a batch with an
+unknown outcome is sent again. Two batches with a common key are never in flight together. Otherwise
+a repetition of the first batch could overwrite the second one.
 """
 
 import os
@@ -11,7 +10,7 @@ import sys
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from typing import IO
 
@@ -20,6 +19,7 @@ import click
 from metastore.cli.addresses import open_client
 from metastore.cli.keys import level_option
 from metastore.cli.terminal.json_lines import BadLine, decode_line, encode_line
+from metastore.cli.terminal.printing import progress_bar
 from metastore.client.arguments import Level, prefix_range
 from metastore.client.client import Client
 from metastore.client.errors import InvalidRequest, MetastoreError, OutcomeUnknown, Unavailable
@@ -30,7 +30,7 @@ from metastore.transport.protocol import schema
 BATCH_KEYS_MAX = 128
 BATCH_BYTES_MAX = 128 << 10  # bytes of keys and values; a single larger pair gets its own batch
 IN_FLIGHT_MAX = 16
-PATIENCE_S = 60.0  # seconds without a stored batch until the load fails
+STALL_S_MAX = 60.0  # seconds without a stored batch until the load fails
 
 
 @dataclass(slots=True)
@@ -79,18 +79,12 @@ def read_batches(lines: Iterable[bytes]) -> Iterator[Batch]:
 class Loader:
     """Stores batches through a client. `on_stored` is called for each acknowledged batch."""
 
-    def __init__(
-        self,
-        client: Client,
-        on_stored: Callable[[Batch], None],
-        *,
-        patience_s: float = PATIENCE_S,
-    ) -> None:
+    def __init__(self, client: Client, on_stored: Callable[[Batch], None], limit_s: float) -> None:
         self.keys_count = 0
         self.batches_count = 0
         self.repeated_count = 0
         self._on_stored = on_stored
-        self._patience_s = patience_s
+        self._limit_s = limit_s
         self._stored_at = time.monotonic()
         self._under_way: deque[tuple[Batch, Future[list[BatchResult]]]] = deque()
         self._keys_under_way: set[bytes] = set()
@@ -98,7 +92,7 @@ class Loader:
 
     def load(self, batches: Iterable[Batch]) -> None:
         """Stores all batches. Raises LoadFailed for a line that can never be stored. Raises
-        Unavailable or OutcomeUnknown if the cluster has stored nothing for `patience_s` seconds.
+        Unavailable or OutcomeUnknown if the cluster has stored nothing for `limit_s` seconds.
         Waits for the batches in flight if a line is invalid."""
         try:
             for batch in batches:
@@ -136,7 +130,7 @@ class Loader:
                 results = future.result()
                 break
             except (OutcomeUnknown, Unavailable) as error:
-                self._check_patience(batch, error)
+                self._check_deadline(batch, error)
                 self.repeated_count += 1
                 operations = [schema.put(key, value) for key, value in batch.pairs]
                 future = self._pipeline.batch(operations, return_refused=True)
@@ -149,8 +143,8 @@ class Loader:
         self._keys_under_way.difference_update(key for key, _ in batch.pairs)
         self._on_stored(batch)
 
-    def _check_patience(self, batch: Batch, error: MetastoreError) -> None:
-        if time.monotonic() - self._stored_at > self._patience_s:
+    def _check_deadline(self, batch: Batch, error: MetastoreError) -> None:
+        if time.monotonic() - self._stored_at > self._limit_s:
             text = f"lines {batch.first_line} to {batch.last_line}: {error}"
             raise type(error)(f"{text}; run the same load again, repeating is safe") from error
 
@@ -167,7 +161,7 @@ class Loader:
     "--patience",
     "patience_s",
     type=click.FloatRange(min=0),
-    default=PATIENCE_S,
+    default=STALL_S_MAX,
     show_default=True,
     metavar="SECONDS",
     help="Give up if nothing could be stored for this time.",
@@ -191,18 +185,20 @@ def load(
     After an interruption, repeat the whole load. An invalid line stops the load. Lines before its
     batch are stored.
     """
-    started_at = time.monotonic()
+    started_at, size_bytes = time.monotonic(), 0
+    with suppress(OSError):
+        size_bytes = os.fstat(file.fileno()).st_size
     with ExitStack() as stack:
         client = stack.enter_context(open_client(ctx))
-        show = stack.enter_context(_progress(file))
+        show = stack.enter_context(progress_bar())
 
         def on_stored(batch: Batch) -> None:
             if acknowledged is not None:
                 acknowledged.writelines(encode_line(key, None) + b"\n" for key, _ in batch.pairs)
                 acknowledged.flush()
-            show(batch)
+            show(f"line {batch.last_line}", batch.end_bytes, size_bytes)
 
-        loader = Loader(client, on_stored, patience_s=patience_s)
+        loader = Loader(client, on_stored, patience_s)
         try:
             loader.load(read_batches(file))
         finally:
@@ -218,32 +214,6 @@ def _report(loader: Loader, seconds: float) -> str:
         f"loaded {loader.keys_count} keys in {loader.batches_count} requests, "
         f"{seconds:.2f} s, {rate:.0f} keys/s{repeated}"
     )
-
-
-@contextmanager
-def _progress(file: IO[bytes]) -> Iterator[Callable[[Batch], None]]:
-    """Shows a progress bar if the standard error is a terminal. The progress is measured in bytes
-    if the file has a size."""
-    if not sys.stderr.isatty():
-        yield lambda batch: None
-        return
-    from rich.console import Console
-    from rich.progress import Progress
-
-    with Progress(console=Console(stderr=True), transient=True) as progress:
-        task = progress.add_task("loading", total=_size_bytes_or_none(file))
-
-        def show(batch: Batch) -> None:
-            progress.update(task, completed=batch.end_bytes, description=f"line {batch.last_line}")
-
-        yield show
-
-
-def _size_bytes_or_none(file: IO[bytes]) -> int | None:
-    try:
-        return os.fstat(file.fileno()).st_size or None
-    except OSError:
-        return None
 
 
 @click.command()

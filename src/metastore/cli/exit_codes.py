@@ -1,6 +1,9 @@
-"""The exit codes of the `metastore` command, and the exit code of each error."""
+"""The exit codes of the `metastore` command, and how a command reports a problem."""
 
 from enum import IntEnum
+from typing import NoReturn
+
+import click
 
 from metastore.client.errors import MetastoreError, NodeStopped, OutcomeUnknown, Unavailable
 
@@ -26,3 +29,13 @@ def exit_code_of(error: MetastoreError) -> ExitCode:
     if isinstance(error, Unavailable | NodeStopped):
         return ExitCode.UNAVAILABLE
     return ExitCode.FAILED
+
+
+def warn(text: object) -> None:
+    click.echo(f"metastore: {text}", err=True)
+
+
+def fail(text: object, code: ExitCode = ExitCode.FAILED) -> NoReturn:
+    """Prints the reason, and ends the command."""
+    warn(text)
+    raise click.exceptions.Exit(code)

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import click
 
-from metastore.cli.exit_codes import ExitCode
+from metastore.cli.exit_codes import fail, warn
 from metastore.client.errors import NodeStopped
 from metastore.embedded import files
 
@@ -60,7 +60,7 @@ def reach_folder(ctx: click.Context) -> files.LastStart:
             ctx.find_root().call_on_close(attachment.close)
             last = last._replace(address=attachment.address, secret_file=attachment.secret_file)
             if link is None and ctx.info_name in ("status", "doctor", "ready"):
-                click.echo("metastore: the node did not run, so this command started it", err=True)
+                warn("the node did not run, so this command started it")
                 _wait_until_ready(last, ctx.obj["timeout_s"])
         ctx.obj["reached"] = last
     reached: files.LastStart = ctx.obj["reached"]
@@ -110,8 +110,7 @@ def stop(ctx: click.Context) -> None:
     elif users:
         listed = ", ".join(str(one or "one in another container") for one in users)
         text = f"the node has stopped, but the processes that use {folder} start it again: {listed}"
-        click.echo(f"metastore: {text}", err=True)
-        ctx.exit(ExitCode.FAILED)
+        fail(text)
     else:
         click.echo(f"the node of {folder} has stopped")
 

@@ -1,4 +1,4 @@
-"""`metastore put`, `get` and `del`.
+"""`metastore put`, `get`, `del` and `watch`.
 
 Keys and values from the command line are used as the exact bytes that the shell passed.
 """
@@ -8,11 +8,12 @@ import os
 import sys
 from collections.abc import Iterable
 from itertools import islice
+from typing import Any
 
 import click
 
 from metastore.cli.addresses import open_client
-from metastore.cli.exit_codes import ExitCode
+from metastore.cli.exit_codes import ExitCode, fail
 from metastore.cli.terminal.interrupts import until_interrupted, while_read
 from metastore.cli.terminal.printing import (
     JSON,
@@ -21,22 +22,21 @@ from metastore.cli.terminal.printing import (
     event_line,
     item_fields,
     lease_id,
+    number_option,
     output_option,
     pair_line,
     prefix_option,
     range_end_option,
     range_of,
     result_fields,
-    revision_option,
+    result_lines,
     stream_option,
-    write_document,
     write_item,
-    write_item_now,
     write_line,
     write_line_now,
+    write_result,
 )
 from metastore.client.arguments import LEVELS, Level
-from metastore.client.client import Client
 from metastore.client.connections.watch_manager import LOG
 from metastore.client.ops import Order, OrderBy
 from metastore.client.results import KeyValue
@@ -82,7 +82,7 @@ def put(
     metastore put jobs/17 running --lease 5f3a9c
     """
     if (value is None) != ignore_value:
-        raise click.UsageError("give a VALUE, or --ignore-value to keep the one there is", ctx)
+        raise click.UsageError("give a VALUE, or --ignore-value to keep the current one", ctx)
     if lease and ignore_lease:
         raise click.UsageError("--lease and --ignore-lease exclude each other; give one", ctx)
     data = sys.stdin.buffer.read() if value == "-" else os.fsencode(value or "")
@@ -95,26 +95,20 @@ def put(
             ignore_value=ignore_value,
             ignore_lease=ignore_lease,
         )
-    if output != TABLE:
-        write_document(result_fields(result), output)
-        return
-    write_line(b"revision %d" % result.revision)
-    if result.previous is not None:
-        write_line(pair_line(result.previous))
+    write_result(output, result_fields(result), result_lines(result))
 
 
 @click.command()
 @click.argument("key")
 @prefix_option
 @range_end_option
-@revision_option
-@click.option(
-    "--limit",
-    type=click.IntRange(min=0),
-    default=0,
-    metavar="N",
-    help="Print at most N keys.  [default: all]",
+@number_option(
+    "--rev",
+    "revision",
+    metavar="REVISION",
+    help="Read this revision of the store.  [default: the newest]",
 )
+@number_option("--limit", metavar="N", help="Print at most N keys.  [default: all]")
 @click.option(
     "--order",
     type=click.Choice(["ascend", "descend"]),
@@ -157,18 +151,20 @@ def get(
     start, end = range_of(ctx, key, is_prefix, range_end)
     if raw and (end or keys_only or count_only or output != TABLE):
         raise click.UsageError("--raw prints one value; it excludes the other formats", ctx)
+    options: dict[str, Any] = {"revision": revision, "level": level, "keys_only": keys_only}
     found_count = 0
     with open_client(ctx) as client:
         if count_only:
-            counted = client.range(start, end, revision=revision, count_only=True, level=level)
-            if output == TABLE:
-                write_line(b"%d" % counted.count)
-            else:
-                write_document({"count": counted.count}, output)
+            count = client.range(start, end, count_only=True, **options).count
+            write_result(output, {"count": count}, [b"%d" % count])
             return
-        items = _read(
-            client, start, end, revision, limit, keys_only, level, order=order, sort_by=sort_by
-        )
+        if order or sort_by:
+            options |= {"sort_order": order or "ascend", "sort_target": sort_by or "key"}
+        items: Iterable[KeyValue]
+        if order or sort_by or not end:
+            items = client.range(start, end, limit=limit, **options).items
+        else:  # in pages, because there may be many keys
+            items = islice(client.scan(start, end, **options), limit or None)
         for item in items:
             found_count += 1
             if raw:
@@ -181,8 +177,7 @@ def get(
             else:
                 write_line(pair_line(item) if end else item.value)
     if not found_count:
-        click.echo(f"metastore: nothing is stored under {key!r}", err=True)
-        ctx.exit(ExitCode.FAILED)
+        fail(f"nothing is stored under {key!r}")
 
 
 @click.command("del")
@@ -203,57 +198,18 @@ def delete(
     start, end = range_of(ctx, key, is_prefix, range_end)
     with open_client(ctx) as client:
         result = client.delete_range(start, end, prev_kv=prev)
-    if output == TABLE:
-        write_line(b"deleted %d" % result.deleted)
-        for item in result.previous:
-            write_line(pair_line(item))
-    else:
-        write_document(result_fields(result), output)
+    write_result(output, result_fields(result), result_lines(result))
     if not result.deleted:
         ctx.exit(ExitCode.FAILED)
-
-
-def _read(
-    client: Client,
-    start: bytes,
-    end: bytes,
-    revision: int,
-    limit: int,
-    keys_only: bool,
-    level: Level,
-    *,
-    order: Order | None,
-    sort_by: OrderBy | None,
-) -> Iterable[KeyValue]:
-    """Reads the keys. If a sort order is given, the node sorts them. Otherwise the keys are read in
-    key order, and in pages if there are many."""
-    if order or sort_by:
-        return client.range(
-            start,
-            end,
-            limit=limit,
-            revision=revision,
-            keys_only=keys_only,
-            sort_order=order or "ascend",
-            sort_target=sort_by or "key",
-            level=level,
-        ).items
-    if not end:
-        found = client.get(start, revision=revision, level=level)
-        return [] if found is None else [found]
-    items = client.scan(start, end, revision=revision, keys_only=keys_only, level=level)
-    return islice(items, limit or None)
 
 
 @click.command()
 @click.argument("key")
 @prefix_option
 @range_end_option
-@click.option(
+@number_option(
     "--rev",
     "revision",
-    type=click.IntRange(min=0),
-    default=0,
     metavar="REVISION",
     help="Start with the changes of this revision.  [default: new changes]",
 )
@@ -293,6 +249,6 @@ def watch(
         events = client.watch(start, end, start_revision=revision, prev_kv=prev)
         for event in islice(events, count):
             if output == JSON:
-                write_item_now(event_fields(event))
+                write_item(event_fields(event))
             else:
                 write_line_now(event_line(event))

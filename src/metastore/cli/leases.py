@@ -9,18 +9,17 @@ from typing import TypeVar
 import click
 
 from metastore.cli.addresses import open_client
-from metastore.cli.exit_codes import ExitCode
+from metastore.cli.exit_codes import fail, warn
 from metastore.cli.terminal.interrupts import until_interrupted, while_read
 from metastore.cli.terminal.json_lines import encode_field
 from metastore.cli.terminal.printing import (
     JSON,
-    TABLE,
     output_option,
     stream_option,
-    write_document,
-    write_item_now,
+    write_item,
     write_line,
     write_line_now,
+    write_result,
 )
 from metastore.cli.terminal.printing import lease_id as to_lease_id
 from metastore.client import ops
@@ -66,12 +65,10 @@ def grant(ctx: click.Context, ttl_s: int, lease_id: int, output: str) -> None:
     """
     with open_client(ctx) as client:
         granted = client.lease(ttl_s, lease_id, keep_alive=False)
-    if output == TABLE:
-        write_line(b"%x" % granted.id)
-    else:
-        write_document({"lease": f"{granted.id:x}", "granted_ttl_s": granted.ttl_s}, output)
+    document = {"lease": f"{granted.id:x}", "granted_ttl_s": granted.ttl_s}
+    write_result(output, document, [b"%x" % granted.id])
     if granted.ttl_s != ttl_s:
-        click.echo(f"metastore: granted with {granted.ttl_s} s", err=True)
+        warn(f"granted with {granted.ttl_s} s")
 
 
 @lease.command()
@@ -108,13 +105,13 @@ def keep_alive(ctx: click.Context, lease_id: int, once: bool, output: str) -> No
             except Unavailable as error:
                 if once:
                     raise
-                click.echo(f"metastore: {error}; trying again", err=True)
+                warn(f"{error}; trying again")
                 time.sleep(RETRY_S)
                 continue
             if renewed.ttl_s <= 0:
-                _fail_ended(ctx, lease_id)
+                fail(f"there is no lease {lease_id:x}; it has ended")
             if output == JSON:
-                write_item_now({"lease": f"{lease_id:x}", "ttl_s": renewed.ttl_s})
+                write_item({"lease": f"{lease_id:x}", "ttl_s": renewed.ttl_s})
             else:
                 write_line_now(b"%x %d" % (lease_id, renewed.ttl_s))
             if once:
@@ -136,15 +133,11 @@ def ttl(ctx: click.Context, lease_id: int, keys: bool, output: str) -> None:
     with open_client(ctx) as client:
         found = client.time_to_live(lease_id, keys=keys)
     if found.ttl_s < 0:
-        _fail_ended(ctx, lease_id)
-    if output != TABLE:
-        times = {"ttl_s": found.ttl_s, "granted_ttl_s": found.granted_ttl_s}
-        listed = {"keys": [encode_field("key", key) for key in found.keys]} if keys else {}
-        write_document({"lease": f"{lease_id:x}"} | times | listed, output)
-        return
-    write_line(b"%x %d of %d" % (lease_id, found.ttl_s, found.granted_ttl_s))
-    for key in found.keys:
-        write_line(key)
+        fail(f"there is no lease {lease_id:x}; it has ended")
+    times = {"ttl_s": found.ttl_s, "granted_ttl_s": found.granted_ttl_s}
+    listed = {"keys": [encode_field("key", key) for key in found.keys]} if keys else {}
+    line = b"%x %d of %d" % (lease_id, found.ttl_s, found.granted_ttl_s)
+    write_result(output, {"lease": f"{lease_id:x}"} | times | listed, [line, *found.keys])
 
 
 @lease.command("list")
@@ -157,18 +150,9 @@ def list_(ctx: click.Context, output: str) -> None:
     metastore lease list
     """
     with open_client(ctx) as client:
-        lease_ids = client.admin.leases()
-    if output != TABLE:
-        write_document([f"{lease_id:x}" for lease_id in lease_ids], output)
-        return
-    for lease_id in lease_ids:
-        write_line(b"%x" % lease_id)
+        lease_ids = [f"{lease_id:x}" for lease_id in client.admin.leases()]
+    write_result(output, lease_ids, map(str.encode, lease_ids))
 
 
 def _perform(client: Client, operation: Operation, expected: type[Result]) -> Result:
     return decode_only(client.batch([operation], return_refused=True), expected)
-
-
-def _fail_ended(ctx: click.Context, lease_id: int) -> None:
-    click.echo(f"metastore: there is no lease {lease_id:x}; it has ended", err=True)
-    ctx.exit(ExitCode.FAILED)

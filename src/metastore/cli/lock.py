@@ -1,4 +1,4 @@
-"""`metastore lock` runs a command while a lock is held.
+"""`metastore lock` runs a command while a lock is held, and `elect` takes part in an election.
 
 metastore/client/recipes/lock.py describes what a lock cannot guarantee. Therefore the command
 receives the fencing token, and the resources that it changes should check the token.
@@ -15,7 +15,7 @@ import psutil
 
 from metastore.base.private_files import inherited_umask
 from metastore.cli.addresses import open_client
-from metastore.cli.exit_codes import ExitCode
+from metastore.cli.exit_codes import ExitCode, fail, warn
 from metastore.cli.process_tree import guard, stop_tree, tree_of
 from metastore.cli.terminal.interrupts import (
     LOOK_S_MAX,
@@ -30,7 +30,7 @@ from metastore.cli.terminal.printing import (
     item_fields,
     pair_line,
     stream_option,
-    write_item_now,
+    write_item,
     write_line_now,
 )
 from metastore.client.errors import LeaseLost
@@ -91,15 +91,13 @@ def lock(
         lease = stack.enter_context(client.lease(ttl_s))
         held = client.lock(os.fsencode(name), lease=lease)
         if not held.acquire(wait_s):
-            click.echo(f"metastore: the lock {name!r} was not free in time", err=True)
-            ctx.exit(ExitCode.NOT_HELD)
+            fail(f"the lock {name!r} was not free in time", ExitCode.NOT_HELD)
         stack.push(held)
         if not command:
             try:
                 hold(lease, held_line(held.key, held.fencing_token, output))
             except LeaseLost as error:
-                click.echo(f"metastore: {error}", err=True)
-                ctx.exit(ExitCode.NOT_HELD)
+                fail(error, ExitCode.NOT_HELD)
             return
         ctx.exit(_run(command, held, lease))
 
@@ -118,7 +116,7 @@ def _run(command: Sequence[str], held: Lock, lease: Lease) -> int:
                 command, env=environment, umask=inherited_umask(), preexec_fn=report
             )
         except OSError as error:
-            click.echo(f"metastore: cannot run {command[0]}: {error.strerror}", err=True)
+            warn(f"cannot run {command[0]}: {error.strerror}")
             return COMMAND_NOT_FOUND
         relay.begin(process)
         while (remaining_s := lease.remaining()) > stop_s:
@@ -133,7 +131,7 @@ def _run(command: Sequence[str], held: Lock, lease: Lease) -> int:
         try:
             held.check()
         except LeaseLost as error:
-            click.echo(f"metastore: {error}", err=True)
+            warn(error)
         return ExitCode.NOT_HELD
 
 
@@ -178,7 +176,7 @@ def _stop(process: "subprocess.Popen[bytes]", remaining_s: float) -> None:
     """Stops the command. `remaining_s` is the time in seconds until another client may get the
     lock. If it is 0.0, another client may already have the lock."""
     state = "cannot be renewed" if remaining_s else "is lost"
-    click.echo(f"metastore: the lock {state}; stopping the command", err=True)
+    warn(f"the lock {state}; stopping the command")
     stop_tree(tree_of(process.pid), remaining_s or STOP_S_MAX)
     process.wait()
 
@@ -209,7 +207,7 @@ def elect(
             with until_interrupted(), while_read():
                 for leader in client.election(os.fsencode(name)).observe():
                     if output == JSON:
-                        write_item_now(item_fields(leader))
+                        write_item(item_fields(leader))
                     else:
                         write_line_now(pair_line(leader))
             return

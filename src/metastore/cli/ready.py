@@ -9,7 +9,7 @@ import os
 import click
 import zmq
 
-from metastore.cli.exit_codes import ExitCode
+from metastore.cli.exit_codes import ExitCode, fail, warn
 from metastore.cli.folder import reach_folder
 from metastore.client.cluster.status_client import ask_statuses
 from metastore.client.connections.client_keys import ClientSecurity, read_security
@@ -47,20 +47,17 @@ def ready(ctx: click.Context, arguments: tuple[str, ...]) -> None:
     node_id = answer.get("node_id") or node_id  # the cluster can have given another one
     name = f"node {node_id}" if node_id else "the node"
     if "error" in answer:
-        click.echo(f"metastore: {name} at {address}: {answer['error']['message']}", err=True)
-        ctx.exit(ExitCode.UNAVAILABLE)
+        fail(f"{name} at {address}: {answer['error']['message']}", ExitCode.UNAVAILABLE)
     if answer.get("waits_for"):
-        click.echo(f"metastore: {name} waits for {answer['waits_for']}", err=True)
-        ctx.exit(ExitCode.FAILED)
+        fail(f"{name} waits for {answer['waits_for']}")
     # An alarm must not stop a rolling restart, which may be the repair: it raises the quota.
     if why_unhealthy(answer, ALL_ALARMS):
         for finding in judge_node(answer).findings:
-            click.echo(f"metastore: {finding}", err=True)
+            warn(finding)
         ctx.exit(ExitCode.FAILED)
     # Only a warning for the cluster, but the clients of this gateway must find another one.
     if trouble := [one for one in judge_node(answer).findings if _is_broken_gateway(one)]:
-        click.echo(f"metastore: {trouble[0]}", err=True)
-        ctx.exit(ExitCode.FAILED)
+        fail(trouble[0])
     click.echo(f"{name} is ready; node {answer['leader_id']} leads")
 
 

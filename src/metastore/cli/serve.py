@@ -1,8 +1,4 @@
-"""`metastore serve` runs one node in this process.
-
-Except for `etcd`, this is the only client module that imports the node process, and only when the
-command runs.
-"""
+"""`metastore serve` runs one node in this process. The node is imported only then."""
 
 from collections.abc import Iterable
 

@@ -1,12 +1,13 @@
 """`metastore txn` runs several operations at one revision if its conditions hold.
 
-Uses txn_syntax.py.
+Conditions and operations are split into words as in a shell, so that quoted text stays together.
+The parsers raise click.UsageError with the valid forms.
 """
 
 import os
 import shlex
 import sys
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass, field
 
 import click
@@ -14,18 +15,15 @@ import click
 from metastore.cli.addresses import open_client
 from metastore.cli.exit_codes import ExitCode
 from metastore.cli.terminal.printing import (
-    TABLE,
+    lease_id,
     output_option,
-    pair_line,
-    parse_lease_id,
     result_fields,
-    write_document,
-    write_line,
+    result_lines,
+    write_result,
 )
 from metastore.client import comparisons, ops
 from metastore.client.arguments import prefix_range
 from metastore.client.comparisons import Comparison, Subject
-from metastore.client.results import BatchResult, DeleteResult, PutResult, RangeResult
 from metastore.transport.protocol.schema import Operation
 
 CONDITION_FORM = "'value KEY = TEXT' or '{version|create|mod|lease} KEY {=|!=|>|>=|<|<=} NUMBER'"
@@ -49,10 +47,6 @@ _COMPARISONS: dict[str, Callable[[Subject, bytes | int], Comparison]] = {
 }
 
 
-class BadWords(ValueError):
-    """Raised for invalid input. The message contains the valid forms."""
-
-
 @dataclass(slots=True)
 class Transaction:
     conditions: list[Comparison] = field(default_factory=list)
@@ -60,20 +54,9 @@ class Transaction:
     otherwise: list[Operation] = field(default_factory=list)
 
 
-def parse_transaction(
-    conditions: Sequence[str], then: Sequence[str], otherwise: Sequence[str]
-) -> Transaction:
-    """Returns the transaction for the given texts. Raises BadWords if a text is invalid."""
-    return Transaction(
-        [parse_condition(text) for text in conditions],
-        [parse_operation(text) for text in then],
-        [parse_operation(text) for text in otherwise],
-    )
-
-
 def parse_lines(text: str) -> Transaction:
     """Returns the transaction for lines that begin with if, then or else. Empty lines and #
-    comments are ignored. Raises BadWords, with the line number, if a line is invalid."""
+    comments are ignored. An error contains the line number."""
     found = Transaction()
     branches = {"then": found.then, "else": found.otherwise}
     for number, line in enumerate(text.splitlines(), 1):
@@ -86,29 +69,29 @@ def parse_lines(text: str) -> Transaction:
             elif word in branches:
                 branches[word].append(parse_operation(rest))
             else:
-                raise BadWords(f"begins with {word!r}; lines begin with if, then or else")
-        except BadWords as error:
-            raise BadWords(f"line {number}: {error}") from None
+                raise click.UsageError(f"begins with {word!r}; lines begin with if, then or else")
+        except click.UsageError as error:
+            raise click.UsageError(f"line {number}: {error}") from None
     return found
 
 
 def parse_condition(text: str) -> Comparison:
-    """Returns the comparison for a condition. Raises BadWords if the text is invalid."""
+    """Returns the comparison for a condition."""
     words = _split(text)
     if len(words) != 4 or words[0] not in _SUBJECTS or words[2] not in _COMPARISONS:
-        raise BadWords(f"{text!r} is not a condition; write {CONDITION_FORM}")
+        raise click.UsageError(f"{text!r} is not a condition; write {CONDITION_FORM}")
     name, key, comparison, operand = words
     subject = _SUBJECTS[name](os.fsencode(key))
     return _COMPARISONS[comparison](subject, _parse_operand(name, operand))
 
 
 def parse_operation(text: str) -> Operation:
-    """Returns the operation for a text. Raises BadWords if the text is invalid."""
+    """Returns the operation for a text."""
     match _split(text):
         case ["put", key, value]:
             return ops.put(os.fsencode(key), os.fsencode(value))
         case ["put", key, value, "--lease", lease]:
-            return ops.put(os.fsencode(key), os.fsencode(value), lease=_parse_lease(lease))
+            return ops.put(os.fsencode(key), os.fsencode(value), lease=lease_id(lease))
         case ["get", key]:
             return ops.get(os.fsencode(key))
         case ["get", key, "--prefix"]:
@@ -117,32 +100,25 @@ def parse_operation(text: str) -> Operation:
             return ops.delete(os.fsencode(key))
         case ["del", key, "--prefix"]:
             return ops.delete(*prefix_range(os.fsencode(key)))
-    raise BadWords(f"{text!r} is not an operation; write {OPERATION_FORM}")
+    raise click.UsageError(f"{text!r} is not an operation; write {OPERATION_FORM}")
 
 
 def _split(text: str) -> list[str]:
     try:
         return shlex.split(text)
     except ValueError as error:
-        raise BadWords(f"{text!r} cannot be split into words: {error}") from None
+        raise click.UsageError(f"{text!r} cannot be split into words: {error}") from None
 
 
 def _parse_operand(name: str, text: str) -> bytes | int:
     if name == "value":
         return os.fsencode(text)
     if name == "lease":
-        return _parse_lease(text)
+        return lease_id(text)
     try:
         return int(text)
     except ValueError:
-        raise BadWords(f"{text!r} is not a number; a {name} is compared with one") from None
-
-
-def _parse_lease(text: str) -> int:
-    try:
-        return parse_lease_id(text)
-    except ValueError as error:
-        raise BadWords(str(error)) from None
+        raise click.UsageError(f"{text!r} is not a number; a {name} is compared with one") from None
 
 
 @click.command()
@@ -200,48 +176,21 @@ def txn(
     The command prints "succeeded" or "failed" and the result of each operation. It exits with 1 if
     a condition was false.
     """
-    transaction = _parsed(ctx, conditions, then, otherwise)
+    if conditions or then or otherwise:
+        transaction = Transaction(
+            [parse_condition(text) for text in conditions],
+            [parse_operation(text) for text in then],
+            [parse_operation(text) for text in otherwise],
+        )
+    else:
+        transaction = parse_lines(sys.stdin.buffer.read().decode(errors="surrogateescape"))
+    if not (transaction.then or transaction.otherwise):
+        ctx.fail("the transaction does nothing; give a --then or an --else")
     with open_client(ctx) as client:
         result = client.txn(transaction.conditions, transaction.then, transaction.otherwise)
-    if output == TABLE:
-        write_line(b"succeeded" if result.succeeded else b"failed")
-        for item in result.results:
-            for line in _lines_of(item):
-                write_line(line)
-    else:
-        results = [result_fields(item) for item in result.results]
-        head = {"succeeded": result.succeeded, "revision": result.revision}
-        write_document(head | {"results": results}, output)
+    head = {"succeeded": result.succeeded, "revision": result.revision}
+    lines = [b"succeeded" if result.succeeded else b"failed"]
+    lines += [line for one in result.results for line in result_lines(one)]
+    write_result(output, head | {"results": [*map(result_fields, result.results)]}, lines)
     if not result.succeeded:
         ctx.exit(ExitCode.FAILED)
-
-
-def _parsed(
-    ctx: click.Context,
-    conditions: Sequence[str],
-    then: Sequence[str],
-    otherwise: Sequence[str],
-) -> Transaction:
-    """Returns the transaction from the options or from the standard input. Raises click.UsageError
-    if it is invalid or empty."""
-    try:
-        if conditions or then or otherwise:
-            transaction = parse_transaction(conditions, then, otherwise)
-        else:
-            text = sys.stdin.buffer.read().decode(errors="surrogateescape")
-            transaction = parse_lines(text)
-    except BadWords as error:
-        raise click.UsageError(str(error), ctx) from None
-    if not (transaction.then or transaction.otherwise):
-        raise click.UsageError("the transaction does nothing; give a --then or an --else", ctx)
-    return transaction
-
-
-def _lines_of(result: BatchResult) -> Iterable[bytes]:
-    """Yields the result in the format of the commands put, get and del."""
-    if isinstance(result, PutResult):
-        yield b"revision %d" % result.revision
-    elif isinstance(result, DeleteResult):
-        yield b"deleted %d" % result.deleted
-    elif isinstance(result, RangeResult):
-        yield from map(pair_line, result.items)

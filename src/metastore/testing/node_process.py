@@ -4,19 +4,15 @@ This module is between the guardian and the clusters. The clusters build the com
 does not interpret settings.
 """
 
-import os
-import signal
 import subprocess
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 import psutil
 
-from metastore.base.private_files import opener
+from metastore.cli.local.processes import LoggedProcess
 from metastore.testing.guardian import GUARDIAN, end_group
 
-LAST_LINES = 8
-_TAIL_BYTES = 16 * 1024
 # In seconds. A process that waits for a blocked disk ends only when the system call returns.
 _KILL_S_MAX = 30.0
 
@@ -31,27 +27,17 @@ class NodeProcess:
 
     def __init__(self, log: Path) -> None:
         self.log_path = log
-        self._child: subprocess.Popen[bytes] | None = None
-        self._log_start = 0  # where the output of the current process begins in the file
-        self._code: int | None = None  # the exit code of the last process that has ended
+        self._child: LoggedProcess | None = None  # until its exit code is collected
+        self._last: LoggedProcess | None = None  # the process of the last start
 
     def start(self, command: Sequence[str], environment: Mapping[str, str]) -> None:
         """Starts the process and does not wait. The process gets its own session: Ctrl-C reaches
         only the test process, and all child processes can be killed together. Raises RuntimeError
         if a process already runs."""
         if self.is_running:
-            raise RuntimeError(f"it runs already, as process {self.pid}")
+            raise RuntimeError(f"the node is already running as process {self.pid}")
         self.end()  # a node that has exited may have left child processes
-        with open(self.log_path, "ab", opener=opener) as log:
-            self._log_start = log.tell()
-            self._child = subprocess.Popen(
-                command,
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=subprocess.STDOUT,
-                env=environment,
-                start_new_session=True,
-            )
+        self._child = self._last = LoggedProcess(command, self.log_path, env=environment)
         GUARDIAN.take_group(self._child.pid)
 
     @property
@@ -66,12 +52,11 @@ class NodeProcess:
     @property
     def exit_text(self) -> str:
         """How the last process ended, as text that follows the name of the node."""
-        code = self._child.poll() if self._child is not None else self._code
-        if code is None:
-            return "was not started yet"
-        if code < 0:
-            return f"was ended by signal {-code} ({signal.strsignal(-code)})"
-        return f"ended with exit code {code}"
+        return self._last.state if self._last else "was not started yet"
+
+    def describe(self) -> str:
+        """Returns the state of the last process, and the end of the log."""
+        return self._last.describe() if self._last else self.exit_text
 
     def is_paused(self) -> bool:
         try:
@@ -93,15 +78,15 @@ class NodeProcess:
         child = self._child
         if child is not None:
             try:
-                self._code = child.wait(limit_s)
+                child.wait(limit_s)
             except subprocess.TimeoutExpired:
-                raise TimeoutError(f"process {child.pid} is there after {limit_s:g} s") from None
+                raise TimeoutError(f"process {child.pid} still runs after {limit_s:g} s") from None
             self._child = None
             end_group(child.pid)
             GUARDIAN.drop_group(child.pid)
-        if self._code is None:
+        if self._last is None:
             raise RuntimeError("it was not started")
-        return self._code
+        return self._last.returncode
 
     def end(self) -> None:
         """Sends SIGKILL to the process and its child processes. Does nothing if no process runs."""
@@ -114,16 +99,7 @@ class NodeProcess:
         since the last start."""
         try:
             with self.log_path.open("rb") as file:
-                file.seek(self._log_start if of_this_start else 0)
+                file.seek(self._last.log_start if of_this_start and self._last else 0)
                 return file.read().decode(errors="replace")
         except OSError:
             return ""
-
-    def last_lines(self, count: int = LAST_LINES) -> Sequence[str]:
-        try:
-            with self.log_path.open("rb") as file:
-                file.seek(max(0, file.seek(0, os.SEEK_END) - _TAIL_BYTES))
-                text = file.read().decode(errors="replace")
-        except OSError:
-            return ()
-        return text.splitlines()[-count:]

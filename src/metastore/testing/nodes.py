@@ -152,13 +152,8 @@ class Nodes:
     def last_words(self, *node_ids: int) -> str:
         """Returns the state and the last log lines of the given nodes, or of all nodes if none are
         given."""
-        parts = []
-        for node_id in node_ids or self.node_ids:
-            process = self._processes[node_id]
-            state = f"runs as process {process.pid}" if process.is_running else process.exit_text
-            lines = "".join(f"\n    {line}" for line in process.last_lines())
-            parts.append(f"node {node_id} {state}; {process.log_path}{lines}")
-        return "\n".join(parts)
+        chosen = node_ids or self.node_ids
+        return "\n".join(f"node {n} {self._processes[n].describe()}" for n in chosen)
 
     def command(self, node_id: int) -> list[str]:
         """Returns the command that starts a node."""

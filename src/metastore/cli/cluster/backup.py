@@ -9,7 +9,7 @@ import click
 import zmq
 
 from metastore.cli.addresses import find_endpoints, find_security, open_client
-from metastore.cli.exit_codes import ExitCode
+from metastore.cli.exit_codes import ExitCode, fail
 from metastore.cli.terminal.outputs import (
     STANDARD_OUTPUT,
     output_argument,
@@ -62,12 +62,12 @@ def backup(ctx: click.Context, file: Path, is_local: bool, patience_s: float, ou
             client.batch([ops.alarms()])  # a read that every client may do
     with output_path(file) as path:
         try:
-            facts = _from_the_first_that_can(ctx, path, patience_s, is_current=not is_local)
+            facts = _fetch_from_any_node(ctx, path, patience_s, is_current=not is_local)
         except OSError as error:
-            click.echo(f"metastore: {file}: {error.strerror or error}", err=True)
-            ctx.exit(ExitCode.INPUT_OUTPUT)
+            fail(f"{file}: {error.strerror or error}", ExitCode.INPUT_OUTPUT)
     if output != TABLE:
-        _write_facts(file, facts, output)
+        document = {"file": str(file)} | facts._asdict() | {"sha256": facts.sha256.hex()}
+        write_document(document, output, is_error=file == STANDARD_OUTPUT)
         return
     report(
         file,
@@ -76,12 +76,7 @@ def backup(ctx: click.Context, file: Path, is_local: bool, patience_s: float, ou
     )
 
 
-def _write_facts(file: Path, facts: BackupFacts, output: str) -> None:
-    document = {"file": str(file)} | facts._asdict() | {"sha256": facts.sha256.hex()}
-    write_document(document, output, is_error=file == STANDARD_OUTPUT)
-
-
-def _from_the_first_that_can(
+def _fetch_from_any_node(
     ctx: click.Context, file: Path, patience_s: float, *, is_current: bool
 ) -> BackupFacts:
     reasons = []

@@ -1,27 +1,26 @@
-"""`metastore check` compares the replicas, and shows what to do if a replica differs."""
+"""`metastore check` and `hash` compare the replicas, and `compact` deletes old revisions."""
 
 import time
-from dataclasses import asdict, dataclass
+from dataclasses import asdict
 from typing import Any
 
 import click
 
 from metastore.cli.addresses import given_timeout, open_client
-from metastore.cli.exit_codes import ExitCode
+from metastore.cli.exit_codes import ExitCode, fail, warn
 from metastore.cli.terminal.printing import (
     TABLE,
+    make_table,
+    number_option,
     output_option,
+    table_text,
     write_document,
     write_line,
-    write_table,
 )
 from metastore.client.errors import Compacted, RequestRefused, Unavailable
-from metastore.client.results import HashResult, ReplicaCheck, ReplicaState
+from metastore.client.results import ReplicaCheck
 from metastore.transport.addresses import address_for_client
-from metastore.transport.protocol.envelope import MemberAddresses
 from metastore.transport.protocol.schema import Alarm, Code
-
-_UNREADABLE = "its disk does not give its data back"
 
 
 @click.command()
@@ -64,25 +63,17 @@ def _print(found: ReplicaCheck) -> None:
         click.echo(f"node {replica.node_id}  {replica.verdict:<9}{digest}".rstrip())
     differing = [replica for replica in found.replicas if replica.verdict == "differs"]
     for replica in differing:
-        click.echo(f"metastore: {_advice(replica)}", err=True)
+        reason = "differs from the majority" if any(replica.digest) else "cannot read its data"
+        advice = "stop it, and start it with an empty data_dir"
+        warn(f"node {replica.node_id}: {reason}; it serves no clients any more: {advice}")
     if not differing and not found.is_alike:
-        click.echo(
-            "metastore: the replicas differ and no majority says which are right; writes are "
-            "refused until you have decided, replaced the wrong ones and run `metastore check "
-            "--disarm`, see docs/operations/members.md",
-            err=True,
+        warn(
+            "the replicas differ, and no majority has the same data; writes are "
+            "refused until you replace the wrong replicas and run `metastore check "
+            "--disarm`, see docs/operations/members.md"
         )
     elif not differing:
         click.echo(f"the replicas that answered have the same data as of index {found.index}")
-
-
-def _advice(replica: ReplicaState) -> str:
-    reason = "differs from the majority" if any(replica.digest) else _UNREADABLE
-    node_id = replica.node_id
-    return (
-        f"node {node_id}: {reason}; it serves no clients any more: stop it, and start it with an "
-        "empty data_dir"
-    )
 
 
 def _disarm(ctx: click.Context) -> None:
@@ -92,21 +83,14 @@ def _disarm(ctx: click.Context) -> None:
         name = Alarm(alarm).name if alarm in tuple(Alarm) else str(alarm)
         click.echo(f"the alarm {name} is cleared")
     for node_id in sorted({node_id for node_id, _ in found.fenced}):
-        click.echo(f"node {node_id} may serve clients again, until a check finds it to differ")
+        click.echo(
+            f"node {node_id} may serve clients again, unless the next check finds a difference"
+        )
     if not found.alarms and not found.fenced:
         click.echo("there is no alarm")
 
 
 RETRY_S = 0.05  # seconds to wait for a node that has not reached the revision yet
-
-
-@dataclass(frozen=True, slots=True)
-class Answer:
-    """The result of one node, or the reason why there is none."""
-
-    node: MemberAddresses
-    result: HashResult | None
-    trouble: str = ""
 
 
 @click.command()
@@ -125,13 +109,8 @@ def compact(ctx: click.Context, revision: int, physical: bool) -> None:
 
 
 @click.command("hash")
-@click.option(
-    "--rev",
-    "revision",
-    type=click.IntRange(min=0),
-    default=0,
-    metavar="REVISION",
-    help="The revision to compare.  [default: the newest]",
+@number_option(
+    "--rev", "revision", metavar="REVISION", help="The revision to compare.  [default: the newest]"
 )
 @output_option
 @click.pass_context
@@ -144,66 +123,44 @@ def hash_(ctx: click.Context, revision: int, output: str) -> None:
     Exits with 1 if two nodes differ, and with 3 if a node does not answer.
     """
     with open_client(ctx) as client:
-        nodes = [
-            node for node in client.admin.known_nodes() if node.client
-        ]  # a witness has no data
+        # A witness has no data, and no client socket.
+        nodes = [node for node in client.admin.known_nodes() if node.client]
         revision = revision or client.admin.hash().hash_revision
-    answers = [_ask(ctx, node, revision) for node in nodes]
+    rows = [_hash_of(ctx, n.node_id, address_for_client(n.client), revision) for n in nodes]
     if output == TABLE:
-        _print_table(answers)
+        columns = ("node", "hash", "compacted", "address")
+        fields = ("node_id", "hash", "compacted_revision", "address")
+        cells = [[row.get(field, "-") for field in fields] for row in rows]
+        click.echo(table_text(make_table(columns, cells, numbers=columns[:3])))
     else:
-        write_document({"revision": revision, "nodes": list(map(_fields, answers))}, output)
-    states = {(a.result.hash, a.result.compact_revision) for a in answers if a.result}
-    if len(states) > 1:
-        click.echo(f"metastore: the nodes differ at revision {revision}", err=True)
-        ctx.exit(ExitCode.FAILED)
-    silent = [answer for answer in answers if answer.result is None]
-    for answer in silent:
-        text = f"metastore: node {answer.node.node_id} was not compared: {answer.trouble}"
-        click.echo(text, err=True)
+        write_document({"revision": revision, "nodes": rows}, output)
+    if len({(row["hash"], row["compacted_revision"]) for row in rows if "hash" in row}) > 1:
+        fail(f"the nodes differ at revision {revision}")
+    silent = [row for row in rows if "problem" in row]
+    for row in silent:
+        warn(f"node {row['node_id']} was not compared: {row['problem']}")
     if silent:
         ctx.exit(ExitCode.UNAVAILABLE)
     if output == TABLE:
-        click.echo(f"all {len(answers)} nodes agree at revision {revision}")
+        click.echo(f"all {len(rows)} nodes agree at revision {revision}")
 
 
-def _ask(ctx: click.Context, node: MemberAddresses, revision: int) -> Answer:
-    """Asks a single node for its hash. Waits until the node has reached the revision."""
+def _hash_of(ctx: click.Context, node_id: int, address: str, revision: int) -> dict[str, Any]:
+    """Returns the row of one node, with its hash or a problem. Waits until the node has reached the
+    revision."""
+    row = {"node_id": node_id, "address": address}
     deadline = time.monotonic() + ctx.obj["timeout_s"]
-    with open_client(ctx, is_pinned=True, endpoint=address_for_client(node.client)) as client:
+    with open_client(ctx, is_pinned=True, endpoint=address) as client:
         while True:
             try:
-                return Answer(node, client.admin.hash(revision, level="local"))
+                found = client.admin.hash(revision, level="local")
+                compacted = max(0, found.compact_revision)
+                return row | {"hash": f"{found.hash:08x}", "compacted_revision": compacted}
             except Unavailable as error:
-                return Answer(node, None, str(error))
+                return row | {"problem": str(error)}
             except RequestRefused as error:
                 if error.code != Code.OUT_OF_RANGE or isinstance(error, Compacted):
                     raise
             if time.monotonic() >= deadline:
-                return Answer(node, None, f"it has not come to revision {revision}")
+                return row | {"problem": f"it has not reached revision {revision}"}
             time.sleep(RETRY_S)
-
-
-def _fields(answer: Answer) -> dict[str, Any]:
-    found = answer.result
-    fields = {"node_id": answer.node.node_id, "address": address_for_client(answer.node.client)}
-    if found is None:
-        return fields | {"problem": answer.trouble}
-    return fields | {
-        "hash": f"{found.hash:08x}",
-        "compacted_revision": max(0, found.compact_revision),
-    }
-
-
-def _print_table(answers: list[Answer]) -> None:
-    from rich.table import Table
-
-    table = Table(box=None, pad_edge=False)
-    for title in ("node", "hash", "compacted"):
-        table.add_column(title, justify="right", no_wrap=True)
-    table.add_column("address", no_wrap=True)
-    for answer in answers:
-        found = answer.result
-        cells = (f"{found.hash:08x}", str(max(0, found.compact_revision))) if found else ("-", "-")
-        table.add_row(str(answer.node.node_id), *cells, address_for_client(answer.node.client))
-    write_table(table)

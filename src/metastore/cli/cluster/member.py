@@ -1,6 +1,6 @@
 """`metastore member list`, `add`, `promote`, `remove`, `update`, and `transfer`.
 
-All commands can be repeated safely. member_text.py creates the output.
+All commands can be repeated safely.
 """
 
 import shlex
@@ -10,8 +10,16 @@ from dataclasses import asdict
 import click
 
 from metastore.cli.addresses import given_timeout, open_client, uses_keys
+from metastore.cli.exit_codes import warn
 from metastore.cli.keys import level_option
-from metastore.cli.terminal.printing import TABLE, output_option, write_document, write_table
+from metastore.cli.terminal.printing import (
+    TABLE,
+    UNCUT_WIDTH,
+    make_table,
+    output_option,
+    table_text,
+    write_document,
+)
 from metastore.client.arguments import Level
 from metastore.client.errors import MetastoreError
 from metastore.client.members import MemberRole
@@ -19,44 +27,31 @@ from metastore.client.results import Member
 from metastore.transport.protocol.member_ops import PRIORITY_MAX, MemberState, Role
 
 COLUMNS = ("node", "role", "state", "leads", "priority", "address", "name")
-_NUMBERS = ("node", "priority")
-TABLE_WIDTH = 1500  # too wide for a terminal, which then wraps the lines; addresses must not be cut
-OTHER_OPTIONS = "with the options that your nodes need, such as --engine"
-EXIT_REMOVED = 7  # the exit code of a node that was removed from the cluster
 
 
-def print_table(members: Iterable[Member]) -> None:
-    from rich.table import Table
-    from rich.text import Text
-
-    table = Table(box=None, pad_edge=False)
-    for title in COLUMNS:
-        table.add_column(title, justify="right" if title in _NUMBERS else "left", no_wrap=True)
-    for member in members:
-        leads = "leader" if member.is_leader else "-"
-        kind = (str(member.node_id), member.role, member.state, leads, str(member.priority))
-        table.add_row(*kind, Text(member.address or "-"), Text(member.name or "-"))
-    write_table(table, TABLE_WIDTH)
+def _row(member: Member) -> tuple[object, ...]:
+    standing = (member.role, member.state, "leader" if member.is_leader else "-", member.priority)
+    return (member.node_id, *standing, member.address or "-", member.name or "-")
 
 
-def remarks(members: Sequence[Member], cluster_id: int, has_keys: bool) -> Iterator[str]:
+def _next_steps(members: Sequence[Member], cluster_id: int, has_keys: bool) -> Iterator[str]:
     """Yields a line for each member that is not in its final state, with the next step."""
     for member in members:
         if member.state == MemberState.AWAITED:
-            line = serve_line(member, members, cluster_id, has_keys)
+            line = _serve_line(member, members, cluster_id, has_keys)
             yield (
-                f"node {member.node_id} has not come; start it with an empty data_dir, and "
-                f"{OTHER_OPTIONS}: {line}"
+                f"node {member.node_id} has not joined yet; start it with an empty data_dir, and "
+                f"with the options that your nodes need, such as --engine: {line}"
             )
         elif member.state == MemberState.JOINING:
-            yield f"node {member.node_id} catches up, and votes once it has; nothing is to be done"
+            yield f"node {member.node_id} is catching up, and will then become a voter"
         elif member.state == MemberState.LEAVING:
-            yield f"node {member.node_id} votes until the change under way is done; look again soon"
+            yield f"node {member.node_id} votes until the current membership change is complete"
     if members and not any(member.is_leader for member in members):
-        yield "the node asked knows of no leader; see `metastore status`"
+        yield "the queried node has no leader; see `metastore status`"
 
 
-def serve_line(member: Member, members: Sequence[Member], cluster_id: int, has_keys: bool) -> str:
+def _serve_line(member: Member, members: Sequence[Member], cluster_id: int, has_keys: bool) -> str:
     """Returns the command that starts an expected node. `has_keys` means that the cluster uses
     encryption."""
     endpoints = [
@@ -78,23 +73,9 @@ def serve_line(member: Member, members: Sequence[Member], cluster_id: int, has_k
     return shlex.join(arguments)
 
 
-def removed(node_ids: Sequence[int], members: Sequence[Member]) -> Iterator[str]:
-    names = ", ".join(map(str, node_ids))
-    yield f"removed: {names}; {voters(members)}"
-    yield (
-        f"a removed node that runs stops by itself, with exit code {EXIT_REMOVED}; its id never "
-        "comes back, and its data_dir can be deleted"
-    )
-
-
-def voters(members: Iterable[Member]) -> str:
+def _voters(members: Iterable[Member]) -> str:
     found = [str(m.node_id) for m in members if m.state == "member" and m.role != Role.LEARNER]
     return f"voters now: {', '.join(found) or 'none'}"
-
-
-def place_of(member: Member) -> str:
-    name = f" ({member.name})" if member.name else ""
-    return f"node {member.node_id}{name}: priority {member.priority}, address {member.address}"
 
 
 node_id_argument = click.argument("node_id", metavar="ID", type=click.IntRange(min=1))
@@ -132,9 +113,10 @@ def list_(ctx: click.Context, level: Level, output: str) -> None:
     if output != TABLE:
         write_document([asdict(member) | {"address": member.address} for member in found], output)
         return
-    print_table(found)
-    for line in remarks(found, cluster_id, uses_keys(ctx)):
-        click.echo(f"metastore: {line}", err=True)
+    table = make_table(COLUMNS, map(_row, found), numbers=("node", "priority"))
+    click.echo(table_text(table, UNCUT_WIDTH))
+    for line in _next_steps(found, cluster_id, uses_keys(ctx)):
+        warn(line)
 
 
 @member.command()
@@ -171,10 +153,10 @@ def add(ctx: click.Context, node_id: int, address: str, role: MemberRole, priori
         cluster_id = opened.admin.cluster_id
     added = _find(members, node_id)
     if added.state != MemberState.AWAITED:
-        click.echo(f"node {node_id} is here already, as a {added.role}")
+        click.echo(f"node {node_id} is already a {added.role}")
         return
-    click.echo(f"node {node_id} is awaited, as a {role}; start it with an empty data_dir:")
-    click.echo(serve_line(added, members, cluster_id, uses_keys(ctx)))
+    click.echo(f"node {node_id} was added as a {role}; start it with an empty data_dir:")
+    click.echo(_serve_line(added, members, cluster_id, uses_keys(ctx)))
 
 
 @member.command()
@@ -189,7 +171,7 @@ def promote(ctx: click.Context, node_id: int, force: bool) -> None:
     """
     with open_client(ctx) as client:
         members = client.admin.member_promote(node_id, force=force, timeout_s=given_timeout(ctx))
-    click.echo(f"node {node_id} votes; {voters(members)}")
+    click.echo(f"node {node_id} votes; {_voters(members)}")
 
 
 @member.command()
@@ -208,8 +190,8 @@ def remove(ctx: click.Context, node_ids: tuple[int, ...], force: bool) -> None:
     chosen = tuple(dict.fromkeys(node_ids))
     with open_client(ctx) as client:
         members = client.admin.member_remove(*chosen, force=force, timeout_s=given_timeout(ctx))
-    for line in removed(chosen, members):
-        click.echo(line)
+    click.echo(f"removed: {', '.join(map(str, chosen))}; {_voters(members)}")
+    click.echo("a removed node exits with code 7; its id cannot be used again; delete its data_dir")
 
 
 @member.command()
@@ -238,13 +220,10 @@ def update(ctx: click.Context, node_id: int, address: str | None, priority: int 
             node_id, address=address, priority=priority, timeout_s=limit_s
         )
     updated = _find(members, node_id)
-    click.echo(place_of(updated))
+    name = f" ({updated.name})" if updated.name else ""
+    click.echo(f"node {node_id}{name}: priority {updated.priority}, address {updated.address}")
     if address is not None:
-        click.echo(
-            f"metastore: start node {node_id} with this address from now on; it reports its own "
-            "again at every start",
-            err=True,
-        )
+        warn(f"start node {node_id} with this address from now on; otherwise its old one returns")
 
 
 @click.command()

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import click
 
-from metastore.cli.exit_codes import ExitCode
+from metastore.cli.exit_codes import fail
 from metastore.cli.terminal.outputs import output_argument, stream_or_none
 from metastore.transport.encryption.secret import (
     begin_rotation,
@@ -98,5 +98,4 @@ def _reporting_errors() -> Iterator[None]:
     try:
         yield
     except SecretFileInvalid as error:
-        click.echo(f"metastore: {error}", err=True)
-        click.get_current_context().exit(ExitCode.FAILED)
+        fail(error)

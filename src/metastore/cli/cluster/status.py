@@ -1,7 +1,7 @@
 """`metastore status` prints one row for each node of the cluster, and a verdict.
 
-The command uses the status sockets, which reply even without a leader. cluster_view.py requests the
-replies, also for `metastore doctor`.
+The command uses the status sockets, which reply even without a leader. `metastore doctor` shows the
+same view.
 """
 
 import sys
@@ -26,10 +26,11 @@ from metastore.cli.terminal.interrupts import until_interrupted, while_read
 from metastore.cli.terminal.printing import (
     TABLE,
     YAML,
+    make_table,
     output_option,
+    table_text,
     write_document,
-    write_item_now,
-    write_table,
+    write_item,
 )
 from metastore.client.cluster.status_client import ANSWER_S, REFUSED_S, ask_statuses
 from metastore.client.errors import Unavailable
@@ -129,14 +130,8 @@ if TYPE_CHECKING:
     from rich.table import Table
 
 INTERVAL_S = 2.0
-COLUMNS = (
-    ("node", "node_id"),
-    ("state", "state"),
-    ("term", "term"),
-    ("leader", "leader_id"),
-    ("applied", "applied"),
-    ("commit", "commit"),
-)
+COLUMNS = ("node", "state", "term", "leader", "applied", "commit", "role", "address")
+FIELDS = ("node_id", "state", "term", "leader_id", "applied", "commit")
 
 
 @click.command()
@@ -182,7 +177,7 @@ def status(ctx: click.Context, output: str, is_live: bool, interval_s: float) ->
                 _print(view, output)
                 click.echo()
             else:
-                write_item_now({"time": view.time.isoformat(timespec="seconds"), **_document(view)})
+                write_item({"time": view.time.isoformat(timespec="seconds"), **_document(view)})
 
 
 def _views(ctx: click.Context, interval_s: float) -> Iterator[ClusterView]:
@@ -211,7 +206,7 @@ def _print(view: ClusterView, output: str) -> None:
         write_document(_document(view), output)
         return
     if view.addresses:
-        write_table(_table(view))
+        click.echo(table_text(_table(view)))
     click.echo("\n".join(view.verdict.lines()))
 
 
@@ -225,25 +220,18 @@ def _document(view: ClusterView) -> dict[str, Any]:
 
 
 def _table(view: ClusterView) -> "Table":
-    from rich.table import Table
-    from rich.text import Text
-
-    table = Table(box=None, pad_edge=False)
-    for title, _ in COLUMNS:
-        table.add_column(title, justify="left" if title == "state" else "right", no_wrap=True)
-    table.add_column("role", no_wrap=True)
-    table.add_column("address", no_wrap=True)
+    rows = []
     members = _members(view.answers.values())
     for node_id, socket in sorted(view.addresses.items()):
         answer = view.answers[node_id]
         if "error" in answer:
             answer = {"node_id": node_id, "state": str(answer["error"].get("code", "error"))}
-        cells = (str(answer.get(field, "-")) for _, field in COLUMNS)
+        cells = (answer.get(field, "-") for field in FIELDS)
         member = members.get(node_id, {})
         # A restored member has no address until it registers. Its status socket may be known.
         address = NodeAddress(*(str(member.get(name)) for name in NodeAddress._fields))
-        table.add_row(*cells, str(member.get("role", "-")), Text(str(address) or socket))
-    return table
+        rows.append((*cells, member.get("role", "-"), str(address) or socket))
+    return make_table(COLUMNS, rows, numbers=("node", "term", "leader", "applied", "commit"))
 
 
 def _members(answers: Iterable[dict[str, Any]]) -> dict[int, dict[str, Any]]:

@@ -11,11 +11,16 @@ import click
 import zmq
 
 from metastore.cli.addresses import find_endpoints, find_security, open_client
-from metastore.cli.terminal.printing import TABLE, output_option, write_document, write_table
+from metastore.cli.terminal.printing import (
+    TABLE,
+    make_table,
+    output_option,
+    table_text,
+    write_document,
+)
 from metastore.client.client import Client
 from metastore.client.cluster.status_client import ANSWER_S, ask_statuses
 from metastore.client.errors import MetastoreError
-from metastore.client.tokens import TokenInfo
 from metastore.transport.addresses import address_for_client
 from metastore.transport.encryption.curve_keys import new_keys
 from metastore.transport.encryption.secret import fingerprint_of
@@ -112,10 +117,11 @@ def list_(ctx: click.Context, output: str) -> None:
     """
     with open_client(ctx) as client:
         found = client.admin.tokens()
+    rows = [(t.user, t.id, [*map(str, t.read)], [*map(str, t.write)]) for t in found]
     if output == TABLE:
-        _print_table(found)
+        cells = [(*row[:2], *(" ".join(keys) or "-" for keys in row[2:])) for row in rows]
+        click.echo(table_text(make_table(_COLUMNS, cells, wraps=True)))
         return
-    rows = ((t.user, t.id, [*map(str, t.read)], [*map(str, t.write)]) for t in found)
     write_document([dict(zip(_COLUMNS, row, strict=True)) for row in rows], output)
 
 
@@ -134,14 +140,3 @@ def revoke(ctx: click.Context, name: str, token_id: int | None) -> None:
     with open_client(ctx) as client:
         for revoked in client.admin.token_revoke(name, token_id):
             click.echo(f"revoked token {revoked.id} of {revoked.user}")
-
-
-def _print_table(tokens: Iterable[TokenInfo]) -> None:
-    from rich.table import Table
-    from rich.text import Text
-
-    table = Table(*_COLUMNS, box=None, pad_edge=False)
-    for found in tokens:
-        allowed = (" ".join(map(str, keys)) or "-" for keys in (found.read, found.write))
-        table.add_row(*map(Text, (found.user, str(found.id), *allowed)))
-    write_table(table)

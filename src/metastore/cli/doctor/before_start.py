@@ -71,7 +71,7 @@ def check_reachable(settings: Settings) -> Iterator[Finding]:
         if this_machine.resolve(host) and not this_machine.has_address(host):
             yield Finding(
                 NOTE,
-                f"this node advertises {host}, which is no address of this machine",
+                f"this node advertises {host}, which is not an address of this machine",
                 "this is right only if that address is forwarded to this machine",
             )
 

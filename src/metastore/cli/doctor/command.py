@@ -1,9 +1,8 @@
-"""The command `metastore doctor`."""
+"""The command `metastore doctor`. Checks that need the node are imported only when they run."""
 
 import os
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from datetime import UTC, datetime
 from pathlib import Path
 
 import click
@@ -13,43 +12,8 @@ from metastore.cli.serve import settings
 from metastore.cli.terminal.forwarding import ForwardingCommand, forwarded_argument
 from metastore.cli.terminal.printing import TABLE, output_option, write_document
 from metastore.client.cluster.certificates import served_ends
-from metastore.health.findings import WARNING, Finding, duration
+from metastore.health.findings import Finding
 from metastore.health.verdict import Verdict, judge
-
-
-def check_settings(arguments: Sequence[str]) -> Iterator[Finding]:
-    """Checks the settings of a node, which are given as for `metastore serve`."""
-    from metastore.cli.doctor.before_start import check_start
-
-    return check_start(arguments, os.environ)
-
-
-def check_data_directory(path: Path) -> Iterator[Finding]:
-    from metastore.cli.doctor.data_directory import check_directory
-
-    return check_directory(path)
-
-
-def check_backups(folder: Path, age_s_max: float) -> Iterator[Finding]:
-    """Yields a finding if the newest backup in the folder is too old, or if there is none."""
-    from metastore.cli.doctor.backup_folder import newest_backup_or_none
-
-    try:
-        newest = newest_backup_or_none(folder)
-    except OSError as error:
-        text = f"the folder {folder} cannot be read: {error.strerror}"
-        yield Finding(WARNING, text, "run the command as a user who may read it")
-        return
-    if newest is None:
-        text, advice = f"there is no backup in {folder}", "make one with `metastore backup FILE`"
-        yield Finding(WARNING, text, advice)
-        return
-    age_s = (datetime.now(UTC) - newest.time).total_seconds()
-    if age_s > age_s_max:
-        text = f"the newest backup, {newest.path}, is {duration(age_s)} old"
-        advice = "run `metastore backup FILE`, and check the job that makes the backups"
-        yield Finding(WARNING, text, advice)
-
 
 HOUR_S = 3600
 
@@ -101,11 +65,17 @@ def doctor(
     if not arguments:
         subject, found = _check_cluster(ctx)
     elif len(arguments) == 1 and not arguments[0].startswith("-"):
+        from metastore.cli.doctor.data_directory import check_directory
+
         subject = arguments[0]
-        found = [*check_data_directory(Path(subject))]
+        found = [*check_directory(Path(subject))]
     else:
-        subject, found = "the settings of the node", [*check_settings(arguments)]
+        from metastore.cli.doctor.before_start import check_start
+
+        subject, found = "the settings of the node", [*check_start(arguments, os.environ)]
     if backups is not None:
+        from metastore.cli.doctor.data_directory import check_backups
+
         found += check_backups(backups, backup_hours * HOUR_S)
     verdict = Verdict.of(found)
     if output == TABLE:

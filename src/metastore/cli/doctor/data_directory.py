@@ -1,10 +1,15 @@
-"""Checks the data directory of a stopped node quickly, with the code of `metastore verify`."""
+"""Checks the data directory of a stopped node, and a folder of backups, quickly."""
 
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from metastore.health.findings import ERROR, NOTE, Finding
+from metastore.engines.contract import StorageDamaged
+from metastore.engines.snapshots.snapshot_format import SnapshotReader
+from metastore.health.findings import ERROR, NOTE, WARNING, Finding, duration
+from metastore.node.offline.contents.read_only_files import ReadingFiles
 from metastore.node.offline.directory import NOT_READ, identity_of, text_of
+from metastore.node.offline.etcd.snapshot_file import is_etcd_snapshot
 from metastore.node.offline.verify import Integrity, verify_directory
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.identity import IDENTITY_FILE, DataDirectoryForeign, DataDirectoryLocked
@@ -61,3 +66,33 @@ def _check_owner(path: Path, settings: Settings) -> Iterator[Finding]:
 
 def _no_progress(_: str, __: int, ___: int) -> None:
     pass
+
+
+def check_backups(folder: Path, age_s_max: float) -> Iterator[Finding]:
+    """Yields a finding if the newest backup in the folder is too old, or if there is none. Reads
+    only the beginning of a file; `metastore verify` reads all of it."""
+    try:
+        files = [(path.stat().st_mtime, path) for path in folder.iterdir() if path.is_file()]
+    except OSError as error:
+        text = f"the folder {folder} cannot be read: {error.strerror}"
+        yield Finding(WARNING, text, "run the command as a user who may read it")
+        return
+    for changed_s, path in sorted(files, reverse=True):
+        if _is_backup(path):
+            if (age_s := time.time() - changed_s) > age_s_max:
+                text = f"the newest backup, {path}, is {duration(age_s)} old"
+                advice = "run `metastore backup FILE`, and check the job that makes the backups"
+                yield Finding(WARNING, text, advice)
+            return
+    text = f"there is no backup in {folder}"
+    yield Finding(WARNING, text, "make one with `metastore backup FILE`")
+
+
+def _is_backup(path: Path) -> bool:
+    try:
+        if is_etcd_snapshot(path):
+            return True
+        with SnapshotReader(path, ReadingFiles(_no_progress)):
+            return True
+    except (StorageDamaged, OSError):
+        return False

@@ -5,5 +5,5 @@ folders    chooses the folder and the layout of a cluster
 layout     the nodes with their addresses and folders, and the file cluster.json
 session    starts the nodes, waits until they serve clients, and stops them
 processes  the node processes
-status     requests the status of nodes over REQ sockets
+status     whether the nodes agree on a leader, and their table
 """

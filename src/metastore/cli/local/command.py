@@ -7,8 +7,8 @@ from pathlib import Path
 
 import click
 
-from metastore.cli.exit_codes import ExitCode
-from metastore.cli.local import folders, processes, status
+from metastore.cli.exit_codes import ExitCode, fail
+from metastore.cli.local import folders, processes
 from metastore.cli.local.layout import NODES_MAX, ClusterLayout, LayoutFailed
 from metastore.cli.local.session import (
     Interrupted,
@@ -19,7 +19,6 @@ from metastore.cli.local.session import (
     start_command,
     tool,
 )
-from metastore.cli.local.status import Answer
 from metastore.transport.errors import SecretFileInvalid
 
 
@@ -81,109 +80,75 @@ def local(
         raise click.UsageError("use only one of --detach, --stop and --start")
     try:
         if stop:
-            code = _stop_detached(data_dir)
+            _stop_detached(*folders.find_detached(data_dir))
         elif start is not None:
-            code = _start_one(data_dir, start)
+            _start_one(Session(*folders.find_detached(data_dir)), start)
         else:
             directory = data_dir or folders.temporary()
             layout = folders.prepare(
                 directory, nodes, engine, base_port, with_secret=secret, with_etcd=etcd
             )
-            code = _launch(Session(directory, layout), keep=data_dir is not None, detach=detach)
+            _launch(Session(directory, layout), keep=data_dir is not None, detach=detach)
     except (LayoutFailed, SecretFileInvalid) as failure:
-        code = _failed(failure, ExitCode.USAGE)
-    click.get_current_context().exit(code)
+        fail(failure, ExitCode.USAGE)
+    except LaunchFailed as failure:
+        fail(failure)
 
 
-def _failed(failure: object, code: ExitCode = ExitCode.FAILED) -> ExitCode:
-    click.echo(f"metastore: {failure}", err=True)
-    return code
-
-
-def _launch(session: Session, *, keep: bool, detach: bool) -> ExitCode:
+def _launch(session: Session, *, keep: bool, detach: bool) -> None:
     directory = session.directory
     interrupt_on_signals()
-    is_detached = False
+    is_detached = must_delete = False
     try:
-        click.echo(f"Starting {len(session.laid.nodes)} nodes in {directory} ...")
-        session.start(session.laid.nodes)
-        answers = session.wait_for_leader()
-        session.wait_for_gateways()
+        click.echo(f"Starting {len(session.layout.nodes)} nodes in {directory} ...")
+        session.start(session.layout.nodes)
+        table = session.wait_until_served()
         is_detached = detach
-        _show(session, answers)
+        click.echo(f"\n{table}\n\n{_next_steps(directory, session.layout)}")
         if detach:
             click.echo(f"\nStart a killed node again: {start_command(directory, 'NODE_ID')}")
             click.echo(f"Stop the cluster: {tool()} local --data-dir {directory} --stop")
-            return ExitCode.OK
+            return
         data = "keeps the data" if keep else "deletes the data; --data-dir DIR keeps it"
         click.echo(f"\nCtrl-C stops everything and {data}.")
         session.watch()
-        keep = True
-        return _failed("no node is left")
+        fail("no node is left")
     except Interrupted:
+        is_detached, must_delete = False, not keep
         click.echo("\nStopping ...")
-        _stop_session(session, keep=keep)
-        return ExitCode.OK
     except LaunchFailed as failure:
-        _failed(f"{failure}\nThe files stay in {directory}")
-        _stop_session(session, keep=True)
-        return ExitCode.FAILED
-    except BaseException:
+        fail(f"{failure}\nThe files stay in {directory}")
+    finally:
         # With `--detach | head -3`, the reader of the output has gone, but the cluster must run.
         if not is_detached:
-            _stop_session(session, keep=True)
-        raise
+            ignore_signals()
+            _report_killed(session.stop())
+        if must_delete:
+            shutil.rmtree(directory, ignore_errors=True)
 
 
-def _stop_session(session: Session, *, keep: bool) -> None:
-    ignore_signals()
-    _report_stopped(session.stop())
-    if not keep:
-        shutil.rmtree(session.directory, ignore_errors=True)
-
-
-def _stop_detached(data_dir: Path | None) -> ExitCode:
-    directory, layout = folders.find_detached(data_dir)
+def _stop_detached(directory: Path, layout: ClusterLayout) -> None:
     running = [node for node in layout.nodes if processes.is_running(node)]
-    _report_stopped(processes.stop(running))
+    _report_killed(processes.stop(running))
     click.echo(
         f"Stopped {len(running)} of {len(layout.nodes)} nodes; the files stay in {directory}"
     )
-    return ExitCode.OK
 
 
-def _report_stopped(killed: Sequence[int]) -> None:
-    for node_id in killed:
+def _report_killed(node_ids: Sequence[int]) -> None:
+    for node_id in node_ids:
         click.echo(f"node {node_id} did not stop on SIGTERM and was killed", err=True)
 
 
-def _start_one(data_dir: Path | None, node_id: int) -> ExitCode:
-    directory, layout = folders.find_detached(data_dir)
-    node = layout.node(node_id)
+def _start_one(session: Session, node_id: int) -> None:
+    """Starts a node. It keeps running without a leader, because the next started node can complete
+    the majority."""
+    node = session.layout.node(node_id)
     if processes.is_running(node):
-        return _failed(f"node {node.node_id} runs already (pid {node.pid})")
-    session = Session(directory, layout)
+        fail(f"node {node_id} is already running (pid {node.pid})")
     session.start([node])
-    try:
-        answers = session.wait_for_leader()
-        session.wait_for_gateways()
-    except LaunchFailed as failure:
-        # The node keeps running if it can. Without a majority there is no leader yet, and the next
-        # started node can complete the majority.
-        return _failed(failure)
-    _show(session, answers)
-    return ExitCode.OK
-
-
-def _show(session: Session, answers: Sequence[Answer]) -> None:
-    layout = session.laid
-    by_status = {node.status: node for node in layout.nodes}
-    nodes = [by_status[answer.endpoint] for answer in answers]
-    extra = {"pid": [str(node.pid) for node in nodes]}
-    if nodes and nodes[0].etcd:
-        extra["etcd endpoint"] = [node.etcd for node in nodes]
-    click.echo(f"\n{status.status_table(answers, [node.address for node in nodes], extra)}\n")
-    click.echo(_next_steps(session.directory, layout))
+    table = session.wait_until_served()
+    click.echo(f"\n{table}\n\n{_next_steps(session.directory, session.layout)}")
 
 
 def _next_steps(directory: Path, layout: ClusterLayout) -> str:

@@ -67,7 +67,7 @@ def _reuse(
     running = [str(node.node_id) for node in kept.nodes if is_running(node)]
     if running:
         raise LayoutFailed(
-            f"the cluster in {directory} runs already (nodes {', '.join(running)}); "
+            f"the cluster in {directory} is already running (nodes {', '.join(running)}); "
             f"start a killed node with --start NODE_ID, or stop the cluster with --stop, and give "
             f"--data-dir {directory}"
         )

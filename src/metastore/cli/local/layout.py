@@ -11,8 +11,7 @@ import json
 import os
 import secrets
 import socket
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
@@ -61,10 +60,6 @@ class ClusterLayout:
                 return node
         node_ids = ", ".join(str(node.node_id) for node in self.nodes)
         raise LayoutFailed(f"there is no node {node_id}; this cluster has {node_ids}")
-
-    def with_pid(self, node_id: int, pid: int) -> "ClusterLayout":
-        nodes = [replace(n, pid=pid) if n.node_id == node_id else n for n in self.nodes]
-        return replace(self, nodes=nodes)
 
 
 def plan(directory: Path, count: int, engine: str, ports: Sequence[int]) -> ClusterLayout:
@@ -162,15 +157,11 @@ def random_ports(count: int, free: Callable[[int], bool] = is_free) -> list[int]
     raise LayoutFailed(f"found no {count} free ports between {_PORT_LOW} and {_PORT_HIGH}")
 
 
-def layout_path(directory: Path) -> Path:
-    return directory / "cluster.json"
-
-
 def read(directory: Path) -> ClusterLayout | None:
     """Returns the layout stored in this folder, or None if there is no cluster. Raises LayoutFailed
     if cluster.json is invalid.
     """
-    path = layout_path(directory)
+    path = directory / "cluster.json"
     try:
         document = json.loads(path.read_text())
         nodes = [NodeLayout(**node) for node in document["nodes"]]
@@ -179,11 +170,11 @@ def read(directory: Path) -> ClusterLayout | None:
     except FileNotFoundError:
         return None
     except (OSError, ValueError, TypeError, KeyError) as error:
-        raise LayoutFailed(f"{path} is not this script's cluster.json: {error!r}") from None
+        raise LayoutFailed(f"{path} is not the file of a local cluster: {error!r}") from None
 
 
 def write(directory: Path, layout: ClusterLayout) -> None:
-    path = layout_path(directory)
+    path = directory / "cluster.json"
     temporary = path.with_name(f".cluster.json.{os.getpid()}")
     document = asdict(layout)
     for node in document["nodes"]:
@@ -198,33 +189,15 @@ def write(directory: Path, layout: ClusterLayout) -> None:
     temporary.rename(path)
 
 
-def record_pids(directory: Path, pids: Iterable[tuple[int, int]]) -> ClusterLayout:
-    """Writes (node id, pid) pairs to cluster.json. A lock makes this safe if another --start
-    runs."""
-    with _locked(directory):
+def update(directory: Path, pids: Mapping[int, int], removed_id: int = 0) -> ClusterLayout:
+    """Writes process ids, by node id, to cluster.json, and deletes the node `removed_id` from it.
+    A lock makes this safe if another --start runs."""
+    with (directory / ".cluster.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
         layout = read(directory)
         if layout is None:
-            raise LayoutFailed(f"{layout_path(directory)} is gone")
-        for node_id, pid in pids:
-            layout = layout.with_pid(node_id, pid)
+            raise LayoutFailed(f"{directory}/cluster.json was deleted")
+        nodes = [replace(node, pid=pids.get(node.node_id, node.pid)) for node in layout.nodes]
+        layout = replace(layout, nodes=[node for node in nodes if node.node_id != removed_id])
         write(directory, layout)
         return layout
-
-
-def forget(directory: Path, node_ids: Collection[int]) -> ClusterLayout:
-    """Deletes nodes that were removed from the cluster from cluster.json."""
-    with _locked(directory):
-        layout = read(directory)
-        if layout is None:
-            raise LayoutFailed(f"{layout_path(directory)} is gone")
-        left = [node for node in layout.nodes if node.node_id not in node_ids]
-        layout = replace(layout, nodes=left)
-        write(directory, layout)
-        return layout
-
-
-@contextmanager
-def _locked(directory: Path) -> Iterator[None]:
-    with (directory / ".cluster.lock").open("w") as file:
-        fcntl.flock(file, fcntl.LOCK_EX)
-        yield

@@ -1,4 +1,4 @@
-"""Starts, identifies and stops the node processes of a local cluster, and describes their exit.
+"""Starts, identifies and stops node processes. The testing kit starts its nodes in the same way.
 
 A process id from cluster.json is used only if the process has the command line of that node. After
 a reboot or a long time, another process may have the same id.
@@ -9,12 +9,14 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 import psutil
 
+from metastore.base.private_files import opener
 from metastore.cli.local.layout import ClusterLayout, NodeLayout
 
 STOP_SECONDS = 5.0  # between SIGTERM and SIGKILL; a node should exit within two
@@ -23,7 +25,43 @@ _LOG_LINES_SHOWN = 15
 _LOG_TAIL_BYTES = 64 * 1024
 
 
-def command(layout: ClusterLayout, node: NodeLayout, extra: Sequence[str] = ()) -> list[str]:
+class LoggedProcess(subprocess.Popen[bytes]):
+    """A process whose output is appended to a file. `options` are those of Popen.
+
+    It has its own session, so Ctrl-C reaches only the parent, which stops its nodes in order. A
+    detached node keeps running when the terminal is closed.
+    """
+
+    def __init__(self, command: Sequence[str], log_path: Path, **options: Any) -> None:
+        self.log_path = log_path
+        with open(log_path, "ab", opener=opener) as log:
+            self.log_start = log.tell()
+            streams = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
+            options = {**streams, "start_new_session": True, **options}
+            super().__init__(command, **options)
+
+    @property
+    def state(self) -> str:
+        """Whether the process runs or how it ended, as text that follows its name."""
+        code = self.poll()
+        if code is None:
+            return f"runs as process {self.pid}"
+        if code < 0:
+            return f"was ended by signal {-code} ({signal.strsignal(-code)})"
+        return f"ended with exit code {code}"
+
+    def describe(self) -> str:
+        """Returns the state and the last lines of the log."""
+        try:
+            with self.log_path.open("rb") as file:
+                file.seek(max(0, file.seek(0, os.SEEK_END) - _LOG_TAIL_BYTES))
+                lines = file.read().decode(errors="replace").splitlines()[-_LOG_LINES_SHOWN:]
+        except OSError as error:
+            lines = [f"(no log: {error})"]
+        return "\n    ".join([f"{self.state}; the end of {self.log_path}:", *lines])
+
+
+def command(layout: ClusterLayout, node: NodeLayout) -> list[str]:
     members = ",".join(f"{member.node_id}={member.address}" for member in layout.nodes)
     return [
         *(sys.executable, "-m", "metastore.node"),
@@ -34,36 +72,13 @@ def command(layout: ClusterLayout, node: NodeLayout, extra: Sequence[str] = ()) 
         *(("--etcd", node.etcd, "--etcd-advertise", node.etcd) if node.etcd else ()),
         *("--members", members),
         *(("--secret-file", layout.secret_file) if layout.secret_file else ()),
-        *extra,
     ]
 
 
-def start(
-    layout: ClusterLayout, node: NodeLayout, extra: Sequence[str] = ()
-) -> subprocess.Popen[bytes]:
-    """Starts a node in its own session and appends its output to its log.
-
-    Ctrl-C therefore reaches only the launcher, which stops the nodes in order. A detached node
-    keeps running when the terminal is closed.
-    """
-    with Path(node.log).open("ab") as log:
-        return subprocess.Popen(
-            command(layout, node, extra),
-            stdin=subprocess.DEVNULL,
-            stdout=log,
-            stderr=subprocess.STDOUT,
-            start_new_session=True,
-            env=environment(os.environ),
-        )
-
-
-def environment(environ: Mapping[str, str]) -> dict[str, str]:
-    """Returns the environment without the METASTORE_PYTHON variables, which are only for the
-    scripts. A node refuses unknown METASTORE_ variables. Variables that are settings do reach the
-    node.
-    """
-    prefix = "METASTORE_PYTHON"
-    return {name: value for name, value in environ.items() if not name.startswith(prefix)}
+def start(layout: ClusterLayout, node: NodeLayout, extra: Sequence[str] = ()) -> LoggedProcess:
+    # These variables are only for the scripts. Those that are settings do reach the node.
+    variables = {k: v for k, v in os.environ.items() if not k.startswith("METASTORE_PYTHON")}
+    return LoggedProcess([*command(layout, node), *extra], Path(node.log), env=variables)
 
 
 def is_running(node: NodeLayout) -> bool:
@@ -88,40 +103,16 @@ def stop(
     the ids of the nodes that had to be killed.
     """
     left = [node for node in nodes if running(node)]
-    for node in left:
-        _signal(node.pid, signal.SIGTERM)
+    _signal(left, signal.SIGTERM)
     deadline = time.monotonic() + STOP_SECONDS
     while left and time.monotonic() < deadline:
         time.sleep(_POLL_SECONDS)
         left = [node for node in left if running(node)]
-    for node in left:
-        _signal(node.pid, signal.SIGKILL)
+    _signal(left, signal.SIGKILL)
     return [node.node_id for node in left]
 
 
-def _signal(pid: int, number: signal.Signals) -> None:
-    # The process may exit between the check and the signal.
-    with suppress(ProcessLookupError):
-        os.kill(pid, number)
-
-
-def log_tail(path: Path, lines: int = _LOG_LINES_SHOWN) -> str:
-    try:
-        with path.open("rb") as file:
-            file.seek(0, os.SEEK_END)
-            file.seek(max(0, file.tell() - _LOG_TAIL_BYTES))
-            text = file.read().decode(errors="replace")
-    except OSError as error:
-        return f"  (no log: {error})"
-    return "\n".join("  " + line for line in text.splitlines()[-lines:]) or "  (the log is empty)"
-
-
-def obituary(node: NodeLayout, returncode: int | None) -> str:
-    """Describes the exit of a node for a person: how it ended, and the last lines of its log."""
-    if returncode is None:
-        ending = "is gone"
-    elif returncode < 0:
-        ending = f"was killed by {signal.Signals(-returncode).name}"
-    else:
-        ending = f"ended with exit code {returncode}"
-    return f"node {node.node_id} {ending}; the end of {node.log}:\n{log_tail(Path(node.log))}"
+def _signal(nodes: Sequence[NodeLayout], number: signal.Signals) -> None:
+    for node in nodes:
+        with suppress(ProcessLookupError):  # it has exited since the check
+            os.kill(node.pid, number)

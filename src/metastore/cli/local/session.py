@@ -7,13 +7,14 @@ in cluster.json. The session stops those nodes together with its own.
 
 import shutil
 import signal
-import subprocess
 import sys
 import time
 from collections.abc import Collection, Sequence
+from dataclasses import replace
 from http.client import HTTPException
 from pathlib import Path
 from types import FrameType
+from typing import Any
 from urllib.request import urlopen
 
 import click
@@ -29,8 +30,6 @@ _POLL_SECONDS = 0.1
 _ASK_SECONDS = 0.5
 _ANSWER_SECONDS = 5.0
 
-Child = subprocess.Popen[bytes]
-
 
 def _lists(node: NodeLayout, urls: Collection[str], security: ClientSecurity | None) -> bool:
     """Returns whether the gateway answers, and the member list of its node contains all `urls`."""
@@ -39,7 +38,7 @@ def _lists(node: NodeLayout, urls: Collection[str], security: ClientSecurity | N
     except (OSError, HTTPException):
         return False
     (answer,) = status.ask_all([node.status], "status", _ANSWER_SECONDS, security)
-    return set(urls) <= {member["client_urls"] for member in answer.status.get("members", ())}
+    return set(urls) <= {member["client_urls"] for member in answer.get("members", ())}
 
 
 class LaunchFailed(Exception):
@@ -67,99 +66,75 @@ def ignore_signals() -> None:
 class Session:
     def __init__(self, directory: Path, layout: ClusterLayout) -> None:
         self.directory = directory
-        self.laid = layout
-        self.children: dict[int, Child] = {}
+        self.layout = layout
+        self.children: dict[int, processes.LoggedProcess] = {}
 
     def start(self, nodes: Sequence[NodeLayout]) -> None:
         """Starts these nodes and writes their process ids to cluster.json."""
         for node in nodes:
-            self.children[node.node_id] = processes.start(self.laid, node)
-        pids = [(node_id, child.pid) for node_id, child in self.children.items()]
-        self.laid = layouts.record_pids(self.directory, pids)
+            self.children[node.node_id] = processes.start(self.layout, node)
+        pids = {node_id: child.pid for node_id, child in self.children.items()}
+        self.layout = layouts.update(self.directory, pids)
 
-    def wait_for_leader(self, seconds: float = LEADER_SECONDS_MAX) -> Sequence[status.Answer]:
-        """Waits until all running nodes report the same leader, and returns their status.
+    def wait_until_served(self, seconds: float = LEADER_SECONDS_MAX) -> str:
+        """Waits for a leader and for the gateways, and returns a table of the running nodes.
 
-        Raises LaunchFailed if a node of this session exits or no leader is found within `seconds`.
+        Raises LaunchFailed if a node of this session exits, or if a wait takes `seconds`.
         """
+        security = read_security(self.layout.secret_file)
+        table = self._wait_for_leader(seconds, security)
         deadline = time.monotonic() + seconds
-        security = read_security(self.laid.secret_file)
+        gateways = [node for node in map(self.layout.node, self.children) if node.etcd]
+        for node in gateways:
+            while not _lists(node, [one.etcd for one in gateways], security):
+                if time.monotonic() >= deadline:
+                    process = self.children[node.node_id].describe()
+                    raise LaunchFailed(f"{node.etcd} is not served; its node {process}")
+                time.sleep(_POLL_SECONDS)
+        return table
+
+    def _wait_for_leader(self, seconds: float, security: ClientSecurity | None) -> str:
+        deadline = time.monotonic() + seconds
         while True:
-            dead = self._leave_out_removed(self.buried())
-            if dead:
-                raise LaunchFailed("\n".join(processes.obituary(*entry) for entry in dead))
+            self._check_exits()
             running = [
                 # The command line of a new process can still be empty, so is_running fails for it.
                 node
-                for node in self.laid.nodes
+                for node in self.layout.nodes
                 if node.node_id in self.children or processes.is_running(node)
             ]
-            answers = status.ask_all(
-                [node.status for node in running], timeout=_ASK_SECONDS, security=security
-            )
-            if len(running) > len(self.laid.nodes) // 2 and status.agreed_leader(answers):
-                return answers
+            sockets = [node.status for node in running]
+            replies = status.ask_all(sockets, timeout_s=_ASK_SECONDS, security=security)
+            if len(running) > len(self.layout.nodes) // 2 and status.agreed_leader(replies):
+                return _table(running, replies)
             if time.monotonic() >= deadline:
-                raise LaunchFailed(self._no_leader(answers, seconds))
+                text = f"the nodes agreed on no leader within {seconds:.0f} s"
+                raise LaunchFailed(f"{text}\n{_table(running, replies)}\n{_logs(self.children)}")
             time.sleep(_POLL_SECONDS)
 
-    def wait_for_gateways(self, seconds: float = LEADER_SECONDS_MAX) -> None:
-        """Waits until the gateways of this session's nodes answer and each one lists all of them.
+    def _check_exits(self) -> None:
+        """Raises LaunchFailed if a node has exited, unless it was removed from the cluster."""
+        ended = self._take_ended()
+        for node_id in [n for n, child in ended.items() if child.returncode == REMOVED]:
+            del ended[node_id]
+            self.layout = layouts.update(self.directory, {}, removed_id=node_id)
+            click.echo(f"Removed from the cluster, and left out from now on: node {node_id}")
+        if ended:
+            raise LaunchFailed(_logs(ended))
 
-        Raises LaunchFailed if that takes longer than `seconds`.
-        """
-        deadline = time.monotonic() + seconds
-        gateways = [node for node in self.laid.nodes if node.etcd and node.node_id in self.children]
-        urls = [node.etcd for node in gateways]
-        for node in gateways:
-            while not _lists(node, urls, read_security(self.laid.secret_file)):
-                if time.monotonic() >= deadline:
-                    log = processes.log_tail(Path(node.log))
-                    raise LaunchFailed(f"{node.etcd} is not served; the end of {node.log}:\n{log}")
-                time.sleep(_POLL_SECONDS)
-
-    def _no_leader(self, answers: Sequence[status.Answer], seconds: float) -> str:
-        logs = "\n".join(
-            f"the end of {node.log}:\n{processes.log_tail(Path(node.log))}"
-            for node in self.laid.nodes
-            if node.node_id in self.children
-        )
-        addresses = {node.status: node.address for node in self.laid.nodes}
-        table = status.status_table(answers, [addresses[answer.endpoint] for answer in answers])
-        return f"the nodes agreed on no leader within {seconds:.0f} s\n{table}\n{logs}"
-
-    def _leave_out_removed(
-        self, dead: list[tuple[NodeLayout, int]]
-    ) -> list[tuple[NodeLayout, int]]:
-        """Returns the exited nodes except those that were removed from the cluster. Deletes the
-        removed nodes from cluster.json.
-        """
-        removed = [node.node_id for node, code in dead if code == REMOVED]
-        if removed:
-            self.laid = layouts.forget(self.directory, removed)
-            names = ", ".join(map(str, removed))
-            click.echo(f"Removed from the cluster, and left out from now on: node {names}")
-        return [entry for entry in dead if entry[1] != REMOVED]
-
-    def buried(self) -> list[tuple[NodeLayout, int]]:
-        """Returns the nodes that exited since the last call, with their exit codes."""
-        ended = [
-            (node_id, child.returncode)
-            for node_id, child in self.children.items()
-            if child.poll() is not None
-        ]
-        for node_id, _ in ended:
-            del self.children[node_id]
-        return [(self.laid.node(node_id), code) for node_id, code in ended]
+    def _take_ended(self) -> dict[int, processes.LoggedProcess]:
+        """Returns the nodes that exited since the last call."""
+        ended = [node_id for node_id, child in self.children.items() if child.poll() is not None]
+        return {node_id: self.children.pop(node_id) for node_id in ended}
 
     def watch(self) -> None:
         """Runs until Interrupted is raised and prints a message for each node that exits. Returns
         when no node of the cluster runs any more.
         """
         while True:
-            for node, code in self.buried():
-                click.echo(f"\n{processes.obituary(node, code)}")
-                click.echo(f"Start it again: {start_command(self.directory, node.node_id)}\n")
+            for node_id, child in self._take_ended().items():
+                click.echo(f"\nnode {node_id} {child.describe()}")
+                click.echo(f"Start it again: {start_command(self.directory, node_id)}\n")
             if not self.children and not any(map(processes.is_running, self._recorded())):
                 return
             time.sleep(_POLL_SECONDS)
@@ -179,7 +154,7 @@ class Session:
         named = {node.pid for node in nodes}
         for node_id, child in self.children.items():
             if child.pid not in named:
-                nodes.append(self.laid.with_pid(node_id, child.pid).node(node_id))
+                nodes.append(replace(self.layout.node(node_id), pid=child.pid))
         killed = processes.stop(nodes, running)
         for child in self.children.values():
             child.wait()
@@ -187,7 +162,18 @@ class Session:
 
     def _recorded(self) -> Sequence[NodeLayout]:
         layout = layouts.read(self.directory)
-        return layout.nodes if layout is not None else self.laid.nodes
+        return layout.nodes if layout is not None else self.layout.nodes
+
+
+def _logs(children: dict[int, processes.LoggedProcess]) -> str:
+    return "\n".join(f"node {node_id} {child.describe()}" for node_id, child in children.items())
+
+
+def _table(nodes: Sequence[NodeLayout], replies: Sequence[dict[str, Any]]) -> str:
+    more: dict[str, Sequence[object]] = {"pid": [node.pid for node in nodes]}
+    if any(node.etcd for node in nodes):
+        more["etcd endpoint"] = [node.etcd for node in nodes]
+    return status.status_table(replies, more | {"address": [node.address for node in nodes]})
 
 
 def start_command(directory: Path, node_id: int | str) -> str:

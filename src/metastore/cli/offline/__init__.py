@@ -1,7 +1,6 @@
 """The commands for the data directory of a stopped node. The code is in node/offline.
 
-inspection  `metastore inspect` shows the contents
-verify      `metastore verify` checks a data directory or a backup
+inspection  `metastore inspect` shows the contents, and `metastore verify` checks them
 restore     `metastore restore` creates a member of a new cluster from a backup
 recover     `metastore recover` continues with one node after the loss of a majority
 """

@@ -1,18 +1,23 @@
-"""`metastore inspect` shows the contents of a data directory and never writes.
+"""`metastore inspect` and `verify` read a data directory or a backup, and never write.
 
-The offline tools of the node are imported only when the command runs. The module is not named
-`inspect`, because a module of the standard library has this name.
+The offline tools of the node are imported only when a command runs.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import click
 
-from metastore.cli.exit_codes import ExitCode
+from metastore.cli.exit_codes import ExitCode, fail
 from metastore.cli.terminal.outputs import InputPath
-from metastore.cli.terminal.printing import TABLE, output_option, progress_bar, write_item
+from metastore.cli.terminal.printing import (
+    TABLE,
+    number_option,
+    output_option,
+    progress_bar,
+    write_item,
+)
 
 
 @click.command(
@@ -20,22 +25,8 @@ from metastore.cli.terminal.printing import TABLE, output_option, progress_bar, 
     "read, a node uses the directory, or the engine is not installed."
 )
 @click.argument("data_dir", type=click.Path(exists=True, file_okay=False, path_type=Path))
-@click.option(
-    "--from",
-    "first",
-    type=click.IntRange(min=0),
-    default=0,
-    metavar="INDEX",
-    help="Show log entries from this index on.",
-)
-@click.option(
-    "--to",
-    "last",
-    type=click.IntRange(min=0),
-    default=0,
-    metavar="INDEX",
-    help="Show log entries up to this index.",
-)
+@number_option("--from", "first", metavar="INDEX", help="Show log entries from this index on.")
+@number_option("--to", "last", metavar="INDEX", help="Show log entries up to this index.")
 @click.option("--keys", is_flag=True, help="Show all current keys as well.")
 @output_option
 @click.pass_context
@@ -62,42 +53,29 @@ def inspect(
     except BrokenPipeError:
         raise
     except (*NOT_READ, *BAD) as error:
-        click.echo(f"metastore: {text_of(error)}", err=True)
-        ctx.exit(ExitCode.FAILED if is_damage(error) else ExitCode.UNAVAILABLE)
+        fail(text_of(error), ExitCode.FAILED if is_damage(error) else ExitCode.UNAVAILABLE)
 
 
 def lines_of(kind: str, fields: dict[str, Any]) -> Iterator[str]:
     """Yields the lines of text for one item."""
-    yield from _LINES.get(kind, _plain)(kind, fields)
-
-
-def _plain(kind: str, fields: dict[str, Any]) -> Iterator[str]:
-    words = (f"{name} {_value(value)}" for name, value in fields.items())
-    yield f"{kind.replace('_', ' ')}: " + ", ".join(words)
+    if kind == "entry":
+        state = "" if fields["is_committed"] else ", not known to be committed"
+        description = f"{fields['type']}, {fields['bytes']} bytes{state}"
+        yield f"entry {fields['index']} of term {fields['term']}: {description}"
+        for request in fields["requests"]:
+            yield "    " + "; ".join(request)
+    elif kind == "key":
+        revisions = f"created {fields['create_revision']}, changed {fields['mod_revision']}"
+        lease = f", lease {fields['lease']}" if "lease" in fields else ""
+        version = f"version {fields['version']}"
+        yield f"key {fields['key']} = {fields['value']} ({revisions}, {version}{lease})"
+    else:
+        words = (f"{name} {_value(value)}" for name, value in fields.items())
+        yield f"{kind.replace('_', ' ')}: " + ", ".join(words)
 
 
 def _value(value: Any) -> str:
-    if isinstance(value, list | tuple):
-        return "[" + ", ".join(map(str, value)) + "]"
-    return str(value)
-
-
-def _entry(kind: str, fields: dict[str, Any]) -> Iterator[str]:
-    state = "" if fields["is_committed"] else ", not known to be committed"
-    description = f"{fields['type']}, {fields['bytes']} bytes{state}"
-    yield f"entry {fields['index']} of term {fields['term']}: {description}"
-    for request in fields["requests"]:
-        yield "    " + "; ".join(request)
-
-
-def _key(kind: str, fields: dict[str, Any]) -> Iterator[str]:
-    revisions = f"created {fields['create_revision']}, changed {fields['mod_revision']}"
-    lease = f", lease {fields['lease']}" if "lease" in fields else ""
-    version = f"version {fields['version']}"
-    yield f"key {fields['key']} = {fields['value']} ({revisions}, {version}{lease})"
-
-
-_LINES: dict[str, Callable[[str, dict[str, Any]], Iterator[str]]] = {"entry": _entry, "key": _key}
+    return f"[{', '.join(map(str, value))}]" if isinstance(value, list | tuple) else str(value)
 
 
 @click.command(
@@ -144,11 +122,8 @@ def verify(
     except BrokenPipeError:
         raise
     except (*NOT_READ, OSError) as error:
-        click.echo(f"metastore: not verified: {text_of(error)}", err=True)
-        ctx.exit(ExitCode.UNAVAILABLE)
+        fail(f"not verified: {text_of(error)}", ExitCode.UNAVAILABLE)
     if Integrity.DAMAGED in found:
-        click.echo(f"metastore: {path} is damaged", err=True)
-        ctx.exit(ExitCode.FAILED)
+        fail(f"{path} is damaged")
     if Integrity.UNREAD in found:
-        click.echo(f"metastore: {path} is not verified: not all of it could be read", err=True)
-        ctx.exit(ExitCode.UNAVAILABLE)
+        fail(f"{path} is not verified: not all of it could be read", ExitCode.UNAVAILABLE)

@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from metastore.cli.exit_codes import ExitCode
+from metastore.cli.exit_codes import ExitCode, fail
 from metastore.cli.terminal.printing import progress_bar
 
 
@@ -62,14 +62,11 @@ def recover(ctx: click.Context, data_dir: Path, node_id: int, force: bool, yes: 
                 raise RecoveryRefused("not confirmed")
             done = recovery.carry_out()
     except RecoveryUnfinished as error:
-        click.echo(f"metastore: {error}", err=True)
-        ctx.exit(ExitCode.FAILED)
+        fail(error)
     except NOT_READ as error:
-        click.echo(f"metastore: nothing was changed: {error}", err=True)
-        ctx.exit(ExitCode.UNAVAILABLE)
+        fail(f"nothing was changed: {error}", ExitCode.UNAVAILABLE)
     except (*BAD, RecoveryRefused) as error:
-        click.echo(f"metastore: nothing was changed: {error}", err=True)
-        ctx.exit(ExitCode.FAILED)
+        fail(f"nothing was changed: {error}")
     click.echo(
         f"{data_dir}: node {node_id} is the only member, {done.key_count} keys, revision "
         f"{done.revision}; the directory as it was: {done.kept}"
@@ -89,6 +86,6 @@ def _running_members(plan: Any) -> list[int]:
 
 def _is_confirmed() -> bool:
     try:
-        return click.confirm("Go on?")
+        return click.confirm("Continue?")
     except click.Abort:  # interrupted, or there is no terminal for the question
         return False

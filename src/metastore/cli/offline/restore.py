@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 import click
 
-from metastore.cli.exit_codes import ExitCode
+from metastore.cli.exit_codes import ExitCode, warn
 from metastore.cli.folder import remember
 from metastore.cli.terminal.outputs import InputPath
 from metastore.cli.terminal.printing import progress_bar
@@ -141,19 +141,21 @@ def restore(
         raise click.UsageError(f"expected {error}", ctx) from None
     _check_bump(ctx, file, bump_revision, flags["mark_compacted"])
     if flags["wal_dir"]:
-        click.echo("metastore: --wal-dir has no effect, because the log is in --data-dir", err=True)
+        warn("--wal-dir has no effect, because the log is in --data-dir")
     options: Any = {"bump_revision": bump_revision, "skip_hash_check": skip_hash_check}
     try:
         with progress_bar() as show:
             result = restore(file, target.data_dir, identity, initial_members, show, **options)
     except (*NOT_READ, *BAD, RestoreRefused) as error:
-        click.echo(f"metastore: nothing was restored: {text_of(error)}", err=True)
+        warn(f"nothing was restored: {text_of(error)}")
         is_refused = isinstance(error, RestoreRefused) or is_damage(error)
         ctx.exit(ExitCode.FAILED if is_refused else ExitCode.UNAVAILABLE)
     member = f"node {target.node_id} of cluster {target.cluster_id}"
-    click.echo(f"{target.data_dir}: {member}, {_summary(result)}; {_prepare_start(ctx, target)}")
+    contents = f"{result.key_count} keys, revision {result.revision}"
+    click.echo(f"{target.data_dir}: {member}, {contents}; {_prepare_start(ctx, target)}")
     click.echo(_members_line([member.node_id for member in initial_members]))
-    _report_leases(file, result.keys_without_lease)
+    if count := result.keys_without_lease:
+        warn(f"{count} keys name leases that are not in {file}; they stay, without a lease")
 
 
 def _target(ctx: click.Context, flags: Mapping[str, Any]) -> _Target:
@@ -221,10 +223,6 @@ def _members_line(node_ids: list[int]) -> str:
     return f"the members are {listed}; restore each with the same file and members"
 
 
-def _summary(result: Any) -> str:
-    return f"{result.key_count} keys, revision {result.revision}"
-
-
 def _check_bump(
     ctx: click.Context, file: Path, bump_revision: int | None, mark_compacted: bool
 ) -> None:
@@ -237,12 +235,3 @@ def _check_bump(
     if bump_revision == 0 and not is_etcd_snapshot(file):
         text = "the revision of a backup has to be raised; only that of an etcd snapshot may stay"
         raise click.UsageError(text, ctx)
-
-
-def _report_leases(file: Path, keys_without_lease: int) -> None:
-    if keys_without_lease:
-        click.echo(
-            f"metastore: {keys_without_lease} keys name leases that are not in {file}; they stay, "
-            "without a lease",
-            err=True,
-        )

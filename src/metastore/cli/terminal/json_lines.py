@@ -1,6 +1,6 @@
 r"""Keys and values as JSON lines: text if they are valid UTF-8, and base64 otherwise.
 
-Reading order 5 of the commands. Pure functions only. Each key has one line:
+Each key has one line:
 
     {"key":"a","value":"1"}     {"key_base64":"/w==","value":"1"}
 

@@ -1,13 +1,15 @@
-"""How keys, events and leases are printed, and how they are parsed from the command line.
+"""How commands print keys, events, tables and progress, and the options that they share.
 
-Bytes are printed unchanged. In JSON and YAML they have the format of json_lines.py. A command that
-runs for a long time flushes every line, so that a program can read its output through a pipe.
+With the option -o, a command prints one document, or one item after another. JSON items are one
+line each, and YAML items are the elements of one list. Bytes have the format of json_lines.py.
+Commands that run until Ctrl-C flush every line. They have no YAML, because a YAML parser returns a
+list only after its end.
 """
 
 import json
 import os
 import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any, TypeAlias
@@ -58,21 +60,24 @@ stream_option = _option(
 def write_document(document: Any, output: str, *, is_error: bool = False) -> None:
     """Prints a whole result as JSON or YAML. Bytes become text. With `is_error`, prints to the
     standard error, for a command that writes its data to the standard output."""
-    text = json.dumps(document, indent=2, default=_printable)
+    text = json.dumps(document, indent=2, default=_json_text)
     if output == YAML:
         # YAML has no types for enums and bytes, so that both formats contain the values of JSON.
         text = _to_yaml(json.loads(text))
     click.echo(text, err=is_error)
 
 
-def write_item(fields: Mapping[str, Any], output: str) -> None:
-    """Prints one of several results: a line of JSON, or an element of a YAML list."""
+def write_result(output: str, document: Any, lines: Iterable[bytes]) -> None:
+    """Prints the document as JSON or YAML, or else the lines for people."""
+    if output == TABLE:
+        sys.stdout.buffer.writelines(line + b"\n" for line in lines)
+    else:
+        write_document(document, output)
+
+
+def write_item(fields: Mapping[str, Any], output: str = JSON) -> None:
+    """Prints one of several results at once: a line of JSON, or an element of a YAML list."""
     click.echo(encode_fields(fields) if output == JSON else _to_yaml([dict(fields)]))
-
-
-def write_item_now(fields: Mapping[str, Any]) -> None:
-    """Prints one line of JSON at once, for a command that runs until Ctrl-C."""
-    click.echo(encode_fields(fields))  # this function flushes the output
 
 
 def _to_yaml(value: Any) -> str:
@@ -82,7 +87,7 @@ def _to_yaml(value: Any) -> str:
     return text.removesuffix("\n")
 
 
-def _printable(value: object) -> str:
+def _json_text(value: object) -> str:
     return value.decode(errors="backslashreplace") if isinstance(value, bytes) else str(value)
 
 
@@ -90,6 +95,7 @@ if TYPE_CHECKING:
     from rich.table import Table
 
 PIPE_WIDTH = 160
+UNCUT_WIDTH = 1500  # too wide for a terminal, which then wraps the lines; addresses must not be cut
 
 prefix_option = click.option(
     "--prefix", "is_prefix", is_flag=True, help="Select all keys that start with KEY."
@@ -97,33 +103,21 @@ prefix_option = click.option(
 range_end_option = click.option(
     "--range-end", metavar="END", help="Select all keys from KEY up to, but not including, END."
 )
-revision_option = click.option(
-    "--rev",
-    "revision",
-    type=click.IntRange(min=0),
-    default=0,
-    metavar="REVISION",
-    help="Read this revision of the store.  [default: the newest]",
-)
+
+
+def number_option(*names: str, metavar: str, help: str) -> Callable[[Any], Any]:
+    """Declares an option for a revision, an index or a count. Its default is 0."""
+    return click.option(*names, type=click.IntRange(min=0), default=0, metavar=metavar, help=help)
 
 
 def lease_id(text: str) -> int:
-    """Converts a command line argument to a lease id. Raises click.BadParameter if it is
-    invalid."""
-    try:
-        return parse_lease_id(text)
-    except ValueError as error:
-        raise click.BadParameter(str(error)) from None
-
-
-def parse_lease_id(text: str) -> int:
-    """Converts text to a lease id. Raises ValueError if the text is not a valid id."""
+    """Converts text to a lease id. Raises click.BadParameter if it is invalid."""
     try:
         number = int(text, 16)
     except ValueError:
         number = -1
     if not 0 <= number < 1 << 63:
-        raise ValueError(
+        raise click.BadParameter(
             f"{text!r} is not a lease id; ids are hexadecimal, as `lease grant` prints them"
         )
     return number
@@ -170,6 +164,19 @@ def result_fields(result: BatchResult) -> dict[str, Any]:
     return fields
 
 
+def result_lines(result: BatchResult) -> Iterator[bytes]:
+    """Yields the result of a put, a delete or a range as lines for people."""
+    if isinstance(result, PutResult):
+        yield b"revision %d" % result.revision
+        if result.previous is not None:
+            yield pair_line(result.previous)
+    elif isinstance(result, DeleteResult):
+        yield b"deleted %d" % result.deleted
+        yield from map(pair_line, result.previous)
+    elif isinstance(result, RangeResult):
+        yield from map(pair_line, result.items)
+
+
 def held_line(key: bytes, fencing_token: int, output: str) -> bytes:
     """Returns the line that shows other programs that a lock or a leadership is held."""
     if output == JSON:
@@ -209,21 +216,6 @@ def write_line_now(line: bytes) -> None:
     sys.stdout.buffer.flush()
 
 
-def write_table(table: "Table", width: int | None = None) -> None:
-    """Prints a table. Without `width`, the table is as wide as the terminal. If the output is not a
-    terminal, the table is wide enough for complete addresses."""
-    from rich.console import Console
-
-    if width is None and not sys.stdout.isatty():
-        width = PIPE_WIDTH
-    # With TERM=dumb, rich ignores a width without a height, and cuts the table to 80 columns.
-    console = Console(width=width, height=None if width is None else 1)
-    # rich does not print the table itself, because it exits with 1 if the reader has gone.
-    with console.capture() as captured:
-        console.print(table)
-    click.echo(captured.get(), nl=False)
-
-
 Show: TypeAlias = Callable[[str, int, int], None]
 """(description of the work, finished amount, total amount). The total is 0 if it is unknown."""
 
@@ -243,3 +235,47 @@ def progress_bar() -> Iterator[Show]:
             progress.update(task, description=description, completed=done, total=total or None)
 
         yield show
+
+
+def make_table(
+    columns: Sequence[str],
+    rows: Iterable[Sequence[object]],
+    *,
+    numbers: Sequence[str] = (),
+    wraps: bool = False,
+) -> "Table":
+    """Returns a table of plain text. The columns in `numbers` are aligned to the right."""
+    from rich.table import Table
+    from rich.text import Text
+
+    table = Table(box=None, pad_edge=False)
+    for name in columns:
+        table.add_column(
+            name,
+            justify="right" if name in numbers else "left",
+            overflow="fold" if wraps else "ellipsis",
+            no_wrap=not wraps,
+        )
+    for row in rows:
+        table.add_row(*(Text("\n".join(map(printable, str(cell).split("\n")))) for cell in row))
+    return table
+
+
+def table_text(table: "Table", width: int | None = None) -> str:
+    """Returns the lines of a table. Without `width`, it is as wide as the terminal. If the output
+    is not a terminal, it is wide enough for complete addresses."""
+    from rich.console import Console
+
+    if width is None and not sys.stdout.isatty():
+        width = PIPE_WIDTH
+    # With TERM=dumb, rich ignores a width without a height, and cuts the table to 80 columns.
+    console = Console(width=width, height=None if width is None else 1)
+    # rich does not print the table itself, because it exits with 1 if the reader has gone.
+    with console.capture() as captured:
+        console.print(table)
+    return captured.get().removesuffix("\n")
+
+
+def printable(text: str) -> str:
+    """Escapes control characters, so that a text of another user cannot control the terminal."""
+    return "".join(one if one.isprintable() else repr(one)[1:-1] for one in text)

@@ -1,14 +1,10 @@
 """The syntax of `metastore txn`: conditions, operations, and the errors for invalid input."""
 
+import click
 import pytest
 
 from metastore import value, version
-from metastore.cli.txn import (
-    BadWords,
-    parse_condition,
-    parse_lines,
-    parse_operation,
-)
+from metastore.cli.txn import parse_condition, parse_lines, parse_operation
 from metastore.client import ops
 from metastore.client.comparisons import create_revision, lease_of, mod_revision
 
@@ -56,6 +52,6 @@ def test_input_lines_are_parsed_as_one_transaction() -> None:
     ],
 )
 def test_an_invalid_txn_line_is_refused_with_the_reason(text: str, words: str) -> None:
-    with pytest.raises(BadWords) as caught:
+    with pytest.raises(click.UsageError) as caught:
         parse_lines(text)
     assert words in str(caught.value)

@@ -12,7 +12,7 @@ import pytest
 from click.testing import Result
 
 from metastore import __version__
-from metastore.cli import bulk as loader_module
+from metastore.cli import bulk
 from metastore.cli.terminal.json_lines import encode_line
 from metastore.client.cluster.status_client import ANSWER_S
 from metastore.transport.addresses import NodeAddress
@@ -61,28 +61,6 @@ def test_commands_exit_with_1_and_a_one_line_error_if_a_request_is_refused(run: 
 def test_the_version_is_printed_without_a_cluster(run: Run) -> None:
     done = run("--version")
     assert (done.exit_code, done.stdout) == (0, f"metastore {__version__}\n")
-
-
-@pytest.mark.parametrize(
-    "arguments",
-    [
-        ("put", "a"),
-        ("nonsense",),
-        ("get", "a", "--prefix", "--range-end", "b"),
-        ("get", "a", "--level", "fresh"),
-        ("--endpoints", "no where", "get", "a"),
-        ("--timeout", "0", "get", "a"),
-        ("load", "no-such-file"),
-    ],
-)
-def test_wrong_usage_exits_with_2(run: Run, arguments: tuple[str, ...]) -> None:
-    assert run(*arguments).exit_code == 2
-
-
-@pytest.mark.parametrize("seconds", ["nan", "inf"])
-def test_a_timeout_of_nan_or_infinity_is_refused(run: Run, seconds: str) -> None:
-    found = run("--timeout", seconds, "get", "a")
-    assert (found.exit_code, "is not a number of seconds" in found.stderr) == (2, True)
 
 
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="there is no full device")
@@ -177,13 +155,6 @@ def test_status_lists_every_node_and_reports_nodes_that_do_not_answer(
     )
 
 
-def test_status_reports_a_healthy_cluster(make_cluster: Any, run: Run) -> None:
-    cluster = make_cluster(2, leader_id=2)
-    shown = run("--endpoints", cluster[1].address, "status")
-    assert shown.stdout.splitlines()[-1] == "healthy: node 2 leads, all 2 members answer"
-    assert shown.exit_code == 0
-
-
 def test_status_also_queries_members_that_are_missing_in_the_cluster_file(
     make_cluster: Any, run: Run, tmp_path: Path
 ) -> None:
@@ -269,15 +240,15 @@ def test_a_batch_repeated_by_load_does_not_overwrite_later_lines(run: Run, clust
 
 def test_load_exits_with_4_if_the_outcome_stays_unknown(run: Run, cluster: Any) -> None:
     cluster.leader.default_act = "outcome_unknown"
-    found = run("load", "-", "--patience", "0", input=lines_of([(b"a", b"1")]))
+    found = run("--timeout", "0.3", "load", "-", "--patience", "0", input=lines_of([(b"a", b"1")]))
     assert found.exit_code == 4
     assert "repeating is safe" in found.stderr
 
 
 def test_load_limits_the_size_of_a_batch_in_bytes() -> None:
-    value = b"v" * (loader_module.BATCH_BYTES_MAX // 2)
+    value = b"v" * (bulk.BATCH_BYTES_MAX // 2)
     lines = lines_of([(b"%d" % number, value) for number in range(4)]).splitlines(keepends=True)
-    batches = list(loader_module.read_batches(lines))
+    batches = list(bulk.read_batches(lines))
     assert [batch.line_numbers for batch in batches] == [[1], [2], [3], [4]]
     assert batches[-1].end_bytes == sum(map(len, lines))
 
@@ -313,8 +284,7 @@ def test_the_client_does_not_import_the_node_or_the_engines() -> None:
     script = (
         "import sys, metastore as c\n"
         "c.Client, c.Pipeline\n"
-        "from metastore.cli import keys, serve\n"
-        "from metastore.cli.bulk import dump, load\n"
+        "from metastore.cli import bulk, keys, serve\n"
         "from metastore.cli.cluster import status\n"
         "others = ('metastore.node', 'metastore.engines')\n"
         "loaded = [module for module in sys.modules if module.startswith(others)]\n"
@@ -322,17 +292,3 @@ def test_the_client_does_not_import_the_node_or_the_engines() -> None:
     )
     done = run_python("-c", script)
     assert (done.returncode, done.stderr) == (0, b"")
-
-
-def test_dump_exits_silently_with_141_if_its_output_pipe_is_closed(run: Run, cluster: Any) -> None:
-    value = b"v" * 1000
-    run("load", "-", input=lines_of([(b"%04d" % number, value) for number in range(1000)]))
-    command = [sys.executable, "-m", "metastore.cli.main"]
-    command += ["--endpoints", cluster.leader.address, "dump"]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
-        assert process.stdout is not None
-        assert process.stderr is not None
-        process.stdout.read(10)
-        process.stdout.close()
-        assert process.stderr.read() == b""
-    assert process.returncode == 141

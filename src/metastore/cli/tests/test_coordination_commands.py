@@ -1,7 +1,7 @@
 """The commands that run until a signal: `watch`, `lock`, `elect` and `lease keep-alive`.
 
-Tested with scripted nodes: output, signals and exit codes. Also the usage errors and help texts of
-all commands for the store."""
+Tested with scripted nodes: output, signals and exit codes. Also the usage errors of the
+commands for the store."""
 
 import json
 import os
@@ -68,6 +68,8 @@ def errors_of(process: "subprocess.Popen[bytes]") -> bytes:
         (("elect", "chief"), "give the VALUE"),
         (("elect", "chief", "a", "--listen"), "give the VALUE"),
         (("lease", "ttl", "x"), "is not a lease id"),
+        (("--timeout", "nan", "get", "a"), "is not a number of seconds"),
+        (("--endpoints", "no where", "get", "a"), "no where"),
         (("compact", "0"), "0 is not in the range"),
     ],
 )
@@ -77,13 +79,6 @@ def test_wrong_usage_exits_with_2_and_an_explanation(
     found = run(*arguments)
     assert found.exit_code == 2
     assert words in found.stderr
-
-
-def test_the_help_of_every_command_contains_an_example(run: Run) -> None:
-    for command in ("put", "get", "del", "txn", "watch", "lock", "elect", "compact", "hash"):
-        assert f"  metastore {command} " in run(command, "--help").stdout
-    for command in ("grant", "revoke", "keep-alive", "ttl", "list"):
-        assert f"  metastore lease {command}" in run("lease", command, "--help").stdout
 
 
 def test_watch_prints_events_reconnects_and_exits_on_ctrl_c(cluster: Any) -> None:

@@ -13,14 +13,13 @@ from pathlib import Path
 import click
 import pytest
 from click.testing import CliRunner
-from rich.table import Table
 
 from metastore.cli import manual
 from metastore.cli.etcd import gateway
 from metastore.cli.exit_codes import ExitCode
 from metastore.cli.main import cli
 from metastore.cli.terminal.forwarding import ForwardingCommand
-from metastore.cli.terminal.printing import write_table
+from metastore.cli.terminal.printing import make_table, table_text
 from metastore.node.exit_codes import ExitCode as NodeExitCode
 
 ROOT = Path(__file__).resolve().parents[4]
@@ -114,16 +113,11 @@ def test_every_command_that_prints_data_has_the_option_o(
         )
 
 
-def test_a_wide_table_is_not_cut_in_a_dumb_terminal(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_a_wide_table_is_not_cut_in_a_dumb_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TERM", "dumb")
     monkeypatch.setenv("FORCE_COLOR", "1")  # rich then assumes a terminal
     monkeypatch.delenv("LINES", raising=False)
-    table = Table("address", box=None)
-    table.add_row("a" * 100)
-    write_table(table, 200)
-    assert "a" * 100 in capsys.readouterr().out
+    assert "a" * 100 in table_text(make_table(["address"], [["a" * 100]]), 200)
 
 
 @pytest.mark.parametrize("command", [["get", "a"], ["member", "list"]])

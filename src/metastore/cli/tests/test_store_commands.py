@@ -127,7 +127,7 @@ def test_hash_exits_with_1_if_nodes_differ_and_with_3_if_a_node_was_not_compared
     assert (found.exit_code, "the nodes differ at revision 9" in found.stderr) == (1, True)
     answer_hashes(cluster, [[schema.Code.OUT_OF_RANGE, schema.FUTURE_REVISION]])
     found = run(*endpoints, "hash", "--rev", "9")
-    assert (found.exit_code, "has not come to revision 9" in found.stderr) == (3, True)
+    assert (found.exit_code, "has not reached revision 9" in found.stderr) == (3, True)
     answer_hashes(cluster, [[schema.Code.OUT_OF_RANGE, schema.COMPACTED]])
     assert run(*endpoints, "hash", "--rev", "9").exit_code == 1
     answer_hashes(cluster, [[0, 9, 1, -1, 9]])

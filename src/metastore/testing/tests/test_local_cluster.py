@@ -188,7 +188,7 @@ def test_invalid_calls_raise_errors_that_explain_the_mistake(cluster: LocalClust
     for vain in (lambda: cluster.kill(1), lambda: cluster.pause(1), lambda: cluster.status(1)):
         with pytest.raises(RuntimeError, match=r"node 1 does not run: it was ended by signal 9"):
             vain()
-    with pytest.raises(RuntimeError, match="it runs already"):
+    with pytest.raises(RuntimeError, match="is already running"):
         cluster.launch(2)
     with pytest.raises(TimeoutError, match=r"in vain: nothing(.*\n)+node 3 runs as process"):
         cluster.wait_for("nothing", lambda: False, 0.0)

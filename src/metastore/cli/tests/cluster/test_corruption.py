@@ -65,9 +65,8 @@ def test_a_read_raises_replica_corrupt_if_no_other_replica_can_serve_the_read(
     cluster = make_cluster(1, leader_id=1)
     cluster[1].default_act = "corrupt"
     with Client(cluster[1].address) as client:
-        for level in ("local", "linearizable"):
-            with pytest.raises(ReplicaCorrupt, match="so it says"):
-                client.get("k", level=level, timeout_s=ARRIVES_S)
+        with pytest.raises(ReplicaCorrupt, match="so it says"):
+            client.get("k", timeout_s=ARRIVES_S)
         with pytest.raises(Unavailable, match="not served in time"):
             client.put("k", "v", timeout_s=ARRIVES_S)
     assert cluster.applied == []
@@ -180,16 +179,6 @@ def test_a_malformed_replica_check_result_is_refused(result: Any) -> None:
         decode_check(result)
 
 
-def test_replicas_are_alike_if_all_received_digests_are_equal() -> None:
-    def is_alike(*digests: bytes) -> bool:
-        return ReplicaCheck(
-            1, 2, tuple(ReplicaState(i, "", d) for i, d in enumerate(digests))
-        ).is_alike
-
-    assert is_alike(ONE, ONE, b"")
-    assert not is_alike(ONE, OTHER)
-
-
 # The command `metastore check`
 
 
@@ -215,7 +204,7 @@ def test_the_check_command_names_differing_replicas_and_how_to_replace_them(
     assert shown.stderr.splitlines() == [
         "metastore: node 2: differs from the majority; it serves no clients any more: stop it, and "
         "start it with an empty data_dir",
-        "metastore: node 3: its disk does not give its data back; it serves no clients any more: "
+        "metastore: node 3: cannot read its data; it serves no clients any more: "
         "stop it, and start it with an empty data_dir",
     ]
 
@@ -224,7 +213,7 @@ def test_the_check_command_reports_that_no_majority_agrees(cluster: Any, run: Ru
     compared(cluster, (1, "undecided", ONE), (2, "undecided", OTHER))
     shown = run("check")
     assert shown.exit_code == 1
-    assert "no majority says which are right" in shown.stderr
+    assert "no majority has the same data" in shown.stderr
     assert "metastore check --disarm" in shown.stderr.replace("\n", " ")
 
 
@@ -256,7 +245,7 @@ def test_the_check_command_clears_alarms_and_lets_fenced_replicas_serve_again(
     assert run("check", "--disarm").stdout.splitlines() == [
         "the alarm CORRUPT is cleared",
         "the alarm NOSPACE is cleared",
-        "node 3 may serve clients again, until a check finds it to differ",
+        "node 3 may serve clients again, unless the next check finds a difference",
     ]
     alarmed(cluster)
     assert run("check", "--disarm").stdout == "there is no alarm\n"

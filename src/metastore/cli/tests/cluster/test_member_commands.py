@@ -48,10 +48,10 @@ def test_member_list_shows_every_member_and_the_next_steps(cluster: Any, run: Ru
     ]
     notes = shown.stderr.splitlines()
     assert [note.split(";")[0] for note in notes] == [
-        "metastore: node 3 catches up, and votes once it has",
-        "metastore: node 4 has not come",
-        "metastore: node 6 votes until the change under way is done",
-        "metastore: node 7 has not come",
+        "metastore: node 3 is catching up, and will then become a voter",
+        "metastore: node 4 has not joined yet",
+        "metastore: node 6 votes until the current membership change is complete",
+        "metastore: node 7 has not joined yet",
     ]
     # The addresses to join do not include witnesses and absent nodes.
     assert "--join h1:1,h3:1,h5:1,h6:1 --role witness" in notes[1]
@@ -94,7 +94,7 @@ def test_member_list_with_a_local_read_works_without_a_leader(make_cluster: Any,
     assert run(*endpoints, "member", "list").exit_code == 3
     shown = run(*endpoints, "member", "list", "--level", "local")
     assert shown.exit_code == 0
-    assert shown.stderr == "metastore: the node asked knows of no leader; see `metastore status`\n"
+    assert shown.stderr == "metastore: the queried node has no leader; see `metastore status`\n"
 
 
 def test_member_add_prints_the_command_that_starts_the_node(cluster: Any, run: Run) -> None:
@@ -102,7 +102,7 @@ def test_member_add_prints_the_command_that_starts_the_node(cluster: Any, run: R
     added = run("member", "add", "4", "h4:1", "--role", "witness", "--priority", "2")
     assert added.exit_code == 0, added.output
     first, line = added.stdout.splitlines()
-    assert first == "node 4 is awaited, as a witness; start it with an empty data_dir:"
+    assert first == "node 4 was added as a witness; start it with an empty data_dir:"
     assert shlex.split(line) == [
         *("metastore", "serve", "--node-id", "4", "--cluster-id", "77", "--data-dir", "DATA_DIR"),
         *("--join", "h1:1", "--role", "witness", "--address", "h4:1"),
@@ -111,7 +111,7 @@ def test_member_add_prints_the_command_that_starts_the_node(cluster: Any, run: R
     assert changes_of(cluster) == [(((1, 4, "witness", *places, 2, ""),), False)]
     cluster.infos = [info(1), info(4)]
     again = run("member", "add", "4", "h4:1")
-    assert again.stdout == "node 4 is here already, as a voter\n"
+    assert again.stdout == "node 4 is already a voter\n"
 
 
 def test_member_promote_prints_the_voters(cluster: Any, run: Run) -> None:
@@ -124,7 +124,7 @@ def test_member_promote_prints_the_voters(cluster: Any, run: Run) -> None:
 def test_member_remove_removes_several_nodes_without_a_confirmation(cluster: Any, run: Run) -> None:
     done = run("member", "remove", "4", "5", "4", "--force", input=b"")
     assert done.exit_code == 0
-    assert done.stdout.startswith("removed: 4, 5; voters now: 1\na removed node that runs stops")
+    assert done.stdout.startswith("removed: 4, 5; voters now: 1\na removed node exits")
     assert changes_of(cluster) == [(((4, 4), (4, 5)), True)]
 
 

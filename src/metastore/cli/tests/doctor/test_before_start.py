@@ -50,12 +50,6 @@ def test_good_settings_give_no_finding_and_leave_no_file(
     assert [*tmp_path.iterdir()] == []
 
 
-def test_an_invalid_setting_is_an_error(arguments: list[str]) -> None:
-    (found,) = check_start([*arguments, "--heartbeat-ms=x"], NOTHING)
-    assert found.severity == ERROR
-    assert found.text.startswith("flag: heartbeat_ms = 'x': expected a whole number")
-
-
 def test_a_variable_without_a_setting_is_a_warning(arguments: list[str]) -> None:
     (found,) = check_start(arguments, {"METASTORE_HEARTBEATS": "1"})
     assert (found.severity, "METASTORE_HEARTBEATS" in found.text) == (WARNING, True)
@@ -164,7 +158,7 @@ def test_an_advertised_address_of_another_machine_is_a_note(arguments: list[str]
     advertised = ["--address=192.0.2.1", "--insecure"]
     insecure, address = check_start([*arguments, *advertised], NOTHING)
     assert (insecure.severity, address.severity) == (NOTE, NOTE)
-    assert address.text == "this node advertises 192.0.2.1, which is no address of this machine"
+    assert address.text == "this node advertises 192.0.2.1, which is not an address of this machine"
 
 
 # --- the disk

@@ -1,5 +1,4 @@
-"""`metastore doctor`: its output and its exit codes. cli/tests/doctor contains the tests of
-the checks on this machine."""
+"""`metastore doctor`: its output and its exit codes."""
 
 import json
 import os
@@ -107,3 +106,10 @@ def test_settings_are_checked_with_the_options_of_serve(run: Run, tmp_path: Path
     (finding,) = json.loads(done.stdout)["findings"]
     assert (done.exit_code, finding["severity"]) == (3, "error")
     assert finding["text"].startswith("flag: node_id = '0': expected a whole number")
+
+
+def test_a_mistyped_host_name_is_a_finding(run: Run) -> None:
+    for node_id in (1, 2):
+        own = (f"--node-id={node_id}", "--data-dir=data", "--insecure")
+        done = run("doctor", *own, "--members=127.0.0.1,a..b")
+        assert "a..b" in done.stdout, done.exception

@@ -2,9 +2,11 @@
 
 import json
 import socket
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from click.testing import Result
 
 from metastore.cli.local import folders, layout
 from metastore.cli.local.layout import LayoutFailed
@@ -52,11 +54,6 @@ def test_a_base_port_in_use_is_refused_with_its_number() -> None:
             layout.consecutive_ports(port, 1)
 
 
-def test_a_base_port_without_room_above_is_refused() -> None:
-    with pytest.raises(LayoutFailed, match="do not fit"):
-        layout.consecutive_ports(65_530, 12)
-
-
 def test_an_existing_cluster_keeps_its_ids_folders_and_ports(tmp_path: Path) -> None:
     first = folders.prepare(tmp_path, 3, None, None)
     assert folders.prepare(tmp_path, None, None, None) == first
@@ -92,8 +89,8 @@ def test_a_foreign_cluster_json_is_refused_with_its_path(tmp_path: Path) -> None
 
 def test_pids_are_recorded_without_losing_those_of_others(tmp_path: Path) -> None:
     folders.prepare(tmp_path, 3, None, None)
-    layout.record_pids(tmp_path, [(1, 101), (2, 102)])
-    laid = layout.record_pids(tmp_path, [(3, 103)])
+    layout.update(tmp_path, {1: 101, 2: 102})
+    laid = layout.update(tmp_path, {3: 103})
     assert [node.pid for node in laid.nodes] == [101, 102, 103]
     assert layout.read(tmp_path) == laid
 
@@ -101,11 +98,6 @@ def test_pids_are_recorded_without_losing_those_of_others(tmp_path: Path) -> Non
 def test_an_unknown_node_is_refused_with_the_known_ones(tmp_path: Path) -> None:
     with pytest.raises(LayoutFailed, match="no node 9; this cluster has 1, 2, 3"):
         folders.prepare(tmp_path, 3, None, None).node(9)
-
-
-def test_stopping_without_a_cluster_is_refused(tmp_path: Path) -> None:
-    with pytest.raises(LayoutFailed, match=r"no cluster\.json"):
-        folders.find_detached(tmp_path)
 
 
 def test_the_secret_is_made_once_and_kept(tmp_path: Path) -> None:
@@ -117,14 +109,26 @@ def test_the_secret_is_made_once_and_kept(tmp_path: Path) -> None:
         assert read_secret_file(again.secret_file) == secret
 
 
-def test_a_file_in_place_of_the_folder_is_refused(tmp_path: Path) -> None:
-    (tmp_path / "file").touch()
-    with pytest.raises(LayoutFailed, match="file is not a directory"):
-        folders.prepare(tmp_path / "file", 1, None, None)
-
-
 def test_a_secret_is_not_added_to_a_cluster_that_has_none(tmp_path: Path) -> None:
     folders.prepare(tmp_path, 1, None, None)
     assert "secret_file" not in json.loads((tmp_path / "cluster.json").read_text())
     with pytest.raises(LayoutFailed, match="holds a cluster without a secret"):
         folders.prepare(tmp_path, None, None, None, with_secret=True)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "code", "problem"),
+    [
+        (". --stop --detach", 2, "use only one of"),
+        (". --base-port 65535", 2, "do not fit"),
+        (". --stop", 2, "no cluster.json"),
+        ("file", 2, "file is not a directory"),
+        ("file/cluster", 74, "file/cluster"),
+    ],
+)
+def test_wrong_arguments_and_unusable_folders_are_refused(
+    run: Callable[..., Result], arguments: str, code: int, problem: str
+) -> None:
+    Path("file").touch()
+    refused = run("local", "--data-dir", *arguments.split())
+    assert (refused.exit_code, problem in refused.stderr) == (code, True)

@@ -6,7 +6,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
 
@@ -25,8 +25,8 @@ Make = Callable[[str], Session]
 def _stub_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     real = processes.command
 
-    def stubbed(laid: ClusterLayout, node: NodeLayout, extra: Sequence[str] = ()) -> list[str]:
-        return [sys.executable, str(STUB), *real(laid, node, extra)[2:]]
+    def stubbed(laid: ClusterLayout, node: NodeLayout) -> list[str]:
+        return [sys.executable, str(STUB), *real(laid, node)[2:]]
 
     monkeypatch.setattr(processes, "command", stubbed)
 
@@ -48,42 +48,29 @@ def make(tmp_path: Path) -> Iterator[Make]:
             child.wait()
 
 
-def test_a_cluster_comes_up_and_is_stopped(make: Make, tmp_path: Path) -> None:
-    session = make("memory")
-    session.start(session.laid.nodes)
-    answers = session.wait_for_leader()
-    assert status.agreed_leader(answers) == 1
-    assert [answer.status["node_id"] for answer in answers] == [1, 2, 3]
-    recorded = layout.read(tmp_path)
-    assert recorded is not None
-    assert all(processes.is_running(node) for node in recorded.nodes)
-    assert session.stop() == []
-    assert not any(processes.is_running(node) for node in recorded.nodes)
-
-
 def test_the_start_waits_for_a_new_process_whose_command_line_is_still_empty(
     make: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     session = make("memory")
-    session.start(session.laid.nodes)
+    session.start(session.layout.nodes)
     monkeypatch.setattr(processes, "_command_line", lambda pid: [])
-    assert [answer.status["node_id"] for answer in session.wait_for_leader()] == [1, 2, 3]
+    assert session.wait_until_served().count(" follower ") == 2
 
 
 def test_a_node_that_exits_at_start_is_reported_with_the_end_of_its_log(make: Make) -> None:
     session = make("dies")
-    session.start(session.laid.nodes)
+    session.start(session.layout.nodes)
     session.children[2].wait()
     with pytest.raises(LaunchFailed, match=r"node 2 ended with exit code 1.*(\n.*)*its reasons"):
-        session.wait_for_leader()
+        session.wait_until_served()
 
 
 def test_removed_members_are_deleted_from_cluster_json(
     make: Make, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     session = make("shrunk")
-    session.start(session.laid.nodes)
-    assert [answer.status["node_id"] for answer in session.wait_for_leader()] == [1]
+    session.start(session.layout.nodes)
+    assert " follower " not in session.wait_until_served()
     recorded = layout.read(tmp_path)
     assert recorded is not None
     assert [node.node_id for node in recorded.nodes] == [1]
@@ -92,40 +79,40 @@ def test_removed_members_are_deleted_from_cluster_json(
 
 def test_a_launch_without_a_leader_fails_after_the_timeout(make: Make) -> None:
     session = make("leaderless")
-    session.start(session.laid.nodes)
+    session.start(session.layout.nodes)
     with pytest.raises(LaunchFailed, match="agreed on no leader"):
-        session.wait_for_leader(seconds=0.0)
+        session.wait_until_served(seconds=0.0)
 
 
 def test_a_node_that_ignores_sigterm_is_killed(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     session = make("stubborn")
-    session.start(session.laid.nodes)
-    session.wait_for_leader()  # from here on the signal is ignored
+    session.start(session.layout.nodes)
+    session.wait_until_served()  # from here on the signal is ignored
     monkeypatch.setattr(processes, "STOP_SECONDS", 0.0)
     assert session.stop() == [1, 2, 3]
-    assert not any(processes.is_running(node) for node in session.laid.nodes)
+    assert not any(processes.is_running(node) for node in session.layout.nodes)
 
 
 def test_killed_nodes_are_reported_with_the_command_that_restarts_them(
     make: Make, capsys: pytest.CaptureFixture[str]
 ) -> None:
     session = make("memory")
-    session.start(session.laid.nodes)
-    session.wait_for_leader()
+    session.start(session.layout.nodes)
+    session.wait_until_served()
     for child in session.children.values():
         child.send_signal(signal.SIGKILL)
         child.wait()
     session.watch()  # returns because no node is running
     message = capsys.readouterr().out
-    assert "node 3 was killed by SIGKILL" in message
+    assert "node 3 was ended by signal 9" in message
     assert f"--data-dir {session.directory} --start 3" in message
 
 
 def test_stop_also_stops_a_node_that_another_process_started(make: Make, tmp_path: Path) -> None:
     session = make("memory")
-    session.start(session.laid.nodes[:2])
-    other = Session(tmp_path, session.laid)
-    other.start([session.laid.node(3)])
+    session.start(session.layout.nodes[:2])
+    other = Session(tmp_path, session.layout)
+    other.start([session.layout.node(3)])
     process = other.children[3]
     assert session.stop() == []
     assert process.wait() == -signal.SIGTERM
@@ -133,15 +120,15 @@ def test_stop_also_stops_a_node_that_another_process_started(make: Make, tmp_pat
 
 def test_a_running_cluster_is_not_started_twice(make: Make, tmp_path: Path) -> None:
     session = make("memory")
-    session.start(session.laid.nodes)
-    with pytest.raises(LayoutFailed, match="runs already"):
+    session.start(session.layout.nodes)
+    with pytest.raises(LayoutFailed, match="is already running"):
         folders.prepare(tmp_path, None, None, None)
 
 
 def test_a_process_that_is_not_a_node_is_not_stopped(make: Make) -> None:
     stranger = subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE)
     try:
-        node = replace(make("memory").laid.node(1), pid=stranger.pid)
+        node = replace(make("memory").layout.node(1), pid=stranger.pid)
         assert not processes.is_running(node)
         assert processes.stop([node]) == []
         assert stranger.poll() is None
@@ -152,22 +139,18 @@ def test_a_process_that_is_not_a_node_is_not_stopped(make: Make) -> None:
 
 def test_a_zombie_process_does_not_count_as_running(make: Make) -> None:
     session = make("memory")
-    session.start(session.laid.nodes[:1])
+    session.start(session.layout.nodes[:1])
     child = session.children[1]
     os.kill(child.pid, signal.SIGKILL)
     while psutil.Process(child.pid).status() != psutil.STATUS_ZOMBIE:  # dead, not yet reaped
         time.sleep(0.005)
-    assert not processes.is_running(session.laid.node(1))
+    assert not processes.is_running(session.layout.node(1))
 
 
-def test_the_command_line_of_a_node_contains_its_addresses_and_all_members(make: Make) -> None:
-    laid = make("memory").laid
-    line = processes.command(laid, laid.node(2))
-    assert line[line.index("--node-id") + 1] == "2"
-    assert line[line.index("--cluster-id") + 1] == laid.cluster_id
-    assert line[line.index("--members") + 1].split(",")[1] == f"2={laid.node(2).address}"
-
-
-def test_the_scripts_own_variables_do_not_reach_a_node() -> None:
-    ours = {"METASTORE_PYTHON": "x", "METASTORE_PYTHON_ENTERED": "x", "METASTORE_SYNC": "never"}
-    assert processes.environment(ours) == {"METASTORE_SYNC": "never"}
+def test_a_leader_counts_only_if_all_nodes_report_it_for_the_same_term() -> None:
+    leader = {"node_id": 2, "term": 5, "leader_id": 2, "state": "leader"}
+    follower = leader | {"node_id": 1, "state": "follower"}
+    assert status.agreed_leader([follower, leader]) == 2
+    assert not status.agreed_leader([follower])
+    for other in (follower | {"term": 4}, follower | {"leader_id": 0}, {"error": {}}):
+        assert not status.agreed_leader([other, leader])

@@ -8,7 +8,7 @@ import pytest
 import yaml
 from click.testing import Result
 
-from metastore.cli.terminal import printing as formats
+from metastore.cli.terminal import printing
 
 Run = Callable[..., Result]
 LOADERS: dict[str, Callable[[str], Any]] = {"json": json.loads, "yaml": yaml.safe_load}
@@ -44,7 +44,7 @@ def test_many_keys_are_json_lines_or_one_yaml_list(run: Run) -> None:
 def test_without_pyyaml_the_error_says_how_to_install_it(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(formats, "find_spec", lambda name: None)
+    monkeypatch.setattr(printing, "find_spec", lambda name: None)
     refused = run("status", "-o", "yaml")
     assert refused.exit_code == 2
     assert "pip install PyYAML" in refused.stderr

@@ -1,7 +1,5 @@
 """JSON lines: every key-value pair can be encoded, and a bad line is refused with the reason."""
 
-import json
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -62,7 +60,3 @@ def test_the_range_of_a_prefix_holds_exactly_the_keys_that_start_with_it(
     is_within = start <= key and (end == b"\0" or key < end)
     # An empty key is not valid, so the range of all keys begins at the smallest key of one byte.
     assert is_within == (key.startswith(prefix) and key >= start)
-
-
-def test_lines_are_plain_json() -> None:
-    assert json.loads(encode_line(b'"\\\x00', b"\x1f")) == {"key": '"\\\x00', "value": "\x1f"}

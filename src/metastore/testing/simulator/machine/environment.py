@@ -25,6 +25,7 @@ from metastore.node.membership.registration_frames import Application
 from metastore.node.monitoring.status_board import StatusBoard
 from metastore.node.raft.config import RandomSource
 from metastore.node.raft.messages import StorageAppend
+from metastore.node.runtime.disk import Report as DiskReport
 from metastore.node.runtime.environment import Inbox, Prepare
 from metastore.node.runtime.system_environment import RECEIVED_FOLDER
 from metastore.node.settings.schema import Settings
@@ -240,7 +241,7 @@ class SimulatedDiskThread:
     def __init__(
         self,
         raft_log: DurableLog,
-        report: Report,
+        report: DiskReport,
         settings: Settings,
         disk: Disk,
         process: SimulatedProcess,
@@ -380,7 +381,7 @@ class SimulatedEnvironment:
         return SimulatedInbox(self._on_arrival)
 
     def make_disk(
-        self, raft_log: DurableLog, report: Report, settings: Settings
+        self, raft_log: DurableLog, report: DiskReport, settings: Settings
     ) -> SimulatedDiskThread:
         return SimulatedDiskThread(
             raft_log,
