@@ -7,7 +7,7 @@ from pathlib import Path
 from metastore.engines.contract import StorageDamaged
 from metastore.engines.snapshots.snapshot_format import SnapshotReader
 from metastore.health.findings import ERROR, NOTE, WARNING, Finding, duration
-from metastore.node.offline.contents.read_only_files import ReadingFiles
+from metastore.node.offline.contents import ReadingFiles
 from metastore.node.offline.directory import NOT_READ, identity_of, text_of
 from metastore.node.offline.etcd.snapshot_file import is_etcd_snapshot
 from metastore.node.offline.verify import Integrity, verify_directory

@@ -25,11 +25,11 @@ from metastore.node.membership.registration_frames import Application
 from metastore.node.monitoring.status_board import StatusBoard
 from metastore.node.raft.config import RandomSource
 from metastore.node.raft.messages import StorageAppend
-from metastore.node.runtime.disk import Report as DiskReport
 from metastore.node.runtime.environment import Inbox, Prepare
 from metastore.node.runtime.system_environment import RECEIVED_FOLDER
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.disk import Append, Compact, DiskFailed, DiskWriter, Durable
+from metastore.node.storage.disk import Report as DiskReport
 from metastore.node.storage.identity import Identity, IdentityRefused, OtherBootstrap
 from metastore.node.storage.snapshots import Received
 from metastore.testing.simulator.client_network import (
