@@ -61,7 +61,7 @@ def test_an_election_observer_receives_each_new_leader(shared_cluster: SharedClu
 def test_a_burst_of_requests_is_answered_completely_without_a_stall(
     make_cluster: Callable[..., NodeProcesses],
 ) -> None:
-    """H4. The requests of another client measure the time, so that a slow machine does not count as
+    """The requests of another client measure the time, so that a slow machine does not count as
     a stall.
     """
     cluster = make_cluster(1)

@@ -1,5 +1,5 @@
 """Fifty clients read all keys while others write. The leader must stay the leader, and the nodes'
-memory must stay limited. Each client must see the state of a single revision (I1, etcd#12342).
+memory must stay limited. Each client must see the state of a single revision (etcd#12342).
 
 METASTORE_BIG_KEYS=1000000 in the environment selects the long test; add `-s` to see the figures. No
 test asserts a duration. Late heartbeats would cause an election, which raises the term. The short

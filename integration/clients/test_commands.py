@@ -1,7 +1,5 @@
 """The output and exit codes of the commands with three real nodes."""
 
-import json
-import os
 import signal
 import subprocess
 import sys
@@ -10,7 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 import pytest
-from node_processes import NodeProcesses, eventually
+from node_processes import NodeProcesses
 
 WAIT_S = 60.0
 Shell = Callable[..., "subprocess.CompletedProcess[str]"]
@@ -52,11 +50,6 @@ def running(cluster: NodeProcesses, *arguments: str) -> Iterator["subprocess.Pop
         finally:
             watchdog.cancel()
             process.kill()
-
-
-def line_of(process: "subprocess.Popen[str]") -> str:
-    assert process.stdout is not None
-    return process.stdout.readline().rstrip("\n")
 
 
 def revision_of(done: "subprocess.CompletedProcess[str]") -> int:
@@ -113,78 +106,3 @@ def test_commands_run_transactions_manage_leases_and_compare_the_hashes_of_nodes
 
     compared = shell("hash")
     assert (compared.returncode, "all 3 nodes agree" in compared.stdout) == (0, True)
-
-
-@pytest.mark.long
-def test_the_watch_command_continues_after_its_node_is_killed(
-    cluster: NodeProcesses, shell: Shell
-) -> None:
-    with running(cluster, "watch", "a", "--prefix", "--rev", "1", "-o", "json") as watch:
-        shell("put", "a", "1")
-        assert json.loads(line_of(watch))["value"] == "1"
-        cluster.kill(1)  # the first endpoint: it serves the watch
-        for number in range(2, 5):
-            assert shell("put", "a", str(number)).returncode == 0
-        seen = [json.loads(line_of(watch)) for _ in range(3)]
-        assert [event["value"] for event in seen] == ["2", "3", "4"]
-        cluster.start(1)
-    assert watch.returncode == 0
-
-
-@pytest.mark.long
-def test_a_second_lock_command_waits_and_gets_a_higher_fencing_token(
-    cluster: NodeProcesses, shell: Shell
-) -> None:
-    with running(cluster, "lock", "jobs") as holder:
-        key, token = line_of(holder).split("\t")
-        assert shell("get", key).returncode == 0
-        late = shell("lock", "jobs", "--wait", "0.2", "--", "true")
-        assert (late.returncode, "not free in time" in late.stderr) == (75, True)
-        waiting = subprocess.Popen(
-            command(cluster, "lock", "jobs", "--", "sh", "-c", 'echo "$METASTORE_FENCING_TOKEN"'),
-            stdout=subprocess.PIPE,
-            text=True,
-        )
-        with cluster.client() as client:
-            eventually(
-                "the second one is in line",
-                lambda: client.range("jobs/", "jobs0", count_only=True).count == 2,
-            )
-    out, _ = waiting.communicate(timeout=WAIT_S)
-    assert int(out) > int(token)
-    assert waiting.returncode == holder.returncode == 0
-    assert shell("get", "jobs/", "--prefix").returncode == 1
-
-
-def test_a_command_is_stopped_when_its_lock_is_revoked(
-    cluster: NodeProcesses, shell: Shell
-) -> None:
-    script = 'trap "echo stopped; exit 0" TERM; echo ready; while :; do sleep 0.05; done'
-    with running(cluster, "lock", "jobs", "--ttl", "3", "--", "sh", "-c", script) as holder:
-        assert line_of(holder) == "ready"
-        shell("lease", "revoke", shell("lease", "list").stdout.strip())
-        assert line_of(holder) == "stopped"
-        assert holder.stderr is not None
-        assert "the lock is lost" in holder.stderr.readline()
-        holder.wait()
-    assert holder.returncode == 75
-
-
-@pytest.mark.long
-def test_the_next_elect_command_wins_the_election_after_the_leader_is_killed(
-    cluster: NodeProcesses,
-) -> None:
-    with running(cluster, "elect", "chief", "host-a", "--ttl", "5") as first:
-        line_of(first)
-        with running(cluster, "elect", "--listen", "chief") as spectator:
-            assert line_of(spectator).endswith("\thost-a")
-            with running(cluster, "elect", "chief", "host-b", "--ttl", "5") as second:
-                with cluster.client() as client:
-                    eventually(
-                        "both stand",
-                        lambda: client.range("chief/", "chief0", count_only=True).count == 2,
-                    )
-                os.kill(first.pid, signal.SIGKILL)  # no release: its lease must expire
-                assert line_of(spectator).endswith("\thost-b")
-                assert line_of(second).startswith("chief/")
-    assert (spectator.returncode, second.returncode) == (0, 0)

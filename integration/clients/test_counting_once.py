@@ -1,4 +1,4 @@
-"""Acknowledged puts are applied exactly once although the nodes are killed (A13). The version of a
+"""Acknowledged puts are applied exactly once although the nodes are killed. The version of a
 key counts its puts.
 
 Each put follows a failed transaction, whose entry also counts as applied.

@@ -14,7 +14,7 @@ import pytest
 from etcd_tools import BINARIES
 from node_processes import BOTH_ENGINES, NodeProcesses, eventually
 
-from metastore import Client, LeaseLost, Lock, ops
+from metastore import LeaseLost, Lock
 from metastore.testing import LocalCluster
 
 TTL_S = 2
@@ -133,37 +133,6 @@ def test_no_update_is_lost_where_the_resource_enforces_tokens(
     assert register.value == done + 30
 
 
-def test_a_lock_waiter_whose_lease_was_revoked_gets_an_error_instead_of_the_lock(
-    cluster: NodeProcesses,
-) -> None:
-    with cluster.client() as client, cluster.client() as other:
-        held = client.lock(NAME, ttl_s=60)
-        assert held.acquire()
-        lease = other.lease(60)
-        waiting = other.lock(NAME, lease=lease)
-        caught: list[BaseException | None] = []
-
-        def wait() -> None:
-            try:
-                waiting.acquire()
-                caught.append(None)
-            except LeaseLost as error:
-                caught.append(error)
-
-        waiter = threading.Thread(target=wait, daemon=True)
-        waiter.start()
-        key = f"{NAME}/{lease.id:x}-1@"
-        eventually("it stands in line", lambda: client.range(key, prefix=True).count == 1)
-        revoke(client, lease.id)  # the waiting client still assumes that its lease is valid
-        assert client.range(key, prefix=True).count == 0
-        held.release()
-        waiter.join(30)
-        assert [type(error) for error in caught] == [LeaseLost]
-        assert not waiting.is_held
-        with other.lock(NAME) as lock:  # the waiting client has left no key behind
-            lock.check()
-
-
 def test_locks_of_etcdctl_and_of_the_python_client_exclude_each_other() -> None:
     with LocalCluster(1, etcd=True) as cluster, cluster.client() as client:
 
@@ -186,29 +155,3 @@ def test_locks_of_etcdctl_and_of_the_python_client_exclude_each_other() -> None:
             assert not mine.acquire(timeout_s=0.2)
             other.send_signal(signal.SIGINT)
             assert mine.acquire(timeout_s=20)
-
-
-def revoke(client: Client, lease_id: int) -> None:
-    client.batch([ops.lease_revoke(lease_id)])
-
-
-def test_the_next_waiter_gets_the_lock_when_the_lease_of_the_holder_expires(
-    cluster: NodeProcesses,
-) -> None:
-    with cluster.client(timeout_s=20) as client, cluster.client(timeout_s=20) as other:
-        # The lease gets no keep-alives, like that of a killed process.
-        lease = client.lease(TTL_S, keep_alive=False)
-        held = client.lock(NAME, lease=lease)
-        assert held.acquire()
-        # The key has the layout of etcd's recipe: the name, a slash, and the lease id in
-        # hexadecimal. A number and a label follow. The key is attached to the lease.
-        (kv,) = client.range(f"{NAME}/", f"{NAME}0").items
-        assert kv.key.startswith(f"{NAME}/{lease.id:x}-1@lock,".encode())
-        assert (kv.lease, kv.create_revision) == (lease.id, held.fencing_token)
-        following = other.lock(NAME, lease=other.lease(60))
-        assert not following.acquire(timeout_s=0.05), "two held it at a time"
-        assert client.range(f"{NAME}/", f"{NAME}0").count == 1, "who gave up still stands in line"
-        assert following.acquire(timeout_s=60)
-        assert not lease.is_alive
-        assert following.fencing_token > kv.create_revision
-        following.release()

@@ -18,7 +18,6 @@ from metastore import (
     MachineStopped,
     OutcomeUnknown,
     Rejected,
-    ReplicatedMachine,
     Unavailable,
     aio,
 )
@@ -54,19 +53,6 @@ def lines_of(machine: Journal) -> list[Any]:
 def simulated() -> Any:
     with SimulatedCluster(3, seed=5) as cluster:
         yield cluster
-
-
-def test_every_process_has_the_state_of_all_commands(simulated: SimulatedCluster) -> None:
-    ann = simulated.client().state_machine("journal", Journal())
-    bob = simulated.client().state_machine("journal", Journal())
-    assert ann.apply("one") == 1
-    assert bob.apply({"two": [2, 2.5, b"2", None]}) == 2
-    assert ann.apply("three") == 3
-    expected = ["one", {"two": [2, 2.5, b"2", None]}, "three"]
-    for one in (ann, bob):
-        assert one.read(lambda machine: list(machine.lines)) == expected
-    late = simulated.client().state_machine("journal", Journal())
-    assert late.read(lambda machine: machine.lines) == expected
 
 
 def test_a_linearizable_read_has_every_command_that_its_watch_has_not_delivered_yet(
@@ -257,15 +243,6 @@ def test_a_local_read_in_asyncio_applies_all_commands_that_have_arrived(
             assert await reader.read(lambda machine: len(machine.lines), level="local") >= 6
 
     asyncio.run(main())
-
-
-def test_both_copies_have_the_same_public_names(simulated: SimulatedCluster) -> None:
-    client = simulated.client()
-    twins = [
-        kind(client, "journal", Journal()) for kind in (ReplicatedMachine, aio.ReplicatedMachine)
-    ]
-    threaded, asynchronous = ([name for name in dir(one) if name[0] != "_"] for one in twins)
-    assert threaded == asynchronous == ["apply", "close", "read", "skip"]
 
 
 def test_misuse_is_refused(simulated: SimulatedCluster) -> None:

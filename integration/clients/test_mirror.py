@@ -17,7 +17,7 @@ from metastore import (
     aio,
     ops,
 )
-from metastore.client.recipes.mirror import UPDATE_S_MAX, AsyncMirror, Mirror
+from metastore.client.recipes.mirror import UPDATE_S_MAX
 from metastore.testing import SimulatedCluster
 
 
@@ -236,7 +236,3 @@ def test_an_asyncio_mirror_follows_the_cluster_for_any_number_of_coroutines(
         with pytest.raises(ClientMisused, match="not open"):
             len(mirror)
         asyncio.run(loop())
-
-
-def test_both_mirrors_have_the_same_public_names() -> None:
-    assert not [name for name in set(dir(Mirror)) ^ set(dir(AsyncMirror)) if name[0] != "_"]

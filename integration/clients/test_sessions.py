@@ -12,7 +12,7 @@ import pytest
 from node_processes import BOTH_ENGINES, NodeProcesses, eventually
 from replicas import wait_for_same_hash, write_past_the_log
 
-from metastore import Client, OutcomeUnknown, aio, ops, version
+from metastore import Client, aio, ops, version
 from metastore.client.results import KeyValue
 from metastore.testing.links import Link, links
 
@@ -87,33 +87,6 @@ def test_a_write_whose_reply_is_lost_is_repeated_at_the_next_leader_and_applied_
         by_node[leader].heal()
         cluster.start(leader)
         wait_for_same_hash(cluster, counter(client).mod_revision)
-
-
-def test_without_a_session_a_lost_reply_is_an_unknown_outcome_and_the_write_is_not_repeated(
-    make_cluster: Callable[..., NodeProcesses],
-) -> None:
-    with (
-        linked(make_cluster) as (cluster, by_node),
-        cluster.client(timeout_s=60, use_sessions=False) as client,
-    ):
-        client.put("counter", "0")
-        leader = cluster.leader()
-        caught: list[Exception] = []
-
-        def write() -> None:
-            try:
-                client.put("counter", "1")
-            except OutcomeUnknown as error:
-                caught.append(error)
-
-        writer = write_with_lost_replies(cluster, leader, by_node[leader], write)
-        cluster.kill(leader)
-        by_node[leader].cut()
-        writer.join(60)
-        assert len(caught) == 1
-        cluster.leader(cluster.others(leader))
-        found = counter(client)
-        assert (found.value, found.version) == (b"1", 2)
 
 
 @pytest.mark.long

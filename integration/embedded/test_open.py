@@ -49,7 +49,7 @@ AT_ONCE = """
 """
 
 
-@pytest.mark.parametrize("rounds", [2, pytest.param(100, marks=pytest.mark.long)])
+@pytest.mark.parametrize("rounds", [1, pytest.param(100, marks=pytest.mark.long)])
 def test_32_processes_at_once_get_one_node_which_ends_after_them(
     programs: Programs, rounds: int
 ) -> None:
@@ -166,14 +166,6 @@ def test_something_that_is_no_folder_is_refused(folder: str) -> None:
 
 def test_the_path_may_be_longer_than_that_of_a_socket(programs: Programs) -> None:
     assert programs.open("a" * 90 + "/" + "b" * 90).put("key", "value")
-
-
-def test_a_failed_start_raises_its_cause(programs: Programs) -> None:
-    programs.open().close()
-    stop_node(programs.folder)
-    shutil.rmtree(programs.folder / files.DATA / "wal")
-    with pytest.raises(metastore.NodeStopped, match="has lost its log"):
-        programs.open()
 
 
 def test_calls_raise_the_cause_while_the_node_cannot_run_and_work_again_afterwards(

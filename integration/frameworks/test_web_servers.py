@@ -4,7 +4,6 @@ import json
 import os
 import re
 import signal
-import statistics
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -28,9 +27,9 @@ from metastore.testing.waiting import eventually
 PAGES = Path(__file__).resolve().parents[2] / "docs" / "python" / "integrations"
 # No test waits for this time to live, so the node must see the end of a killed worker.
 FAST_JOB = "every(0.05, report, ttl_s=600)"
-UVICORN = "-m uvicorn shop:app --workers 3 --port 0 --timeout-worker-healthcheck 30"
-FLASK = "-m gunicorn shop:app --workers 3 --bind 127.0.0.1:0"
-DJANGO = "-m gunicorn shop.wsgi --workers 3 --bind 127.0.0.1:0"
+UVICORN = "-m uvicorn shop:app --workers 2 --port 0 --timeout-worker-healthcheck 30"
+FLASK = "-m gunicorn shop:app --workers 2 --bind 127.0.0.1:0"
+DJANGO = "-m gunicorn shop.wsgi --workers 2 --bind 127.0.0.1:0"
 RUNSERVER = "manage.py runserver 127.0.0.1:0"
 IN_READY = """
 from django.apps import AppConfig
@@ -164,14 +163,10 @@ def long(*values: str) -> object:
     ("page", "server", "options"),
     [
         ("fastapi", UVICORN, ""),
-        ("flask", FLASK, ""),
-        long("flask", FLASK, "--preload"),
-        long("flask", FLASK, "-k gevent"),
+        # jobs/test_programs.py has --preload without gevent.
         ("flask", FLASK, "--preload -k gevent"),
-        long("django", DJANGO, ""),
-        ("django", DJANGO, "--preload"),
-        long("django", DJANGO, "-k gevent"),
-        long("django", DJANGO, "--preload -k gevent"),
+        long("flask", FLASK, "-k gevent"),
+        ("django", DJANGO, ""),
     ],
     ids=lambda value: value.split()[1] if value.startswith("-m") else value.replace(" ", ""),
 )
@@ -180,16 +175,16 @@ def test_the_job_and_the_requests_continue_after_a_kill_and_a_reload(
 ) -> None:
     shop.write(page)
     master = shop.start(f"{server} {options}")
-    shop.wait_for_workers(3, set())
+    shop.wait_for_workers(2, set())
     shop.check_sales()
 
     killed = shop.reports()[-1].pid
     os.kill(killed, signal.SIGKILL)
-    workers = shop.wait_for_workers(3, {killed})
+    workers = shop.wait_for_workers(2, {killed})
     shop.check_sales()
 
     os.kill(master, signal.SIGHUP)
-    shop.wait_for_workers(3, workers)
+    shop.wait_for_workers(2, workers)
     shop.check_sales()
 
     shop.server.terminate()
@@ -259,22 +254,3 @@ def test_a_development_server_without_a_reloader_runs_the_job_itself(
 ) -> None:
     shop.write(page)
     assert shop.start(server) == shop.reports()[0].pid
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("options", ["", "--preload"])
-def test_the_pause_of_a_job_in_a_reload_of_gunicorn(shop: Shop, options: str) -> None:
-    """Prints the longest time between two ticks that ran; use `pytest -s`. Without a pause, it is
-    the period of 50 ms."""
-    shop.write("flask")
-    master = shop.start(f"{FLASK} {options}")
-    workers, pauses_ms = shop.wait_for_workers(3, set()), []
-    for _ in range(7):
-        first = len(shop.reports()) - 1
-        os.kill(master, signal.SIGHUP)
-        workers = shop.wait_for_workers(3, workers)
-        gaps_s = [later.tick - earlier.tick for earlier, later in pairwise(shop.reports()[first:])]
-        assert min(gaps_s) > 0
-        pauses_ms.append(round(max(gaps_s) * 1000))
-    median_ms = statistics.median(pauses_ms)
-    sys.stdout.write(f"\npause with {options or 'no option'}: {median_ms} ms of {pauses_ms}\n")

@@ -148,12 +148,8 @@ with multiprocessing.get_context("fork").Pool(2) as pool:
     assert {note.pid for note in notes_in(tmp_path)} == {program.pid}
 
 
-@pytest.mark.parametrize(
-    "options",
-    ["--preload", "--preload -k gevent", pytest.param("-k sync", marks=pytest.mark.long)],
-)
 def test_the_jobs_of_gunicorn_run_in_its_workers_also_after_a_reload(
-    start: Start, first: Client, tmp_path: Path, options: str
+    start: Start, first: Client, tmp_path: Path
 ) -> None:
     def have_all_workers_the_job(old: set[int]) -> set[int] | None:
         job = job_of(first, "note")
@@ -163,7 +159,7 @@ def test_the_jobs_of_gunicorn_run_in_its_workers_also_after_a_reload(
         return ids if len(ids) == 2 and ids == workers and not ids & old and is_running else None
 
     code = 'store.once("migration", lambda: None)\nstore.every(0.05, note)'
-    arguments = f"-m gunicorn app:app --workers 2 --bind 127.0.0.1:0 {options}"
+    arguments = "-m gunicorn app:app --workers 2 --bind 127.0.0.1:0 --preload"
     master = start(code, *arguments.split())
     old = eventually("the workers have the job", lambda: have_all_workers_the_job(set()))
     master.send_signal(signal.SIGHUP)

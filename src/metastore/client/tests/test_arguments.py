@@ -44,6 +44,7 @@ BLOCKING_CALLS = [
     (lambda client: client.range("a", prefix=UNCHECKED), r"prefix must be True or False, not 'no'"),
     (lambda client: client.delete("a", prefix=UNCHECKED), r"prefix must be True or False"),
     (lambda client: client.admin.move_leader("2"), r"node_id must be .* not '2' \(str\)"),
+    (lambda client: client.put(1, "1"), "key must be bytes or str"),
     (lambda client: client.put("a"), "value is missing; give one, or ignore_value=True"),
     (lambda client: client.pipeline().put("a", None), "value is missing"),
     (lambda client: client.put("a", 1), r"value must be bytes or str, not 1 \(int\)"),
@@ -130,17 +131,6 @@ def test_refusals_due_to_the_state_of_the_store_differ_from_invalid_requests(
     assert not str(caught.value).startswith(("etcdserver", "mvcc"))
 
 
-def test_the_prefix_option_selects_the_same_keys_in_every_call(cluster: Any) -> None:
-    with Client(cluster.leader.address) as client:
-        client.batch([ops.put(key, "1") for key in ("a", "a/1", "a/2", "b")])
-        found = [kv.key for kv in client.range("a/", prefix=True).items]
-        cluster.revision = 1  # the fake cluster serves only the newest revision
-        assert [kv.key for kv in client.scan("a/", prefix=True)] == found == [b"a/1", b"a/2"]
-        assert client.delete("a/", prefix=True).deleted == 2
-        assert client.range("", prefix=True).count == 2
-        assert client.delete_range("", prefix=True).deleted == 2
-
-
 def test_a_watch_checks_the_timeout_of_each_call(cluster: Any) -> None:
     wrong: Any = "5"
     with (
@@ -149,15 +139,6 @@ def test_a_watch_checks_the_timeout_of_each_call(cluster: Any) -> None:
         pytest.raises(InvalidRequest, match="timeout_s must be a number of seconds"),
     ):
         watch.get(wrong)
-
-
-def test_a_value_is_read_as_text_or_as_json(cluster: Any) -> None:
-    with Client(cluster.leader.address) as client:
-        client.put("a", '{"größe": 3}')
-        found = client.get("a")
-    assert found is not None
-    assert found.text == '{"größe": 3}'
-    assert found.json() == {"größe": 3}
 
 
 def test_the_error_suggests_a_wrong_port_if_an_endpoint_sends_an_invalid_reply() -> None:

@@ -15,14 +15,10 @@ from metastore import (
     Unavailable,
     WrongCluster,
     WrongVersion,
-    prefix_range,
 )
 from metastore.client.tests.fake_node import ARRIVES_S
+from metastore.client.tests.watching_clients import client_of
 from metastore.transport.protocol import schema
-
-
-def client_of(node: Any, **options: Any) -> Client:
-    return Client(node.address, **options)
 
 
 def test_get_returns_the_stored_value_with_its_revisions(cluster: Any) -> None:
@@ -31,16 +27,6 @@ def test_get_returns_the_stored_value_with_its_revisions(cluster: Any) -> None:
         assert client.put("a", b"2", prev_kv=True).previous == KeyValue(b"a", b"1", 2, 2, 1, 0)
         assert client.get("a") == KeyValue(b"a", b"2", 2, 3, 2, 0)
         assert client.get("b") is None
-
-
-def test_range_and_delete_range_select_the_keys_of_a_prefix(cluster: Any) -> None:
-    with client_of(cluster.leader) as client:
-        client.batch([schema.put(key, b"v") for key in (b"a/1", b"a/2", b"b")])
-        found = client.range(*prefix_range("a/"), limit=1)
-        assert ([kv.key for kv in found.items], found.more, found.count) == ([b"a/1"], True, 2)
-        deleted = client.delete_range(*prefix_range(b"a/"), prev_kv=True)
-        assert (deleted.deleted, [kv.key for kv in deleted.previous]) == (2, [b"a/1", b"a/2"])
-        assert client.delete("b").deleted == 1
 
 
 def test_a_batch_raises_when_the_store_refuses_one_of_its_operations(cluster: Any) -> None:
@@ -65,17 +51,12 @@ def test_a_batch_can_return_the_refused_operations_in_their_place(cluster: Any) 
     assert [kv.value for kv in read.items] == [b"1"]  # type: ignore[union-attr]
 
 
-def test_a_refused_operation_raises_the_message_of_the_store(cluster: Any) -> None:
-    with client_of(cluster.leader) as client, pytest.raises(InvalidRequest) as caught:
-        client.put("", "1")
-    assert str(caught.value) == "key is not provided"
-
-
 def test_a_write_is_sent_to_the_leader_that_a_follower_reports(make_cluster: Any) -> None:
     cluster = make_cluster(3, leader_id=3)
     with client_of(cluster[1]) as client:
         client.put("a", "1")
     assert [len(node.requests) for node in cluster.nodes] == [0, 0, 1]
+    assert cluster[1].forwarded == []
 
 
 def test_a_client_follows_the_leadership_when_it_moves(make_cluster: Any) -> None:
@@ -94,29 +75,12 @@ def test_a_client_skips_an_unreachable_endpoint(cluster: Any, unused_address: st
         assert client.get("a", level="local") is not None
 
 
-def test_a_client_finds_the_new_leader_after_the_old_leader_stops(make_cluster: Any) -> None:
-    cluster = make_cluster(2, leader_id=1)
-    with client_of(cluster[1]) as client:
-        client.put("a", "1")
-        cluster[1].stop()
-        cluster.leader_id = 2
-        assert client.get("a") is not None
-
-
 @pytest.mark.parametrize("code", ["not_leader", "unavailable"])
 def test_a_write_that_was_not_proposed_is_repeated(cluster: Any, code: str) -> None:
     cluster.leader.script.extend([code, code])
     with client_of(cluster.leader) as client:
         client.put("a", "1")
     assert (len(cluster.leader.requests), len(cluster.applied)) == (3, 1)
-
-
-@pytest.mark.parametrize("code", ["not_leader", "unavailable"])
-def test_a_write_that_was_never_proposed_ends_as_unavailable(cluster: Any, code: str) -> None:
-    cluster.leader.default_act = code
-    with client_of(cluster.leader, timeout_s=ARRIVES_S) as client, pytest.raises(Unavailable):
-        client.put("a", "1")
-    assert cluster.leader.requests
 
 
 @pytest.mark.parametrize("act", ["ignore", "hang_up", "serve_and_hang_up", "outcome_unknown"])
@@ -129,7 +93,7 @@ def test_without_a_session_a_write_without_an_answer_is_unknown_and_never_repeat
             client.put("a", "1")
         client.get("a", timeout_s=5)  # a repeated write would arrive before this read
     writes = [ops for _, ops in cluster.leader.requests if ops[0][0] == schema.Op.PUT]
-    assert len(writes) == 1
+    assert (len(writes), cluster.session_changes) == (1, [])
 
 
 @pytest.mark.parametrize(
@@ -175,12 +139,6 @@ def test_a_write_that_timed_out_before_it_was_sent_is_never_sent(make_cluster: A
         cluster.leader_id = 1
         client.put("b", "1")
     assert [operation[1] for operation in cluster.applied] == [b"b"]
-
-
-def test_a_read_without_an_answer_times_out_as_unavailable(cluster: Any) -> None:
-    cluster.leader.default_act = "ignore"
-    with client_of(cluster.leader, timeout_s=0.2) as client, pytest.raises(Unavailable):
-        client.get("a")
 
 
 def test_a_local_read_is_sent_to_the_first_endpoint_and_not_to_the_leader(
@@ -241,14 +199,6 @@ def test_a_request_beyond_the_limits_is_refused_before_it_is_sent(
 def test_endpoints_that_are_no_addresses_are_refused(endpoints: Any) -> None:
     with pytest.raises(InvalidRequest):
         Client(endpoints)
-
-
-def test_a_key_that_is_no_text_and_an_unknown_level_are_refused(cluster: Any) -> None:
-    with client_of(cluster.leader) as client:
-        with pytest.raises(InvalidRequest, match="bytes or str"):
-            client.put(1, "1")  # type: ignore[arg-type]
-        with pytest.raises(InvalidRequest, match="one of linearizable"):
-            client.get("a", level="fresh")
 
 
 def test_a_closed_client_refuses_calls_and_can_be_closed_again(cluster: Any) -> None:

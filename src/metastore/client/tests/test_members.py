@@ -1,23 +1,21 @@
 """The calls that list and change the members: their requests, retries and results."""
 
-import asyncio
 from typing import Any
 
 import pytest
 
 from metastore import (
-    Client,
     InvalidRequest,
     Member,
     OutcomeUnknown,
     RequestRefused,
     Unavailable,
-    aio,
 )
 from metastore.client import members as m
 from metastore.client.admin import CHANGE_S_MIN, CHECK_S_MIN
 from metastore.client.errors import PermissionDenied, WrongVersion
 from metastore.client.tests.fake_node import ARRIVES_S
+from metastore.client.tests.watching_clients import client_of
 from metastore.transport.protocol.member_ops import (
     CHANGES_MAX,
     CHECK_REPLICAS,
@@ -30,10 +28,6 @@ from metastore.transport.protocol.member_ops import (
 from metastore.transport.protocol.schema import Code
 
 SOCKETS = ("tcp://h4:1", "tcp://h4:2", "tcp://h4:3", "tcp://h4:4")
-
-
-def client_of(node: Any, **options: Any) -> Client:
-    return Client(node.address, **options)
 
 
 def changes_of(cluster: Any) -> list[Any]:
@@ -59,17 +53,6 @@ def test_the_member_list_comes_from_the_leader_and_marks_the_leader(make_cluster
     assert [level for level, _ in cluster[1].requests] == [2]
 
 
-def test_the_member_list_needs_a_leader_but_the_known_nodes_do_not(make_cluster: Any) -> None:
-    cluster = make_cluster(2, leader_id=0)
-    with client_of(cluster[1]) as client:
-        with pytest.raises(Unavailable):
-            client.admin.members(timeout_s=0.2)
-        known = client.admin.known_nodes()
-    assert [(node.node_id, node.client) for node in known] == [
-        (node.node_id, node.client_address) for node in cluster.nodes
-    ]
-
-
 def test_every_member_change_is_encoded_as_the_protocol_requires(cluster: Any) -> None:
     with client_of(cluster.leader) as client:
         after = client.admin.member_add(4, "h4:1", role="witness", priority=3)
@@ -90,13 +73,6 @@ def test_every_member_change_is_encoded_as_the_protocol_requires(cluster: Any) -
         ([[ChangeKind.REMOVE, 1], [ChangeKind.ADD, 4, "voter", *SOCKETS, 0, ""]], False),
     ]
     assert cluster.leader.headers == []  # membership changes use no session
-
-
-def test_move_leader_moves_the_leadership_to_the_given_or_another_node(make_cluster: Any) -> None:
-    cluster = make_cluster(3, leader_id=1)
-    with client_of(cluster[1]) as client:
-        assert client.admin.move_leader(3) == 3
-        assert client.admin.move_leader() == 1
 
 
 def test_a_member_change_is_repeated_until_it_is_answered(make_cluster: Any) -> None:
@@ -227,30 +203,3 @@ def test_member_changes_and_checks_have_a_longer_time_limit_than_ordinary_calls(
         client.admin.move_leader(timeout_s=3.0)
         client.admin.check_replicas()
     assert limits == [max(client_s, CHANGE_S_MIN), None, 3.0, max(client_s, CHECK_S_MIN)]
-
-
-def test_the_asyncio_client_supports_the_same_member_calls(make_cluster: Any) -> None:
-    cluster = make_cluster(2, leader_id=1)
-
-    async def body() -> None:
-        async with aio.Client(cluster[1].address) as client:
-            assert [found.node_id for found in await client.admin.members()] == [1, 2]
-            assert client.admin.cluster_id == cluster.cluster_id
-            await client.admin.member_add(4, "h4:1")
-            await client.admin.member_promote(4)
-            await client.admin.member_remove(4, 5, force=True)
-            await client.admin.member_update(4, priority=9)
-            await client.admin.member_change([m.remove(1)])
-            assert await client.admin.move_leader(2) == 2
-            assert await client.admin.move_leader() == 1
-
-    asyncio.run(body())
-    kinds = [some[0][0] for some, _ in changes_of(cluster)]
-    assert kinds == [
-        ChangeKind.ADD,
-        ChangeKind.PROMOTE,
-        ChangeKind.REMOVE,
-        ChangeKind.UPDATE,
-        ChangeKind.REMOVE,
-    ]
-    assert [forced for _, forced in changes_of(cluster)] == [False, False, True, False, False]

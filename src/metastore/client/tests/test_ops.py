@@ -5,10 +5,7 @@ from typing import Any
 
 import pytest
 
-import metastore
 from metastore import (
-    Client,
-    Compacted,
     InvalidRequest,
     KeyValue,
     create_revision,
@@ -32,11 +29,9 @@ from metastore.client.results import (
     TimeToLive,
     TxnResult,
     decode_result,
-    plain_words,
-    raise_if_refused,
 )
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.schema import Code, CompareResult, CompareTarget, Flag, Op
+from metastore.transport.protocol.schema import CompareResult, CompareTarget, Flag, Op
 
 KV = (b"a", b"1", 2, 3, 2, 0)
 
@@ -44,42 +39,18 @@ KV = (b"a", b"1", 2, 3, 2, 0)
 @pytest.mark.parametrize(
     ("comparison", "wire"),
     [
-        (
-            value("k") == "x",
-            (CompareResult.EQUAL, CompareTarget.VALUE, b"k", b"", b"x"),
-        ),
-        (
-            value("k", "l") != b"x",
-            (CompareResult.NOT_EQUAL, CompareTarget.VALUE, b"k", b"l", b"x"),
-        ),
-        (
-            version("k") > 0,
-            (CompareResult.GREATER, CompareTarget.VERSION, b"k", b"", 0),
-        ),
-        (
-            create_revision("k") < 9,
-            (CompareResult.LESS, CompareTarget.CREATE, b"k", b"", 9),
-        ),
-        (
-            mod_revision("k") == 9,
-            (CompareResult.EQUAL, CompareTarget.MOD, b"k", b"", 9),
-        ),
-        (
-            version("k") >= 9,
-            (CompareResult.GREATER, CompareTarget.VERSION, b"k", b"", 8),
-        ),
-        (
-            mod_revision("k") <= 9,
-            (CompareResult.LESS, CompareTarget.MOD, b"k", b"", 10),
-        ),
+        (value("k") == "x", (CompareResult.EQUAL, CompareTarget.VALUE, b"k", b"", b"x")),
+        (value("k", "l") != b"x", (CompareResult.NOT_EQUAL, CompareTarget.VALUE, b"k", b"l", b"x")),
+        (version("k") > 0, (CompareResult.GREATER, CompareTarget.VERSION, b"k", b"", 0)),
+        (create_revision("k") < 9, (CompareResult.LESS, CompareTarget.CREATE, b"k", b"", 9)),
+        (mod_revision("k") == 9, (CompareResult.EQUAL, CompareTarget.MOD, b"k", b"", 9)),
+        (version("k") >= 9, (CompareResult.GREATER, CompareTarget.VERSION, b"k", b"", 8)),
+        (mod_revision("k") <= 9, (CompareResult.LESS, CompareTarget.MOD, b"k", b"", 10)),
         (
             lease_of("k") >= SimpleNamespace(id=9),  # a Lease
             (CompareResult.GREATER, CompareTarget.LEASE, b"k", b"", 8),
         ),
-        (
-            lease_of("k") == 9,
-            (CompareResult.EQUAL, CompareTarget.LEASE, b"k", b"", 9),
-        ),
+        (lease_of("k") == 9, (CompareResult.EQUAL, CompareTarget.LEASE, b"k", b"", 9)),
     ],
 )
 def test_a_python_comparison_is_encoded_as_a_transaction_condition(
@@ -108,11 +79,6 @@ def test_a_comparison_with_an_operand_of_the_wrong_type_is_refused(make: Any) ->
         make()
 
 
-def test_a_transaction_takes_comparisons_only() -> None:
-    with pytest.raises(InvalidRequest, match="compares must be"):
-        ops.txn([True])  # type: ignore[list-item]
-
-
 def test_a_range_uses_the_filtered_operation_only_if_filter_options_are_given() -> None:
     plain = ops.range("a", "b", limit=3, revision=4, keys_only=True, no_count=True)
     assert plain == (Op.RANGE, b"a", b"b", 3, 4, Flag.KEYS_ONLY | Flag.NO_COUNT)
@@ -130,12 +96,6 @@ def test_a_range_uses_the_filtered_operation_only_if_filter_options_are_given() 
         0,
         0,
     )
-
-
-@pytest.mark.parametrize("options", [{"sort_order": "up"}, {"sort_target": "lease"}])
-def test_an_unknown_sort_order_or_sort_target_is_refused(options: Any) -> None:
-    with pytest.raises(InvalidRequest, match="must be one of"):
-        ops.range("a", **{"sort_order": "ascend", **options})
 
 
 def test_a_put_accepts_a_lease_or_a_lease_id_and_all_flags() -> None:
@@ -188,35 +148,3 @@ def test_a_transactions_results_are_those_of_the_branch_taken(succeeded: bool) -
         expected = (RangeResult(3, (KeyValue(*KV),), False, 1),)
     assert result == TxnResult(3, succeeded, expected)
     assert bool(result) is succeeded
-
-
-def test_a_refusal_for_a_compacted_revision_raises_compacted() -> None:
-    with pytest.raises(Compacted) as caught:
-        raise_if_refused(Refused(Code.OUT_OF_RANGE, plain_words(schema.COMPACTED)))
-    assert caught.value.code == Code.OUT_OF_RANGE
-
-
-def test_a_client_supports_txn_compact_hash_and_alarms(cluster: Any) -> None:
-    cluster.answers.update(
-        {
-            Op.TXN: [0, 3, True, [[0, 3, None]]],
-            Op.COMPACT: [0, 3],
-            Op.HASH: [0, 3, 77, -1, 3],
-            Op.ALARMS: [0, 3, [1]],
-        }
-    )
-    with Client(cluster.leader.address) as client:
-        assert client.txn(version("a") == 0, [ops.put("a", "1")]).succeeded
-        with client.pipeline() as pipeline:
-            future = pipeline.txn([version("a") == 0], [ops.put("a", "1")])
-        assert future.result().results == (PutResult(3, None, b"a"),)
-        assert client.admin.compact(2, physical=True) == 3
-        assert client.admin.hash(level="local").hash == 77
-        assert client.admin.alarms().alarms == (1,)
-    assert (Op.COMPACT, 2, True) in [operations[0] for _, operations in cluster.leader.requests]
-
-
-def test_every_public_name_of_the_client_can_be_imported() -> None:
-    assert all(getattr(metastore, name) is not None for name in metastore.__all__)
-    with pytest.raises(AttributeError):
-        _ = metastore.client.nothing

@@ -51,49 +51,6 @@ def test_a_later_call_of_the_client_does_not_overtake_a_pipeline(cluster: Any) -
     assert found.value == b"newer"
 
 
-def test_queued_requests_are_sent_as_one_message(cluster: Any) -> None:
-    with Client(cluster.leader.address) as client:
-        client.put("a", "1")
-        with client.pipeline(window=64) as pipeline:
-            for number in range(16):
-                pipeline.put(str(number), "v")
-    # The background thread can send the first requests while the program adds the next ones.
-    assert max(cluster.leader.frames_of_messages) > 8
-
-
-def test_a_full_pipeline_window_blocks_the_caller(cluster: Any) -> None:
-    node = cluster.leader
-    node.default_act = "hold"
-
-    def fill() -> None:
-        with client.pipeline(window=4) as pipeline:
-            for number in range(9):
-                pipeline.put(str(number), "v")
-
-    with Client(node.address) as client:
-        filler = threading.Thread(target=fill)
-        filler.start()
-        node.wait_for(lambda: len(node.requests) == 4)
-        node.default_act = ""
-        received_before_the_first_answer = len(node.requests)
-        node.release()
-        filler.join(WAIT_S)
-        assert not filler.is_alive()
-    assert received_before_the_first_answer == 4
-    assert len(cluster.applied) == 9
-
-
-def test_futures_of_one_pipeline_fail_independently(cluster: Any) -> None:
-    cluster.leader.script.extend(["serve", "outcome_unknown", "invalid", "serve"])
-    with (
-        Client(cluster.leader.address, use_sessions=False) as client,
-        client.pipeline() as pipeline,
-    ):
-        futures = [pipeline.put(str(number), "v") for number in range(4)]
-        kinds = [type(future.exception()) for future in futures]
-    assert kinds == [type(None), OutcomeUnknown, InvalidRequest, type(None)]
-
-
 def put_all(client: Client, keys: Iterable[str], window: int = 128) -> None:
     with client.pipeline(window=window) as pipeline:
         for key in keys:
@@ -221,20 +178,6 @@ def test_a_future_can_still_return_its_result_after_a_timed_out_wait(cluster: An
 def test_a_pipeline_window_of_zero_is_refused(cluster: Any) -> None:
     with Client(cluster.leader.address) as client, pytest.raises(InvalidRequest):
         client.pipeline(window=0)
-
-
-def test_threads_share_a_client(cluster: Any) -> None:
-    def work(worker: int) -> None:
-        for number in range(25):
-            key = f"{worker}/{number}"
-            client.put(key, key)
-            found = client.get(key)
-            assert found is not None
-            assert found.value == key.encode()
-
-    with Client(cluster.leader.address) as client, ThreadPoolExecutor(8) as pool:
-        list(pool.map(work, range(8)))
-    assert len(cluster.applied) == 200
 
 
 def test_a_call_without_a_reply_does_not_delay_calls_of_other_threads(

@@ -7,11 +7,8 @@ import pytest
 
 from metastore import AnswerTooLarge, Client, Compacted, Unavailable
 from metastore.client.connections import routing
+from metastore.client.tests.watching_clients import client_of
 from metastore.transport.protocol import envelope, schema
-
-
-def client_of(node: Any, **options: Any) -> Client:
-    return Client(node.address, **options)
 
 
 def test_known_nodes_and_their_statuses_are_available_without_a_leader(
@@ -32,14 +29,6 @@ def test_known_nodes_raises_unavailable_if_no_node_answers(unused_address: str) 
         client.admin.known_nodes(timeout_s=0.2)
 
 
-def test_a_scan_reads_every_key_once_in_order_over_many_pages(cluster: Any) -> None:
-    keys = [b"%04d" % number for number in range(300)]
-    with client_of(cluster.leader) as client:
-        client.batch([schema.put(key, b"v") for key in reversed(keys)])
-        assert [kv.key for kv in client.scan(b"\0", b"\0")] == keys
-    assert len(cluster.leader.requests) > 3
-
-
 def test_a_scan_raises_compacted_if_its_revision_is_compacted_meanwhile(cluster: Any) -> None:
     with client_of(cluster.leader) as client:
         client.batch([schema.put(b"%04d" % number, b"v") for number in range(40)])
@@ -53,7 +42,7 @@ def test_a_scan_raises_compacted_if_its_revision_is_compacted_meanwhile(cluster:
 def test_all_pages_of_a_scan_read_one_revision_and_request_no_count(cluster: Any) -> None:
     with client_of(cluster.leader) as client:
         client.batch([schema.put(b"%04d" % number, b"v") for number in range(40)])
-        list(client.scan(b"\0", b"\0"))
+        assert [int(item.key) for item in client.scan(b"\0", b"\0")] == list(range(40))
         pages = [ops[0] for _, ops in cluster.leader.requests if ops[0][0] == schema.Op.RANGE]
     assert [page[4] for page in pages] == [0, *[41] * (len(pages) - 1)]
     assert all(page[5] & schema.Flag.NO_COUNT for page in pages)

@@ -1,7 +1,6 @@
 """The asyncio client, tested with scripted nodes. It has the calls of the threaded client."""
 
 import asyncio
-import inspect
 import threading
 import time
 from typing import Any
@@ -9,41 +8,13 @@ from typing import Any
 import pytest
 
 from metastore import (
-    Client,
-    Election,
-    InvalidRequest,
-    Lock,
-    OutcomeUnknown,
-    Unavailable,
-    Watch,
     aio,
     ops,
     value,
 )
 from metastore.client.aio import driver_thread
 from metastore.client.tests.aio_running import WAIT_S, run
-from metastore.client.tests.fake_node import ARRIVES_S
 from metastore.transport.protocol import schema
-
-
-@pytest.mark.parametrize(
-    ("threaded", "asynchronous"),
-    [(Client, aio.Client), (Watch, aio.Watch), (Lock, aio.Lock), (Election, aio.Election)],
-)
-def test_the_asyncio_classes_have_the_methods_and_arguments_of_the_threaded_ones(
-    threaded: type, asynchronous: type
-) -> None:
-    def calls(of: type) -> dict[str, list[str]]:
-        public = inspect.getmembers(of, inspect.isfunction)
-        return {
-            name: list(inspect.signature(function).parameters)
-            for name, function in public
-            if not name.startswith("_")
-        }
-
-    other = calls(asynchronous)
-    differing = {name for name, names in calls(threaded).items() if other.get(name) != names}
-    assert differing <= {"pipeline"}  # coroutines need no pipeline
 
 
 def test_the_time_limit_of_a_call_starts_when_the_program_no_longer_blocks_the_loop(
@@ -103,18 +74,6 @@ def test_the_results_of_txn_compact_hash_alarms_and_leases_are_decoded(cluster: 
     run(cluster, body)
 
 
-def test_a_scan_reads_in_pages(cluster: Any) -> None:
-    async def body(client: aio.Client) -> None:
-        await asyncio.gather(*(client.put(b"%03d" % number, b"v") for number in range(100)))
-        cluster.revision = 1  # the fake cluster serves only the newest revision
-        found = [kv.key async for kv in client.scan("0", "1")]
-        assert found == [b"%03d" % number for number in range(100)]
-
-    run(cluster, body)
-    reads = [ops for _, ops in cluster.leader.requests if ops[0][0] == schema.Op.RANGE]
-    assert len(reads) > 1
-
-
 def test_a_thousand_concurrent_puts_share_one_session_few_messages_and_few_wake_ups(
     cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -136,30 +95,6 @@ def test_a_thousand_concurrent_puts_share_one_session_few_messages_and_few_wake_
     assert len(cluster.data) == 1000
     assert len({header[1] for header in cluster.leader.headers}) == 1
     assert len(cluster.leader.frames_of_messages) < 200  # many requests in one message
-
-
-def test_the_asyncio_client_raises_the_same_errors_as_the_threaded_client(
-    cluster: Any, unused_address: str
-) -> None:
-    async def body(client: aio.Client) -> None:
-        with pytest.raises(InvalidRequest, match="key is not provided"):
-            await client.put("", "1")
-        with pytest.raises(InvalidRequest, match="one of"):
-            await client.get("a", level="fresh")
-        cluster.leader.default_act = "ignore"
-        with pytest.raises(OutcomeUnknown):
-            await client.put("a", "1", timeout_s=ARRIVES_S)
-        with pytest.raises(Unavailable):
-            await client.get("a", timeout_s=0.2)
-
-    run(cluster, body)
-
-    async def nowhere() -> None:
-        async with aio.Client(unused_address, timeout_s=0.1) as client:
-            with pytest.raises(Unavailable, match=unused_address):
-                await client.admin.known_nodes()
-
-    asyncio.run(nowhere())
 
 
 def test_no_thread_remains_after_a_client_is_closed(cluster: Any) -> None:

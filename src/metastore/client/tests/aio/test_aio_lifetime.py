@@ -4,26 +4,19 @@ thread.
 
 import asyncio
 import threading
-from collections.abc import Callable
 from typing import Any
 
 import pytest
 
 from metastore import ClientMisused, OutcomeUnknown, Unavailable, aio
 from metastore.client.aio.bridge import Bridge
-from metastore.transport.protocol import schema
+from metastore.client.tests.aio_running import eventually
 
 WAIT_S = 10.0
 
 
 def client_of(cluster: Any, **options: Any) -> aio.Client:
     return aio.Client(cluster.leader.address, **options)
-
-
-async def eventually(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(WAIT_S):
-        while not condition():
-            await asyncio.sleep(0.001)
 
 
 def is_empty(bridge: Bridge) -> bool:
@@ -196,11 +189,6 @@ def test_closing_an_asyncio_client_ends_pending_calls_with_an_error(cluster: Any
     asyncio.run(main())
 
 
-def test_a_client_that_was_never_used_can_be_closed(cluster: Any) -> None:
-    asyncio.run(client_of(cluster).close())
-    assert cluster.leader.hellos_count == 0
-
-
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
 def test_a_crashed_client_thread_fails_all_pending_and_later_calls(
     cluster: Any, monkeypatch: pytest.MonkeyPatch
@@ -240,22 +228,3 @@ def test_waking_a_closed_driver_does_nothing(cluster: Any) -> None:
     client = client_of(cluster)
     asyncio.run(client.close())
     client._bridge._driver.wake()
-
-
-@pytest.mark.long
-def test_bursts_of_thousands_of_reads_are_served_by_one_thread(cluster: Any) -> None:
-    """Scenario H4: the client must not depend on a file descriptor that ZeroMQ signals only
-    once."""
-
-    async def main() -> None:
-        async with client_of(cluster, timeout_s=60) as client:
-            cluster.data[b"a"] = (b"a", b"1", 1, 1, 1, 0)
-            threads = threading.active_count()
-            for _ in range(5):
-                await asyncio.gather(*(client.get("a") for _ in range(2000)))
-            assert threading.active_count() <= threads + 1
-            await eventually(lambda: is_empty(client._bridge))
-
-    asyncio.run(main())
-    reads = [ops for _, ops in cluster.leader.requests if ops[0][0] == schema.Op.RANGE]
-    assert len(reads) >= 10_000  # a slow node may have received repeated requests

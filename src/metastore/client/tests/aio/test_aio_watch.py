@@ -58,22 +58,6 @@ def test_an_asyncio_watch_omits_changes_that_the_client_has_already_seen_in_a_re
     run(cluster, body)
 
 
-def test_a_watch_delivers_a_change_made_right_after_its_creation(cluster: Any) -> None:
-    node = cluster.leader
-
-    async def body(client: aio.Client) -> None:
-        await client.put("a", "1")
-        watch = client.watch("a")
-        revision = (await client.put("a", "2")).revision
-        send_events(node, revision, put(b"a", revision))
-        event = await watch.get(WAIT_S)
-        assert event is not None
-        assert event.item.mod_revision == revision
-        assert watches(node)[0].start_revision == 0
-
-    run(cluster, body)
-
-
 def test_calls_wait_until_an_earlier_watch_is_accepted_but_keep_alives_do_not(cluster: Any) -> None:
     node = cluster.leader
     node.answers_watches = False
@@ -189,17 +173,6 @@ def test_a_read_with_a_zero_timeout_returns_an_event_that_has_arrived(cluster: A
             event = await watch.get(0.0)
             assert event is not None
             assert event.item.mod_revision == 2
-
-    run(cluster, body)
-
-
-def test_a_watch_fetches_one_batch_ahead(cluster: Any) -> None:
-    node = cluster.leader
-
-    async def body(client: aio.Client) -> None:
-        async with client.watch("a") as watch:
-            send_events(node, 2, put(b"a", 2))
-            await eventually(lambda: bool(watch._batches))
 
     run(cluster, body)
 

@@ -91,13 +91,6 @@ def test_the_client_signals_to_the_node_that_the_download_is_complete(
     ]
 
 
-def test_a_byte_corrupted_in_transit_is_detected(node: BackupNode, target: Path) -> None:
-    node.data = DATA[:-1] + b"?"
-    with pytest.raises(Unavailable, match="SHA-256 differs"):
-        fetch(node, target)
-    assert nothing_has_changed(target)
-
-
 def test_a_backup_that_fails_its_check_does_not_replace_the_old_file(
     node: BackupNode, target: Path
 ) -> None:
@@ -109,53 +102,31 @@ def test_a_backup_that_fails_its_check_does_not_replace_the_old_file(
     assert nothing_has_changed(target)
 
 
-def test_a_backup_piece_that_is_too_short_is_detected(node: BackupNode, target: Path) -> None:
-    node.data = DATA[:-10]
-    with pytest.raises(Unavailable, match="a piece of another size"):
-        fetch(node, target)
-    assert nothing_has_changed(target)
+def refusing(code: str) -> Any:
+    return lambda request: envelope.encode_error(request.request_id, code, "refused")
 
 
-def test_the_download_fails_if_the_node_no_longer_has_the_backup(
-    node: BackupNode, target: Path
+@pytest.mark.parametrize(
+    ("fault", "options", "words"),
+    [
+        ({"data": DATA[:-1] + b"?"}, {}, "SHA-256 differs"),
+        ({"data": DATA[:-10]}, {}, "a piece of another size"),
+        ({"on_fetch": refusing("invalid")}, {}, "refused"),
+        ({"on_fetch": lambda _: None}, {"silence_s": 0.1}, "does not answer"),
+        ({"address": "tcp://127.0.0.1:9"}, {"silence_s": 0.1}, "127.0.0.1:8"),
+        ({"on_backup": lambda _: None}, {"patience_s": 0.1}, "has not made the backup in time"),
+        ({"on_question": refusing("unavailable")}, {"patience_s": 0.1}, "refused"),
+        ({"on_backup": refusing("permission_denied")}, {}, "PermissionDenied"),
+    ],
+)
+def test_a_failed_download_names_its_cause_and_leaves_the_old_file(
+    node: BackupNode, target: Path, fault: Any, options: Any, words: str
 ) -> None:
-    node.on_fetch = lambda piece: envelope.encode_error(
-        piece.request_id, ErrorCode.INVALID, "there is no backup 1"
-    )
-    with pytest.raises(Unavailable, match="there is no backup 1"):
-        fetch(node, target)
+    vars(node).update(fault)
+    with pytest.raises((Unavailable, PermissionDenied)) as failed:
+        fetch(node, target, is_current="on_question" in fault, **options)
+    assert words in repr(failed.value)
     assert nothing_has_changed(target)
-
-
-def test_the_download_fails_if_the_node_stops_answering(node: BackupNode, target: Path) -> None:
-    node.on_fetch = lambda piece: None
-    with pytest.raises(Unavailable, match="does not answer"):
-        fetch(node, target, silence_s=0.1)
-    assert nothing_has_changed(target)
-
-
-def test_the_download_fails_if_the_node_does_not_make_the_backup_in_time(
-    node: BackupNode, target: Path
-) -> None:
-    node.on_backup = lambda request: None
-    with pytest.raises(Unavailable, match="has not made the backup in time"):
-        fetch(node, target, patience_s=0.1)
-    assert nothing_has_changed(target)
-
-
-def test_the_download_fails_if_no_node_listens_at_the_address(
-    target: Path, unused_address: str, unused_socket: str
-) -> None:
-    with pytest.raises(Unavailable, match=unused_address):
-        fetch_backup(
-            zmq.Context.instance(), unused_socket, target, check=lambda path: None, silence_s=0.1
-        )
-    assert nothing_has_changed(target)
-
-
-def refuse_as_behind(request: envelope.Request) -> bytes:
-    text = "the read was not served in time"
-    return envelope.encode_error(request.request_id, ErrorCode.UNAVAILABLE, text)
 
 
 def test_a_current_backup_waits_until_the_node_has_caught_up(
@@ -166,7 +137,7 @@ def test_a_current_backup_waits_until_the_node_has_caught_up(
     def refuse_once(request: envelope.Request) -> bytes:
         backups_at_question.append(node.backups_count)
         if len(backups_at_question) == 1:
-            return refuse_as_behind(request)
+            return refusing("unavailable")(request)
         return node.answer_question(request)
 
     node.on_question = refuse_once
@@ -176,20 +147,10 @@ def test_a_current_backup_waits_until_the_node_has_caught_up(
     assert {question.read_level for question in node.questions} == {ReadLevel.LINEARIZABLE}
 
 
-def test_a_current_backup_fails_if_the_node_does_not_catch_up(
-    node: BackupNode, target: Path
-) -> None:
-    node.on_question = refuse_as_behind
-    with pytest.raises(Unavailable, match="the read was not served in time"):
-        fetch(node, target, is_current=True, patience_s=0.1)
-    assert nothing_has_changed(target)
-    assert node.backups_count == 0
-
-
 def test_a_backup_that_may_be_outdated_works_without_a_majority(
     node: BackupNode, target: Path
 ) -> None:
-    node.on_question = refuse_as_behind
+    node.on_question = refusing("unavailable")
     assert fetch(node, target).revision == 7
     assert not node.questions
 
@@ -255,15 +216,4 @@ def test_a_backup_with_a_wrong_key_fails_with_the_reason(
     with pytest.raises(Unavailable) as refused:
         fetch(keyed, target, security=ClientSecurity(Token(ours, (server_key.public,))))
     assert str(refused.value) == f"{address_for_client(keyed.address)}: {reason}"
-    assert nothing_has_changed(target)
-
-
-def test_a_backup_without_permission_raises_permission_denied(
-    node: BackupNode, target: Path
-) -> None:
-    node.on_backup = lambda request: envelope.encode_error(
-        request.request_id, ErrorCode.PERMISSION_DENIED, "this takes the role admin"
-    )
-    with pytest.raises(PermissionDenied, match="this takes the role admin"):
-        fetch(node, target)
     assert nothing_has_changed(target)

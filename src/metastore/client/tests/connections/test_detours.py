@@ -1,7 +1,6 @@
 """A client that cannot reach the leader: any node that it reaches forwards its writes."""
 
 import threading
-import time
 from typing import Any
 
 import pytest
@@ -46,35 +45,6 @@ def test_a_pinned_client_writes_through_a_follower(make_cluster: Any) -> None:
     assert cluster[2].hellos_count == 0
 
 
-def test_a_client_that_reaches_the_leader_sends_nothing_through_a_follower(
-    make_cluster: Any,
-) -> None:
-    cluster = make_cluster(2, leader_id=2)
-    with Client(cluster[1].address, timeout_s=10) as client:
-        client.put("a", "1")
-    assert cluster[1].forwarded == []
-
-
-def test_a_client_writes_directly_to_the_leader_again_once_the_leader_is_reachable(
-    make_cluster: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(discovery, "REFRESH_S", 0.05)
-    cluster = make_cluster(2, leader_id=2)
-    address, cluster[2].client_address = cluster[2].client_address, NOBODY
-    with Client(cluster[1].address, timeout_s=10) as client:
-        client.put("a", "1")
-        assert cluster[2].requests == []
-        cluster[2].client_address = address
-        deadline = time.monotonic() + 10
-        while not cluster[2].requests and time.monotonic() < deadline:
-            client.put("a", "2")
-        client.put("a", "3")
-        forwarded_count = len(cluster[1].forwarded)
-        client.put("a", "4")
-    assert cluster[2].requests
-    assert len(cluster[1].forwarded) == forwarded_count
-
-
 def test_a_write_to_the_leader_does_not_overtake_a_forwarded_one(
     make_cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -100,3 +70,4 @@ def test_a_write_to_the_leader_does_not_overtake_a_forwarded_one(
         second.join()
     puts = [operation[2] for operation in cluster.applied if operation[0] == schema.Op.PUT]
     assert puts == [b"0", b"1", b"2"]
+    assert len(cluster[2].requests) == 1, "the last write went directly to the leader"

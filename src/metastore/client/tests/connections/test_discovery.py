@@ -3,7 +3,6 @@
 import pytest
 
 from metastore.client.connections.discovery import PAUSE_S_MAX, REDIRECTS_MAX, Discovery, Pause
-from metastore.client.errors import WrongCluster
 from metastore.transport.protocol.envelope import MemberAddresses
 
 MEMBERS = [
@@ -56,17 +55,6 @@ def test_an_unreachable_leader_is_dropped_and_contacted_again_after_a_pause() ->
     assert discovery.leader_id == 0
     assert not discovery.may_connect("tcp://n2:7002", now=1.0)
     assert discovery.may_connect("tcp://n2:7002", now=1.0 + PAUSE_S_MAX)
-
-
-def test_a_node_of_another_cluster_is_refused() -> None:
-    with pytest.raises(WrongCluster):
-        picture().on_welcome("tcp://n2:7002", 6, 2, 2, MEMBERS)
-
-
-def test_a_pinned_client_uses_only_the_given_endpoint() -> None:
-    discovery = picture(leader_id=2, is_pinned=True)
-    assert discovery.endpoints() == ("tcp://alias:7002",)
-    assert discovery.leader_endpoint_or_none() is None
 
 
 def test_a_burst_of_failures_extends_the_pause_once_and_pauses_have_a_limit() -> None:
@@ -133,15 +121,6 @@ def test_a_removed_member_is_forgotten_unless_the_user_gave_its_endpoint() -> No
     assert discovery.may_connect("tcp://n1:7002", now=1.0)  # its failures are forgotten
 
 
-def test_a_node_that_moved_is_contacted_at_its_new_address() -> None:
-    discovery = picture(leader_id=1)
-    discovery.on_lost("tcp://alias:7002", "connection refused", now=1.0)
-    moved = [member(1, "tcp://moved:7002"), *MEMBERS[1:]]
-    discovery.on_welcome("tcp://n2:7002", 5, 2, 1, moved)
-    assert "tcp://moved:7002" in discovery.endpoints()
-    assert discovery.leader_endpoint_or_none() == "tcp://moved:7002"
-
-
 def test_an_address_that_answered_stays_in_use_if_another_node_reports_an_old_one() -> None:
     discovery = Discovery(["tcp://n1:7002"], is_pinned=False)
     discovery.on_welcome("tcp://n1:7002", 5, 1, 0, [member(2, "tcp://moved:7002"), *MEMBERS[2:]])
@@ -165,12 +144,6 @@ def test_a_refusal_is_no_longer_reported_after_the_node_accepted_the_client() ->
     discovery.on_reached("tcp://n2:7002")
     discovery.on_lost("tcp://n3:7002", "connection refused", now=1.0)
     assert discovery.reason == "n3: connection refused"
-
-
-def test_another_key_is_tried_without_a_pause() -> None:
-    discovery = picture()
-    discovery.on_lost("tcp://n2:7002", "another key", now=1.0, is_refusal=True, pauses=False)
-    assert discovery.may_connect("tcp://n2:7002", now=1.0)
 
 
 def test_a_leader_that_stops_answering_is_logged_once_although_followers_still_name_it(

@@ -211,7 +211,7 @@ import os, resource, sys
 from metastore import Client, Unavailable
 
 resource.setrlimit(resource.RLIMIT_NOFILE, (64, 64))
-clients = [Client({address!r}, timeout_s=0.3) for _ in range(2)]
+clients = [Client({address!r}, timeout_s=0.1) for _ in range(2)]
 opened = []
 try:
     while True:

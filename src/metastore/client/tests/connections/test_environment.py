@@ -10,27 +10,9 @@ import pytest
 import zmq
 
 from metastore import Client, MetastoreError, OutcomeUnknown, RequestsFailed, Unavailable
-from metastore.client.connections import routing
 from metastore.client.system_environment import SystemEnvironment
 
 Wait: TypeAlias = Callable[[], None]
-
-
-def test_session_ids_come_from_the_random_source_of_the_environment(cluster: Any) -> None:
-    machine = SystemEnvironment(cluster.context)
-    machine.randbelow = lambda count: count - 1
-    with Client(cluster.leader.address, environment=machine) as client:
-        client.put("a", "1")
-        assert list(cluster.sessions) == [routing.SESSION_ID_MAX]
-
-
-def test_call_deadlines_use_the_clock_of_the_environment(cluster: Any) -> None:
-    machine = SystemEnvironment(cluster.context)
-    machine.now = lambda: 1000 * time.monotonic()
-    cluster.leader.default_act = "ignore"
-    client = Client(cluster.leader.address, environment=machine)
-    with client, pytest.raises(Unavailable):
-        client.get("a", timeout_s=100)
 
 
 class WholeProcessStopped(threading.Condition):

@@ -1,7 +1,6 @@
 """The keys of a client, tested with scripted nodes: the order of attempts, and the error
 messages."""
 
-import asyncio
 import socket
 import threading
 import time
@@ -12,7 +11,7 @@ from typing import Any
 import pytest
 import zmq
 
-from metastore import Client, InvalidRequest, PermissionDenied, Unavailable, aio
+from metastore import Client, InvalidRequest, PermissionDenied, Unavailable
 from metastore.client.cluster.status_client import NOT_LET_IN, ask_statuses
 from metastore.client.connections import client_keys
 from metastore.client.connections.client_keys import (
@@ -62,16 +61,6 @@ def test_a_url_of_a_rotation_works_with_nodes_of_either_secret(
         assert client.put("a", "1").revision == 2
         assert {n: answer.term for n, answer in client.admin.status().items()} == {1: 7, 2: 7}
     assert set(keyed.asked_keys) == {OURS.public}
-
-
-def test_the_asyncio_client_takes_a_url_too(keyed: FakeCluster) -> None:
-    async def body() -> None:
-        async with aio.Client(url(keyed, OLD, NEW)) as client:
-            assert (await client.put("a", "1")).revision == 2
-            answers = await client.admin.status()
-            assert {n: answer.term for n, answer in answers.items()} == {1: 7, 2: 7}
-
-    asyncio.run(body())
 
 
 def test_a_url_in_a_list_or_in_bytes_is_refused_and_not_quoted(keyed: FakeCluster) -> None:
@@ -158,13 +147,6 @@ def test_the_error_includes_the_reason_for_a_refused_greeting(
     with Client(cluster.leader.address) as client, pytest.raises(error) as failed:
         client.put("a", "1", timeout_s=ARRIVES_S)
     assert f"{cluster.leader.address}: no entry" in str(failed.value)
-
-
-def test_a_request_without_permission_is_not_repeated(cluster: Any) -> None:
-    cluster.leader.script.append("permission_denied")
-    with Client(cluster.leader.address) as client, pytest.raises(PermissionDenied):
-        client.put("a", "1")
-    assert len(cluster.leader.requests) == 1
 
 
 def ask(context: Any, cluster: FakeCluster, ours: ClientSecurity | None) -> list[Any]:

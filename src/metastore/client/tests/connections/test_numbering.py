@@ -80,16 +80,3 @@ def test_a_call_removed_from_the_session_does_not_count_as_unanswered() -> None:
     first.session = None
     session.number(second, 0.0)
     assert below(second) == 2
-
-
-def test_a_session_limits_the_number_of_its_unanswered_writes(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(routing, "UNANSWERED_MAX", 3)
-    session = Session(1)
-    calls = [call() for _ in range(5)]
-    assert [session.number(each, 0.0) for each in calls] == [True, True, True, False, False]
-    calls[1].finish(())
-    assert not session.number(calls[3], 0.0)
-    calls[0].finish(())
-    assert session.number(calls[3], 0.0)

@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 
 from metastore import (
-    Client,
     InvalidRequest,
     OutcomeUnknown,
     RequestRefused,
@@ -16,13 +15,10 @@ from metastore import (
 )
 from metastore.client.connections import routing
 from metastore.client.tests.fake_node import ARRIVES_S
+from metastore.client.tests.watching_clients import client_of
 from metastore.transport.protocol import schema
 
 WAIT_S = 10.0
-
-
-def client_of(node: Any, **options: Any) -> Client:
-    return Client(node.address, **options)
 
 
 def numbers(node: Any) -> list[int]:
@@ -54,12 +50,6 @@ def test_a_session_is_opened_at_the_first_write_and_closed_with_the_client(clust
     ]
 
 
-def test_a_client_with_sessions_disabled_opens_no_session(cluster: Any) -> None:
-    with client_of(cluster.leader, use_sessions=False) as client:
-        client.put("a", "1")
-    assert (cluster.session_changes, cluster.leader.headers) == ([], [])
-
-
 @pytest.mark.parametrize("act", ["hang_up", "serve_and_hang_up", "outcome_unknown"])
 def test_a_write_with_a_lost_reply_is_repeated_with_the_same_number(cluster: Any, act: str) -> None:
     cluster.leader.script.append(act)
@@ -67,26 +57,6 @@ def test_a_write_with_a_lost_reply_is_repeated_with_the_same_number(cluster: Any
         assert client.put("a", "1").revision == 2
     assert cluster.leader.headers[0] == cluster.leader.headers[1]
     assert len(cluster.applied) == 1
-
-
-def test_a_write_with_a_lost_reply_is_repeated_at_the_new_leader_with_the_same_number(
-    make_cluster: Any,
-) -> None:
-    cluster = make_cluster(2, leader_id=1)
-    with client_of(cluster[1]) as client:
-        client.put("a", "1")
-        cluster[1].script.append("hold")
-        writer = threading.Thread(target=client.put, args=("a", "2"))
-        writer.start()
-        cluster[1].wait_for(lambda: len(cluster[1].held) == 1)
-        _, request = cluster[1].held.pop()
-        cluster.apply(request.request)  # applied, but the reply is lost
-        cluster.leader_id = 2
-        cluster[1].stop()
-        writer.join(WAIT_S)
-        assert not writer.is_alive()
-    assert cluster[2].headers == cluster[1].headers[-1:]
-    assert len(cluster.applied) == 2
 
 
 def test_writes_refused_for_an_expired_session_are_repeated_in_a_new_session(cluster: Any) -> None:
@@ -167,7 +137,7 @@ def test_a_write_that_may_be_applied_times_out_as_unknown_despite_later_refusals
         with pytest.raises(OutcomeUnknown):
             client.put("a", "2", timeout_s=ARRIVES_S)
         with pytest.raises(Unavailable):
-            client.put("a", "3", timeout_s=ARRIVES_S)
+            client.put("a", "3", timeout_s=0.3)
 
 
 def test_a_write_that_may_be_applied_ends_as_unknown_even_if_later_refused_as_invalid(

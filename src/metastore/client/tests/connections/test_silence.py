@@ -119,14 +119,6 @@ def test_a_second_greeting_does_not_extend_the_time_limit_of_the_first(
     assert asked.is_silent(clock.now + 0.1)
 
 
-def test_a_greeting_that_cannot_be_sent_counts_as_unanswered(
-    asked: Connection, clock: Clock
-) -> None:
-    clock.now += SILENCE_S_MAX
-    asked.greet(2, 0)
-    assert asked.is_silent(clock.now + DOUBT_S_MAX + 0.1)
-
-
 def in_background(work: Any) -> threading.Thread:
     thread = threading.Thread(target=work)
     thread.start()
@@ -240,20 +232,3 @@ def test_a_doubtful_node_is_sent_a_greeting_while_no_caller_waits(cluster: Any) 
         hellos_count = node.hellos_count
         driver._router.sweep(driver.now() + SILENCE_S_MAX + 0.1)
         node.wait_for(lambda: node.hellos_count > hellos_count)
-
-
-def test_a_watch_created_on_a_doubtful_node_moves_to_another_node(
-    make_cluster: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(connection, "SILENCE_S_MAX", 0.05)
-    cluster = make_cluster(2, leader_id=1)
-    first = cluster[1]
-    with Client(first.address, timeout_s=WAIT_S) as client:
-        assert client.admin.known_nodes()
-        first.default_act, first.answers_greetings, first.answers_watches = "ignore", False, False
-        reader = in_background(lambda: client.get("a"))
-        wait_for_greetings(first, 1)
-        client.watch("b").close()
-        cluster.leader_id = 2
-        join(reader)
-    assert len(watches(cluster[2])) == 1

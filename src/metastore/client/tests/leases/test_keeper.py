@@ -125,9 +125,9 @@ def test_an_entry_that_is_newer_than_the_list_of_keys_is_not_lost() -> None:
 
 
 @pytest.mark.filterwarnings("ignore::ResourceWarning", "ignore:coroutine .* was never awaited")
-@pytest.mark.parametrize("recipe", [*RECIPES.values(), None], ids=[*RECIPES, "lead"])
+@pytest.mark.parametrize("name", [*sorted(RECIPES.keys() - {"election"}), "lead"])
 def test_ctrl_c_at_any_point_leaves_nothing_held(
-    simulated: SimulatedCluster, client: Client, recipe: Any
+    simulated: SimulatedCluster, client: Client, name: str
 ) -> None:
     """Python runs signal handlers at the start of a function. The tracebacks keep all objects."""
     errors: list[BaseException] = []
@@ -143,10 +143,10 @@ def test_ctrl_c_at_any_point_leaves_nothing_held(
         client.queue("q").put("a job")
         sys.settrace(interrupt)
         try:
-            if recipe is None:
+            if name == "lead":  # covers the election, too
                 client.lead("r", lambda _: None)
             else:
-                with recipe(client):
+                with RECIPES[name](client):
                     pass
             break
         except KeyboardInterrupt as error:

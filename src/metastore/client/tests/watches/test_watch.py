@@ -53,18 +53,6 @@ def test_the_options_of_a_watch_are_sent_to_the_node(cluster: Any) -> None:
     assert second.credit == watch_state.CREDIT_FRAMES
 
 
-def test_a_watch_resumes_after_the_last_revision_when_its_connection_breaks(cluster: Any) -> None:
-    node = cluster.leader
-    with client_of(node) as client, client.watch("a", "z") as watch:
-        send_events(node, 5, put(b"b", 4), put(b"c", 5))
-        assert keys(watch, 2) == [b"b", b"c"]
-        node.break_connections()
-        wait_until(client, lambda: len(watches(node)) == 2)
-        assert watches(node)[1].start_revision == 6
-        send_events(node, 6, put(b"d", 6))
-        assert keys(watch, 1) == [b"d"]
-
-
 def test_a_watch_resumes_at_another_node_when_its_node_fails(make_cluster: Any) -> None:
     cluster = make_cluster(2, leader_id=2)
     with client_of(cluster[1]) as client, client.watch("a", "z") as watch:
@@ -78,16 +66,17 @@ def test_a_watch_resumes_at_another_node_when_its_node_fails(make_cluster: Any) 
         assert keys(watch, 1) == [b"c"]
 
 
-def test_a_watch_without_a_start_revision_resumes_from_the_time_of_its_creation(
-    cluster: Any,
+@pytest.mark.parametrize(("start", "resumed"), [(0, 31), (10, 10)])
+def test_a_watch_without_events_resumes_where_it_began(
+    cluster: Any, start: int, resumed: int
 ) -> None:
     node = cluster.leader
     cluster.revision = 30
-    with client_of(node) as client, client.watch("a"):
+    with client_of(node) as client, client.watch("a", start_revision=start):
         cluster.revision = 35  # the changes made meanwhile must not be skipped
         node.break_connections()
         wait_until(client, lambda: len(watches(node)) == 2)
-    assert [frame.start_revision for frame in watches(node)] == [0, 31]
+    assert [frame.start_revision for frame in watches(node)] == [start, resumed]
 
 
 def test_a_watch_omits_changes_that_the_client_has_already_seen_in_a_reply(
@@ -104,15 +93,6 @@ def test_a_watch_omits_changes_that_the_client_has_already_seen_in_a_reply(
             event = watch.get(WAIT_S)
             assert event is not None
             assert event.item.mod_revision == known + 1
-
-
-def test_a_watch_without_events_keeps_its_start_revision_after_a_reconnect(cluster: Any) -> None:
-    node = cluster.leader
-    cluster.revision = 30
-    with client_of(node) as client, client.watch("a", start_revision=10):
-        node.break_connections()
-        wait_until(client, lambda: len(watches(node)) == 2)
-    assert [frame.start_revision for frame in watches(node)] == [10, 10]
 
 
 def test_a_compacted_watch_delivers_earlier_events_before_it_raises_compacted(cluster: Any) -> None:

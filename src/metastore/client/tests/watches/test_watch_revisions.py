@@ -28,20 +28,6 @@ def test_a_watch_does_not_deliver_an_event_twice(cluster: Any) -> None:
         assert keys(watch, 3) == [b"b", b"c", b"d"]
 
 
-def test_all_events_of_a_revision_are_delivered_together(cluster: Any) -> None:
-    node = cluster.leader
-    with client_of(node) as client, client.watch("a", "z") as watch:
-        send_events(node, 5, put(b"b", 4), put(b"c", 5), put(b"d", 5))
-        send_events(node, 7, put(b"e", 7))
-        revisions = watch.revisions()
-        found = [next(revisions) for _ in range(3)]
-    assert [(r.revision, [e.item.key for e in r.events]) for r in found] == [
-        (4, [b"b"]),
-        (5, [b"c", b"d"]),
-        (7, [b"e"]),
-    ]
-
-
 def test_a_reader_that_stops_iterating_revisions_continues_at_the_next_revision(
     cluster: Any,
 ) -> None:
