@@ -19,7 +19,7 @@ from click.testing import Result
 from metastore.cli import lock
 from metastore.cli.terminal import interrupts
 from metastore.client.recipes.lease import Lease
-from metastore.client.tests.real_state import use_real_state
+from metastore.client.tests.fake_cluster import use_real_state
 from metastore.client.tests.scripted_watches import send_events, watches
 from metastore.transport.protocol import envelope, schema
 

@@ -5,7 +5,7 @@ from typing import Any
 
 from click.testing import Result
 
-from metastore.client.tests.real_state import use_real_state
+from metastore.client.tests.fake_cluster import use_real_state
 from metastore.transport.protocol import schema
 
 Run = Callable[..., Result]

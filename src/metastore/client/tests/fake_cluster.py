@@ -3,6 +3,7 @@
 For operations that are not implemented here, a test sets the results in `answers`.
 """
 
+import itertools
 import threading
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -11,6 +12,9 @@ import msgpack
 import zmq
 
 from metastore.client.tests.fake_node import FakeNode
+from metastore.engines.contract import LogRecord
+from metastore.engines.memory.records import MemoryRecords
+from metastore.engines.state import State
 from metastore.transport.encryption.curve_keys import Keys
 from metastore.transport.handshakes import ZapHandler
 from metastore.transport.protocol import member_ops, schema
@@ -183,3 +187,17 @@ def _is_within(key: bytes, start: bytes, end: bytes) -> bool:
     if not end:
         return key == start
     return key >= start and (end == b"\0" or key < end)
+
+
+def use_real_state(cluster: Any) -> None:
+    """Applies all requests to a state. `cluster.data` shows its keys. Leases never expire."""
+    state, indexes = State(MemoryRecords()), itertools.count(1)
+
+    def apply(request: bytes) -> bytes:
+        with cluster.lock:
+            (reply,) = state.apply(LogRecord(1, next(indexes), 0, schema.encode_batch([request])))
+            cluster.data = {record[0]: record for record in state.keys.records.select(b"", None, 0)}
+            cluster.revision = state.keys.revision
+            return reply
+
+    cluster.apply = apply

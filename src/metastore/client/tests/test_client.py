@@ -17,7 +17,7 @@ from metastore import (
     WrongVersion,
 )
 from metastore.client.tests.fake_node import ARRIVES_S
-from metastore.client.tests.watching_clients import client_of
+from metastore.client.tests.scripted_watches import client_of
 from metastore.transport.protocol import schema
 
 

@@ -15,7 +15,7 @@ from metastore.client import members as m
 from metastore.client.admin import CHANGE_S_MIN, CHECK_S_MIN
 from metastore.client.errors import PermissionDenied, WrongVersion
 from metastore.client.tests.fake_node import ARRIVES_S
-from metastore.client.tests.watching_clients import client_of
+from metastore.client.tests.scripted_watches import client_of
 from metastore.transport.protocol.member_ops import (
     CHANGES_MAX,
     CHECK_REPLICAS,

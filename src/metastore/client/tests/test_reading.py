@@ -7,7 +7,7 @@ import pytest
 
 from metastore import AnswerTooLarge, Client, Compacted, Unavailable
 from metastore.client.connections import routing
-from metastore.client.tests.watching_clients import client_of
+from metastore.client.tests.scripted_watches import client_of
 from metastore.transport.protocol import envelope, schema
 
 

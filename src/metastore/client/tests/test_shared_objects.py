@@ -10,8 +10,15 @@ import pytest
 
 from metastore import Unavailable, aio
 from metastore.client import watch as watch_module
-from metastore.client.tests.scripted_watches import put, send_events, watches
-from metastore.client.tests.watching_clients import WAIT_S, client_of, keys, wait_until
+from metastore.client.tests.scripted_watches import (
+    WAIT_S,
+    client_of,
+    keys,
+    put,
+    send_events,
+    wait_until,
+    watches,
+)
 
 OVERTAKE_S = 0.1  # for a thread that is wrongly not blocked; a correct one just waits
 

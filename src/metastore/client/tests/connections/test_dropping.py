@@ -18,7 +18,7 @@ from metastore import Client, aio
 from metastore.client.aio.driver_thread import THREAD_NAME
 from metastore.client.cluster.status_client import ask_statuses
 from metastore.client.errors import ClientClosed
-from metastore.client.tests.watching_clients import WAIT_S
+from metastore.client.tests.scripted_watches import WAIT_S
 from metastore.transport.protocol.schema import Op
 
 ThreadCount = Callable[[str], int]

@@ -12,8 +12,15 @@ import pytest
 import zmq
 
 from metastore import ClientClosed, ClientMisused, aio
-from metastore.client.tests.scripted_watches import put, send_events, watches
-from metastore.client.tests.watching_clients import WAIT_S, client_of, keys, wait_until
+from metastore.client.tests.scripted_watches import (
+    WAIT_S,
+    client_of,
+    keys,
+    put,
+    send_events,
+    wait_until,
+    watches,
+)
 from metastore.transport.protocol.schema import Op
 
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")  # fork() beside threads

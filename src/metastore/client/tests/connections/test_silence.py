@@ -1,4 +1,4 @@
-"""A node counts as silent if a reply is long overdue and the node does not answer a greeting."""
+"""One connection: its send queue, and when its node counts as silent."""
 
 import threading
 import time
@@ -11,6 +11,7 @@ from metastore import Client, PutResult
 from metastore.client.connections import connection, discovery, routing
 from metastore.client.connections.connection import (
     DOUBT_S_MAX,
+    FRAMES_MAX,
     SILENCE_S_MAX,
     Connection,
     PendingRequest,
@@ -18,7 +19,7 @@ from metastore.client.connections.connection import (
 from metastore.client.system_environment import SystemEnvironment
 from metastore.client.tests.fake_node import FakeNode
 from metastore.client.tests.scripted_watches import put, send_events, watches
-from metastore.transport.protocol import schema
+from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ReadLevel
 
 WAIT_S = 10.0  # for an event that must happen; a passing test never waits that long
@@ -232,3 +233,39 @@ def test_a_doubtful_node_is_sent_a_greeting_while_no_caller_waits(cluster: Any) 
         hellos_count = node.hellos_count
         driver._router.sweep(driver.now() + SILENCE_S_MAX + 0.1)
         node.wait_for(lambda: node.hellos_count > hellos_count)
+
+
+def test_a_call_removed_from_the_send_queue_is_not_sent(cluster: Any) -> None:
+    node = cluster.leader
+    connection = connect(cluster, Clock())
+    for request_id in (1, 2):
+        connection.queue(request_id, PendingRequest(READ, ReadLevel.LINEARIZABLE, 999))
+    given_up = connection.waiting.pop(1)
+    connection.send_queued()
+    node.wait_for(lambda: len(node.requests) > 0)
+    connection.close()
+    assert not given_up.is_sent
+    assert node.frames_of_messages == [1]
+
+
+def test_a_message_holds_a_bounded_number_of_frames(cluster: Any) -> None:
+    node = cluster.leader
+    connection = connect(cluster, Clock())
+    for request_id in range(1, FRAMES_MAX + 2):
+        connection.queue(request_id, PendingRequest(READ, ReadLevel.LINEARIZABLE, 999))
+    connection.send_queued()
+    node.wait_for(lambda: len(node.requests) == FRAMES_MAX + 1)
+    connection.close()
+    assert node.frames_of_messages == [FRAMES_MAX, 1]
+
+
+def test_a_frame_that_needs_no_reply_does_not_make_the_node_count_as_silent(
+    cluster: Any,
+) -> None:
+    node = cluster.leader
+    connection = connect(cluster, Clock())
+    connection.queue_notice(envelope.encode_credit(1, 8))
+    connection.send_queued()
+    node.wait_for(lambda: len(node.watch_frames) > 0)
+    assert not connection.is_silent(Clock().now + 2 * SILENCE_S_MAX)
+    connection.close()

@@ -8,7 +8,7 @@ import pytest
 from metastore import Client, LeaseLost, Unavailable
 from metastore.client.leases.lease_state import LeaseState
 from metastore.client.tests.failing_requests import fail_next, keys_of
-from metastore.client.tests.real_state import use_real_state
+from metastore.client.tests.fake_cluster import use_real_state
 from metastore.testing import SimulatedCluster
 
 

@@ -5,8 +5,14 @@ from typing import Any
 
 from metastore import Revision
 from metastore.client.connections import watch_state
-from metastore.client.tests.scripted_watches import put, send_events, watches
-from metastore.client.tests.watching_clients import client_of, keys, wait_until
+from metastore.client.tests.scripted_watches import (
+    client_of,
+    keys,
+    put,
+    send_events,
+    wait_until,
+    watches,
+)
 from metastore.transport.protocol import envelope
 
 

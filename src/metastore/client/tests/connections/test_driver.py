@@ -5,8 +5,7 @@ import threading
 from typing import Any
 
 from metastore.client.system_environment import SystemEnvironment
-from metastore.client.tests.scripted_watches import put, send_events
-from metastore.client.tests.watching_clients import WAIT_S, client_of
+from metastore.client.tests.scripted_watches import WAIT_S, client_of, put, send_events
 
 
 def test_a_thread_that_times_out_passes_the_io_on_to_another_waiting_thread(cluster: Any) -> None:

@@ -1,6 +1,6 @@
 """Watches, tested with scripted nodes: no event is lost or repeated, even if the node changes.
 
-How a watch processes the frames of a node is tested in test_watch_revisions.py.
+How a watch processes the frames of a node is tested in connections/test_watch_state.py.
 """
 
 import threading
@@ -21,8 +21,15 @@ from metastore import (
 )
 from metastore.client.connections import connection, watch_manager, watch_state
 from metastore.client.tests.fake_node import ARRIVES_S
-from metastore.client.tests.scripted_watches import put, send_events, watches
-from metastore.client.tests.watching_clients import WAIT_S, client_of, keys, wait_until
+from metastore.client.tests.scripted_watches import (
+    WAIT_S,
+    client_of,
+    keys,
+    put,
+    send_events,
+    wait_until,
+    watches,
+)
 from metastore.transport.protocol import envelope
 from metastore.transport.protocol.envelope import WatchFlag
 
