@@ -7,6 +7,7 @@
     snapshots/               sends snapshot files between nodes
     status_socket            answers status requests, in its own thread (socket_thread.py)
     sockets                  creates all ZeroMQ sockets; dialing.py and host_names.py connect them
+    free_ports               finds free ports for local nodes
     poller                   waits until a socket has messages
     addresses, urls          addresses of MetaStore, and URLs of etcd
     encryption/              checks the keys of connections; refusals.py counts refused ones

@@ -16,6 +16,7 @@ from metastore.node.settings.values import parse_cluster_id
 from metastore.transport.addresses import parse_node_address
 from metastore.transport.encryption.curve_keys import CurveClient, new_keys
 from metastore.transport.encryption.secret import create_secret_file
+from metastore.transport.free_ports import PORTS_PER_NODE, random_ports
 
 
 class Access(NamedTuple):
@@ -60,7 +61,7 @@ def own_nodes() -> Iterator[list[Target]]:
 
 
 def _start(home: Path, name: str, access: Access) -> "tuple[processes.LoggedProcess, Target]":
-    laid = layouts.plan(home, 1, "memory", layouts.random_ports(layouts.PORTS_PER_NODE))
+    laid = layouts.plan(home, 1, "memory", random_ports(PORTS_PER_NODE))
     place = laid.nodes[0]
     child = processes.start(laid, place, (*NODE_OPTIONS, *access.options))
     return child, Target(

@@ -17,9 +17,9 @@ from benchmark import fan_out, h2, load
 from benchmark.servers import LOOPBACK, Member, Servers
 
 from metastore import Client
-from metastore.cli.local.layout import random_ports
 from metastore.client.cluster.status_client import ask_statuses
 from metastore.transport.addresses import NodeAddress
+from metastore.transport.free_ports import random_ports
 
 RESTART_S = 120.0
 

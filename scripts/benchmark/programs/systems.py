@@ -10,7 +10,7 @@ from pathlib import Path
 
 from benchmark.servers import LOOPBACK, Member, Servers
 
-from metastore.cli.local.layout import random_ports
+from metastore.transport.free_ports import random_ports
 
 ZOOKEEPER_JAR = Path("/usr/share/java/zookeeper.jar")
 

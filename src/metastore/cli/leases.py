@@ -26,7 +26,7 @@ from metastore.client import ops
 from metastore.client.client import Client
 from metastore.client.errors import Unavailable
 from metastore.client.leases.lease_state import KEEP_ALIVES_PER_TTL
-from metastore.client.results import Done, KeepAlive, decode_only
+from metastore.client.results import KeepAlive, RevisionResult, decode_only
 from metastore.transport.protocol.schema import Operation
 
 RETRY_S = 0.5  # seconds between two renewals while the cluster is unavailable
@@ -81,7 +81,7 @@ def revoke(ctx: click.Context, lease_id: int) -> None:
     metastore lease revoke 5f3a9c
     """
     with open_client(ctx) as client:
-        _perform(client, ops.lease_revoke(lease_id), Done)
+        _perform(client, ops.lease_revoke(lease_id), RevisionResult)
     write_line(b"revoked %x" % lease_id)
 
 

@@ -21,13 +21,13 @@ from metastore.client.process_bound import ProcessBound
 from metastore.client.recipes.steps import Steps
 from metastore.client.results import (
     AlarmList,
-    Done,
     HashResult,
     LeaderMoved,
     LeaseList,
     Member,
     MemberList,
     ReplicaCheck,
+    RevisionResult,
     check_batch,
     decode_only,
 )
@@ -236,7 +236,7 @@ class AsyncAdmin(ProcessBound):
         waits until the old versions of up to 1,000 changes are deleted.
         """
         operation = ops.compact(revision, physical=physical)
-        return (await self._call(operation, Done, timeout_s)).revision
+        return (await self._call(operation, RevisionResult, timeout_s)).revision
 
     async def hash(
         self, revision: int = 0, *, level: Level = "linearizable", timeout_s: float | None = None
@@ -254,7 +254,7 @@ class AsyncAdmin(ProcessBound):
     async def revoke(self, lease: ops.LeaseLike, *, timeout_s: float | None = None) -> int:
         """Ends a lease at once, for example one from `leases`, and deletes its keys. Returns the
         revision of the store. Raises RequestRefused if the lease does not exist."""
-        return (await self._call(ops.lease_revoke(lease), Done, timeout_s)).revision
+        return (await self._call(ops.lease_revoke(lease), RevisionResult, timeout_s)).revision
 
     async def alarms(
         self, *, level: Level = "linearizable", timeout_s: float | None = None

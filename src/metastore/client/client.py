@@ -37,7 +37,6 @@ from metastore.client.errors import InvalidRequest
 from metastore.client.jobs.function import JobFunction
 from metastore.client.jobs.once import ThreadedOnce
 from metastore.client.jobs.periodic import (
-    Definition,
     PeriodicJob,
     ThreadedScheduler,
     start,
@@ -74,7 +73,7 @@ from metastore.client.results import (
     decode_get,
     decode_only,
 )
-from metastore.client.system_environment import SystemEnvironment
+from metastore.client.system_environment import SocketEnvironment
 from metastore.client.target import Target, find_target
 from metastore.client.watch import Event, Feed, Watch, WatchOptions, make_stream, open_watch
 from metastore.transport.protocol import schema
@@ -109,7 +108,7 @@ class BaseClient(ProcessBound):
         check_default_timeout(timeout_s)
         self._timeout_s = timeout_s
         self._use_sessions = use_sessions
-        self._environment = environment = environment or SystemEnvironment(context)
+        self._environment = environment = environment or SocketEnvironment(context)
         target = find_target(endpoints, secret_file)
         self._security = target.security
         self._discovery = Discovery(target.endpoints, is_pinned)
@@ -537,8 +536,8 @@ class Client(BaseClient):
         Raises InvalidRequest if an argument is wrong, or if this client has another job with this
         name. All other errors go to the logger `metastore.jobs`.
         """
-        definition = Definition(schedule, function, name, timezone, at_most_once, ttl_s)
-        return start(PeriodicJob(ThreadedScheduler(self, definition)))
+        scheduler = ThreadedScheduler(self, schedule, function, name, timezone, at_most_once, ttl_s)
+        return start(PeriodicJob(scheduler))
 
     def once(
         self,

@@ -33,7 +33,7 @@ def add(node_id: int, address: str, *, role: MemberRole = "voter", priority: int
     """Returns a change that adds a new node at this address. The node becomes a member when it
     joins. `role` is "voter", "learner" or "witness"."""
     if role not in tuple(Role):
-        raise InvalidRequest(f"the role {role!r} is none of {', '.join(Role)}")
+        raise InvalidRequest(f"role must be one of {', '.join(Role)}, not {role!r}")
     fields = (_id(node_id), str(role), *_address(address), _priority(priority))
     return (int(ChangeKind.ADD), *fields, "")
 

@@ -54,7 +54,7 @@ async def scan_pages(
             limit = max(1, limit // 8)
             continue
         except Compacted as error:
-            text = f"revision {revision}, as of which the keys are read, was compacted meanwhile"
+            text = f"revision {revision} was compacted during the scan"
             raise Compacted(f"{text}; begin again", error.revision) from None
         yield page
         if not page.more or not page.items:

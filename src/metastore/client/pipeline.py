@@ -134,7 +134,7 @@ class Pipeline(ProcessBound):
         self, driver: Driver, make_call: MakeCall, window: int, namespace: Namespace
     ) -> None:
         if window < 1:
-            raise InvalidRequest(f"a window of {window} lets nothing through; give at least 1")
+            raise InvalidRequest(f"window must be at least 1, not {window}")
         self._driver = driver
         self._make_call = make_call
         self._window = window

@@ -54,7 +54,7 @@ class ForkAware(ABC):
 
 
 class ProcessBound:
-    """Has connections, threads, or a place in a line of the cluster."""
+    """An object with connections, threads, or an entry in a queue of the cluster."""
 
     __slots__ = ()
 

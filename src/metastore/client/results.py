@@ -148,7 +148,7 @@ def _member(info: Any, leader_id: int) -> Member:
 def _unreadable() -> WrongVersion:
     return WrongVersion(
         "the node's answer about the members cannot be read; is it of another version? A change "
-        "that was asked for may have been made"
+        "that was requested may have been applied"
     )
 
 
@@ -186,7 +186,7 @@ class HasValue:
         if kind is float and type(found) is int:  # JSON has only one kind of number
             return float(found)
         if not isinstance(found, kind) or (kind is int and type(found) is bool):
-            raise ValueError(f"the value is no {kind.__name__}, but {found!r:.60}")
+            raise ValueError(f"the value is not a {kind.__name__}, but {found!r:.60}")
         return found
 
 
@@ -312,7 +312,7 @@ TxnStepResult: TypeAlias = (
 
 
 @dataclass(frozen=True, slots=True)
-class Done:
+class RevisionResult:
     """The result of operations that return only the revision of the store, for example of a
     compaction or the end of a lease."""
 
@@ -400,7 +400,7 @@ class Refused:
 
 BatchResult: TypeAlias = (
     TxnStepResult
-    | Done
+    | RevisionResult
     | LeaseGrant
     | KeepAlive
     | TimeToLive
@@ -440,7 +440,7 @@ def _txn(operation: Operation, result: Sequence[Any]) -> BatchResult:
 
 
 def _done(operation: Operation, result: Sequence[Any]) -> BatchResult:
-    return Done(result[1])
+    return RevisionResult(result[1])
 
 
 _DECODERS: dict[int, Callable[[Operation, Sequence[Any]], BatchResult]] = {
@@ -465,7 +465,9 @@ _DECODERS: dict[int, Callable[[Operation, Sequence[Any]], BatchResult]] = {
     Op.UNFENCE: _done,
     Op.SESSION_OPEN: _done,
     Op.SESSION_CLOSE: _done,
-    Op.AUTH: lambda operation, result: decode_tokens(operation, result) or Done(result[1]),
+    Op.AUTH: lambda operation, result: (
+        decode_tokens(operation, result) or RevisionResult(result[1])
+    ),
     member_ops.MEMBERS: lambda _, result: decode_members(result),
     member_ops.MEMBER_CHANGE: lambda _, result: decode_members(result),
     member_ops.MOVE_LEADER: lambda _, result: decode_leader_moved(result),

@@ -32,7 +32,7 @@ LOG = logging.getLogger("metastore.client")
 RETRY_S = 0.1
 
 
-class SystemEnvironment:
+class SocketEnvironment:
     """Creates connections and threads for one client. `context` is a ZeroMQ context to share. None
     means the default context of the process, which a forked process always uses. `private_id` is
     for the gateway of a node that serves no other client. Raises Unavailable if the process has too

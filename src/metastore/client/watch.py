@@ -17,7 +17,7 @@ from typing import Literal, TypeAlias, TypedDict
 
 from metastore.client.arguments import check_number, check_timeout, key_range
 from metastore.client.connections.driver import Driver, Predicate
-from metastore.client.connections.watch_state import Batch, WatchState
+from metastore.client.connections.watch_state import EventBatch, WatchState
 from metastore.client.coroutine_runner import run, run_each
 from metastore.client.errors import ClientClosed, InvalidRequest, MetastoreError, Unavailable
 from metastore.client.namespace import WHOLE_STORE, Namespace
@@ -50,7 +50,7 @@ class Revision:
     events: tuple[Event, ...]
 
 
-class Reader(ProcessBound, ForkAware):
+class BaseWatch(ProcessBound, ForkAware):
     """The part that the watches of the threaded and the asyncio client share: converts batches into
     events and revisions."""
 
@@ -88,7 +88,7 @@ class Reader(ProcessBound, ForkAware):
         return self._stream.is_current
 
     @abstractmethod
-    def _take_batch(self) -> Batch | None:
+    def _take_batch(self) -> EventBatch | None:
         """Returns the next batch. Returns None if none has arrived or the watch is closed."""
 
     @abstractmethod
@@ -168,9 +168,9 @@ class Reader(ProcessBound, ForkAware):
 
 class Feed:
     """A watch of either client for a mirror, which must take a revision and apply it in one step.
-    So the wait is a separate method. Reader describes the methods."""
+    So the wait is a separate method. BaseWatch describes the methods."""
 
-    def __init__(self, reader: Reader) -> None:
+    def __init__(self, reader: BaseWatch) -> None:
         self._reader = reader
         self.take, self.wait, self.close = reader._take_revision, reader._wait, reader._close
         self.ask_progress = reader._ask_progress
@@ -180,7 +180,7 @@ class Feed:
         return self._reader._stream.is_current
 
 
-class Watch(Reader):
+class Watch(BaseWatch):
     """An iterator over events. Closing the watch ends the iteration, and the end of a `with` block
     closes the watch.
 
@@ -260,7 +260,7 @@ class Watch(Reader):
             self._driver.reopen_stream(self._stream, self._untaken_revision)
             raise
 
-    def _take_batch(self) -> Batch | None:
+    def _take_batch(self) -> EventBatch | None:
         if self._stream.is_closed or not self._stream.has_batch():
             return None
         return self._driver.take_batch(self._stream)

@@ -39,7 +39,7 @@ CLOSED_LEASES_MAX = 16  # of the closed clients of one process; older ones must 
 
 
 @dataclass(eq=False, slots=True)
-class User:
+class FolderUser:
     """One link. `process_id` is 0 for a process in another container."""
 
     link: socket.socket
@@ -64,7 +64,7 @@ class Control:
         self._differs = differs
         self._selector = selectors.DefaultSelector()
         self._lock = threading.Lock()  # between the thread and `end`
-        self._users: set[User] = set()
+        self._users: set[FolderUser] = set()
         # For each process whose end is watched, the leases of its closed links.
         self._watched: dict[int, deque[int]] = {}
         self._unused_since = 0.0
@@ -118,7 +118,7 @@ class Control:
             time.sleep(0.01)
             return
         link.settimeout(SEND_S_MAX)
-        user = User(link, files.Reader(link), peer_process_id(link))
+        user = FolderUser(link, files.Reader(link), peer_process_id(link))
         try:
             self._watch(user.process_id)
         except ProcessLookupError:
@@ -134,7 +134,7 @@ class Control:
             on_death = partial(self._on_death, process_id, end)
             self._selector.register(end, selectors.EVENT_READ, on_death)
 
-    def _receive(self, user: User) -> bool:
+    def _receive(self, user: FolderUser) -> bool:
         """Returns False if the link has ended, or has nothing to read."""
         with suppress(OSError, ValueError, KeyError, TypeError):
             if (messages := user.reader.read_or_none()) is not None:
@@ -149,7 +149,7 @@ class Control:
             self._watched[user.process_id] += user.leases
         return False
 
-    def _on_message(self, user: User, message: files.Message) -> None:
+    def _on_message(self, user: FolderUser, message: files.Message) -> None:
         if message["kind"] == "leases":
             user.leases = [int(one) for one in message["ids"]]
             if user.leases and user.process_id in self._watched:
@@ -161,7 +161,7 @@ class Control:
         elif not self._is_stopping:
             self._on_attach(user, files.Start(*message["start"]))
 
-    def _on_attach(self, user: User, start: files.Start) -> None:
+    def _on_attach(self, user: FolderUser, start: files.Start) -> None:
         if version_key(start.version) > self._version:
             self._stop(f"version {start.version} takes over", start)
         elif isinstance(differs := self._differs(start.settings), dict):

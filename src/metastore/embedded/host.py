@@ -69,7 +69,7 @@ def _lock() -> int:
         if files.connect_or_none(Path()) is not None:
             sys.exit()
         time.sleep(LOOK_S)
-    sys.exit(f"the node before it does not stop; see {files.LOG}")
+    sys.exit(f"the previous node does not stop; see {files.LOG}")
 
 
 def _listen() -> socket.socket:
@@ -116,9 +116,9 @@ class Host:
         return self._control.end(None)
 
     def _run_node(self) -> None:
-        from metastore.cli.local.layout import random_address
         from metastore.node.process import run_node
         from metastore.transport.errors import BindFailed
+        from metastore.transport.free_ports import random_address
 
         # The same ports as before keep the URLs of tokens valid. Another folder may have them now.
         is_placed = any(name in self._last.settings for name in (*_PLACING, "config"))

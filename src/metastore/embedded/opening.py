@@ -20,7 +20,7 @@ from metastore.client.connections.environment import CannotConnect
 from metastore.client.connections.sockets import SocketChannel
 from metastore.client.errors import SettingsInvalid
 from metastore.client.leases.lease_state import LeaseState
-from metastore.client.system_environment import SystemEnvironment
+from metastore.client.system_environment import SocketEnvironment
 from metastore.client.target import URL_VARIABLE, Target, find_target
 from metastore.embedded import files
 from metastore.embedded.attachment import Attachment
@@ -73,7 +73,7 @@ def open(
     return Client(target, timeout_s=timeout_s, environment=environment)
 
 
-def reach(folder: str | os.PathLike[str], **arguments: object) -> tuple[Target, SystemEnvironment]:
+def reach(folder: str | os.PathLike[str], **arguments: object) -> tuple[Target, SocketEnvironment]:
     """Returns the target and the environment for the client of `open`, and raises its errors."""
     if not isinstance(folder, str | os.PathLike) or not os.fspath(folder):
         raise SettingsInvalid(f"the folder must be a path such as 'data', not {folder!r}")
@@ -81,13 +81,13 @@ def reach(folder: str | os.PathLike[str], **arguments: object) -> tuple[Target, 
         text = f"open takes a folder; give an address to Client, or put a URL into {URL_VARIABLE}"
         raise SettingsInvalid(text)
     if os.environ.get(URL_VARIABLE):
-        return find_target(None, None), SystemEnvironment()
+        return find_target(None, None), SocketEnvironment()
     path = Path(folder).expanduser().absolute()
     settings = _given_settings(arguments)
     if addresses := _addresses_of_other_machines(path, settings):
         own = path / files.SECRET
         secret_file = settings.get("secret_file") or (own if own.exists() else None)
-        return find_target(addresses, secret_file), SystemEnvironment()
+        return find_target(addresses, secret_file), SocketEnvironment()
     prepare_folder(path)
     environment = FolderEnvironment(Attachment(path, settings))
     return environment.target, environment
@@ -155,7 +155,7 @@ def prepare_folder(folder: Path) -> None:
         raise SettingsInvalid(f"cannot use the folder {folder}: {error.strerror}") from None
 
 
-class FolderEnvironment(SystemEnvironment):
+class FolderEnvironment(SocketEnvironment):
     """Leads the connections of a client to the present address of the folder's node, and owns the
     attachment."""
 

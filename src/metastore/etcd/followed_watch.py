@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 
 from metastore.client import errors
 from metastore.client.aio.bridge import Bridge
-from metastore.client.connections.watch_state import CREDIT_FRAMES, Batch, WatchState
+from metastore.client.connections.watch_state import CREDIT_FRAMES, EventBatch, WatchState
 from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.failures import TIMED_OUT, TOO_MANY_WATCHES, translated
 
@@ -26,7 +26,7 @@ class FollowedWatch:
         self._bridge = bridge
         self.stream = stream
         self._on_news = on_news
-        self._batches: deque[Batch] = deque()
+        self._batches: deque[EventBatch] = deque()
         self._error: errors.MetastoreError | None = None
         self._read_count = 0  # batches that were taken, but whose credit was not returned yet
         bridge.follow(stream, self._take_in)
@@ -56,11 +56,11 @@ class FollowedWatch:
         return None if self._error is None or self._batches else translated(self._error)
 
     @property
-    def waiting(self) -> Sequence[Batch]:
+    def waiting(self) -> Sequence[EventBatch]:
         """The batches that can be taken now. A batch without events is a progress report."""
         return self._batches
 
-    def take(self) -> Batch:
+    def take(self) -> EventBatch:
         """Removes and returns the first waiting batch."""
         batch = self._batches.popleft()
         self._read_count += bool(batch.events)
@@ -69,7 +69,7 @@ class FollowedWatch:
             self._read_count = 0
         return batch
 
-    def _take_in(self, batches: Sequence[Batch], error: errors.MetastoreError | None) -> None:
+    def _take_in(self, batches: Sequence[EventBatch], error: errors.MetastoreError | None) -> None:
         self._batches.extend(batches)
         self._error = error or self._error
         self._on_news()

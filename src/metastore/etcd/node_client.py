@@ -23,7 +23,7 @@ from metastore.client.connections.connection import PendingRequest
 from metastore.client.connections.driver import Driver
 from metastore.client.connections.routing import HEADER_BYTES_MAX
 from metastore.client.connections.watch_state import WatchState
-from metastore.client.system_environment import SystemEnvironment
+from metastore.client.system_environment import SocketEnvironment
 from metastore.etcd.calls import NOBODY, Access, ApiError, Caller, Identity, Status
 from metastore.etcd.failures import STOPPED as STOPPED
 from metastore.etcd.failures import TIMED_OUT, TOO_LARGE, translated
@@ -86,7 +86,7 @@ class NodeClient:
         self.security = security
         self._timeout_s = timeout_s
         self._discovery = OwnNode(client_address, is_pinned=bool(private_id))
-        environment = SystemEnvironment(context, private_id)
+        environment = SocketEnvironment(context, private_id)
         self._bridge = Bridge(Driver(environment, self._discovery, security))
         self._status_requests: set[asyncio.Future[dict[str, dict[str, Any]]]] = set()
         self._header_values = (0, 0, 0)  # the values in _header

@@ -10,9 +10,10 @@ from dataclasses import replace
 from pathlib import Path
 
 from metastore.cli.local import layout as layouts
-from metastore.cli.local.layout import PORTS_PER_NODE, ClusterLayout, LayoutFailed
+from metastore.cli.local.layout import ClusterLayout, LayoutFailed
 from metastore.cli.local.processes import is_running
 from metastore.transport.encryption.secret import create_secret_file
+from metastore.transport.free_ports import PORTS_PER_NODE, is_free, random_ports
 
 NODES_DEFAULT = 3
 ENGINE_DEFAULT = "memory"
@@ -78,7 +79,7 @@ def _reuse(
                 "choose another --data-dir, or delete this one with its data"
             )
     fresh = replace(kept, nodes=[replace(node, pid=0) for node in kept.nodes])
-    if base_port is None and all(layouts.is_free(port) for port in layouts.ports_of(kept)):
+    if base_port is None and all(is_free(port) for port in layouts.ports_of(kept)):
         return fresh
     moved = layouts.moved(fresh, _ports(len(kept.nodes), base_port))
     if not kept.nodes[0].etcd:
@@ -89,14 +90,14 @@ def _reuse(
 def _ports(nodes: int, base_port: int | None) -> list[int]:
     count = nodes * PORTS_PER_NODE
     if base_port is None:
-        return layouts.random_ports(count)
+        return random_ports(count)
     return layouts.consecutive_ports(base_port, count)
 
 
 def _gateway_ports(nodes: int, base_port: int | None) -> list[int]:
     """Returns the ports for the gateways, which follow the ports of the nodes."""
     if base_port is None:
-        return layouts.random_ports(nodes)
+        return random_ports(nodes)
     return layouts.consecutive_ports(base_port + nodes * PORTS_PER_NODE, nodes)
 
 

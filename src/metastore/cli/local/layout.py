@@ -10,22 +10,15 @@ import fcntl
 import json
 import os
 import secrets
-import socket
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
 from metastore.base.private_files import keep_mode
 from metastore.transport.addresses import NodeAddress, parse_node_address
+from metastore.transport.free_ports import HOST, PORTS_PER_NODE, is_free
 
-HOST = "127.0.0.1"
-PORTS_PER_NODE = 4
 NODES_MAX = 64
-# Above the registered services and below the ports that Linux assigns to outgoing connections (from
-# 32768). Otherwise a connecting peer could get the port on which another node is about to listen.
-# The ports from 16000 on are left to metastore.testing, whose stopped nodes return to their ports.
-_PORT_LOW, _PORT_HIGH = 10_300, 16_000
-_PICK_ATTEMPTS_MAX = 10_000
 
 
 class LayoutFailed(Exception):
@@ -113,16 +106,6 @@ def ports_of(layout: ClusterLayout) -> Sequence[int]:
     return ports + [int(node.etcd.rpartition(":")[2]) for node in layout.nodes if node.etcd]
 
 
-def is_free(port: int) -> bool:
-    with socket.socket(socket.AF_INET, socket.SOCK_STREAM) as probe:
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # as libzmq does
-        try:
-            probe.bind((HOST, port))
-        except OSError:
-            return False
-    return True
-
-
 def consecutive_ports(base: int, count: int, free: Callable[[int], bool] = is_free) -> list[int]:
     """Returns `count` ports from `base` on. Raises LayoutFailed naming the first port that is in
     use.
@@ -136,25 +119,6 @@ def consecutive_ports(base: int, count: int, free: Callable[[int], bool] = is_fr
             f"port {taken} is taken; stop what uses it or choose another --base-port"
         )
     return ports
-
-
-def random_address() -> str:
-    """Returns the address of a node with free ports."""
-    return str(NodeAddress.at(HOST, random_ports(PORTS_PER_NODE)))
-
-
-def random_ports(count: int, free: Callable[[int], bool] = is_free) -> list[int]:
-    """Returns free ports. Each four of them are consecutive, so that the address of a node is
-    short."""
-    chosen: list[int] = []
-    for _ in range(_PICK_ATTEMPTS_MAX):
-        if len(chosen) >= count:
-            return sorted(chosen)[:count]
-        first = _PORT_LOW + secrets.randbelow((_PORT_HIGH - _PORT_LOW) // 4) * 4
-        ports = range(first, first + PORTS_PER_NODE)
-        if first not in chosen and all(map(free, ports)):
-            chosen += ports
-    raise LayoutFailed(f"found no {count} free ports between {_PORT_LOW} and {_PORT_HIGH}")
 
 
 def read(directory: Path) -> ClusterLayout | None:

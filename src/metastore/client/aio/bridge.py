@@ -20,7 +20,7 @@ from metastore.client.aio.driver_thread import DriverThread, Lent, Order, Wait
 from metastore.client.connections.connection import PendingRequest, unknown_write
 from metastore.client.connections.driver import Driver, Predicate
 from metastore.client.connections.routing import UNANSWERED_MAX
-from metastore.client.connections.watch_state import Batch, WatchState
+from metastore.client.connections.watch_state import EventBatch, WatchState
 from metastore.client.errors import ClientClosed, ClientMisused, MetastoreError, Unavailable
 from metastore.client.process_bound import ForkAware, abandon
 
@@ -97,7 +97,7 @@ class Turns:
 
 Value = TypeVar("Value")
 Waiting: TypeAlias = "asyncio.Future[None]"
-Follower: TypeAlias = Callable[[Sequence[Batch], MetastoreError | None], None]
+Follower: TypeAlias = Callable[[Sequence[EventBatch], MetastoreError | None], None]
 
 
 class Bridge(ForkAware):
@@ -191,7 +191,7 @@ class Bridge(ForkAware):
                 thread.end_wait(wait)
         return True
 
-    def listen(self, stream: WatchState, arrived: deque[Batch]) -> Waiting:
+    def listen(self, stream: WatchState, arrived: deque[EventBatch]) -> Waiting:
         """Returns a future that is done when the stream has news. If a batch has arrived by then,
         it is in `arrived`, even if no coroutine waits for the future."""
 
@@ -199,7 +199,7 @@ class Bridge(ForkAware):
             batch = self._driver.take_batch(stream)
             return partial(take, batch)
 
-        def take(batch: Batch | None) -> None:
+        def take(batch: EventBatch | None) -> None:
             # Add the batch and complete the future in one step. Otherwise a reader could find the
             # batch first, and then take the same future for news of the next batch.
             if batch is not None:

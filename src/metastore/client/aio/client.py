@@ -35,7 +35,6 @@ from metastore.client.jobs.once import AsyncOnce
 from metastore.client.jobs.periodic import (
     AsyncPeriodicJob,
     AsyncScheduler,
-    Definition,
     start,
     stop_jobs,
 )
@@ -317,8 +316,8 @@ class Client(BaseClient):
         """Runs `function` at each tick in one process, and returns at once; see the threaded
         client. A coroutine runs in the running event loop, and is cancelled if its lease is lost. A
         plain function runs in a thread."""
-        definition = Definition(schedule, function, name, timezone, at_most_once, ttl_s)
-        return start(AsyncPeriodicJob(AsyncScheduler(self, definition)))
+        scheduler = AsyncScheduler(self, schedule, function, name, timezone, at_most_once, ttl_s)
+        return start(AsyncPeriodicJob(scheduler))
 
     async def once(
         self,

@@ -20,13 +20,13 @@ from typing import TypeAlias
 
 from metastore.client.connections.connection import PendingRequest
 from metastore.client.connections.driver import Driver, Predicate
-from metastore.client.connections.watch_state import Batch, WatchState
+from metastore.client.connections.watch_state import EventBatch, WatchState
 from metastore.client.errors import MetastoreError
 
 THREAD_NAME = "metastore-aio"
 
 Order: TypeAlias = Callable[[], None]
-Lent: TypeAlias = Sequence[tuple[WatchState, Sequence[Batch], MetastoreError | None]]
+Lent: TypeAlias = Sequence[tuple[WatchState, Sequence[EventBatch], MetastoreError | None]]
 
 
 class Wait:
@@ -146,7 +146,7 @@ class DriverThread:
             self._driver.close()
             self._answer_all()
         except BaseException as error:
-            self._on_end(f"the thread of the client died of {error!r}; make a new client")
+            self._on_end(f"the thread of the client failed with {error!r}; make a new client")
             raise
         self._on_end("")
 

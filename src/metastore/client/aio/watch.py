@@ -11,15 +11,15 @@ from collections.abc import AsyncGenerator
 from metastore.base import clock
 from metastore.client.aio.bridge import Bridge, Waiting
 from metastore.client.connections.driver import FOREVER_S, Predicate
-from metastore.client.connections.watch_state import Batch, WatchState
+from metastore.client.connections.watch_state import EventBatch, WatchState
 from metastore.client.errors import ClientMisused, Unavailable
 from metastore.client.namespace import Namespace
-from metastore.client.watch import Event, Reader, Revision
+from metastore.client.watch import BaseWatch, Event, Revision
 
 HANDOVER_S = 1.0  # limit for the thread of the driver to pass on a batch that it has
 
 
-class Watch(Reader):
+class Watch(BaseWatch):
     """An asynchronous iterator over events, which ends when the watch is closed. The end of an
     `async with` block also closes the watch.
 
@@ -36,7 +36,7 @@ class Watch(Reader):
         super().__init__(stream, clock.now, namespace)
         self._bridge = bridge
         self._timeout_s = timeout_s
-        self._batches: deque[Batch] = deque()
+        self._batches: deque[EventBatch] = deque()
         self._news: Waiting | None = None
         self._is_begun = self._is_open = self._is_closed = False
         try:
@@ -130,7 +130,7 @@ class Watch(Reader):
             self._stream.rewind(self._untaken_revision)
             self._is_begun = self._is_open = False  # the next read begins the watch again
 
-    def _take_batch(self) -> Batch | None:
+    def _take_batch(self) -> EventBatch | None:
         return self._batches.popleft() if self._batches and not self._is_closed else None
 
     async def _wait(self, deadline: float, is_woken: Predicate = lambda: False) -> bool:

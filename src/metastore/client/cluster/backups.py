@@ -52,7 +52,7 @@ class BackupFacts(NamedTuple):
     sha256: bytes
 
 
-class _NotNow(Exception):
+class _RetryLater(Exception):
     """The node refused the request, but the client can repeat it later."""
 
 
@@ -90,7 +90,7 @@ def fetch_backup(
         ready = _wait_until_ready(connection, is_current, deadline, lambda: progress(0, 0))
         with written_aside(target, check) as file:
             if _fetch(connection, ready, file.write, progress) != ready.sha256:
-                text = "what arrived is not what was sent (SHA-256 differs)"
+                text = "the backup was damaged in transit (SHA-256 differs)"
                 raise Unavailable(f"{connection.address}: {text}")
     return BackupFacts(
         endpoint, ready.size_bytes, ready.revision, ready.snapshot_index, ready.sha256
@@ -111,11 +111,11 @@ def _wait_until_ready(
             if is_current:
                 connection.wait_alive(connection.ask_question(), deadline, look)
             ready = connection.wait_alive(connection.ask_backup(), deadline, look)
-        except _NotNow as reason:
+        except _RetryLater as reason:
             text = str(reason)
         else:
             if not isinstance(ready, BackupReady):
-                raise Unavailable(f"{connection.address} answered with something else")
+                raise Unavailable(f"{connection.address} sent an unexpected reply")
             return ready
         if time.monotonic() + RETRY_S > deadline:
             raise Unavailable(text)
@@ -145,7 +145,7 @@ def _fetch(
             write(piece.data)
             done += length
             progress(done, ready.size_bytes)
-    except _NotNow as reason:
+    except _RetryLater as reason:
         raise Unavailable(str(reason)) from None
     # Reports the end, so that the node can delete the backup.
     connection.ask_piece(ready, ready.size_bytes)
@@ -223,7 +223,7 @@ class _BackupRequests:
 
     def wait(self, request_id: int) -> Reply:
         """Returns the reply to a request. Raises Unavailable if the node refuses the request or
-        does not reply in time. Raises _NotNow if the request can be repeated later."""
+        does not reply in time. Raises _RetryLater if the request can be repeated later."""
         reply = self._receive(request_id, self._silence_s)
         if reply is None:
             raise Unavailable(f"{self.address} does not answer; is the port of the node right?")
@@ -245,7 +245,7 @@ class _BackupRequests:
         try:
             return self._client.send(encode)
         except zmq.Again:
-            raise Unavailable(f"{self.address} takes no more requests") from None
+            raise Unavailable(f"{self.address} accepts no more requests") from None
 
     def _receive(self, request_id: int, timeout_s: float) -> Reply | None:
         try:
@@ -256,7 +256,7 @@ class _BackupRequests:
             return reply
         text = f"{self.address}: {reply.message}"
         if reply.code == ErrorCode.UNAVAILABLE:
-            raise _NotNow(text)
+            raise _RetryLater(text)
         if reply.code == ErrorCode.PERMISSION_DENIED:
             raise refusal_error(reply.code, text)
         raise Unavailable(text)

@@ -120,7 +120,7 @@ def decode_status(node_id: int, reply: Mapping[str, Any]) -> NodeStatus:
             details=cast(StatusReply, reply),
         )
     except (AttributeError, KeyError, TypeError):
-        return _unreachable(node_id, "the answer is no status; is the port of the node right?")
+        return _unreachable(node_id, "the reply contains no status; is the port of the node right?")
 
 
 def _unreachable(node_id: int, error: str) -> NodeStatus:

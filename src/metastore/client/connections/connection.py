@@ -387,8 +387,8 @@ def unknown_of(call: PendingRequest, reason: str) -> OutcomeUnknown:
     if call.operations[0][0] not in MEMBER_OPERATIONS:
         return unknown_write(reason)
     return OutcomeUnknown(
-        f"{reason}; the members or the leader may have changed or may yet: look at the list of the "
-        "members before going on"
+        f"{reason}; the members or the leader may have changed, or may change later: check the "
+        "member list first"
     )
 
 
@@ -400,13 +400,13 @@ def unknown_write(reason: str) -> OutcomeUnknown:
 
 
 def refusal_error(code: str, text: str) -> InvalidRequest | RequestRefused:
-    """The error of a node's refusal; a code not known here is a refusal all the same."""
+    """Returns the error for a node's refusal. An unknown code becomes InvalidRequest."""
     return _REFUSALS.get(code, InvalidRequest)(text)
 
 
 def too_large(size_bytes: int) -> AnswerTooLarge:
     return AnswerTooLarge(
-        f"the answer has {size_bytes} bytes, too many for one; read with a limit, or scan"
+        f"the answer has {size_bytes} bytes, which is too large; read with a limit, or scan"
     )
 
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 
 from metastore.client.connections.client_keys import OTHER_KEY, TOO_SLOW, ClientSecurity
 from metastore.client.connections.connection import Connection, refusal_error
-from metastore.client.connections.environment import CannotConnect, Environment
+from metastore.client.connections.environment import CannotConnect, ClientEnvironment
 from metastore.client.errors import MetastoreError, WrongCluster
 from metastore.transport.addresses import address_for_client
 from metastore.transport.encryption.curve_keys import CurveClient
@@ -134,7 +134,7 @@ class Discovery:
                 address = found and address_for_client(found)
                 LOG.info("leader found: node=%d endpoint=%s", self.leader_id, address)
 
-    def is_own_place(self, endpoint: str) -> bool:
+    def is_given_member(self, endpoint: str) -> bool:
         """Returns whether the program gave this endpoint and a node of the cluster has used it. If
         another cluster answers there now, it has replaced the old one. An endpoint that was only
         reported by nodes proves nothing, because its address may now belong to another machine."""
@@ -298,7 +298,7 @@ class Discovery:
 QUESTION_S_MIN = 0.05  # seconds between two equal questions about the leader to one node
 REFRESH_S = 1.0  # seconds between two updates of the member list while there are no errors
 QUESTION_S_MAX = 3.0  # seconds after which the client repeats a question without a reply
-PATIENCE_S = 0.1  # seconds for an endpoint to answer before the client tries the next one
+NEXT_ENDPOINT_S = 0.1  # seconds for an endpoint to answer before the client tries the next one
 DETOUR_S = 0.3  # seconds for the leader to answer before another node is asked to forward
 DIRECT_AGAIN_S = 5.0  # seconds between two attempts to reach the leader while another node forwards
 
@@ -308,7 +308,7 @@ class ConnectionPool:
 
     def __init__(
         self,
-        environment: Environment,
+        environment: ClientEnvironment,
         discovery: Discovery,
         security: ClientSecurity | None,
     ) -> None:
@@ -455,7 +455,7 @@ class ConnectionPool:
                 if self.discovery.holds_data(endpoint, now):
                     return connection
                 continue
-            if now - connection.made_at < PATIENCE_S:
+            if now - connection.made_at < NEXT_ENDPOINT_S:
                 return None  # wait a moment for this endpoint before trying the next one
         return None
 
@@ -534,7 +534,7 @@ class ConnectionPool:
             for other in self.connections.values()
             if other is not connection
         )
-        if self.discovery.is_own_place(connection.endpoint) and not is_old_cluster_alive:
+        if self.discovery.is_given_member(connection.endpoint) and not is_old_cluster_alive:
             self.discovery.forget_cluster()
             self.on_cluster_replaced()
             self.greet(connection, now)

@@ -22,9 +22,9 @@ from contextlib import suppress
 from metastore.client.connections.client_keys import ClientSecurity
 from metastore.client.connections.connection import Connection, PendingRequest, unknown_of
 from metastore.client.connections.discovery import Discovery
-from metastore.client.connections.environment import Channel, Condition, Environment
+from metastore.client.connections.environment import Channel, ClientEnvironment, Condition
 from metastore.client.connections.routing import Router
-from metastore.client.connections.watch_state import Batch, WatchState
+from metastore.client.connections.watch_state import EventBatch, WatchState
 from metastore.client.errors import ClientClosed, ClientMisused, MetastoreError, Unavailable
 from metastore.client.process_bound import ForkAware, abandon
 
@@ -44,7 +44,7 @@ class Driver(ForkAware):
 
     def __init__(
         self,
-        environment: Environment,
+        environment: ClientEnvironment,
         discovery: Discovery,
         security: ClientSecurity | None = None,
     ) -> None:
@@ -219,7 +219,7 @@ class Driver(ForkAware):
         # The whole process may have been stopped, and the driving thread has not continued yet.
         # Give that thread time for its turn.
         if not self.wait(is_done, self.now() + TURN_S_MAX):
-            text = "the request outlived its time-out"
+            text = "the time limit of the request has passed"
             raise Unavailable(text) if call.is_harmless else unknown_of(call, text)
 
     # Watches
@@ -266,7 +266,7 @@ class Driver(ForkAware):
         method."""
         self._dropped.append(stream)
 
-    def take_batch(self, stream: WatchState) -> Batch | None:
+    def take_batch(self, stream: WatchState) -> EventBatch | None:
         """Returns the oldest batch that has arrived, or None."""
         self._check_caller()
         with self._lock:
@@ -287,7 +287,7 @@ class Driver(ForkAware):
 
     def lend(
         self, streams: Iterable[WatchState]
-    ) -> list[tuple[WatchState, Sequence[Batch], MetastoreError | None]]:
+    ) -> list[tuple[WatchState, Sequence[EventBatch], MetastoreError | None]]:
         """Returns the batches that have arrived for each watch, and the error that follows them.
         The caller must report the batches with `give_back` after processing them."""
         with self._lock:

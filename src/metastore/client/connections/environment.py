@@ -80,7 +80,7 @@ class Condition(Protocol):
     def notify(self) -> None: ...
 
 
-class Environment(Protocol):
+class ClientEnvironment(Protocol):
     @property
     def now(self) -> Callable[[], float]:
         """The clock, in seconds. Changes of the system time do not affect it."""

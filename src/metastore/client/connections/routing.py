@@ -37,7 +37,7 @@ from metastore.client.connections.connection import (
     unknown_write,
 )
 from metastore.client.connections.discovery import ConnectionPool, Discovery
-from metastore.client.connections.environment import Environment
+from metastore.client.connections.environment import ClientEnvironment
 from metastore.client.connections.watch_manager import WatchManager
 from metastore.client.errors import (
     InvalidRequest,
@@ -217,7 +217,7 @@ def why_unknown(refusal: str) -> str:
     lost, and the session refused the repeated request."""
     if refusal == schema.REPLY_TOO_LARGE:
         return "the write was applied; its answer was lost and was too large to be kept"
-    return f"the answer was lost, and the cluster cannot tell any more ({refusal})"
+    return f"the reply was lost, and the cluster has no record of the write ({refusal})"
 
 
 NO_ANSWER = "no answer; is it running, and is the port of the node right?"
@@ -234,7 +234,7 @@ class Router:
 
     def __init__(
         self,
-        environment: Environment,
+        environment: ClientEnvironment,
         discovery: Discovery,
         security: ClientSecurity | None,
     ) -> None:
@@ -491,7 +491,7 @@ class Router:
                 self.nodes.ask_everyone(now)
         self.nodes.refresh(now)
         for connection in self.watching.silent(now):
-            self._drop(connection, "no sign of life for a watch", now)
+            self._drop(connection, "a watch has received nothing for too long", now)
         if any(call.deadline <= now for call in self.parked):
             self._route_parked(now)
 
@@ -544,7 +544,7 @@ class Router:
         for call in calls.values():
             call.reason = f"{connection.address}: {reason}"
             if call.is_sent and not call.may_be_sent_again():
-                text = f"{connection.address} went away before the answer"
+                text = f"{connection.address} disconnected before its reply"
                 call.fail(unknown_of(call, text))
             else:
                 self._park(call, is_lost=True)

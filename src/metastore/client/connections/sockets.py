@@ -158,7 +158,7 @@ class SocketPoll:
         self._is_resolving = False  # whether a host name is being resolved
 
     def watch(self, channels: Sequence[Channel]) -> None:
-        # SystemEnvironment creates the channels and the poll, so all are SocketChannels.
+        # SocketEnvironment creates the channels and the poll, so all are SocketChannels.
         self._channels = cast("Sequence[SocketChannel]", channels)
         self._by_socket = {
             socket: channel

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 
 from metastore.client.connections.connection import Connection, PendingRequest, refusal_error
 from metastore.client.connections.discovery import ConnectionPool
-from metastore.client.connections.watch_state import Batch, WatchState
+from metastore.client.connections.watch_state import EventBatch, WatchState
 from metastore.client.errors import Compacted, MetastoreError, Unavailable
 from metastore.transport.protocol import envelope
 from metastore.transport.protocol.envelope import Canceled, ErrorCode, Events, Watched, WatchEvent
@@ -102,7 +102,7 @@ class WatchManager:
             del connection.streams[stream.request_id]
             connection.queue_notice(envelope.encode_cancel(stream.request_id))
 
-    def take(self, stream: WatchState) -> Batch | None:
+    def take(self, stream: WatchState) -> EventBatch | None:
         batch, credit = stream.take()
         self._give_credit(stream, credit)
         return batch

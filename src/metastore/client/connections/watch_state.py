@@ -17,7 +17,7 @@ MOD: Final = 3  # the position of mod_revision in a kv
 CREDIT_FRAMES = 16  # the maximum of frames in flight or unread; limits the memory for a slow reader
 
 
-class Batch(NamedTuple):
+class EventBatch(NamedTuple):
     """Complete revisions, in order. A batch without events is a progress notification."""
 
     revision: int  # the watch is complete up to this revision
@@ -54,7 +54,7 @@ class WatchState:
         # Called by the driving thread after each change, while the driver's lock is held.
         self.on_news: Callable[[], None] | None = None
         self._flags = flags
-        self._batches: deque[Batch] = deque()
+        self._batches: deque[EventBatch] = deque()
         self._fragments: list[WatchEvent] = []  # events of a revision that is not complete yet
         self._credit_owed = 0
         self._lent_count = 0  # batches that were lent and not given back yet
@@ -133,7 +133,7 @@ class WatchState:
         self.next_revision = max(self.next_revision, frame.revision + 1)
         if not all_events:
             return 1
-        self._batches.append(Batch(frame.revision, all_events))
+        self._batches.append(EventBatch(frame.revision, all_events))
         self.notify()
         return 0
 
@@ -152,7 +152,7 @@ class WatchState:
         # kept.
         if self._batches and not self._batches[-1].events:
             self._batches.pop()
-        self._batches.append(Batch(revision, ()))
+        self._batches.append(EventBatch(revision, ()))
         self.notify()
 
     def notify(self) -> None:
@@ -168,7 +168,7 @@ class WatchState:
     def is_ready(self) -> bool:
         return self.is_created or self.error is not None or self.is_closed
 
-    def take(self) -> tuple[Batch | None, int]:
+    def take(self) -> tuple[EventBatch | None, int]:
         """Returns the next batch, and the credit that must be sent back for all batches taken so
         far."""
         if not self._batches:
@@ -180,7 +180,7 @@ class WatchState:
         credit, self._credit_owed = self._credit_owed, 0
         return batch, credit
 
-    def lend(self) -> Sequence[Batch]:
+    def lend(self) -> Sequence[EventBatch]:
         """Returns all batches that have arrived. The caller must report batches with events to
         `give_back` after processing them."""
         lent = tuple(self._batches)

@@ -26,7 +26,7 @@ AnySignal = TypeVar("AnySignal")
 class BaseTick(Generic[Stop]):
     """The part that the arguments of plain functions and of coroutine functions share."""
 
-    def __init__(self, call: "Call", stop: Stop) -> None:
+    def __init__(self, call: "JobCall", stop: Stop) -> None:
         self._check = call.check
         self.time = call.time
         """When the tick was due, in the time zone of the job. A repeated run has the same time."""
@@ -137,7 +137,7 @@ def _takes_tick(function: Callable[..., object]) -> bool:
 Failure: TypeAlias = BaseException | None
 
 
-class Call:
+class JobCall:
     """One call of a function. `leadership` is the right of this process to run it."""
 
     def __init__(
@@ -175,7 +175,7 @@ class Call:
 T = TypeVar("T")
 
 
-async def run_in_this_loop(call: Call) -> Failure:
+async def run_in_this_loop(call: JobCall) -> Failure:
     """Returns the exception of the function. A plain function runs in a thread."""
     if call.function.is_coroutine:
         return await _run_coroutine(call, None)
@@ -188,7 +188,7 @@ async def run_in_this_loop(call: Call) -> Failure:
     return failure if made is None else await _run_coroutine(call, made)
 
 
-def run_in_new_loop(call: Call, made: Awaitable[object] | None) -> Failure:
+def run_in_new_loop(call: JobCall, made: Awaitable[object] | None) -> Failure:
     """Runs a coroutine for the threaded client; `_run_coroutine` describes `made`."""
 
     def run() -> Failure:
@@ -207,7 +207,7 @@ def run_in_new_loop(call: Call, made: Awaitable[object] | None) -> Failure:
     return KeyboardInterrupt() if cancellation is not None and failure is not None else failure
 
 
-async def _run_coroutine(call: Call, made: Awaitable[object] | None) -> Failure:
+async def _run_coroutine(call: JobCall, made: Awaitable[object] | None) -> Failure:
     """Awaits the coroutine function, or the awaitable that a plain function has `made`."""
     loop, stop = asyncio.get_running_loop(), AsyncSignal()
 
@@ -235,7 +235,7 @@ async def _run_coroutine(call: Call, made: Awaitable[object] | None) -> Failure:
     return asyncio.CancelledError() if running.cancelled() else running.result()
 
 
-async def _wait_for_end(call: Call, running: "asyncio.Future[T]") -> None:
+async def _wait_for_end(call: JobCall, running: "asyncio.Future[T]") -> None:
     """Waits even if this task is cancelled, because the next run must not begin before."""
     while not running.done():
         try:

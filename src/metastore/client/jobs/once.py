@@ -11,7 +11,7 @@ from metastore.client.arguments import to_name
 from metastore.client.errors import LeaseLost, MetastoreError, TimedOut
 from metastore.client.jobs.function import Function
 from metastore.client.jobs.runner import LOG, ONCE, InLoop, InThread, Record, Run, Runner
-from metastore.client.leases.lease_state import Entry
+from metastore.client.leases.lease_state import LeaseEntry
 from metastore.client.recipes.contender import REQUEST_S_MIN
 from metastore.client.recipes.leader import BaseLeadership
 from metastore.client.recipes.steps import LockingClient
@@ -76,7 +76,7 @@ class Once(Runner):
         await self._store_if_ended(entry)
         raise failure
 
-    async def _claim_or_none(self, entry: Entry) -> Run | None:
+    async def _claim_or_none(self, entry: LeaseEntry) -> Run | None:
         before = self._record.current or self._record.last
         run = self._new_run(self._wall_ms(), before.attempt + 1 if before else 1)
         # A program can make any number of these records, so they must not fill the reserve.
@@ -86,7 +86,7 @@ class Once(Runner):
                 return run
         return None
 
-    async def _store_if_ended(self, entry: Entry) -> None:
+    async def _store_if_ended(self, entry: LeaseEntry) -> None:
         """Tries only once, because the caller waits for an exception."""
         if self._record.current is None:
             with suppress(MetastoreError):
@@ -95,7 +95,7 @@ class Once(Runner):
     def _busy_text(self) -> str:
         return f"{self._name!r} was not done within {self._timeout_s:g} s; another process runs it"
 
-    def _check_patience(self, entry: Entry, error: Exception) -> None:
+    def _check_patience(self, entry: LeaseEntry, error: Exception) -> None:
         if entry.is_lost and self._steps.now() >= self._deadline:
             error.add_note(f"the function of {self._name!r} has returned, but may be run again")
             raise error

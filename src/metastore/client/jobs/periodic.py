@@ -13,7 +13,7 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from datetime import timedelta, tzinfo
 from typing import Any, Self, TypeVar
 
@@ -31,7 +31,7 @@ from metastore.client.jobs.runner import EVERY, LOG, InLoop, InThread, Record, R
 from metastore.client.jobs.schedule import JobClock, to_schedule
 from metastore.client.jobs.servers import start_in_workers, stop_in_future_reloader
 from metastore.client.leases.keeper import RELEASE_S, Keeper
-from metastore.client.leases.lease_state import Entry
+from metastore.client.leases.lease_state import LeaseEntry
 from metastore.client.process_bound import ProcessBound
 from metastore.client.recipes.leader import AsyncLeadership, BaseLeadership, start_task
 from metastore.client.recipes.steps import LockingClient
@@ -43,33 +43,30 @@ QUIET_S = 0.5  # a longer wait for such a run is logged
 LOOK_S = 0.01  # between two looks of `close` at a run that must end
 
 
-@dataclass(frozen=True, slots=True)
-class Definition:
-    """The arguments of `every`."""
-
-    schedule: float | timedelta | str
-    function: Callable[..., object]
-    name: str | bytes | None
-    timezone: str | tzinfo
-    at_most_once: bool
-    ttl_s: int
-
-
 class Scheduler(Runner):
     """This process as a candidate for one job of `every`."""
 
     is_busy = False  # from before the claim of a run until its result is stored
 
-    def __init__(self, client: LockingClient, definition: Definition) -> None:
-        check_flag("at_most_once", definition.at_most_once)
-        self.schedule = to_schedule(definition.schedule, definition.timezone)
-        function = Function(definition.function)
-        self.is_named = definition.name is not None
-        name = function.default_name() if definition.name is None else definition.name
-        super().__init__(client, EVERY + to_name(name), function, definition.ttl_s)
+    def __init__(
+        self,
+        client: LockingClient,
+        schedule: float | timedelta | str,
+        given: Callable[..., object],
+        name: str | None,
+        timezone: str | tzinfo,
+        at_most_once: bool,
+        ttl_s: int,
+    ) -> None:
+        check_flag("at_most_once", at_most_once)
+        self.schedule = to_schedule(schedule, timezone)
+        function = Function(given)
+        self.is_named = name is not None
+        name = function.default_name() if name is None else name
+        super().__init__(client, EVERY + to_name(name), function, ttl_s)
         self._name = self.name = os.fsdecode(name)
         self._zone = self.schedule.zone
-        self._at_most_once = definition.at_most_once
+        self._at_most_once = at_most_once
         self._backoff_s = BACKOFF_S_MIN
 
     @abstractmethod
@@ -176,7 +173,7 @@ class Scheduler(Runner):
             LOG.error("a job has failed name=%r", self.name, exc_info=failure)
         return await self._store_result(self._record, leadership._entry)
 
-    def _check_patience(self, entry: Entry, error: Exception) -> None:
+    def _check_patience(self, entry: LeaseEntry, error: Exception) -> None:
         if self._is_stopped or self._keeper.is_closing:
             entry.check()
 

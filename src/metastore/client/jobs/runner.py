@@ -32,18 +32,23 @@ from metastore.client.errors import (
     Unavailable,
 )
 from metastore.client.jobs.function import (
-    Call,
     Failure,
     Function,
+    JobCall,
     run_in_new_loop,
     run_in_this_loop,
 )
 from metastore.client.jobs.schedule import to_datetime
 from metastore.client.leases.background import AsyncSignal
-from metastore.client.leases.lease_state import Entry
+from metastore.client.leases.lease_state import LeaseEntry
 from metastore.client.process_bound import check_process
 from metastore.client.recipes.holder import from_reserve
-from metastore.client.recipes.leader import AsyncLeadership, BaseLeadership, Campaign, Leadership
+from metastore.client.recipes.leader import (
+    AsyncLeadership,
+    BaseCampaign,
+    BaseLeadership,
+    Leadership,
+)
 from metastore.client.recipes.steps import LockingClient
 from metastore.client.results import KeyValue, RangeResult, TxnResult, decode_only
 
@@ -117,15 +122,15 @@ ERROR_CHARACTERS_MAX = 1000
 
 T = TypeVar("T")
 
-_CALLING: ContextVar[tuple[Call, ...]] = ContextVar("calling", default=())
+_CALLING: ContextVar[tuple[JobCall, ...]] = ContextVar("calling", default=())
 
 
-class Runner(Campaign):
+class Runner(BaseCampaign):
     """This process as a candidate for one job. `key` is the key of the record."""
 
     _kind = _role = "job"
     _zone: tzinfo = UTC
-    _call: Call | None = None
+    _call: JobCall | None = None
 
     def __init__(
         self,
@@ -143,10 +148,10 @@ class Runner(Campaign):
         self._revision = 0  # of the stored record
 
     @abstractmethod
-    async def _call_function(self, call: Call) -> Failure: ...
+    async def _call_function(self, call: JobCall) -> Failure: ...
 
     @abstractmethod
-    def _check_patience(self, entry: Entry, error: Exception) -> None:
+    def _check_patience(self, entry: LeaseEntry, error: Exception) -> None:
         """Raises an error if the result of a run cannot wait for the cluster any longer."""
 
     def is_calling_here(self) -> bool:
@@ -158,7 +163,7 @@ class Runner(Campaign):
         if os.getpid() != self.process_id:
             raise ClientClosed("the job belongs to the parent process")
 
-    def _on_loss(self, entry: Entry) -> None:
+    def _on_loss(self, entry: LeaseEntry) -> None:
         super()._on_loss(entry)
         if (call := self._call) is not None and call.entry is entry:
             call.interrupt()
@@ -181,7 +186,7 @@ class Runner(Campaign):
     async def _store(
         self,
         record: Record,
-        entry: Entry,
+        entry: LeaseEntry,
         *,
         is_claim: bool = True,
         uses_reserve: bool = True,
@@ -218,7 +223,7 @@ class Runner(Campaign):
         if entry.is_lost:  # the reply to the claim has come late
             return "interrupted", LeaseLost(entry.lease.id, "it ended before the run began")
         time = to_datetime(run.tick_ms, self._zone)
-        call = self._call = Call(self.function, leadership, time, self._revision, run.attempt)
+        call = self._call = JobCall(self.function, leadership, time, self._revision, run.attempt)
         if leadership._must_stop:
             call.interrupt()
         outer = _CALLING.get()
@@ -240,7 +245,7 @@ class Runner(Campaign):
             raise call.cancellation
         return outcome, failure
 
-    async def _store_result(self, record: Record, entry: Entry) -> bool:
+    async def _store_result(self, record: Record, entry: LeaseEntry) -> bool:
         """Needs no lease: a run that has finished must not be repeated if that can be avoided."""
         return await self._persist(
             lambda: self._store(record, entry, is_claim=False),
@@ -251,10 +256,10 @@ class Runner(Campaign):
 class InThread(Runner):
     """A runner of the threaded client."""
 
-    def _make_leadership(self, entry: Entry) -> Leadership:
+    def _make_leadership(self, entry: LeaseEntry) -> Leadership:
         return Leadership(entry, self._keeper.environment.make_signal())
 
-    async def _call_function(self, call: Call) -> Failure:
+    async def _call_function(self, call: JobCall) -> Failure:
         made, failure = (None, None) if call.function.is_coroutine else call.call_plain()
         if made is None and not call.function.is_coroutine:
             return failure
@@ -264,10 +269,10 @@ class InThread(Runner):
 class InLoop(Runner):
     """A runner of the asyncio client."""
 
-    def _make_leadership(self, entry: Entry) -> AsyncLeadership:
+    def _make_leadership(self, entry: LeaseEntry) -> AsyncLeadership:
         return AsyncLeadership(entry, AsyncSignal())
 
-    async def _call_function(self, call: Call) -> Failure:
+    async def _call_function(self, call: JobCall) -> Failure:
         return await run_in_this_loop(call)
 
 

@@ -17,7 +17,7 @@ from typing import Any, Protocol, TypeAlias
 
 from metastore.client.connections.connection import PendingRequest
 from metastore.client.connections.driver import TURN_S_MAX, Driver
-from metastore.client.connections.environment import Environment
+from metastore.client.connections.environment import ClientEnvironment
 from metastore.client.errors import OutcomeUnknown
 from metastore.client.leases.lease_state import LeaseState
 from metastore.transport.protocol.envelope import ReadLevel
@@ -36,7 +36,7 @@ class Signal(Protocol):
     def wait(self, timeout: float | None = None) -> bool: ...
 
 
-class BackgroundEnvironment(Environment, Protocol):
+class BackgroundEnvironment(ClientEnvironment, Protocol):
     has_threads: bool  # False in a simulation
 
     def run_background(self, background: "Background") -> Callable[[], None]:
@@ -118,7 +118,7 @@ class Background:
             while not call.is_done and self.driver.now() < deadline + TURN_S_MAX:
                 await pause(deadline + TURN_S_MAX)
             if not call.is_done:  # Ctrl-C has struck another thread while it moved this call
-                call.fail(OutcomeUnknown("the request outlived its time-out"))
+                call.fail(OutcomeUnknown("the time limit of the request has passed"))
         self.calls_count -= len(calls)
         return calls
 

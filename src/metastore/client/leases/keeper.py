@@ -36,7 +36,7 @@ from metastore.client.leases.background import (
     Work,
     pause,
 )
-from metastore.client.leases.lease_state import CLOSED, ENDED, Entry, LeaseState
+from metastore.client.leases.lease_state import CLOSED, ENDED, LeaseEntry, LeaseState
 from metastore.client.process_bound import ForkAware, abandon
 from metastore.client.results import (
     BatchResult,
@@ -84,7 +84,7 @@ class Keeper(ForkAware):
         self._closed: Signal | None = None
         self.is_closing = False
         # Entries of `lead`, whose work stops if it is asked to.
-        self.stoppable: weakref.WeakSet[Entry] = weakref.WeakSet()
+        self.stoppable: weakref.WeakSet[LeaseEntry] = weakref.WeakSet()
 
     def _restart(self) -> None:
         abandon(self._background)
@@ -146,7 +146,7 @@ class Keeper(ForkAware):
                 lease.is_kept = True
 
     async def write(
-        self, entry: Entry, make: Callable[[], Sequence[Operation]], perform: Perform
+        self, entry: LeaseEntry, make: Callable[[], Sequence[Operation]], perform: Perform
     ) -> list[BatchResult]:
         """Writes the key of an entry with one request, and returns the results. `make` returns the
         operations for `entry.lease`, of which the first one writes. The caller must then confirm,
@@ -264,7 +264,10 @@ class Keeper(ForkAware):
             return any(entry.caller == caller and entry.is_wanted for entry in self.stoppable)
 
     def close(
-        self, is_in_use: Callable[[Entry], bool], limit_s: float, then: Callable[[], object] = bool
+        self,
+        is_in_use: Callable[[LeaseEntry], bool],
+        limit_s: float,
+        then: Callable[[], object] = bool,
     ) -> Signal | None:
         """Begins to release everything that is not in use, and calls `then` afterwards. First asks
         the work of `lead` to stop, and waits at most `limit_s` seconds for it. Returns a signal for
@@ -279,7 +282,7 @@ class Keeper(ForkAware):
 
     async def _close(
         self,
-        is_in_use: Callable[[Entry], bool],
+        is_in_use: Callable[[LeaseEntry], bool],
         deadline: float,
         then: Callable[[], object],
         closed: Signal,
@@ -301,7 +304,7 @@ class Keeper(ForkAware):
             self._driver.wake()  # the asyncio client waits for the signal in the driver
 
 
-def in_use_except_by(caller: object) -> Callable[[Entry], bool]:
+def in_use_except_by(caller: object) -> Callable[[LeaseEntry], bool]:
     """Returns the test with which `close` of this thread or task finds the entries in use."""
     return lambda entry: entry.protects_work and (entry.is_in_block or entry.caller != caller)
 
@@ -361,7 +364,7 @@ def undoing(lease: LeaseState, key: bytes) -> list[Operation]:
     return [ops.delete(key)]
 
 
-def _end(lease: LeaseState, is_in_use: Callable[[Entry], bool]) -> list[Operation]:
+def _end(lease: LeaseState, is_in_use: Callable[[LeaseEntry], bool]) -> list[Operation]:
     """Stops using the lease. Returns the operations that release what is not in use."""
     if lease.lost_reason:
         return []
@@ -378,7 +381,7 @@ def _end(lease: LeaseState, is_in_use: Callable[[Entry], bool]) -> list[Operatio
 def _release_at_exit() -> None:
     """Only daemon threads can still use something when the program ends."""
 
-    def is_in_use(entry: Entry) -> bool:
+    def is_in_use(entry: LeaseEntry) -> bool:
         return entry.protects_work and entry.thread is not main and entry.thread.is_alive()
 
     main = threading.current_thread()

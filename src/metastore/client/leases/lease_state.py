@@ -40,8 +40,8 @@ class LeaseState:
         self.ends_at = math.inf  # until the cluster has confirmed the lease
         self.used_at = now()  # when the lease last had an entry
         self.revision = 0  # of the store, at the last confirmation
-        self.entries: dict[Entry, None] = {}
-        self.entry_of_key: dict[bytes, Entry] = {}
+        self.entries: dict[LeaseEntry, None] = {}
+        self.entry_of_key: dict[bytes, LeaseEntry] = {}
         self.numbers = itertools.count(1)  # for the keys of locks
         # By the prefix of claims, the prefix of their counts; see `ops.claim`.
         self.counts: dict[bytes, bytes] = {}
@@ -87,7 +87,7 @@ class LeaseState:
         self._lost_reason = self.lost_reason or reason
         self.wake()
 
-    def remove(self, entry: "Entry") -> None:
+    def remove(self, entry: "LeaseEntry") -> None:
         self.entries.pop(entry, None)
         if self.entry_of_key.get(entry.key) is entry:
             self.entry_of_key.pop(entry.key, None)
@@ -97,12 +97,12 @@ class LeaseState:
 class Owner(Protocol):
     """An object of the program that can have an entry; see recipes/holder.py."""
 
-    _entry: "Entry | None"
+    _entry: "LeaseEntry | None"
 
-    def _on_loss(self, entry: "Entry") -> None: ...
+    def _on_loss(self, entry: "LeaseEntry") -> None: ...
 
 
-class Entry:
+class LeaseEntry:
     """One acquisition: the key of a lock, of a taken job or of a registration. The entry of a Lease
     object has no key. `caller` identifies the thread or the asyncio task that has made it."""
 

@@ -24,7 +24,7 @@ from metastore.client.results import KeyValue, RangeResult
 PART_BYTES = 1 << 20  # of a saved state; a request has room for about 1.5 MB
 
 
-class Saved(NamedTuple):
+class SavedState(NamedTuple):
     """The description of a saved state."""
 
     version: int
@@ -34,7 +34,7 @@ class Saved(NamedTuple):
     id: bytes  # of its parts
 
 
-class Head(NamedTuple):
+class LogHead(NamedTuple):
     """The end of the log."""
 
     revision: int  # of the newest command or mark; 0 if there is none
@@ -55,25 +55,29 @@ class CommandLog:
     def is_command(self, key: bytes) -> bool:
         return key.startswith(self._commands)
 
-    def saved_or_none(self, marks: dict[bytes, KeyValue]) -> Saved | None:
-        return Saved(*decode(marks[self._state].value)) if self._state in marks else None
+    def saved_or_none(self, marks: dict[bytes, KeyValue]) -> SavedState | None:
+        return SavedState(*decode(marks[self._state].value)) if self._state in marks else None
 
     def watch(self) -> AbstractAsyncContextManager[WatchSteps]:
         """Watches the commands and the marks from now on."""
         return self._steps.watch(self._commands, self._newest, 0)
 
-    async def head(self) -> Head:
+    async def head(self) -> LogHead:
         found = await self._steps.range(self._marks, self._newest + b"\0")
         marks = {item.key: item for item in found.items}
         newest = marks.pop(self._newest, None)
-        return Head(newest.mod_revision, int(newest.value), marks) if newest else Head(0, 0, marks)
+        return (
+            LogHead(newest.mod_revision, int(newest.value), marks)
+            if newest
+            else LogHead(0, 0, marks)
+        )
 
     async def commands(self, first: KeyValue | None) -> list[KeyValue]:
         """Returns the commands from `first` on, or all of them."""
         start, end = prefix_range(self._commands)
         return await self._scan(first.key if first else start, end)
 
-    async def state(self, saved: Saved) -> bytes:
+    async def state(self, saved: SavedState) -> bytes:
         parts = await self._scan(*prefix_range(self._parts + saved.id))
         return b"".join(part.value for part in parts)
 
@@ -93,7 +97,7 @@ class CommandLog:
         )
         return done.succeeded
 
-    async def save(self, saved: Saved, data: bytes, last: KeyValue) -> None:
+    async def save(self, saved: SavedState, data: bytes, last: KeyValue) -> None:
         """Replaces the commands up to `last` with their state. Does nothing if the state is
         outdated."""
         is_current = [

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from metastore.client.errors import Compacted, MachineStopped, MetastoreError
-from metastore.client.machines.command_log import CommandLog, Saved
+from metastore.client.machines.command_log import CommandLog, SavedState
 from metastore.client.machines.machine import declarations_of, decode, digest_of, encode
 from metastore.client.recipes.steps import Steps, WatchSteps
 from metastore.client.results import KeyValue
@@ -55,7 +55,7 @@ class Follower:
         self._marked_revision = self._saved_bytes = 0
         self._count = self._bytes = 0  # of the commands since the last mark or save point
         self._digests: dict[int, bytes] = {}  # of the save points since the last mark, by revision
-        self._to_save: deque[tuple[Saved, bytes, KeyValue]] = deque(maxlen=1)
+        self._to_save: deque[tuple[SavedState, bytes, KeyValue]] = deque(maxlen=1)
 
     def forget(self) -> None:
         """Makes the next call start again from the saved state."""
@@ -200,7 +200,7 @@ class Follower:
         data, digest = self._checked_state()
         self._digests[last.mod_revision] = digest
         if is_own:
-            saved = Saved(self.version, last.mod_revision, digest, len(data), self.new_id())
+            saved = SavedState(self.version, last.mod_revision, digest, len(data), self.new_id())
             self._to_save.append((saved, data, last))
 
     def _checked_state(self) -> tuple[bytes, bytes]:

@@ -13,7 +13,7 @@ from metastore.client.arguments import INT64_MAX, check_number, check_ttl, to_na
 from metastore.client.comparisons import mod_revision, value
 from metastore.client.coroutine_runner import run
 from metastore.client.errors import OperationalError
-from metastore.client.leases.lease_state import Entry
+from metastore.client.leases.lease_state import LeaseEntry
 from metastore.client.process_bound import ProcessBound
 from metastore.client.recipes.contender import TTL_S, Contender
 from metastore.client.recipes.holder import from_reserve
@@ -45,7 +45,7 @@ class _Party(Contender):
                 with suppress(OperationalError):
                     await self._end(entry, ops.delete(entry.key))
 
-    async def _wait(self, entry: Entry, view: QueueView, deadline: float) -> bool:
+    async def _wait(self, entry: LeaseEntry, view: QueueView, deadline: float) -> bool:
         key = self._state_key
         while True:
             found = await self._steps.range(key, b"")

@@ -22,7 +22,7 @@ from metastore.client.errors import (
     TimedOut,
     Unavailable,
 )
-from metastore.client.leases.lease_state import CLOSED, Entry
+from metastore.client.leases.lease_state import CLOSED, LeaseEntry
 from metastore.client.recipes.holder import Holder, from_reserve
 from metastore.client.recipes.lease import BaseLease
 from metastore.client.recipes.lock_queue import Label, LockQueue, QueueView
@@ -107,7 +107,7 @@ class Contender(Holder):
         limit_s = self._timeout_s if timeout_s is None else timeout_s
         deadline = math.inf if limit_s is None else self._steps.now() + limit_s
 
-        async def acquire(entry: Entry) -> bool:
+        async def acquire(entry: LeaseEntry) -> bool:
             is_settled = False
             try:
                 view = await self._enter(entry, value, deadline)
@@ -125,7 +125,7 @@ class Contender(Holder):
         lease = self._keeper.shared_lease(self._ttl_s) if given is None else given._state
         return await self._take(lease, acquire, is_in_block=is_in_block)
 
-    async def _enter(self, entry: Entry, value: bytes, deadline: float) -> QueueView:
+    async def _enter(self, entry: LeaseEntry, value: bytes, deadline: float) -> QueueView:
         queue = self._queue
         reading = schema.range_(
             queue.start, queue.end, limit=FIRST_READ_KEYS, keys_only=True, no_count=True
@@ -160,7 +160,7 @@ class Contender(Holder):
         self._is_crowded = len(view.entries) == FIRST_READ_KEYS
         return await self._read(entry) if found.more else view
 
-    async def _read(self, entry: Entry) -> QueueView:
+    async def _read(self, entry: LeaseEntry) -> QueueView:
         """Returns the queue, or at least as many entries before this one as can hold a place."""
         if self._is_crowded:  # otherwise each of N waiters would read N keys
             view = await self._queue.read_until(entry.revision, self._holders_max + 1)
@@ -168,7 +168,7 @@ class Contender(Holder):
                 return view
         return await self._queue.read()
 
-    async def _wait(self, entry: Entry, view: QueueView, deadline: float) -> bool:
+    async def _wait(self, entry: LeaseEntry, view: QueueView, deadline: float) -> bool:
         """Returns True when the entry has one of the first places, and False at the deadline."""
         queue = self._queue
 
@@ -186,7 +186,7 @@ class Contender(Holder):
 
     async def _watch(
         self,
-        entry: Entry,
+        entry: LeaseEntry,
         keys: tuple[bytes, bytes],
         revision: int,
         is_awaited: Callable[[Event], bool],
@@ -206,7 +206,7 @@ class Contender(Holder):
                 return False
         return True
 
-    async def _release(self, entry: Entry) -> None:
+    async def _release(self, entry: LeaseEntry) -> None:
         """Raises LeaseLost if the place was lost before. Raises Unavailable or OutcomeUnknown if
         the cluster did not confirm the release."""
         was_lost = entry.is_lost
@@ -223,7 +223,7 @@ class Contender(Holder):
             wait = f" within {self._timeout_s:g} s" if self._timeout_s else ""
             raise TimedOut(f"{self._name!r} was not free{wait}; try again later")
 
-    async def _end_block(self, entry: Entry | None, error: object) -> None:
+    async def _end_block(self, entry: LeaseEntry | None, error: object) -> None:
         """If the block has failed, its error goes before one of the release."""
         if (entry := self._own(entry)) is None:
             return

@@ -14,7 +14,7 @@ from typing import Generic, TypeVar
 from metastore.client import ops
 from metastore.client.errors import ClientClosed, ClientMisused, LeaseLost, Unavailable
 from metastore.client.leases.background import LOG
-from metastore.client.leases.lease_state import Entry, LeaseState
+from metastore.client.leases.lease_state import LeaseEntry, LeaseState
 from metastore.client.process_bound import ProcessBound
 from metastore.client.recipes.steps import Steps
 from metastore.client.results import BatchResult, raise_if_refused
@@ -27,14 +27,14 @@ def from_reserve(operation: Operation) -> Operation:
     return (int(Op.EXTENDED_PUT), key, value, lease, flags | int(Flag.RESERVE), *(ttl_s or (0,)))
 
 
-def deletion_of(entry: Entry) -> Operation:
+def deletion_of(entry: LeaseEntry) -> Operation:
     return ops.txn(entry.ownership, [ops.delete(entry.key)])
 
 
 class Holder(ProcessBound):
     """An object with at most one entry at a time."""
 
-    _entry: Entry | None = None
+    _entry: LeaseEntry | None = None
     _kind = ""  # for messages
     _not_held = ""  # the message for a use without an entry
     _protects_work = True  # whether an early release lets two processes do the same work
@@ -45,12 +45,12 @@ class Holder(ProcessBound):
         self._on_lost = on_lost
         self._report: Callable[[], None] | None = None
 
-    def _own(self, entry: Entry | None) -> Entry | None:
+    def _own(self, entry: LeaseEntry | None) -> LeaseEntry | None:
         """Returns the entry, unless this process has only inherited it through a fork."""
         return entry if entry is not None and entry.process_id == os.getpid() else None
 
     @property
-    def _held(self) -> Entry:
+    def _held(self) -> LeaseEntry:
         """The entry, even if it was lost. Raises ClientMisused if the object holds none."""
         entry = self._own(self._entry)
         if entry is None or not entry.is_held:
@@ -70,7 +70,7 @@ class Holder(ProcessBound):
             return "not held"
         return "lost" if entry.is_lost else "held" if entry.is_held else "waiting"
 
-    def _detach(self) -> Entry:
+    def _detach(self) -> LeaseEntry:
         """Gives up the entry and returns it. Of several threads, only one succeeds."""
         with self._keeper.lock:
             entry, self._entry = self._held, None
@@ -79,13 +79,13 @@ class Holder(ProcessBound):
     async def _take(
         self,
         lease: LeaseState,
-        acquire: Callable[[Entry], Awaitable[bool]],
+        acquire: Callable[[LeaseEntry], Awaitable[bool]],
         *,
         is_in_block: bool = False,
     ) -> bool:
         """Makes an entry, and holds it if `acquire` returns True."""
         self._keeper.check_open()
-        entry, is_taken = Entry(self, lease, self._steps.caller()), False
+        entry, is_taken = LeaseEntry(self, lease, self._steps.caller()), False
         entry.is_in_block, entry.protects_work = is_in_block, self._protects_work
         try:
             with self._keeper.lock:
@@ -115,7 +115,7 @@ class Holder(ProcessBound):
         return is_taken
 
     async def _end(
-        self, entry: Entry, ending: Operation, timeout_s: float | None = None
+        self, entry: LeaseEntry, ending: Operation, timeout_s: float | None = None
     ) -> BatchResult:
         """Releases an entry that the object has given up. If the request fails, the keeper repeats
         it."""
@@ -128,7 +128,7 @@ class Holder(ProcessBound):
         finally:
             entry.abandon()
 
-    def _on_loss(self, entry: Entry) -> None:
+    def _on_loss(self, entry: LeaseEntry) -> None:
         """Called by the thread of the keeper, which must not wait."""
         if self._report is not None:
             self._report()

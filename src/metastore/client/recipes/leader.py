@@ -25,7 +25,7 @@ from metastore.client.errors import (
     Unavailable,
 )
 from metastore.client.leases.background import LOG, AsyncSignal, Signal
-from metastore.client.leases.lease_state import Entry
+from metastore.client.leases.lease_state import LeaseEntry
 from metastore.client.process_bound import ProcessBound
 from metastore.client.recipes.election import BaseElection
 from metastore.client.recipes.steps import LockingClient
@@ -38,7 +38,7 @@ RETRY_S = 1.0  # until the next attempt to take part in the election
 class BaseLeadership(Generic[Lost]):
     """The part that the leaderships of the threaded and the asyncio client share."""
 
-    def __init__(self, entry: Entry, lost: Lost) -> None:
+    def __init__(self, entry: LeaseEntry, lost: Lost) -> None:
         self._entry = entry
         self._must_stop = False
         # Set when another process may lead, or when this one must stop leading. The function must
@@ -62,14 +62,14 @@ class Leadership(BaseLeadership[Signal]):
     leads."""
 
 
-class Campaign(BaseElection, ABC):
+class BaseCampaign(BaseElection, ABC):
     """One call of `lead`, which can lead several times."""
 
     _is_stopped = False
     _leadership: BaseLeadership[Any] | None = None
 
     @abstractmethod
-    def _make_leadership(self, entry: Entry) -> BaseLeadership[Any]: ...
+    def _make_leadership(self, entry: LeaseEntry) -> BaseLeadership[Any]: ...
 
     @abstractmethod
     async def _work(self, leadership: Any) -> Any:
@@ -142,7 +142,7 @@ class Campaign(BaseElection, ABC):
         self._check_running()  # a stop before this point has found no work to tell
         return leadership
 
-    async def _resign(self, entry: Entry | None) -> bool:
+    async def _resign(self, entry: LeaseEntry | None) -> bool:
         """Returns whether this process has led until now."""
         self._leadership = None
         if (entry := self._own(entry)) is None:
@@ -155,7 +155,7 @@ class Campaign(BaseElection, ABC):
             pass  # the keeper repeats the request
         return True
 
-    def _on_loss(self, entry: Entry) -> None:
+    def _on_loss(self, entry: LeaseEntry) -> None:
         if (leadership := self._leadership) is not None and leadership._entry is entry:
             leadership._must_stop = True
             super()._on_loss(entry)
@@ -173,7 +173,7 @@ class Campaign(BaseElection, ABC):
         return False
 
 
-class ThreadedCampaign(Campaign):
+class ThreadedCampaign(BaseCampaign):
     def __init__(
         self, client: LockingClient, name: str | bytes, work: Callable[..., Any], **options: Any
     ) -> None:
@@ -181,7 +181,7 @@ class ThreadedCampaign(Campaign):
         super().__init__(client, name, **options)
         self._function = work
 
-    def _make_leadership(self, entry: Entry) -> Leadership:
+    def _make_leadership(self, entry: LeaseEntry) -> Leadership:
         return Leadership(entry, self._keeper.environment.make_signal())
 
     async def _work(self, leadership: Leadership) -> Any:
@@ -191,7 +191,7 @@ class ThreadedCampaign(Campaign):
 class BaseLeader(ProcessBound):
     """The part that the background leaders of the threaded and the asyncio client share."""
 
-    def __init__(self, campaign: Campaign) -> None:
+    def __init__(self, campaign: BaseCampaign) -> None:
         self._campaign = campaign
 
     def __repr__(self) -> str:
@@ -214,7 +214,7 @@ class Leader(BaseLeader):
     """A call of `lead` that runs in a thread of its own. The end of a `with` block stops it, and so
     does the end of the client or of the program. It does not run in a forked process."""
 
-    def __init__(self, campaign: Campaign) -> None:
+    def __init__(self, campaign: BaseCampaign) -> None:
         super().__init__(campaign)
         campaign._keeper.check_open()
         if not campaign._keeper.environment.has_threads:
@@ -262,7 +262,7 @@ class AsyncLeadership(BaseLeadership[AsyncSignal]):
 Work = Callable[[AsyncLeadership], Awaitable[T]]
 
 
-class AsyncCampaign(Campaign):
+class AsyncCampaign(BaseCampaign):
     def __init__(
         self, client: LockingClient, name: str | bytes, work: Work[Any], **options: Any
     ) -> None:
@@ -271,7 +271,7 @@ class AsyncCampaign(Campaign):
         super().__init__(client, name, **options)
         self._function = work
 
-    def _make_leadership(self, entry: Entry) -> AsyncLeadership:
+    def _make_leadership(self, entry: LeaseEntry) -> AsyncLeadership:
         return AsyncLeadership(entry, AsyncSignal())
 
     async def _work(self, leadership: AsyncLeadership) -> Any:
@@ -300,7 +300,7 @@ class AsyncCampaign(Campaign):
 class AsyncLeader(BaseLeader):
     """A call of `lead` that runs in a task of its own; see the threaded Leader."""
 
-    def __init__(self, campaign: Campaign) -> None:
+    def __init__(self, campaign: BaseCampaign) -> None:
         super().__init__(campaign)
         campaign._keeper.check_open()
         self._task = start_task(campaign.lead_until_stopped())

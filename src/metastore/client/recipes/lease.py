@@ -16,7 +16,7 @@ from metastore.client.errors import (
     RequestRefused,
     Unavailable,
 )
-from metastore.client.leases.lease_state import ENDED, Entry, LeaseState
+from metastore.client.leases.lease_state import ENDED, LeaseEntry, LeaseState
 from metastore.client.process_bound import check_process
 from metastore.client.recipes.holder import Holder
 from metastore.client.recipes.steps import Steps
@@ -35,7 +35,7 @@ class BaseLease(Holder):
         self.ttl_s = state.ttl_s  # as granted, in seconds
         self._state = state
         self._report = None if on_lost is None else steps.callback(on_lost)
-        self._entry = self._own_entry = Entry(self, state, steps.caller())
+        self._entry = self._own_entry = LeaseEntry(self, state, steps.caller())
         self._entry.is_held = True
         state.entries[self._entry] = None
 

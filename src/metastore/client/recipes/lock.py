@@ -16,7 +16,7 @@ from metastore.client import ops
 from metastore.client.arguments import check_flag, check_number
 from metastore.client.coroutine_runner import run
 from metastore.client.errors import InvalidRequest
-from metastore.client.leases.lease_state import Entry
+from metastore.client.leases.lease_state import LeaseEntry
 from metastore.client.recipes.contender import Contender, LockOptions
 from metastore.client.recipes.lock_queue import QueueView
 from metastore.client.recipes.steps import LockingClient
@@ -48,7 +48,7 @@ class BaseLock(Contender):
         continues."""
         return self._is_valid
 
-    async def _wait(self, entry: Entry, view: QueueView, deadline: float) -> bool:
+    async def _wait(self, entry: LeaseEntry, view: QueueView, deadline: float) -> bool:
         began_at = self._steps.now()
         has_won = await super()._wait(entry, view, deadline)
         if has_won and self._steps.now() - began_at >= LONG_WAIT_S:

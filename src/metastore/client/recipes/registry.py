@@ -24,7 +24,7 @@ from metastore.client.errors import (
 )
 from metastore.client.leases.background import LOG, pause
 from metastore.client.leases.keeper import Perform
-from metastore.client.leases.lease_state import Entry
+from metastore.client.leases.lease_state import LeaseEntry
 from metastore.client.process_bound import ProcessBound
 from metastore.client.recipes.contender import TTL_S
 from metastore.client.recipes.holder import Holder, Opening, deletion_of, from_reserve
@@ -60,7 +60,9 @@ class BaseRegistration(Holder):
         await self._take(lease, partial(self._announce, self._steps.perform, None))
         return self
 
-    async def _announce(self, perform: Perform, former_lease: int | None, entry: Entry) -> bool:
+    async def _announce(
+        self, perform: Perform, former_lease: int | None, entry: LeaseEntry
+    ) -> bool:
         """Writes the key if it is missing or has `former_lease`, or in any case for None."""
 
         def make() -> list[Operation]:
@@ -76,14 +78,14 @@ class BaseRegistration(Holder):
             entry.ending = deletion_of(entry)
         return is_written
 
-    def _on_loss(self, entry: Entry) -> None:
+    def _on_loss(self, entry: LeaseEntry) -> None:
         if not (self._is_returning or self._keeper.is_closing):
             self._is_returning = True
             LOG.warning("a worker has lost its registration and will return key=%r", self._key)
             # A weak reference, so that a worker whose object is gone does not return.
             self._keeper.start(partial(_return, weakref.ref(self), entry))
 
-    async def _try_to_return(self, entry: Entry, former_lease: int) -> bool:
+    async def _try_to_return(self, entry: LeaseEntry, former_lease: int) -> bool:
         value, entry.revision, entry.lost_reason = self._value, 0, ""
         try:
             self._is_replaced = not await self._announce(self._keeper.perform, former_lease, entry)
@@ -111,13 +113,13 @@ class BaseRegistration(Holder):
         if self._is_replaced:
             raise LeaseLost(entry.lease.id, f"another worker has registered {self._key!r}")
 
-    async def _close(self, entry: Entry | None) -> None:
+    async def _close(self, entry: LeaseEntry | None) -> None:
         if (entry := self._own(entry)) is not None and not entry.lost_reason:
             with suppress(OperationalError, ClientClosed):  # the key then ends later
                 await self._end(entry, deletion_of(entry))
 
 
-async def _return(reference: "weakref.ref[BaseRegistration]", entry: Entry) -> None:
+async def _return(reference: "weakref.ref[BaseRegistration]", entry: LeaseEntry) -> None:
     """Announces a worker again, in the thread of the keeper."""
     # The cluster can still have the key under a lease that the client has given up.
     former_lease = entry.lease.id if entry.lease.lost_reason else 0

@@ -40,7 +40,7 @@ from metastore.client.errors import (
 )
 from metastore.client.leases.background import LOG
 from metastore.client.leases.keeper import undoing
-from metastore.client.leases.lease_state import Entry
+from metastore.client.leases.lease_state import LeaseEntry
 from metastore.client.paging import read_all
 from metastore.client.process_bound import ProcessBound
 from metastore.client.recipes.contender import TTL_S
@@ -128,7 +128,7 @@ class BaseJob(Holder, HasValue):
         """Makes this object the first free job. Returns False if there is none."""
         jobs, taken, attempts = map(self._rules.prefix, ("jobs", "taken", "attempts"))
 
-        async def claim(entry: Entry) -> bool:
+        async def claim(entry: LeaseEntry) -> bool:
             def make() -> list[Operation]:
                 entry.lease.counts[taken] = attempts
                 return [ops.claim(jobs, taken, counts=attempts, lease=entry.lease)]
@@ -151,7 +151,7 @@ class BaseJob(Holder, HasValue):
     def _key_of(self, kind: str) -> bytes:
         return self._rules.prefix(kind) + self._id
 
-    async def _finish(self, entry: Entry, changes: Sequence[Operation]) -> None:
+    async def _finish(self, entry: LeaseEntry, changes: Sequence[Operation]) -> None:
         if not await self._end(entry, ops.txn(entry.ownership, changes)):
             entry.lose()
             entry.check()
@@ -160,10 +160,10 @@ class BaseJob(Holder, HasValue):
         # The job goes first, so that waiting workers do not take the end of the claim for a chance.
         return [ops.delete(self._key_of(kind)) for kind in ("jobs", "attempts", "taken")]
 
-    async def _give_back(self, entry: Entry) -> None:
+    async def _give_back(self, entry: LeaseEntry) -> None:
         await self._finish(entry, undoing(entry.lease, entry.key))
 
-    async def _fail(self, entry: Entry, reason: str) -> None:
+    async def _fail(self, entry: LeaseEntry, reason: str) -> None:
         rules = self._rules
         if rules.max_attempts is None or self.attempts < rules.max_attempts:
             # The delay is a claim with a lease of its own, so it needs no clock of a worker.
@@ -179,7 +179,7 @@ class BaseJob(Holder, HasValue):
     def _begin_block(self) -> None:
         self._held.is_in_block = True
 
-    async def _end_block(self, entry: Entry | None, error: BaseException | None) -> None:
+    async def _end_block(self, entry: LeaseEntry | None, error: BaseException | None) -> None:
         if (entry := self._own(entry)) is None:  # the block has ended the job itself
             return
         if error is None:

@@ -92,7 +92,9 @@ def test_a_leadership_move_with_a_lost_reply_is_repeated_only_if_it_names_a_node
     with client_of(cluster[1]) as client:
         assert client.admin.move_leader(1) == 1
         # A repeated move could transfer the leadership back.
-        with pytest.raises(OutcomeUnknown, match="went away before the answer; the members or the"):
+        with pytest.raises(
+            OutcomeUnknown, match="disconnected before its reply; the members or the"
+        ):
             client.admin.move_leader()
     assert [op for op in cluster.applied if op[0] == MOVE_LEADER] == [(50, 1), (50, 0)]
     assert cluster[1].headers == []
@@ -101,7 +103,7 @@ def test_a_leadership_move_with_a_lost_reply_is_repeated_only_if_it_names_a_node
 def test_a_member_change_without_a_reply_has_an_unknown_outcome(cluster: Any) -> None:
     cluster.leader.default_act = "ignore"
     with client_of(cluster.leader) as client:
-        with pytest.raises(OutcomeUnknown, match="look at the list of the members"):
+        with pytest.raises(OutcomeUnknown, match="check the member list"):
             client.admin.member_remove(2, timeout_s=ARRIVES_S)
         with pytest.raises(Unavailable):
             client.admin.members(timeout_s=0.2)
@@ -166,7 +168,7 @@ def test_a_malformed_reply_to_move_leader_is_refused(cluster: Any) -> None:
     [
         (lambda: m.remove(0), r"node_id must be a whole number, at least 1, not 0"),
         (lambda: m.promote(1 << 64), "node_id must be a whole number, at most"),
-        (lambda: m.add(4, "h4:1", role="king"), "'king' is none of voter, learner, witness"),
+        (lambda: m.add(4, "h4:1", role="king"), "one of voter, learner, witness, not 'king'"),
         (lambda: m.add(4, "h4:1", priority=1001), "at most 1000, not 1001"),
         (lambda: m.add(4, "http://h4:1"), "must look like HOST or HOST:PORT"),
         (lambda: m.add(4, "*:1"), "not a wildcard"),

@@ -18,7 +18,6 @@ from metastore import (
 from metastore.client.results import (
     AlarmList,
     DeleteResult,
-    Done,
     HashResult,
     KeepAlive,
     LeaseGrant,
@@ -26,6 +25,7 @@ from metastore.client.results import (
     PutResult,
     RangeResult,
     Refused,
+    RevisionResult,
     TimeToLive,
     TxnResult,
     decode_result,
@@ -115,9 +115,9 @@ def test_a_put_accepts_a_lease_or_a_lease_id_and_all_flags() -> None:
         (ops.put("a", ""), [0, 3, KV], PutResult(3, KeyValue(*KV), b"a")),
         (ops.delete("a"), [0, 3, 1, []], DeleteResult(3, 1, ())),
         (ops.get("a"), [0, 3, [KV], False, 1], RangeResult(3, (KeyValue(*KV),), False, 1)),
-        (ops.compact(2), [0, 3], Done(3)),
+        (ops.compact(2), [0, 3], RevisionResult(3)),
         (ops.lease_grant(9), [0, 3, 5, 9], LeaseGrant(3, 5, 9)),
-        (ops.lease_revoke(5), [0, 3], Done(3)),
+        (ops.lease_revoke(5), [0, 3], RevisionResult(3)),
         (ops.lease_keep_alive(5), [0, 3, 9], KeepAlive(3, 9)),
         (
             ops.lease_time_to_live(5, keys=True),

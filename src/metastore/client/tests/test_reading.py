@@ -35,7 +35,7 @@ def test_a_scan_raises_compacted_if_its_revision_is_compacted_meanwhile(cluster:
         scan = client.scan(b"\0", b"\0")
         next(scan)
         client.put("0039", "new")  # the fake cluster compacts old revisions at once
-        with pytest.raises(Compacted, match=r"revision 41, as of which .* begin again"):
+        with pytest.raises(Compacted, match=r"revision 41 was compacted .* begin again"):
             list(scan)
 
 

@@ -43,7 +43,7 @@ def test_json_checks_the_expected_type(simulated: SimulatedCluster) -> None:
     client.batch([ops.put("number", json=3), ops.put("flag", json=True)])
     assert repr((client.get("number").json(int), client.get("number").json(float))) == "(3, 3.0)"
     for key, kind in (("number", dict), ("number", list[int]), ("flag", int)):
-        with pytest.raises(ValueError, match=f"the value is no {kind.__name__}"):
+        with pytest.raises(ValueError, match=f"the value is not a {kind.__name__}"):
             client.get(key).json(kind)
 
 

@@ -200,4 +200,4 @@ def test_member_changes_use_the_timeout_option_or_their_own_default(
     cluster.leader.default_act = "ignore"
     unknown = run("--timeout", "0.2", "member", "remove", "5")
     assert unknown.exit_code == 4
-    assert "look at the list of the members" in unknown.stderr
+    assert "check the member list" in unknown.stderr

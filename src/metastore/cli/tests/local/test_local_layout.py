@@ -12,6 +12,7 @@ from metastore.cli.local import folders, layout
 from metastore.cli.local.layout import LayoutFailed
 from metastore.testing.ports import PORT_LOW
 from metastore.transport.encryption.secret import read_secret_file
+from metastore.transport.free_ports import HOST, random_ports
 
 
 def test_a_new_cluster_has_three_nodes_with_addresses_of_their_own(tmp_path: Path) -> None:
@@ -32,13 +33,13 @@ def test_cluster_json_contains_the_documented_fields(tmp_path: Path) -> None:
 
 
 def test_ports_stay_below_those_of_tests_and_of_outgoing_connections() -> None:
-    assert all(10_000 < port < PORT_LOW for port in layout.random_ports(40))
+    assert all(10_000 < port < PORT_LOW for port in random_ports(40))
 
 
 def test_random_ports_are_free_ones() -> None:
     free = {15_000, 15_001}
-    with pytest.raises(LayoutFailed, match="free ports"):
-        layout.random_ports(3, free=lambda port: port in free)
+    with pytest.raises(OSError, match="free ports"):
+        random_ports(3, free=lambda port: port in free)
 
 
 def test_a_base_port_gives_consecutive_ports() -> None:
@@ -47,7 +48,7 @@ def test_a_base_port_gives_consecutive_ports() -> None:
 
 def test_a_base_port_in_use_is_refused_with_its_number() -> None:
     with socket.socket() as taken:
-        taken.bind((layout.HOST, 0))
+        taken.bind((HOST, 0))
         taken.listen()
         port = taken.getsockname()[1]
         with pytest.raises(LayoutFailed, match=f"port {port} is taken"):
@@ -64,7 +65,7 @@ def test_an_existing_cluster_whose_ports_are_in_use_gets_new_ports_but_keeps_its
 ) -> None:
     first = folders.prepare(tmp_path, 3, None, None)
     with socket.socket() as taken:
-        taken.bind((layout.HOST, layout.ports_of(first)[0]))
+        taken.bind((HOST, layout.ports_of(first)[0]))
         taken.listen()
         second = folders.prepare(tmp_path, None, None, None)
     assert second.cluster_id == first.cluster_id

@@ -213,8 +213,8 @@ def test_a_crashed_client_thread_fails_all_pending_and_later_calls(
                 monkeypatch.setattr(client._bridge._driver._router, "route", fail)
                 ends = await asyncio.gather(*calls, return_exceptions=True)
             assert [type(end) for end in ends] == [Unavailable, OutcomeUnknown, Unavailable]
-            assert all("died of KeyError('surprise')" in str(end) for end in ends)
-            with pytest.raises(Unavailable, match="died of KeyError"):
+            assert all("failed with KeyError('surprise')" in str(end) for end in ends)
+            with pytest.raises(Unavailable, match="failed with KeyError"):
                 await client.get("a")
 
     asyncio.run(main())

@@ -4,7 +4,7 @@ import math
 import threading
 from typing import Any
 
-from metastore.client.system_environment import SystemEnvironment
+from metastore.client.system_environment import SocketEnvironment
 from metastore.client.tests.scripted_watches import WAIT_S, client_of, put, send_events
 
 
@@ -12,7 +12,7 @@ def test_a_thread_that_times_out_passes_the_io_on_to_another_waiting_thread(clus
     """This thread drives the connections. Of the two waiting threads, `hurried` has a time limit of
     0.5 s, and `patient` has none."""
     now = [100.0]
-    machine = SystemEnvironment(cluster.context)
+    machine = SocketEnvironment(cluster.context)
     machine.now = lambda: now[0]
     seen: list[Any] = []
     with client_of(cluster.leader, environment=machine) as client, client.watch("a") as watch:

@@ -10,7 +10,7 @@ import pytest
 import zmq
 
 from metastore import Client, MetastoreError, OutcomeUnknown, RequestsFailed, Unavailable
-from metastore.client.system_environment import SystemEnvironment
+from metastore.client.system_environment import SocketEnvironment
 
 Wait: TypeAlias = Callable[[], None]
 
@@ -37,7 +37,7 @@ def test_a_sent_write_ends_as_unknown_if_the_process_was_stopped_past_its_deadli
 ) -> None:
     """Unavailable would be wrong, because it means that the write was not applied. The cluster may
     have applied this write meanwhile."""
-    machine = SystemEnvironment(cluster.context)
+    machine = SocketEnvironment(cluster.context)
     stopped_s = 0.0
 
     def stop() -> None:
@@ -83,7 +83,7 @@ def test_too_many_sockets_in_the_process_make_a_client_wait_and_do_not_end_it(cl
     context.max_sockets = 4
     others = [context.socket(zmq.DEALER) for _ in range(4)]
     try:
-        with Client(cluster.leader.address, environment=SystemEnvironment(context)) as client:
+        with Client(cluster.leader.address, environment=SocketEnvironment(context)) as client:
             with pytest.raises(Unavailable, match="no more ZeroMQ sockets"):
                 client.get("a", timeout_s=0.2)
             for socket in others:

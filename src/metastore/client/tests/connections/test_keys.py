@@ -22,7 +22,7 @@ from metastore.client.connections.client_keys import (
 )
 from metastore.client.connections.discovery import Discovery
 from metastore.client.connections.driver import Driver
-from metastore.client.system_environment import SystemEnvironment
+from metastore.client.system_environment import SocketEnvironment
 from metastore.client.tests.fake_cluster import FakeCluster
 from metastore.client.tests.fake_node import ARRIVES_S
 from metastore.transport.encryption.curve_keys import Keys, new_keys
@@ -99,7 +99,7 @@ def test_the_old_key_is_tried_after_the_new_one_without_a_pause(
     context: Any, keyed: FakeCluster
 ) -> None:
     discovery = Losses(keyed.leader.client_address)
-    driver = Driver(SystemEnvironment(context), discovery, ClientSecurity(token(OLD, NEW)))
+    driver = Driver(SocketEnvironment(context), discovery, ClientSecurity(token(OLD, NEW)))
     try:
         deadline = time.monotonic() + 10
         assert driver.wait(lambda: bool(discovery.members), deadline, asks=True)

@@ -16,7 +16,7 @@ from metastore.client.connections.connection import (
     Connection,
     PendingRequest,
 )
-from metastore.client.system_environment import SystemEnvironment
+from metastore.client.system_environment import SocketEnvironment
 from metastore.client.tests.fake_node import FakeNode
 from metastore.client.tests.scripted_watches import put, send_events, watches
 from metastore.transport.protocol import envelope, schema
@@ -41,7 +41,7 @@ def clock() -> Clock:
 def connect(cluster: Any, clock: Clock) -> Connection:
     address = cluster.leader.client_address
     return Connection(
-        SystemEnvironment(cluster.context).connect(address, None), address, lambda: clock.now
+        SocketEnvironment(cluster.context).connect(address, None), address, lambda: clock.now
     )
 
 

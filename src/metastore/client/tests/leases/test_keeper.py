@@ -13,7 +13,7 @@ import pytest
 
 from metastore import Client, ClientClosed, Lease, OutcomeUnknown, Unavailable, ops
 from metastore.client.leases import keeper
-from metastore.client.leases.lease_state import Entry, LeaseState
+from metastore.client.leases.lease_state import LeaseEntry, LeaseState
 from metastore.client.results import TimeToLive
 from metastore.client.tests.failing_requests import fail_next, keys_of
 from metastore.testing import SimulatedCluster
@@ -110,7 +110,7 @@ def test_a_write_that_arrives_after_its_caller_has_given_up_is_deleted(
 
 def test_the_key_of_a_claim_in_flight_is_no_stray() -> None:
     lease = LeaseState(7, 10, float, is_shared=True)
-    entry = Entry(LeaseState(8, 10, float), lease, None)  # type: ignore[arg-type]
+    entry = LeaseEntry(LeaseState(8, 10, float), lease, None)  # type: ignore[arg-type]
     entry.writes_after, lease.entries[entry] = 20, None
     (deletion,) = keeper._compare(lease, TimeToLive(25, 9, 10, (b"claim",)))
     assert deletion[1][1][-1] == 21  # only if its mod_revision is less
@@ -118,7 +118,7 @@ def test_the_key_of_a_claim_in_flight_is_no_stray() -> None:
 
 def test_an_entry_that_is_newer_than_the_list_of_keys_is_not_lost() -> None:
     lease = LeaseState(7, 10, float, is_shared=True)
-    entry = Entry(LeaseState(8, 10, float), lease, None)  # type: ignore[arg-type]
+    entry = LeaseEntry(LeaseState(8, 10, float), lease, None)  # type: ignore[arg-type]
     lease.entries[entry] = None
     entry.confirm(b"key", 26)
     assert (keeper._compare(lease, TimeToLive(25, 9, 10, ())), entry.is_lost) == ([], False)

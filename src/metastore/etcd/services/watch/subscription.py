@@ -13,7 +13,7 @@ from itertools import islice
 from typing import Any
 
 from metastore.base.etcd_options import PROGRESS_MS
-from metastore.client.connections.watch_state import Batch
+from metastore.client.connections.watch_state import EventBatch
 from metastore.etcd.calls import ApiError
 from metastore.etcd.failures import WatchCompacted
 from metastore.etcd.followed_watch import FollowedWatch
@@ -124,7 +124,7 @@ class Subscription:
         self._held = held
         self._sizes: deque[int] = deque()  # of the waiting batches, in bytes
         # The first batch of a closed watch on the node; taken before all others.
-        self._kept_batch: Batch | None = None
+        self._kept_batch: EventBatch | None = None
         self._report_news = on_news
         self.node_watch: FollowedWatch | None = None
         self._compacted: WatchCompacted | None = None
@@ -219,7 +219,7 @@ class Subscription:
             reported_revision + 1 == self.first_revision and reported_revision <= existing
         )
 
-    def _next_batch_or_none(self) -> Batch | None:
+    def _next_batch_or_none(self) -> EventBatch | None:
         kept, self._kept_batch = self._kept_batch, None
         watch = self.node_watch
         if kept is None and watch is not None and watch.waiting:

@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Sequence
 from typing import Any
 
-from metastore.client.connections.watch_state import Batch
+from metastore.client.connections.watch_state import EventBatch
 from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.failures import TIMED_OUT
 from metastore.etcd.protocol.messages import rpc
@@ -28,7 +28,7 @@ class LinkedWatch:
         self, key: bytes, range_end: bytes, start: int, flags: int, on_news: Callable[[], None]
     ) -> None:
         self.key, self.range_end, self.start, self.flags = key, range_end, start, flags
-        self.waiting: deque[Batch] = deque()
+        self.waiting: deque[EventBatch] = deque()
         self.is_accepted = self.is_closed = False
         self.accepted_revision = 0
         self.trouble: ApiError | None = None
@@ -39,7 +39,7 @@ class LinkedWatch:
     def error(self) -> ApiError | None:
         return None if self.waiting else self._error
 
-    def take(self) -> Batch:
+    def take(self) -> EventBatch:
         return self.waiting.popleft()
 
     # Actions of the node
@@ -55,7 +55,7 @@ class LinkedWatch:
 
     def send_events(self, revision: int, *events: Any) -> None:
         """Sends a batch. Without events, it reports progress."""
-        self.waiting.append(Batch(revision, events))
+        self.waiting.append(EventBatch(revision, events))
         self._notify()
 
     def fail(self, error: ApiError) -> None:

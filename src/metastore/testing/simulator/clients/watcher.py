@@ -8,7 +8,7 @@ error is found.
 from collections.abc import Sequence
 
 from metastore.client.arguments import prefix_range
-from metastore.client.connections.watch_state import Batch, WatchState
+from metastore.client.connections.watch_state import EventBatch, WatchState
 from metastore.client.errors import Compacted
 from metastore.client.results import KeyValue
 from metastore.testing.simulator.clients.agent import Agent
@@ -102,7 +102,7 @@ class Watcher(Agent):
         if error is not None:
             self._on_error(stream, error)
 
-    def _take_in(self, batch: Batch) -> None:
+    def _take_in(self, batch: EventBatch) -> None:
         record = self.records[-1]
         expected = record.last + 1 if record.last else record.first
         by_revision: dict[int, list[KeyValue]] = {}

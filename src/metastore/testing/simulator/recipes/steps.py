@@ -10,13 +10,13 @@ from typing import Any
 from metastore.client.client import TIMEOUT_S, make_call
 from metastore.client.connections.connection import decode_call
 from metastore.client.connections.driver import FOREVER_S, Predicate
-from metastore.client.connections.watch_state import Batch, WatchState
+from metastore.client.connections.watch_state import EventBatch, WatchState
 from metastore.client.errors import Unavailable
 from metastore.client.leases.keeper import Keeper
 from metastore.client.namespace import WHOLE_STORE
 from metastore.client.recipes.steps import Steps
 from metastore.client.results import BatchResult
-from metastore.client.watch import Event, Feed, Reader, make_stream
+from metastore.client.watch import BaseWatch, Event, Feed, make_stream
 from metastore.testing.simulator.clients.environment import Turning
 from metastore.testing.simulator.simulation import Simulation
 from metastore.transport.protocol.envelope import ReadLevel
@@ -113,7 +113,7 @@ class SimulatedSteps(Steps):
         return watch
 
 
-class SimulatedWatch(Reader):
+class SimulatedWatch(BaseWatch):
     def __init__(self, steps: SimulatedSteps, stream: WatchState) -> None:
         super().__init__(stream, steps.now)
         self._steps = steps
@@ -122,7 +122,7 @@ class SimulatedWatch(Reader):
     async def get(self, timeout_s: float | None = None) -> Event | None:
         return await self._next_event_or_none(timeout_s)
 
-    def _take_batch(self) -> Batch | None:
+    def _take_batch(self) -> EventBatch | None:
         if self._stream.is_closed or not self._stream.has_batch():
             return None
         return self._driver.take_batch(self._stream)

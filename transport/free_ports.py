@@ -1,0 +1,44 @@
+"""Finds free ports on the loopback interface, for nodes that have no given address."""
+
+import secrets
+import socket
+from collections.abc import Callable
+
+from metastore.transport.addresses import NodeAddress
+
+HOST = "127.0.0.1"
+PORTS_PER_NODE = 4
+# Above the registered services and below the ports that Linux assigns to outgoing connections (from
+# 32768). Otherwise a connecting peer could get the port on which another node is about to listen.
+# The ports from 16000 on are left to metastore.testing, whose stopped nodes return to their ports.
+_PORT_LOW, _PORT_HIGH = 10_300, 16_000
+_PICK_ATTEMPTS_MAX = 10_000
+
+
+def is_free(port: int) -> bool:
+    with socket.socket(socket.AF_INET, socket.SOCK_STREAM) as probe:
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # as libzmq does
+        try:
+            probe.bind((HOST, port))
+        except OSError:
+            return False
+    return True
+
+
+def random_address() -> str:
+    """Returns the address of a node with free ports."""
+    return str(NodeAddress.at(HOST, random_ports(PORTS_PER_NODE)))
+
+
+def random_ports(count: int, free: Callable[[int], bool] = is_free) -> list[int]:
+    """Returns free ports. Each four of them are consecutive, so that the address of a node is
+    short."""
+    chosen: list[int] = []
+    for _ in range(_PICK_ATTEMPTS_MAX):
+        if len(chosen) >= count:
+            return sorted(chosen)[:count]
+        first = _PORT_LOW + secrets.randbelow((_PORT_HIGH - _PORT_LOW) // 4) * 4
+        ports = range(first, first + PORTS_PER_NODE)
+        if first not in chosen and all(map(free, ports)):
+            chosen += ports
+    raise OSError(f"found no {count} free ports between {_PORT_LOW} and {_PORT_HIGH}")
