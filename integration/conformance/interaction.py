@@ -26,8 +26,8 @@ from conformance.environment import Environment, Node
 from conformance.operations import parse_change
 from conformance.text import ROLE_NAMES, describe_entry, describe_message
 
-from metastore.node.raft.messages import InstallSnapshot
-from metastore.node.raft.model import NO_LIMIT, RaftError
+from metastore.node.raft.messages import ForgetLeader, InstallSnapshot
+from metastore.node.raft.model import NO_LIMIT, RaftError, Role
 from metastore.node.raft.storage import Compacted
 
 
@@ -87,7 +87,7 @@ def on_set_randomized_election_timeout(env: Environment, directive: Directive) -
     ticks = directive.number("timeout", 0)
     if ticks <= 0:
         raise directive.malformed("needs a timeout")
-    first_node(env, directive).core.set_randomized_election_timeout(ticks)
+    first_node(env, directive).core.raft.randomized_election_timeout = ticks
 
 
 def _ignoring_refusals(action: Callable[[], None]) -> None:
@@ -104,7 +104,7 @@ def on_transfer_leadership(env: Environment, directive: Directive) -> None:
 
 
 def on_forget_leader(env: Environment, directive: Directive) -> None:
-    _ignoring_refusals(first_node(env, directive).core.forget_leader)
+    _ignoring_refusals(lambda: first_node(env, directive).core.step(ForgetLeader()))
 
 
 def on_report_unreachable(env: Environment, directive: Directive) -> None:
@@ -146,17 +146,17 @@ def on_raft_log(env: Environment, directive: Directive) -> None:
 
 def on_raft_state(env: Environment, directive: Directive) -> None:
     for node in env.nodes:
-        status = node.core.status()
-        votes = node.id in status.configuration.all_voters
+        raft = node.core.raft
+        votes = node.id in raft.configuration.all_voters
         env.output.write(
-            f"{node.id}: {ROLE_NAMES[status.role]} ({'Voter' if votes else 'Non-Voter'}) "
-            f"Term:{status.term} Lead:{status.leader_id}\n"
+            f"{node.id}: {ROLE_NAMES[raft.role]} ({'Voter' if votes else 'Non-Voter'}) "
+            f"Term:{raft.term} Lead:{raft.leader_id}\n"
         )
 
 
 def on_status(env: Environment, directive: Directive) -> None:
-    status = first_node(env, directive).core.status()
-    for node_id, progress in sorted((status.progress or {}).items()):
+    raft = first_node(env, directive).core.raft
+    for node_id, progress in raft.tracker.progress.items() if raft.role is Role.LEADER else ():
         env.output.write(f"{node_id}: {progress}\n")
 
 

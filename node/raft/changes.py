@@ -6,7 +6,7 @@ refused change has no effect. They take effect only when the caller installs the
 
 from collections.abc import Iterable
 
-from metastore.node.raft.configuration import Configuration, is_same_state
+from metastore.node.raft.configuration import Configuration
 from metastore.node.raft.model import (
     NO_NODE,
     Change,
@@ -158,11 +158,11 @@ class Changer:
         draft.voters.add(node_id)
         draft.learners.discard(node_id)
         draft.learners_next.discard(node_id)
-        peer = draft.progress.setdefault(node_id, self._new_progress())
+        peer = draft.progress.setdefault(node_id, self.new_progress())
         peer.is_learner = False
 
     def _make_learner(self, draft: _Draft, node_id: int) -> None:
-        peer = draft.progress.get(node_id) or self._new_progress()
+        peer = draft.progress.get(node_id) or self.new_progress()
         self._remove(draft, node_id)
         draft.progress[node_id] = peer
         # An outgoing voter must vote until the joint configuration is left.
@@ -179,7 +179,7 @@ class Changer:
         if node_id not in draft.outgoing:
             draft.progress.pop(node_id, None)
 
-    def _new_progress(self) -> Progress:
+    def new_progress(self) -> Progress:
         # A new peer counts as active. Otherwise, CheckQuorum might depose the leader that has just
         # added the peer. The first probe is at the last index, not after it, because the peer
         # probably does not have the last entry.
@@ -194,30 +194,19 @@ def restore(
     state: ConfigurationState, last_index: int, count_max: int, bytes_max: int = 0
 ) -> Outcome:
     """Returns the configuration from a snapshot or from before a restart, with new progress
-    objects. Raises ChangeRefused if no sequence of changes leads to `state`."""
-
-    def changes(kind: ChangeType, ids: Iterable[int]) -> list[Change]:
-        return [Change(kind, node_id) for node_id in ids]
-
-    def changer() -> Changer:
-        return Changer(configuration, progress, last_index, count_max, bytes_max)
-
-    configuration, progress = Configuration(), dict[int, Progress]()
-    incoming = changes(ChangeType.ADD_VOTER, state.voters)
-    incoming += changes(ChangeType.ADD_LEARNER, state.learners)
-    incoming += changes(ChangeType.ADD_LEARNER, state.learners_next)
-    if not state.voters_outgoing:
-        for change in incoming:
-            configuration, progress = changer().simple([change])
-    else:
-        # First build the old configuration from the outgoing voters. Then enter the joint
-        # configuration.
-        for change in changes(ChangeType.ADD_VOTER, state.voters_outgoing):
-            configuration, progress = changer().simple([change])
-        incoming = changes(ChangeType.REMOVE, state.voters_outgoing) + incoming
-        configuration, progress = changer().enter_joint(state.auto_leave, incoming)
-    invariant(
-        is_same_state(configuration.to_state(), state),
-        "a restored configuration differs from its state",
+    objects. Raises RaftFailed if no sequence of changes leads to `state`."""
+    configuration = Configuration(
+        frozenset(state.voters),
+        frozenset(state.voters_outgoing),
+        frozenset(state.learners),
+        frozenset(state.learners_next),
+        state.auto_leave,
     )
+    changer = Changer(configuration, {}, last_index, count_max, bytes_max)
+    progress = {node_id: changer.new_progress() for node_id in configuration.all_ids()}
+    for node_id in configuration.learners:
+        progress[node_id].is_learner = True
+    invariant(bool(state.voters) or not progress, "a configuration has members, but no voter")
+    invariant(configuration.voters.isdisjoint(state.learners_next), "a future learner is a voter")
+    check_configuration(configuration, progress)
     return configuration, progress

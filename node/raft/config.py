@@ -37,18 +37,11 @@ class RaftConfig:
     storage: LogReader
     random: RandomSource
     applied: int = 0  # last index that the state machine has already applied
-    async_storage_writes: bool = False
     max_append_bytes: int = NO_LIMIT  # limit for one AppendEntries; one entry is always allowed
     max_committed_bytes_per_ready: int = 0  # 0: same as max_append_bytes
     max_uncommitted_bytes: int = 0  # 0: no limit
     max_inflight_count: int = 256
     max_inflight_bytes: int = 0  # 0: no limit
-    pre_vote: bool = True
-    check_quorum: bool = True
-    read_only: ReadOnly = ReadOnly.SAFE
-    disable_proposal_forwarding: bool = False
-    disable_change_validation: bool = False
-    step_down_on_removal: bool = False
     # True for a witness. A witness votes and acknowledges entries, but must not lead, because its
     # state is incomplete.
     never_campaigns: bool = False
@@ -56,6 +49,16 @@ class RaftConfig:
     # know this at first, so its heartbeats can then name a commit index that is too high.
     is_synced: bool = True
     tracer: Tracer | None = None
+
+    # These are options only for etcd's scenario files and for tests. The comments show the one
+    # value that a node uses.
+    async_storage_writes: bool = False  # True
+    pre_vote: bool = True  # True
+    check_quorum: bool = True  # True
+    read_only: ReadOnly = ReadOnly.SAFE  # SAFE; its lease reads use RaftCore.want_lease
+    disable_proposal_forwarding: bool = False  # True
+    disable_change_validation: bool = False  # False
+    step_down_on_removal: bool = False  # True
 
     @property
     def turn_ticks(self) -> int:

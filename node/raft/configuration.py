@@ -129,22 +129,6 @@ class Configuration:
         return text + (" autoleave" if self.auto_leave else "")
 
 
-def is_same_state(one: ConfigurationState, other: ConfigurationState) -> bool:
-    """Returns True if both states contain the same nodes in the same roles, in any order, and the
-    same `auto_leave`."""
-
-    def parts(state: ConfigurationState) -> tuple[list[int], list[int], list[int], list[int], bool]:
-        return (
-            sorted(state.voters),
-            sorted(state.voters_outgoing),
-            sorted(state.learners),
-            sorted(state.learners_next),
-            state.auto_leave,
-        )
-
-    return parts(one) == parts(other)
-
-
 class Tracker:
     """The current configuration, one Progress per member, and the votes of the current election.
 

@@ -15,17 +15,13 @@ from metastore.node.raft.messages import (
     RequestVoteReply,
     TimeoutNow,
 )
-from metastore.node.raft.model import NO_NODE, Entry, EntryType, Role
+from metastore.node.raft.model import NO_NODE, EntryType, Role
 from metastore.node.raft.replication import broadcast_append
 from metastore.node.raft.state import RaftState
 from metastore.node.raft.witnesses import is_backed
 
 AnyVoteRequest = RequestVote | RequestPreVote
 AnyVoteReply = RequestVoteReply | RequestPreVoteReply
-
-
-class _ChangeFound(Exception):
-    """Ends a scan of the log when a configuration change is found."""
 
 
 def on_campaign(raft: RaftState, message: Campaign) -> None:
@@ -54,21 +50,9 @@ def maybe_campaign(raft: RaftState, *, pre_vote: bool, forced: bool, cause: Mess
 
 
 def _has_unapplied_change(raft: RaftState) -> bool:
-    def visit(page: tuple[Entry, ...]) -> None:
-        if any(entry.type is not EntryType.NORMAL for entry in page):
-            raise _ChangeFound
-
     log = raft.log
-    try:
-        log.scan(
-            log.last_applied + 1,
-            log.commit_index + 1,
-            raft.config.committed_bytes_max,
-            visit,
-        )
-    except _ChangeFound:
-        return True
-    return False
+    entries = log.scan(log.last_applied + 1, log.commit_index + 1, raft.config.committed_bytes_max)
+    return any(entry.type is not EntryType.NORMAL for entry in entries)
 
 
 def _campaign(raft: RaftState, *, pre_vote: bool, forced: bool) -> None:

@@ -1,6 +1,6 @@
 """Conditions that hold for every server between two messages.
 
-Not part of the reading order. The simulator and the tests check these conditions after each step.
+The simulator and the tests check these conditions after each step.
 The checks only read the state, and raise RaftFailed if a condition is violated.
 """
 

@@ -5,7 +5,7 @@ entries for writing and committed entries for applying (see ready.py).
 """
 
 from bisect import bisect_right
-from collections.abc import Callable, Sequence
+from collections.abc import Iterator, Sequence
 
 from metastore.node.raft.events import EventKind, Tracer
 from metastore.node.raft.model import (
@@ -136,16 +136,13 @@ class RaftLog:
         last = self.last_index
         return () if low > last else self.slice(low, last + 1, bytes_max)
 
-    def scan(
-        self, low: int, high: int, page_bytes: int, visit: Callable[[tuple[Entry, ...]], None]
-    ) -> None:
-        """Calls `visit` with the entries [low, high), in pages of at most `page_bytes` bytes or one
-        entry. Raises Compacted if the entry at `low` was compacted. An exception from `visit` ends
-        the scan and reaches the caller."""
+    def scan(self, low: int, high: int, page_bytes: int) -> Iterator[Entry]:
+        """Yields the entries [low, high), and reads them in pages of at most `page_bytes` bytes or
+        one entry. Raises Compacted if the entry at `low` was compacted."""
         while low < high:
             page = self.slice(low, high, page_bytes)
             invariant(bool(page), "a page of the log came back empty")
-            visit(page)
+            yield from page
             low += len(page)
 
     def snapshot(self) -> Snapshot:

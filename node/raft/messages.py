@@ -4,7 +4,7 @@ This module contains only values. `name` is the name of the message in the confo
 logs. Local messages are never sent over the network.
 """
 
-from typing import ClassVar, TypeAlias
+from typing import ClassVar
 
 from metastore.base.quick_dataclass import quick_dataclass
 from metastore.node.raft.model import NO_NODE, Entry, HardState, Snapshot
@@ -13,7 +13,7 @@ _NO_SNAPSHOT = Snapshot()
 
 
 @quick_dataclass(frozen=True, slots=True, kw_only=True)
-class _Message:
+class Message:
     name: ClassVar[str] = ""
     sender: int = NO_NODE
     to: int = NO_NODE
@@ -21,21 +21,21 @@ class _Message:
 
 
 @quick_dataclass(frozen=True, slots=True, kw_only=True)
-class Campaign(_Message):
+class Campaign(Message):
     """A local message that starts an election immediately."""
 
     name: ClassVar[str] = "MsgHup"
 
 
 @quick_dataclass(frozen=True, slots=True, kw_only=True)
-class SendHeartbeats(_Message):
+class SendHeartbeats(Message):
     """A local message that makes the leader send its heartbeats."""
 
     name: ClassVar[str] = "MsgBeat"
 
 
 @quick_dataclass(frozen=True, slots=True, kw_only=True)
-class CheckQuorum(_Message):
+class CheckQuorum(Message):
     """A local message that makes the leader check whether a quorum has replied since the last
     check."""
 
@@ -43,7 +43,7 @@ class CheckQuorum(_Message):
 
 
 @quick_dataclass(frozen=True, slots=True, kw_only=True)
-class Propose(_Message):
+class Propose(Message):
     """Entries that the leader must append. The `index` and `term` of the entries are not set yet.
     The `term` of this message stays 0. `sender` is 0 if this node made the proposal."""
 
@@ -52,7 +52,7 @@ class Propose(_Message):
 
 
 @quick_dataclass(frozen=True, slots=True, kw_only=True)
-class AppendEntries(_Message):
+class AppendEntries(Message):
     name: ClassVar[str] = "MsgApp"
     prev_log_index: int = 0
     prev_log_term: int = 0
@@ -61,7 +61,7 @@ class AppendEntries(_Message):
 
 
 @quick_dataclass(frozen=True, slots=True, kw_only=True)
-class AppendEntriesReply(_Message):
+class AppendEntriesReply(Message):
     """The reply to AppendEntries or InstallSnapshot. If `rejected` is false, the follower's log
     matches the leader's log up to `index`. If `rejected` is true, `index` is the rejected
     prev_log_index. `hint_index` and `hint_term` then name the last entry at which both logs may
@@ -75,7 +75,7 @@ class AppendEntriesReply(_Message):
 
 
 @quick_dataclass(frozen=True, slots=True, kw_only=True)
-class RequestVote(_Message):
+class RequestVote(Message):
     name: ClassVar[str] = "MsgVote"
     last_log_index: int = 0
     last_log_term: int = 0
@@ -83,7 +83,7 @@ class RequestVote(_Message):
 
 
 @quick_dataclass(frozen=True, slots=True, kw_only=True)
-class RequestPreVote(_Message):
+class RequestPreVote(Message):
     name: ClassVar[str] = "MsgPreVote"
     last_log_index: int = 0
     last_log_term: int = 0
@@ -91,25 +91,25 @@ class RequestPreVote(_Message):
 
 
 @quick_dataclass(frozen=True, slots=True, kw_only=True)
-class RequestVoteReply(_Message):
+class RequestVoteReply(Message):
     name: ClassVar[str] = "MsgVoteResp"
     rejected: bool = False
 
 
 @quick_dataclass(frozen=True, slots=True, kw_only=True)
-class RequestPreVoteReply(_Message):
+class RequestPreVoteReply(Message):
     name: ClassVar[str] = "MsgPreVoteResp"
     rejected: bool = False
 
 
 @quick_dataclass(frozen=True, slots=True, kw_only=True)
-class InstallSnapshot(_Message):
+class InstallSnapshot(Message):
     name: ClassVar[str] = "MsgSnap"
     snapshot: Snapshot = _NO_SNAPSHOT
 
 
 @quick_dataclass(frozen=True, slots=True, kw_only=True)
-class Heartbeat(_Message):
+class Heartbeat(Message):
     """A heartbeat of the leader. `read_sequence` is the newest number in the leader's ReadQueue, or
     0 if no read or lease needs a confirmation. The follower returns this number in its reply, which
     also confirms all earlier numbers.
@@ -125,20 +125,20 @@ class Heartbeat(_Message):
 
 
 @quick_dataclass(frozen=True, slots=True, kw_only=True)
-class HeartbeatReply(_Message):
+class HeartbeatReply(Message):
     name: ClassVar[str] = "MsgHeartbeatResp"
     read_sequence: int = 0
 
 
 @quick_dataclass(frozen=True, slots=True, kw_only=True)
-class ReportUnreachable(_Message):
+class ReportUnreachable(Message):
     """A local report that the last message to the node `sender` was not delivered."""
 
     name: ClassVar[str] = "MsgUnreachable"
 
 
 @quick_dataclass(frozen=True, slots=True, kw_only=True)
-class ReportSnapshot(_Message):
+class ReportSnapshot(Message):
     """A local report that the snapshot transfer to the node `sender` has ended. `rejected` is true
     if the transfer failed."""
 
@@ -147,24 +147,26 @@ class ReportSnapshot(_Message):
 
 
 @quick_dataclass(frozen=True, slots=True, kw_only=True)
-class TransferLeadership(_Message):
+class TransferLeadership(Message):
     """A request to transfer leadership. `sender` is the id of the intended new leader."""
 
     name: ClassVar[str] = "MsgTransferLeader"
 
 
 @quick_dataclass(frozen=True, slots=True, kw_only=True)
-class TimeoutNow(_Message):
+class TimeoutNow(Message):
     name: ClassVar[str] = "MsgTimeoutNow"
 
 
 @quick_dataclass(frozen=True, slots=True, kw_only=True)
-class ForgetLeader(_Message):
+class ForgetLeader(Message):
+    """Only for etcd's scenario files. A node uses succession.py."""
+
     name: ClassVar[str] = "MsgForgetLeader"
 
 
 @quick_dataclass(frozen=True, slots=True, kw_only=True)
-class ReadIndex(_Message):
+class ReadIndex(Message):
     """A request for the read index of a linearizable read. `term` stays 0. `context` is chosen by
     the caller and identifies the read."""
 
@@ -173,14 +175,14 @@ class ReadIndex(_Message):
 
 
 @quick_dataclass(frozen=True, slots=True, kw_only=True)
-class ReadIndexReply(_Message):
+class ReadIndexReply(Message):
     name: ClassVar[str] = "MsgReadIndexResp"
     read_index: int = 0
     context: bytes = b""
 
 
 @quick_dataclass(frozen=True, slots=True, kw_only=True)
-class StorageAppend(_Message):
+class StorageAppend(Message):
     """An instruction to the append thread. The thread first makes the snapshot and the entries
     durable, then the hard state. After that, the thread sends `responses`. `hard_state` is None if
     the hard state has not changed."""
@@ -193,7 +195,7 @@ class StorageAppend(_Message):
 
 
 @quick_dataclass(frozen=True, slots=True, kw_only=True)
-class StorageAppendReply(_Message):
+class StorageAppendReply(Message):
     """The append thread's reply to StorageAppend. If the log still contains the entry (`index`,
     `log_term`), all entries up to `index` are durable. `index` is 0 if the reply covers no
     entries."""
@@ -205,19 +207,17 @@ class StorageAppendReply(_Message):
 
 
 @quick_dataclass(frozen=True, slots=True, kw_only=True)
-class StorageApply(_Message):
+class StorageApply(Message):
     name: ClassVar[str] = "MsgStorageApply"
     entries: tuple[Entry, ...] = ()
     responses: tuple["Message", ...] = ()
 
 
 @quick_dataclass(frozen=True, slots=True, kw_only=True)
-class StorageApplyReply(_Message):
+class StorageApplyReply(Message):
     name: ClassVar[str] = "MsgStorageApplyResp"
     entries: tuple[Entry, ...] = ()
 
-
-Message: TypeAlias = _Message
 
 # A constructor is compiled at its first use. For these classes, that would be during a failover.
 for _kind in (

@@ -59,7 +59,7 @@ class LogLost(RaftFailed):
         super().__init__(
             "a commit index beyond the last entry: this node lost entries that it had acknowledged "
             "(was its data directory emptied, or put back from an older copy?). If another process "
-            "runs with this node_id, stop this one for good. Otherwise, start it with an empty "
+            "runs with this node_id, never start this one again. Otherwise, start it with an empty "
             "data_dir"
         )
 
@@ -94,7 +94,7 @@ class Role(Enum):
 
 class EntryType(IntEnum):
     NORMAL = 0
-    CONFIGURATION_V1 = 1  # exactly one change, never a joint configuration
+    CONFIGURATION_V1 = 1  # exactly one change; only for etcd's scenario files
     CONFIGURATION = 2
 
 

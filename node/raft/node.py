@@ -1,18 +1,12 @@
 """RaftCore: the public interface of the Raft core.
 
 The driver is the code that runs the core, such as the main loop of a node. The driver calls only
-RaftCore, which checks the input and passes valid input to raft.py. This module is not part of the
-reading order; read it last.
+RaftCore, which checks the input and passes valid input to raft.py.
 """
 
-from collections.abc import Sequence
-from copy import deepcopy
-
-from metastore.base.quick_dataclass import quick_dataclass
 from metastore.node.raft import messages as m
-from metastore.node.raft import reads, replication, succession
+from metastore.node.raft import proposals, reads, replication, succession
 from metastore.node.raft.config import RaftConfig
-from metastore.node.raft.configuration import Configuration
 from metastore.node.raft.model import (
     APPEND_THREAD,
     APPLY_THREAD,
@@ -23,11 +17,9 @@ from metastore.node.raft.model import (
     EntryType,
     LocalMessageRefused,
     PeerNotFound,
-    ProposalDropped,
     Role,
     invariant,
 )
-from metastore.node.raft.progress import Progress
 from metastore.node.raft.raft import Raft
 from metastore.node.raft.ready import Ready, ReadyMaker
 
@@ -56,29 +48,6 @@ REPLIES = frozenset(
 )
 
 
-@quick_dataclass(frozen=True, slots=True)
-class BasicStatus:
-    """The main state of one node. Creating this object is cheap."""
-
-    id: int
-    term: int
-    voted_for: int
-    commit_index: int
-    last_applied: int
-    leader_id: int
-    role: Role
-
-
-@quick_dataclass(frozen=True, slots=True)
-class CoreStatus(BasicStatus):
-    """The basic status plus the configuration and the replication progress of each node id.
-
-    `progress` is a copy on the leader and empty on all other nodes."""
-
-    configuration: Configuration
-    progress: dict[int, Progress]
-
-
 class RaftCore:
     """One Raft server. Methods such as tick, step and propose take input; ready() returns output.
 
@@ -92,7 +61,6 @@ class RaftCore:
         self.id = config.id
         self._ready_maker = ReadyMaker(self.raft)
         self.has_ready = self._ready_maker.has_ready
-        self._async = config.async_storage_writes
 
     # Input
 
@@ -130,16 +98,8 @@ class RaftCore:
         ProposalDropped if the entry is neither appended nor forwarded."""
         self.raft.step(m.Propose(entries=(Entry(0, 0, EntryType.NORMAL, data),)))
 
-    def propose_many(self, datas: Sequence[bytes]) -> None:
-        """Proposes several entries, which the leader appends together. See propose().
-
-        Raises ProposalDropped if the entries are refused. Either all or none are refused."""
-        if datas:
-            entries = tuple([Entry(0, 0, EntryType.NORMAL, data) for data in datas])
-            self.raft.step(m.Propose(entries=entries))
-
     def propose_change(self, change: ConfigurationChange, v1: bool = False) -> None:
-        """Proposes a configuration change. `v1` selects the entry type CONFIGURATION_V1.
+        """Proposes a configuration change. `v1` is only for etcd's scenario files.
 
         If the change is not possible now, the leader appends an empty entry in its place. Raises
         ProposalDropped if the entry is neither appended nor forwarded. Raises ValueError if `v1` is
@@ -154,19 +114,13 @@ class RaftCore:
 
         The driver must call this method when it applies the entry with the change. Raises
         ChangeRefused if the change is not possible; the configuration is then unchanged."""
-        return self.raft.apply_change(change)
+        return proposals.apply_change(self.raft, change)
 
     def transfer_leadership(self, to: int) -> None:
         """Requests that the leader transfers its leadership to node `to`.
 
         The transfer can fail, and the core then reports no error."""
         self.raft.step(m.TransferLeadership(sender=to))
-
-    def forget_leader(self) -> None:
-        """Clears the leader that this follower has recorded.
-
-        The follower can then vote for a candidate even if the leader sent a message recently."""
-        self.raft.step(m.ForgetLeader())
 
     def lose_leader(self) -> bool:
         """Reports that the leader is probably down. This follower forgets the leader, and campaigns
@@ -220,34 +174,11 @@ class RaftCore:
 
     def advance(self) -> None:
         """Reports that the driver has carried out the last Ready. Only for sync mode."""
-        invariant(not self._async, "advance() belongs to sync mode")
+        invariant(not self.raft.config.async_storage_writes, "advance() belongs to sync mode")
         for message in self._ready_maker.advance():
-            try:
-                self.raft.step(message)
-            except ProposalDropped:  # pragma: no cover - no local step proposes
-                continue
+            self.raft.step(message)
 
     # Status
-
-    def basic_status(self) -> BasicStatus:
-        return BasicStatus(*self._basics())
-
-    def status(self) -> CoreStatus:
-        raft = self.raft
-        progress = deepcopy(raft.tracker.progress) if raft.role is Role.LEADER else {}
-        return CoreStatus(*self._basics(), raft.configuration, progress)
-
-    def _basics(self) -> tuple[int, int, int, int, int, int, Role]:
-        raft, log = self.raft, self.raft.log
-        return (
-            raft.id,
-            raft.term,
-            raft.voted_for,
-            log.commit_index,
-            log.last_applied,
-            raft.leader_id,
-            raft.role,
-        )
 
     def lease_index_or_none(self) -> int | None:
         """Returns the index at which this leader may serve a read without sending a message.
@@ -367,9 +298,3 @@ class RaftCore:
     @property
     def last_applied(self) -> int:
         return self.raft.log.last_applied
-
-    def set_randomized_election_timeout(self, ticks: int) -> None:
-        """Sets the election timeout, for tests only.
-
-        The value is valid until the next change of role or term selects a new random timeout."""
-        self.raft.randomized_election_timeout = ticks

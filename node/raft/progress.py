@@ -1,11 +1,10 @@
 """The leader's record of one peer's log, and the limits for sending entries to this peer.
 
-This module uses only model.py. configuration.py keeps one Progress per node, and replication.py
-updates these objects. The code here only computes positions. No message is sent here, and neither
-the log nor other peers are accessed.
+configuration.py keeps one Progress per node, and replication.py updates them.
 """
 
 from collections import deque
+from dataclasses import replace
 from enum import Enum
 
 from metastore.base.quick_dataclass import quick_dataclass
@@ -188,20 +187,7 @@ class Progress:
 
     def copy(self) -> "Progress":
         """Returns an independent copy, on which configuration changes can be tried."""
-        return Progress(
-            self.inflights.copy(),
-            self.match_index,
-            self.next_index,
-            self.state,
-            self.pending_snapshot,
-            self.recently_active,
-            self.flow_paused,
-            self.sent_commit,
-            self.awaited_commit,
-            self.is_learner,
-            self.acknowledged_index,
-            self.has_lost_entries,
-        )
+        return replace(self, inflights=self.inflights.copy())
 
     def __str__(self) -> str:
         parts = [f"{self.state.value} match={self.match_index} next={self.next_index}"]

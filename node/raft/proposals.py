@@ -6,7 +6,7 @@ when its entry is applied, not when it is appended. At most one change is unappl
 
 from dataclasses import replace
 
-from metastore.node.raft.configuration import Configuration
+from metastore.node.raft.changes import Changer
 from metastore.node.raft.events import EventKind, describe_change
 from metastore.node.raft.messages import Propose
 from metastore.node.raft.model import (
@@ -19,7 +19,6 @@ from metastore.node.raft.model import (
     RaftFailed,
     Role,
 )
-from metastore.node.raft.progress import Progress
 from metastore.node.raft.reads import release_confirmed
 from metastore.node.raft.replication import advance_commit, broadcast_append, maybe_send_append
 from metastore.node.raft.state import RaftState
@@ -117,25 +116,23 @@ def _reason_to_refuse(raft: RaftState, change: ConfigurationChange, pending: int
 def apply_change(raft: RaftState, change: ConfigurationChange) -> ConfigurationState:
     """Applies a committed change and returns the new configuration. Raises ChangeRefused if the
     change is not possible. In that case, nothing changes."""
-    configuration, progress = raft.changer().make(change)
-    return _switch(raft, configuration, progress)
+    tracker = raft.tracker
+    limits = (tracker.count_max, tracker.bytes_max)
+    changer = Changer(tracker.configuration, tracker.progress, raft.log.last_index, *limits)
+    raft.install_configuration(*changer.make(change))
+    if raft.role is Role.LEADER:
+        _lead_new_configuration(raft)
+    return raft.configuration.to_state()
 
 
-def _switch(
-    raft: RaftState, configuration: Configuration, progress: dict[int, Progress]
-) -> ConfigurationState:
-    raft.install_configuration(configuration, progress)
-    if raft.role is not Role.LEADER:
-        return configuration.to_state()
-    own = progress.get(raft.id)
+def _lead_new_configuration(raft: RaftState) -> None:
+    own = raft.tracker.progress.get(raft.id)
     if own is None or own.is_learner:
         # Without this option, a removed leader continues to lead until another node is elected.
         # During this time, the leader does not count itself in the quorum (§4.2.2).
         if raft.config.step_down_on_removal:
             raft.become_follower(raft.term, NO_NODE)
-        return configuration.to_state()
-    if not configuration.voters:
-        return configuration.to_state()
+        return
     # The quorum that confirmed the lease may share no node with a quorum two changes later.
     raft.reads.end_lease()
     # With a smaller quorum, more entries may be committed. New nodes must be probed.
@@ -144,9 +141,8 @@ def _switch(
         if node != raft.id:
             maybe_send_append(raft, node, even_empty=False)
     release_confirmed(raft)
-    if raft.transfer_target not in configuration.all_voters:
+    if raft.transfer_target not in raft.configuration.all_voters:
         raft.transfer_target = NO_NODE
-    return configuration.to_state()
 
 
 def maybe_leave_joint(raft: RaftState) -> None:

@@ -21,13 +21,13 @@ from metastore.node.raft import (
 )
 from metastore.node.raft import messages as m
 from metastore.node.raft.events import EventKind
-from metastore.node.raft.model import NO_NODE, ConfigurationChange, ConfigurationState, Role
+from metastore.node.raft.model import NO_NODE, Role
 from metastore.node.raft.state import RaftState
 
 Handler: TypeAlias = Callable[[Any, Any], None]
 
 
-class Verdict(Enum):
+class TermCheck(Enum):
     CURRENT = "current"
     STALE = "stale"  # needs no handler
 
@@ -114,11 +114,8 @@ class Raft(RaftState):
     def step(self, message: m.Message) -> None:
         """Handles one message. Raises ProposalDropped if a Propose message is refused."""
         # Local messages and requests that are valid in any term have term 0.
-        if (
-            message.term
-            and message.term != self.term
-            and self._observe_term(message) is (Verdict.STALE)
-        ):
+        has_other_term = message.term and message.term != self.term
+        if has_other_term and self._observe_term(message) is TermCheck.STALE:
             return
         HANDLERS[self.role._value_].get(type(message), drop)(self, message)
 
@@ -146,25 +143,19 @@ class Raft(RaftState):
             self.heartbeat_elapsed = 0
             self.step(m.SendHeartbeats(sender=self.id, to=self.id))
 
-    def apply_change(self, change: ConfigurationChange) -> ConfigurationState:
-        """Applies a committed configuration change and returns the new configuration.
-
-        Raises ChangeRefused if the change is not possible."""
-        return proposals.apply_change(self, change)
-
     # The term rule (§5.1): how a node handles a message with a lower or higher term than its own.
 
-    def _observe_term(self, message: m.Message) -> Verdict:
+    def _observe_term(self, message: m.Message) -> TermCheck:
         if message.term < self.term:
             self._on_lower_term(message)
-            return Verdict.STALE
+            return TermCheck.STALE
         if isinstance(message, m.RequestVote | m.RequestPreVote):
             if elections.is_barred_by_lease(self, message):
-                return Verdict.STALE
+                return TermCheck.STALE
             if type(message) is m.RequestPreVote:
-                return Verdict.CURRENT  # names a future term, which no node has yet
+                return TermCheck.CURRENT  # names a future term, which no node has yet
         if type(message) is m.RequestPreVoteReply and not message.rejected:
-            return Verdict.CURRENT  # repeats the term of this node's pre-vote request
+            return TermCheck.CURRENT  # repeats the term of this node's pre-vote request
         self.emit(
             EventKind.HIGHER_TERM_SEEN,
             own_term=self.term,
@@ -174,7 +165,7 @@ class Raft(RaftState):
         )
         is_leader = type(message) in FROM_A_LEADER
         self.become_follower(message.term, message.sender if is_leader else NO_NODE)
-        return Verdict.CURRENT
+        return TermCheck.CURRENT
 
     def _on_lower_term(self, message: m.Message) -> None:
         if isinstance(message, m.AppendEntries | m.Heartbeat) and (

@@ -49,18 +49,6 @@ class Ready:
     messages: tuple[Message, ...]
     must_sync: bool
 
-    @property
-    def is_empty(self) -> bool:
-        return not (
-            self.soft_state
-            or self.hard_state
-            or self.read_states
-            or self.entries
-            or self.snapshot
-            or self.committed
-            or self.messages
-        )
-
 
 class ReadyMaker:
     """Creates Ready objects. Stores the last reported states, so that only changes are reported."""
@@ -74,12 +62,8 @@ class ReadyMaker:
 
     def has_ready(self) -> bool:
         # The driver calls this method several times per turn, so it does not create any object.
-        raft, log, hard_state, soft_state = (
-            self._raft,
-            self._raft.log,
-            self._hard_state,
-            self._soft_state,
-        )
+        raft, log = self._raft, self._raft.log
+        hard_state, soft_state = self._hard_state, self._soft_state
         return bool(
             raft.messages
             or raft.messages_after_append
@@ -165,7 +149,17 @@ class ReadyMaker:
             return messages
         if entries or hard_state is not None or snapshot is not None or after:
             responses = (*after, append_reply) if append_reply is not None else tuple(after)
-            messages.append(self._storage_append(entries, hard_state, snapshot, responses))
+            messages.append(
+                StorageAppend(
+                    sender=raft.id,
+                    to=APPEND_THREAD,
+                    term=raft.term if hard_state is not None else 0,
+                    entries=entries,
+                    hard_state=hard_state,
+                    snapshot=snapshot,
+                    responses=responses,
+                )
+            )
         if committed:
             messages.append(
                 StorageApply(
@@ -173,23 +167,6 @@ class ReadyMaker:
                 )
             )
         return messages
-
-    def _storage_append(
-        self,
-        entries: tuple[Entry, ...],
-        hard_state: HardState | None,
-        snapshot: Snapshot | None,
-        responses: tuple[Message, ...],
-    ) -> StorageAppend:
-        return StorageAppend(
-            sender=self._raft.id,
-            to=APPEND_THREAD,
-            term=self._raft.term if hard_state is not None else 0,
-            entries=entries,
-            hard_state=hard_state,
-            snapshot=snapshot,
-            responses=responses,
-        )
 
     def _append_reply(self, snapshot: Snapshot | None) -> StorageAppendReply | None:
         """Returns the reply that the append thread sends after the write, or None if not needed.

@@ -104,7 +104,7 @@ def _maybe_restore(raft: RaftState, snapshot: Snapshot) -> str:
     # The snapshot's configuration can lack this node. A node that joins or rejoins can receive a
     # snapshot from before its addition, and there is possibly never a newer one. The entry that
     # adds the node follows in the log.
-    raft.install_configuration(*raft.restored_configuration(snapshot.configuration))
+    raft.restore_configuration(snapshot.configuration)
     own = raft.tracker.progress.get(raft.id)
     if own is not None:
         own.maybe_update(own.next_index - 1)

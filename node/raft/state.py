@@ -7,7 +7,7 @@ their first argument.
 from collections.abc import Sequence
 from typing import Any
 
-from metastore.node.raft.changes import Changer, restore
+from metastore.node.raft.changes import restore
 from metastore.node.raft.config import RaftConfig, ReadOnly
 from metastore.node.raft.configuration import Configuration, Tracker
 from metastore.node.raft.events import EventKind
@@ -115,7 +115,7 @@ class RaftState:
 
     def _begin(self, hard_state: HardState, configuration_state: ConfigurationState) -> None:
         """Restores the state from storage and starts as a follower (§5.2)."""
-        self.install_configuration(*self.restored_configuration(configuration_state))
+        self.restore_configuration(configuration_state)
         if not hard_state.is_empty:
             # The stored commit index may be lower than the first index of the log. Compacted
             # entries were committed, but a new commit index alone causes no sync. The commit index
@@ -306,26 +306,11 @@ class RaftState:
 
     # Configuration
 
-    def restored_configuration(
-        self, state: ConfigurationState
-    ) -> tuple[Configuration, dict[int, Progress]]:
-        """Returns the configuration and new progress objects for a stored configuration state."""
-        return restore(
-            state,
-            self.log.last_index,
-            self.config.max_inflight_count,
-            self.config.max_inflight_bytes,
-        )
-
-    def changer(self) -> Changer:
-        """Returns a Changer, which computes changes of the current configuration on copies."""
-        return Changer(
-            self.configuration,
-            self.tracker.progress,
-            self.log.last_index,
-            self.config.max_inflight_count,
-            self.config.max_inflight_bytes,
-        )
+    def restore_configuration(self, state: ConfigurationState) -> None:
+        """Makes a stored configuration the current one, with new progress objects."""
+        tracker = self.tracker
+        restored = restore(state, self.log.last_index, tracker.count_max, tracker.bytes_max)
+        self.install_configuration(*restored)
 
     def install_configuration(
         self, configuration: Configuration, progress: dict[int, Progress]

@@ -1,9 +1,7 @@
 """The interface through which the core reads the durable log, and an in-memory implementation.
 
-This module uses only model.py. The core has access to stored data only through `LogReader`. Tests
-use `MemoryStorage`, and the runtime keeps one as a mirror of its durable log. The code here
-performs no input or output and makes no decisions. The core only reads the storage, and the owner
-of the storage writes to it.
+A node keeps a `MemoryStorage` as a mirror of its durable log. The core only reads the storage, and
+the owner of the storage writes to it.
 """
 
 from collections.abc import Sequence
@@ -71,23 +69,6 @@ def limit_size(entries: Sequence[Entry], bytes_max: int) -> Sequence[Entry]:
         if total > bytes_max and position:
             return entries[:position]
     return entries
-
-
-def check_slice(
-    leader_term: int, prev_index: int, prev_term: int, entries: Sequence[Entry]
-) -> None:
-    """Checks that `entries` can follow (prev_index, prev_term) in the log of a leader with the term
-    `leader_term`. Raises ValueError if the indexes are not contiguous, if a term decreases, or if a
-    term is higher than `leader_term`."""
-    index, term = prev_index, prev_term
-    for entry in entries:
-        if entry.index != index + 1:
-            raise ValueError(f"entry {entry.index} does not follow entry {index}")
-        if entry.term < term:
-            raise ValueError(f"term {entry.term} of entry {entry.index} follows term {term}")
-        index, term = entry.index, entry.term
-    if term > leader_term:
-        raise ValueError(f"term {term} of entry {index} is beyond the leader's term {leader_term}")
 
 
 class MemoryStorage:

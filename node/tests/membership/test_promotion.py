@@ -35,7 +35,8 @@ def caught_up(cluster: MemberCluster, node_id: int) -> bool:
 def behind(cluster: MemberCluster, node_id: int, count: int) -> None:
     """Lets the node fall behind by `count` entries while it still receives heartbeats."""
     cluster.filter = lambda m: not (isinstance(m, AppendEntries) and m.entries and m.to == node_id)
-    cluster.leader.core.propose_many([b""] * count)
+    for _ in range(count):
+        cluster.leader.core.propose(b"")
     cluster.settle()
     cluster.run()
 

@@ -59,7 +59,6 @@ class Checks:
         self._entries: dict[tuple[int, int], tuple[EntryType, bytes, int]] = {}
         self._configurations: dict[int, str] = {}  # by applied index
         self.changes_of_one_log_max = 0  # uncommitted ones
-        self.are_configurations_compared = True  # False if a test breaks them
 
     # Notifications from a member
 
@@ -80,8 +79,6 @@ class Checks:
 
     def applied(self, server: Server, entry: Entry) -> None:
         """Checks that the same entries lead to the same configuration."""
-        if not self.are_configurations_compared:
-            return
         known = self._configurations.setdefault(entry.index, server.members)
         check(
             known == server.members,
@@ -144,7 +141,7 @@ class Checks:
         for server in servers:
             raft = server.core.raft
             configuration = raft.configuration
-            if not configuration.voters or not self.are_configurations_compared:
+            if not configuration.voters:
                 continue
             other = by_commit.setdefault(raft.log.commit_index, configuration)
             check(

@@ -7,17 +7,14 @@
     network.elect(1); network.try_change(1, "l4"); network.kill(2); network.catch_up()
 
 Time passes only in `pass_ticks` and in the functions that wait. Messages can be lost, duplicated or
-delayed. Servers can be killed (with or without losing unsynced data), paused, or wiped. All random
+delayed. Servers can be killed (with or without losing unsynced data) or paused. All random
 events follow from the seed. A voter without a server is a hole: messages to it are lost.
-
-A server ignores another server whose data directory differs from the recorded one. The record is
-in its `directories`, or was received from a leader.
 """
 
 import heapq
 import itertools
 import random
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any
@@ -35,14 +32,11 @@ from metastore.node.raft.model import (
 )
 from metastore.node.tests.raft.change_group import changes
 from metastore.node.tests.raft.raft_checks import Broken, Checks
-from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server, encode_state
-
-Link = tuple[int, int]  # the data directories of sender and receiver at the time of sending
+from metastore.node.tests.raft.raft_server import Server
 
 PROTECTIONS: dict[str, Any] = {"pre_vote": True, "check_quorum": True, "step_down_on_removal": True}
 # The settings of a real node, but with fewer heartbeats than ticks to save time.
 AS_A_NODE: dict[str, Any] = {**PROTECTIONS, "heartbeat_ticks": 3}
-ASKED_AFTER_TICKS = 2 * ELECTION_TIMEOUT_TICKS
 TICKS_MAX = 400  # limit for a wait that should succeed
 # Tests need far fewer. A higher number means that two nodes send each other messages without end.
 DELIVERIES_MAX = 100_000
@@ -59,13 +53,11 @@ class Network:
         self.now = 0
         self.delivered: list[Message] = []
         self.copies = 1  # how often each message is delivered, one copy directly after another
-        self.is_admission_checked = self.are_members_requested = True
         self._is_bootstrapped = False
         self._make_server: Callable[..., Server] = Server
         self._settings: dict[str, Any] = {}
-        self._in_flight: list[tuple[int, int, Link, Message]] = []
+        self._in_flight: list[tuple[int, int, Message]] = []
         self._numbers = itertools.count()  # orders the messages that are due in the same tick
-        self._directory_ids = itertools.count(1)
         self._proposals = itertools.count(1)
         self.heal()
 
@@ -106,25 +98,20 @@ class Network:
         learners: Sequence[int] = (),
         witnesses: Sequence[int] = (),
         server: Callable[..., Server] = Server,
-        is_admission_checked: bool = True,
-        are_members_requested: bool = True,
         **settings: Any,
     ) -> "Network":
         """Returns a cluster whose members start from a common snapshot, as real nodes do.
 
         A message takes at least one tick, the sender of a snapshot learns whether it arrived, and
-        all checks of raft_checks.py run. `server` can be a sabotaged class.
+        all checks of raft_checks.py run. `server` can be a faulty driver.
         """
         network = cls(seed=seed)
         network.checks, network.witnesses = Checks(witnesses), frozenset(witnesses)
-        network.is_admission_checked = is_admission_checked
-        network.are_members_requested = are_members_requested
         network._is_bootstrapped, network._make_server = True, server
         network._settings = PROTECTIONS | settings
-        directories = {node: place for place, node in enumerate((*voters, *learners), 1)}
         configuration = ConfigurationState(voters=tuple(voters), learners=tuple(learners))
-        first = Snapshot(1, 1, configuration, encode_state([], directories))
-        for node_id in directories:
+        first = Snapshot(1, 1, configuration)
+        for node_id in (*voters, *learners):
             network.add(node_id, snapshot=first, hard_state=HardState(1, 0, 1))
         return network
 
@@ -137,7 +124,7 @@ class Network:
         """Adds a server with a new data directory, which is empty without `contents`."""
         settings = {"never_campaigns": node_id in self.witnesses, **self._settings, **contents}
         server = self.servers[node_id] = self._make_server(node_id, voters=(), **settings)
-        server.disk.directory_id, server.watcher = next(self._directory_ids), self.checks
+        server.watcher = self.checks
         return server
 
     def kill(self, *node_ids: int, power: bool = True) -> None:
@@ -147,11 +134,6 @@ class Network:
     def restart(self, *node_ids: int) -> None:
         for node_id in node_ids:
             self.servers[node_id].start()
-
-    def wipe(self, node_id: int) -> None:
-        """Restarts the server without its data."""
-        self.servers[node_id].stop(power=True)
-        self.add(node_id)
 
     # Links
 
@@ -218,16 +200,10 @@ class Network:
         return self._try(node_id, lambda: self.servers[node_id].core.propose(data.encode()))
 
     def try_change(
-        self,
-        node_id: int,
-        text: str,
-        *,
-        transition: Transition = Transition.AUTO,
-        directories: Mapping[int, int] | None = None,
+        self, node_id: int, text: str, *, transition: Transition = Transition.AUTO
     ) -> bool:
         """Proposes a change such as "v4 r1" on a node. Returns whether the node appended it."""
-        context = encode_state([], dict(directories)) if directories else b""
-        change = ConfigurationChange(tuple(changes(text)), transition, context)
+        change = ConfigurationChange(tuple(changes(text)), transition)
         return self._try(node_id, lambda: self.servers[node_id].core.propose_change(change))
 
     def _try(self, node_id: int, request: Callable[[], None]) -> bool:
@@ -267,36 +243,33 @@ class Network:
             self.checks.observe(server)
 
     def _send(self, message: Message) -> None:
-        if message.to not in self.servers or not self._knows(message.sender, message.to):
+        if message.to not in self.servers:
             return
         late = self.random.randrange(self.delay_max + 1) if self.delay_max else 0
-        self._queue(int(self._is_bootstrapped) + late, self._link(message), message)
+        self._queue(int(self._is_bootstrapped) + late, message)
 
-    def _queue(self, ticks: int, link: Link, message: Message) -> None:
-        heapq.heappush(self._in_flight, (self.now + ticks, next(self._numbers), link, message))
+    def _queue(self, ticks: int, message: Message) -> None:
+        heapq.heappush(self._in_flight, (self.now + ticks, next(self._numbers), message))
 
     def _deliver_due(self) -> None:
         for _ in range(DELIVERIES_MAX):
             if not self._in_flight or self._in_flight[0][0] > self.now:
                 return
-            _, _, link, message = heapq.heappop(self._in_flight)
+            _, _, message = heapq.heappop(self._in_flight)
             server = self.servers[message.to]
             if server.is_running and server.is_paused:
-                self._queue(1, link, message)  # it waits in the socket, as for a real process
+                self._queue(1, message)  # it waits in the socket, as for a real process
                 continue
-            arrived = server.is_running and self._arrives(link, message) and self._deliver(message)
+            arrived = server.is_running and self._arrives(message) and self._deliver(message)
             if self._is_bootstrapped and isinstance(message, InstallSnapshot):
                 self._report_snapshot(message, arrived)
         raise AssertionError(f"the network is not quiet after {DELIVERIES_MAX} deliveries")
 
-    def _arrives(self, link: Link, message: Message) -> bool:
+    def _arrives(self, message: Message) -> bool:
         return (
             (message.sender, message.to) not in self._cut
             and not self._isolated & {message.sender, message.to}
             and self.random.random() >= self.loss
-            # A connection ends when the server at either end is wiped.
-            and link == self._link(message)
-            and self._knows(message.to, message.sender)
             and type(message) not in self._ignored
             and self.filter(message)
         )
@@ -319,39 +292,6 @@ class Network:
             if not sender.is_paused:
                 self.work(sender)
 
-    # Data directories
-
-    def _directory(self, node_id: int) -> int:
-        return self.servers[node_id].disk.directory_id if node_id in self.servers else 0
-
-    def _link(self, message: Message) -> Link:
-        return self._directory(message.sender), self._directory(message.to)
-
-    def _knows(self, node_id: int, other_id: int) -> bool:
-        """Returns whether a server accepts the data directory of another one. A recorded 0 accepts
-        any directory.
-        """
-        server = self.servers.get(node_id)
-        if server is None or not self.is_admission_checked:
-            return True
-        known = server.announced or server.directories
-        return known.get(other_id, 0) in (0, self._directory(other_id))
-
-    def _maybe_request_members(self, server: Server) -> None:
-        """Requests the member list from the leader if the server has had no leader for some time.
-
-        A real node does the same, like a client. Its own record may be so old that it refuses the
-        member that could send it a newer one.
-        """
-        server.silent_ticks = 0 if server.core.leader_id else server.silent_ticks + 1
-        if server.announced and server.applied_index >= server.announced_index:
-            server.announced = {}
-        is_due = self.are_members_requested and server.silent_ticks > ASKED_AFTER_TICKS
-        if is_due and (leader := self.leader) is not None:
-            is_reached = not {(server.id, leader.id), (leader.id, server.id)} & self._cut
-            if is_reached and leader.applied_index > server.applied_index:
-                server.announced, server.announced_index = leader.directories, leader.applied_index
-
     # Time
 
     def pass_ticks(self, count: int = 1) -> None:
@@ -361,7 +301,6 @@ class Network:
             for server in self.running:
                 server.tick()
                 self.work(server)
-                self._maybe_request_members(server)
             self._deliver_due()
             for server in self.running:
                 self.checks.check_one_leader(server)

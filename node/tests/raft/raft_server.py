@@ -76,7 +76,6 @@ class Disk:
     """The written data, and the part of it that would survive a power failure."""
 
     def __init__(self) -> None:
-        self.directory_id = 0
         self.written = MemoryStorage()
         self.durable = MemoryStorage()
         self._unsynced: list[Callable[[MemoryStorage], object]] = []
@@ -98,11 +97,7 @@ class Disk:
 
 
 class Server:
-    """A core, its disk and its state machine.
-
-    The state machine contains `values`, the applied data as text, and `directories`, the data
-    directory of each member. Directories come from the context of changes.
-    """
+    """A core, its disk and its state machine, whose `values` are the applied data as text."""
 
     def __init__(
         self,
@@ -149,8 +144,7 @@ class Server:
         self.read_states: list[ReadState] = []
         self.appends: deque[StorageAppend] = deque()
         self.applies: deque[StorageApply] = deque()
-        self.announced: dict[int, int] = {}  # received from a leader; newer than `directories`
-        self.announced_index = self.silent_ticks = self.commit_seen = 0
+        self.commit_seen = 0
         self._held: HardState | None = None  # a commit index that is not written yet
         self._load(self.storage.snapshot())
         config: dict[str, Any] = {
@@ -311,10 +305,9 @@ class Server:
         self._load(snapshot)
 
     def _load(self, snapshot: Snapshot) -> None:
-        values, directories = _decode_state(snapshot.data)
+        _, _, state = snapshot.data.partition(STATE_PREFIX)
         self.applied_index = snapshot.index
-        self.values: list[str] = values
-        self.directories = directories
+        self.values: list[str] = json.loads(state) if state else []
 
     def _apply(self, entry: Entry) -> None:
         self.applied.append(entry)
@@ -333,8 +326,6 @@ class Server:
         except ChangeRefused:
             if self.watcher is None:
                 raise  # only a watcher checks that all servers refuse the same changes
-        else:
-            self.directories |= _decode_state(change.context)[1]
 
     def take_snapshot(self, trailing: int = TRAILING_ENTRIES) -> None:
         """Takes a snapshot of the applied state if it is newer than the last one. The log keeps
@@ -344,7 +335,7 @@ class Server:
         if index <= self.storage.snapshot().index or self.core.raft.log.has_pending_snapshot:
             return
         state = self.core.raft.configuration.to_state()
-        data, cut = encode_state(self.values, self.directories), index - trailing
+        data, cut = STATE_PREFIX + json.dumps(self.values).encode(), index - trailing
         self.disk.write(lambda storage: storage.create_snapshot(index, state, data))
         self.disk.write(lambda storage: storage.set_configuration(state))
         if cut >= self.storage.first_index():
@@ -389,18 +380,6 @@ class Server:
     def data(self) -> list[bytes]:
         """The proposed data, without the empty entries."""
         return [entry.data for entry in self.log if entry.data]
-
-
-def encode_state(values: list[str], directories: dict[int, int]) -> bytes:
-    """Returns the data of a snapshot with this state, or the context of a change."""
-    return STATE_PREFIX + json.dumps([values, directories]).encode()
-
-
-def _decode_state(data: bytes) -> tuple[list[str], dict[int, int]]:
-    if not data.startswith(STATE_PREFIX):
-        return [], {}
-    values, directories = json.loads(data.removeprefix(STATE_PREFIX))
-    return values, {int(node): found for node, found in directories.items()}
 
 
 def entries_of(terms: Iterable[int], first: int = 1) -> tuple[Entry, ...]:

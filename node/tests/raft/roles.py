@@ -7,6 +7,7 @@ No vote requests and no appends are sent.
 from metastore.node.raft.messages import AppendEntries, Message
 from metastore.node.raft.model import Role
 from metastore.node.raft.progress import Progress
+from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import Server
 
 
@@ -47,3 +48,11 @@ def proposed(server: Server, data: bytes = b"somedata") -> list[AppendEntries]:
     """Proposes data. Returns the appends that the server sends."""
     server.core.propose(data)
     return appends(server.read())
+
+
+def roles(network: Network) -> list[Role]:
+    return [server.core.role for server in network.servers.values()]
+
+
+def terms(network: Network) -> list[int]:
+    return [server.core.term for server in network.servers.values()]

@@ -24,6 +24,6 @@ def run_seeds(count: int, run: Callable[[int], None], test: str, file: str) -> N
         try:
             run(seed)
         except Exception as error:
-            place = "/".join(Path(file).parts[-5:])  # node/raft/tests/FOLDER/FILE
+            place = "/".join(Path(file).parts[-5:])  # node/tests/raft/FOLDER/FILE
             command = f"{VARIABLE}={seed}-{seed} pytest {place} -k {test}"
             raise AssertionError(f"seed {seed}: {error!r}\nreplay: {command}") from error

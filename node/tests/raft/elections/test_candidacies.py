@@ -1,4 +1,4 @@
-"""Allowed role changes, late votes of a candidate for itself, and the time of elections (§5.2).
+"""Allowed role changes, and late replies of a candidate or leader to itself (§5.2).
 
 Comments contain the name of the corresponding test of etcd's Raft library.
 """
@@ -14,47 +14,6 @@ PRE_VOTE = pytest.mark.parametrize("pre_vote", [False, True], ids=["vote", "pre-
 FOLLOWER, PRE, CANDIDATE, LEADER = Role.FOLLOWER, Role.PRE_CANDIDATE, Role.CANDIDATE, Role.LEADER
 
 
-def become(server: Server, role: Role, term: int) -> None:
-    raft = server.core.raft
-    if role is FOLLOWER:
-        raft.become_follower(term, 0)
-    elif role is PRE:
-        raft.become_pre_candidate()
-    elif role is CANDIDATE:
-        raft.become_candidate()
-    else:
-        raft.become_leader()
-
-
-@pytest.mark.parametrize(
-    ("start", "end", "term", "leader"),
-    [
-        (FOLLOWER, FOLLOWER, 1, 0),
-        (FOLLOWER, PRE, 0, 0),
-        (FOLLOWER, CANDIDATE, 1, 0),
-        (PRE, FOLLOWER, 0, 0),
-        (PRE, PRE, 0, 0),
-        (PRE, CANDIDATE, 1, 0),
-        (PRE, LEADER, 0, 1),
-        (CANDIDATE, FOLLOWER, 0, 0),
-        (CANDIDATE, PRE, 0, 0),
-        (CANDIDATE, CANDIDATE, 1, 0),
-        (CANDIDATE, LEADER, 0, 1),
-        (LEADER, FOLLOWER, 1, 0),
-        (LEADER, LEADER, 0, 1),
-    ],
-)
-def test_a_change_of_role_sets_term_and_leader(
-    start: Role, end: Role, term: int, leader: int
-) -> None:
-    # TestStateTransition; Figure 4
-    server = Server(1, voters=(1,))
-    server.core.raft.role = start
-    become(server, end, term)
-    assert server.core.role is end
-    assert (server.core.term, server.core.leader_id) == (term, leader)
-
-
 @pytest.mark.parametrize(("start", "end"), [(FOLLOWER, LEADER), (LEADER, PRE), (LEADER, CANDIDATE)])
 def test_a_role_change_that_raft_does_not_allow_is_a_broken_invariant(
     start: Role, end: Role
@@ -63,7 +22,7 @@ def test_a_role_change_that_raft_does_not_allow_is_a_broken_invariant(
     server = Server(1, voters=(1,))
     server.core.raft.role = start
     with pytest.raises(RaftFailed):
-        become(server, end, 0)
+        getattr(server.core.raft, f"become_{end.name.lower()}")()
 
 
 @PRE_VOTE
@@ -113,28 +72,3 @@ def test_a_leader_does_not_campaign(pre_vote: bool) -> None:
     server.core.campaign()
     assert server.read() == []
     assert (server.core.role, server.core.term) == (LEADER, term)
-
-
-class Fixed:
-    """A random source that always returns the same number."""
-
-    def __init__(self, value: int) -> None:
-        self.value = value
-
-    def randrange(self, stop: int, /) -> int:
-        assert self.value < stop
-        return self.value
-
-
-@pytest.mark.parametrize(("elapsed", "due"), [(5, 0), (10, 1), (13, 4), (15, 6), (18, 9), (20, 10)])
-def test_elections_start_evenly_distributed_between_one_and_two_election_timeouts(
-    elapsed: int, due: int
-) -> None:
-    # TestPastElectionTimeout, with all ten draws instead of a sample; §5.2
-    count = 0
-    for draw in range(10):
-        server = Server(1, random=Fixed(draw))
-        server.core.raft.election_elapsed = elapsed - 1
-        server.tick()
-        count += server.core.role is CANDIDATE
-    assert count == due

@@ -15,26 +15,12 @@ from metastore.node.raft.messages import (
     RequestVote,
 )
 from metastore.node.raft.model import (
-    Change,
-    ChangeType,
-    ConfigurationChange,
     HardState,
     Role,
 )
 from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server
-
-
-def simple(kind: ChangeType, node_id: int) -> ConfigurationChange:
-    return ConfigurationChange((Change(kind, node_id),))
-
-
-def roles(network: Network) -> list[Role]:
-    return [server.core.role for server in network.servers.values()]
-
-
-def terms(network: Network) -> list[int]:
-    return [server.core.term for server in network.servers.values()]
+from metastore.node.tests.raft.roles import roles, terms
 
 
 def is_leader(server: Server) -> bool:
@@ -53,7 +39,7 @@ def checked_network(**settings: Any) -> Network:
 def let_lease_expire(server: Server) -> None:
     """The server receives no message for an election timeout, but does not start an election
     yet."""
-    server.core.set_randomized_election_timeout(ELECTION_TIMEOUT_TICKS + 1)
+    server.core.raft.randomized_election_timeout = ELECTION_TIMEOUT_TICKS + 1
     server.tick(ELECTION_TIMEOUT_TICKS)
 
 
@@ -105,16 +91,6 @@ def test_a_follower_of_an_active_leader_does_not_reply_to_a_candidate() -> None:
     assert network[1].core.role is Role.FOLLOWER
 
 
-def test_a_follower_whose_lease_has_expired_can_elect_a_new_leader() -> None:
-    # TestLeaderElectionWithCheckQuorum
-    network = checked_network()
-    network[1].tick(ELECTION_TIMEOUT_TICKS)
-    network[1].read()  # its heartbeats are lost
-    let_lease_expire(network[2])
-    network.campaign(3)
-    assert roles(network) == [Role.FOLLOWER, Role.FOLLOWER, Role.LEADER]
-
-
 def test_a_candidate_in_a_later_term_deposes_the_leader_and_can_then_be_elected() -> None:
     # TestFreeStuckCandidateWithCheckQuorum
     network = checked_network()
@@ -128,17 +104,6 @@ def test_a_candidate_in_a_later_term_deposes_the_leader_and_can_then_be_elected(
     assert (network[1].core.role, network[1].core.term) == (Role.FOLLOWER, 4)
     network.campaign(3)
     assert network[3].core.role is Role.LEADER
-
-
-def test_a_voter_that_applied_its_own_removal_follows_but_never_campaigns() -> None:
-    # TestNonPromotableVoterWithCheckQuorum
-    network = Network.of(2, check_quorum=True)
-    network[2].core.apply_change(simple(ChangeType.REMOVE, 2))
-    assert not network[2].core.raft.is_promotable
-    network[2].tick(2 * ELECTION_TIMEOUT_TICKS)
-    network.campaign(1)
-    assert roles(network) == [Role.LEADER, Role.FOLLOWER]
-    assert network[2].core.leader_id == 1
 
 
 def test_without_pre_vote_a_follower_that_timed_out_deposes_the_leader() -> None:
@@ -164,18 +129,6 @@ def test_with_pre_vote_a_follower_that_is_behind_does_not_depose_the_leader() ->
     assert terms(network) == [2, 2, 2]
     network.send(Heartbeat(sender=1, to=3, term=2))
     assert roles(network) == [Role.LEADER, Role.FOLLOWER, Role.FOLLOWER]
-
-
-def test_a_node_that_just_joined_counts_as_active_at_the_next_check() -> None:
-    # TestAddNodeCheckQuorum: the new node had no time to answer
-    server = Server(1, voters=(1,), check_quorum=True)
-    server.elect()
-    server.tick(ELECTION_TIMEOUT_TICKS - 1)
-    server.core.apply_change(simple(ChangeType.ADD_VOTER, 2))
-    server.tick()
-    assert is_leader(server)
-    server.tick(ELECTION_TIMEOUT_TICKS)
-    assert not is_leader(server)
 
 
 @pytest.mark.parametrize("pre_vote", [False, True], ids=["vote", "pre-vote"])

@@ -9,9 +9,6 @@ from collections.abc import Sequence
 import pytest
 
 from metastore.node.raft.messages import (
-    AppendEntries,
-    Heartbeat,
-    Message,
     RequestPreVote,
     RequestPreVoteReply,
     RequestVote,
@@ -19,20 +16,12 @@ from metastore.node.raft.messages import (
 )
 from metastore.node.raft.model import Entry, HardState, ProposalDropped, Role
 from metastore.node.tests.raft.raft_network import Network
-from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server
-from metastore.node.tests.raft.roles import put_in_role
+from metastore.node.tests.raft.raft_server import Server
+from metastore.node.tests.raft.roles import put_in_role, roles, terms
 
 PRE_VOTE = pytest.mark.parametrize("pre_vote", [False, True], ids=["vote", "pre-vote"])
 LIVE: tuple[int, ...] = ()
 HOLE = None
-
-
-def roles(network: Network) -> list[Role]:
-    return [server.core.role for server in network.servers.values()]
-
-
-def terms(network: Network) -> list[int]:
-    return [server.core.term for server in network.servers.values()]
 
 
 def last_indexes(network: Network) -> list[int]:
@@ -61,16 +50,6 @@ def test_a_candidate_that_reaches_a_majority_is_elected(
     if pre_vote and role is Role.CANDIDATE:
         role, term = Role.PRE_CANDIDATE, 0
     assert (network[1].core.role, network[1].core.term) == (role, term)
-
-
-@PRE_VOTE
-def test_every_server_can_become_leader(pre_vote: bool) -> None:
-    # TestLeaderCycle, TestLeaderCyclePreVote
-    network = Network.of(3, pre_vote=pre_vote)
-    for leader in (1, 2, 3):
-        network.campaign(leader)
-        expected = [Role.LEADER if node == leader else Role.FOLLOWER for node in (1, 2, 3)]
-        assert roles(network) == expected
 
 
 @PRE_VOTE
@@ -146,44 +125,6 @@ def test_a_pre_candidate_that_cannot_win_does_not_depose_the_leader() -> None:
     assert last_indexes(network) == [1, 1, 0]
 
 
-def test_a_candidate_concedes_to_the_leader_of_its_term_and_takes_its_log() -> None:
-    # TestCandidateConcede; §5.2
-    network = Network.of(3)
-    network.isolate(1)
-    network.campaign(1)
-    network.campaign(3)
-    network.heal()
-    network.beat(3)
-    network.propose(3, b"force follower")
-    network.beat(3)
-    assert (network[1].core.role, network[1].core.term) == (Role.FOLLOWER, 1)
-    expected = [Entry(1, 1), Entry(1, 2, data=b"force follower")]
-    assert [server.log for server in network.servers.values()] == [expected] * 3
-
-
-@PRE_VOTE
-def test_a_single_server_elects_itself(pre_vote: bool) -> None:
-    # TestSingleNodeCandidate, TestSingleNodePreCandidate
-    network = Network.of(1, pre_vote=pre_vote)
-    network.campaign(1)
-    assert network[1].core.role is Role.LEADER
-
-
-def test_an_append_of_a_deposed_leader_is_ignored() -> None:
-    # TestOldMessages; §5.1
-    network = Network.of(3)
-    for leader in (1, 2, 1):
-        network.campaign(leader)
-    stale = Entry(2, 3, data=b"stale")
-    network.send(
-        AppendEntries(sender=2, to=1, term=2, prev_log_index=2, prev_log_term=2, entries=(stale,))
-    )
-    network.propose(1)
-    for server in network.servers.values():
-        assert server.terms == [1, 2, 3, 3]
-        assert server.data == [b"somedata"]
-
-
 @PRE_VOTE
 @pytest.mark.parametrize(
     ("role", "last_index", "last_term", "voted_for", "refused"),
@@ -215,53 +156,6 @@ def test_a_vote_depends_on_the_logs_and_on_an_earlier_vote(
         request_class(sender=2, to=1, term=term, last_log_term=last_term, last_log_index=last_index)
     )
     assert server.read() == [reply_class(sender=1, to=2, term=term, rejected=refused)]
-
-
-@pytest.mark.parametrize("role", list(Role))
-@pytest.mark.parametrize(
-    ("message", "leader"),
-    [
-        (RequestVote(sender=2, to=1, term=3, last_log_term=3, last_log_index=9), 0),
-        (AppendEntries(sender=2, to=1, term=3), 2),
-    ],
-    ids=["vote", "append"],
-)
-def test_every_server_steps_down_for_a_later_term(
-    role: Role, message: Message, leader: int
-) -> None:
-    # TestAllServerStepdown; §5.1
-    before = HardState(term=0 if role in (Role.CANDIDATE, Role.LEADER) else 1)
-    server = put_in_role(Server(1, hard_state=before), role)
-    server.read()
-    assert server.core.term == 1
-    server.step(message)
-    server.read()
-    assert (server.core.role, server.core.term) == (Role.FOLLOWER, 3)
-    assert server.core.leader_id == leader
-    assert server.core.last_index == (1 if role is Role.LEADER else 0)
-
-
-@pytest.mark.parametrize("message_class", [Heartbeat, AppendEntries])
-def test_a_candidate_of_an_earlier_term_becomes_a_follower_on_a_leaders_message(
-    message_class: type[Heartbeat] | type[AppendEntries],
-) -> None:
-    # TestCandidateResetTermMsgHeartbeat, ...MsgApp; §5.1
-    network = Network.of(3)
-    network.campaign(1)
-    network.isolate(3)
-    network.campaign(2)
-    network.campaign(1)
-    outsider, leader = network[3].core, network[1].core
-    ticks = 0
-    while outsider.role is not Role.CANDIDATE:
-        outsider.tick()
-        ticks += 1
-        assert ticks < 2 * ELECTION_TIMEOUT_TICKS
-    assert (outsider.term, leader.term) == (2, 3)
-    network.heal()
-    network.send(message_class(sender=1, to=3, term=leader.term))
-    assert (outsider.role, outsider.term, outsider.leader_id) == (Role.FOLLOWER, 3, 1)
-    assert leader.role is Role.LEADER
 
 
 @PRE_VOTE

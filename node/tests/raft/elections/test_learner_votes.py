@@ -1,51 +1,9 @@
-"""Votes of learners never count, and learners can always be promoted (scenario E7)."""
+"""Learners stay learners until they are promoted, which is always possible (scenario E7)."""
 
 import pytest
 
-from metastore.node.raft.configuration import Tracker, VoteResult
-from metastore.node.raft.messages import RequestVoteReply
 from metastore.node.raft.model import Transition
-from metastore.node.tests.raft.raft_checks import LOST, Broken
 from metastore.node.tests.raft.raft_network import Network
-
-
-def two_candidates_and_two_learners() -> Network:
-    """The voters are 1 to 3. Node 1 reaches only the learners 4 and 5, which would both grant their
-    votes.
-    """
-    network = Network.bootstrapped(learners=(4, 5), pre_vote=False, check_quorum=False)
-    network.elect(2)
-    network.catch_up()
-    network.partition((1, 4, 5), (2, 3))
-    network[2].core.step(RequestVoteReply(sender=3, to=2, term=2))
-    network[1].core.campaign()
-    for learner in (4, 5):  # as if they had received vote requests
-        reply = RequestVoteReply(sender=learner, to=1, term=network[1].core.term)
-        network[1].core.step(reply)
-    network.kill(2)
-    network.restart(2)
-    network[2].core.campaign()
-    network.pass_ticks(5)
-    return network
-
-
-def test_votes_of_learners_do_not_count() -> None:
-    network = two_candidates_and_two_learners()
-    assert network[2].leads
-    assert not network[1].leads
-
-
-def test_twin_counting_votes_of_learners_elects_two_leaders(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    def tally(tracker: Tracker) -> tuple[int, int, VoteResult]:
-        granted = sum(tracker.votes.values())
-        is_won = 2 * granted > len(tracker.configuration.voters)
-        return granted, 0, VoteResult.WON if is_won else VoteResult.PENDING
-
-    monkeypatch.setattr(Tracker, "tally", tally)
-    with pytest.raises(Broken, match=LOST):
-        two_candidates_and_two_learners()
 
 
 @pytest.mark.parametrize("power", [False, True])
@@ -54,7 +12,7 @@ def test_a_learner_stays_a_learner_after_restarts_and_isolation_until_it_is_prom
 ) -> None:
     network = Network.bootstrapped(learners=(4,))
     network.elect(1)
-    network.try_change(1, "u4", directories={4: 4})  # an update changes only records
+    network.try_change(1, "u4")  # an update changes only records
     network.catch_up()
     for server in network.servers.values():
         server.take_snapshot(trailing=0)

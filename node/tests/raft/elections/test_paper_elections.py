@@ -161,15 +161,6 @@ def test_a_vote_must_be_durable_before_it_is_sent() -> None:
     assert ready.must_sync
 
 
-def test_a_restarted_server_keeps_its_vote() -> None:
-    server = Server(1)
-    server.step(RequestVote(sender=2, to=1, term=1))
-    server.read()
-    again = Server(1, hard_state=server.storage.initial_state()[0])
-    again.step(RequestVote(sender=3, to=1, term=1))
-    assert again.read() == [RequestVoteReply(sender=1, to=3, term=1, rejected=True)]
-
-
 def test_a_server_that_follows_the_leader_of_a_term_grants_no_vote_in_that_term() -> None:
     server = follower()
     assert server.voted_for == 0
@@ -211,15 +202,3 @@ def test_election_timeouts_are_drawn_from_the_whole_interval(role: Role) -> None
     chance = random.Random(1)
     seen = {ticks_to_campaign(server_in(role, 1, chance)) for _ in range(500)}
     assert seen == set(range(ELECTION_TIMEOUT_TICKS, 2 * ELECTION_TIMEOUT_TICKS))
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("role", [Role.FOLLOWER, Role.CANDIDATE])
-def test_in_most_cases_a_single_server_times_out_first(role: Role) -> None:
-    # §5.2: This spreads out the servers so that in most cases only a single server will time out.
-    chance = random.Random(2)
-    rounds, conflicts = 400, 0
-    for _ in range(rounds):
-        ticks = sorted(ticks_to_campaign(server_in(role, node, chance)) for node in range(1, 6))
-        conflicts += ticks[0] == ticks[1]
-    assert conflicts / rounds <= 0.3

@@ -4,20 +4,16 @@ connected to each other (B6).
 An old leader leads all five nodes and has just committed an entry that two other nodes have. Then
 only the links of a graph remain. The tests run every graph that contains a connected quorum, with
 every old leader and every pair of holders. Cases that differ only in the numbering run once.
-METASTORE_LINK_GRAPHS=all runs every numbering. METASTORE_MEMBERSHIP_SEEDS=2000 runs more cuts of
-one direction.
+METASTORE_MEMBERSHIP_SEEDS=2000 runs more cuts of one direction.
 """
 
-import os
 import random
 from collections.abc import Iterable
-from itertools import combinations
 
 import pytest
 
 from metastore.node.raft.messages import AppendEntries, Message
 from metastore.node.tests.raft.link_graphs import (
-    GRAPHS,
     IDS,
     Graph,
     has_connected_quorum,
@@ -28,11 +24,8 @@ from metastore.node.tests.raft.link_graphs import (
 from metastore.node.tests.raft.raft_checks import Broken
 from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS
-from metastore.node.tests.raft.sabotaged.elections import leaders_never_step_down
 from metastore.node.tests.raft.seeds import TIMEOUT_SECONDS, run_seeds
 
-VARIABLE = "METASTORE_LINK_GRAPHS"
-IS_LONG = VARIABLE in os.environ
 ONE_WAY_SEEDS = 100
 
 # The old leader detects the lack of replies at its second check. Then the leases of its last
@@ -40,7 +33,7 @@ ONE_WAY_SEEDS = 100
 TICKS_MAX = 8 * ELECTION_TIMEOUT_TICKS
 QUIET_TICKS = 5 * ELECTION_TIMEOUT_TICKS
 
-pytestmark = pytest.mark.timeout(0 if IS_LONG else TIMEOUT_SECONDS)
+pytestmark = pytest.mark.timeout(TIMEOUT_SECONDS)
 
 
 def decided_by(leader: int, holders: Iterable[int], seed: int = 0) -> Network:
@@ -92,16 +85,6 @@ def test_five_nodes_make_progress_while_three_of_them_are_connected_to_each_othe
     assert count == 208
 
 
-@pytest.mark.skipif(not IS_LONG, reason=f"only with {VARIABLE}")
-def test_five_nodes_make_progress_with_every_numbering_of_the_link_graphs() -> None:
-    graphs = [graph for graph in GRAPHS if has_connected_quorum(graph)]
-    assert len(graphs) == 636
-    for graph in graphs:
-        for leader in IDS:
-            for holders in combinations(sorted(set(IDS) - {leader}), 2):
-                goes_on(cut_down_to(graph, leader, holders))
-
-
 # Only the bridge receives messages from the old leader. The bridge and two other nodes are
 # connected to each other.
 OLD_LEADER, BRIDGE = 1, 2
@@ -112,14 +95,6 @@ def test_a_leader_connected_to_only_one_follower_is_replaced() -> None:
     network = cut_down_to(BRIDGED, OLD_LEADER, (BRIDGE, 3))
     goes_on(network)
     assert network.leader is not network[OLD_LEADER]
-
-
-def test_twin_without_quorum_checks_a_leader_with_one_follower_blocks_the_cluster(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    leaders_never_step_down(monkeypatch)
-    with pytest.raises(Broken, match="something new is decided"):
-        goes_on(cut_down_to(BRIDGED, OLD_LEADER, (BRIDGE, 3)))
 
 
 def test_without_three_connected_nodes_some_partitions_stop_the_cluster() -> None:
@@ -168,16 +143,3 @@ def test_links_that_fail_in_one_direction_do_not_stop_three_connected_nodes() ->
         goes_on(one_way_cuts(seed))
 
     run_seeds(ONE_WAY_SEEDS, run, "fail_in_one_direction", __file__)
-
-
-def test_twin_without_quorum_checks_one_way_link_failures_stop_the_cluster(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    leaders_never_step_down(monkeypatch)
-
-    def run_all() -> None:
-        for seed in range(ONE_WAY_SEEDS):
-            goes_on(one_way_cuts(seed))
-
-    with pytest.raises(Broken, match="something new is decided"):
-        run_all()

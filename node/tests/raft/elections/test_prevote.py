@@ -9,16 +9,9 @@ from metastore.node.raft.messages import Heartbeat, RequestPreVote, RequestPreVo
 from metastore.node.raft.model import HardState, Role
 from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import Server
+from metastore.node.tests.raft.roles import roles, terms
 
 IN_TERM_1 = HardState(term=1)
-
-
-def roles(network: Network) -> list[Role]:
-    return [server.core.role for server in network.servers.values()]
-
-
-def terms(network: Network) -> list[int]:
-    return [server.core.term for server in network.servers.values()]
 
 
 def test_a_server_that_missed_two_terms_takes_part_in_the_next_election() -> None:

@@ -18,10 +18,6 @@ from metastore.node.raft.model import HardState
 from metastore.node.tests.raft.raft_checks import Broken
 from metastore.node.tests.raft.raft_network import AS_A_NODE, Network
 from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server
-from metastore.node.tests.raft.sabotaged.elections import (
-    pre_votes_with_the_voters_term,
-    silence_on_old_pre_votes,
-)
 
 VARIABLE = "METASTORE_PREVOTE_TERMS"
 IS_LONG = VARIABLE in os.environ
@@ -107,26 +103,8 @@ def test_three_nodes_elect_a_leader_with_every_combination_of_terms_and_logs(cou
     assert stuck(groups_of(count)) == []
 
 
-LONG_LOG_EARLY_TERM: Position = (1, (1, 1))
-SHORT_LOG_LATE_TERM: Position = (3, (1,))
 EARLY_TERM: Position = (1, (1,))
 LATE_TERM: Position = (3, (1,))
-
-
-def test_twin_without_replies_to_pre_votes_of_earlier_terms_no_leader_is_elected(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """Case (i): the node in the early term gets no reply and therefore never receives the later
-    term.
-    """
-    pair = (LONG_LOG_EARLY_TERM, SHORT_LOG_LATE_TERM)
-    assert ticks_to_elect(pair)
-    silence_on_old_pre_votes(monkeypatch)
-    with pytest.raises(Broken, match="a leader of"):
-        ticks_to_elect(pair)
-    found = stuck(combinations_with_replacement(positions((1, 2)), 2))
-    assert pair in found or pair[::-1] in found
-    assert len(found) < len(positions((1, 2))) ** 2 / 2  # some groups must still elect a leader
 
 
 RESTARTED = [NOW, NOW | {"never_campaigns": True}]
@@ -137,15 +115,6 @@ def test_a_node_is_elected_with_the_vote_of_a_witness_in_an_earlier_term() -> No
     so receive the later term.
     """
     ticks_to_elect((LATE_TERM, EARLY_TERM), RESTARTED)
-
-
-def test_twin_a_pre_vote_granted_with_the_voters_own_term_is_ignored(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    pre_votes_with_the_voters_term(monkeypatch)
-    with pytest.raises(Broken, match="a leader of"):
-        ticks_to_elect((LATE_TERM, EARLY_TERM), RESTARTED)
-    assert ticks_to_elect((LATE_TERM, LATE_TERM)) == ticks_to_elect((EARLY_TERM, EARLY_TERM))
 
 
 @pytest.mark.long

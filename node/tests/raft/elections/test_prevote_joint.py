@@ -10,8 +10,6 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import combinations
 from typing import NamedTuple
 
-import pytest
-
 from metastore.node.raft.model import (
     ConfigurationChange,
     Entry,
@@ -20,10 +18,8 @@ from metastore.node.raft.model import (
     Transition,
 )
 from metastore.node.tests.raft.change_group import changes
-from metastore.node.tests.raft.raft_checks import Broken
 from metastore.node.tests.raft.raft_network import AS_A_NODE, Network
 from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server, entries_of
-from metastore.node.tests.raft.sabotaged.elections import silence_on_old_pre_votes
 
 TICKS_MAX = 8 * ELECTION_TIMEOUT_TICKS
 SIX = (1, 2, 3, 4, 5, 6)
@@ -111,16 +107,6 @@ def test_six_voters_elect_a_leader_during_a_membership_change_and_complete_it() 
     found = list(cases())
     assert len(found) > 80
     for case in found:
-        elect_and_finish(case)
-
-
-def test_twin_unanswered_pre_votes_prevent_an_election_during_a_membership_change(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    case = Case(*REMOVAL, holders=(1, 2, 3), knowers=(), down=1)
-    elect_and_finish(case)
-    silence_on_old_pre_votes(monkeypatch)
-    with pytest.raises(Broken, match="a leader of"):
         elect_and_finish(case)
 
 

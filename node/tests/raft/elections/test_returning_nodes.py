@@ -11,10 +11,6 @@ from metastore.node.raft.model import Role
 from metastore.node.tests.raft.raft_checks import Broken
 from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS
-from metastore.node.tests.raft.sabotaged.elections import (
-    heartbeats_leave_the_timer,
-    leaders_never_step_down,
-)
 
 AWAY_TICKS = 50 * ELECTION_TIMEOUT_TICKS
 BACK_TICKS = 5 * ELECTION_TIMEOUT_TICKS
@@ -84,17 +80,6 @@ def test_twin_without_pre_vote_a_node_that_returns_from_isolation_raises_the_ter
         comes_back(cut, pre_vote=False)
 
 
-def test_twin_a_node_that_ignored_heartbeats_raises_the_term_when_it_returns(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    # If the node heeds heartbeats, its election timeout never passes. Pre-vote would also prevent
-    # the election, so it is disabled here.
-    comes_back(mute, pre_vote=False)
-    heartbeats_leave_the_timer(monkeypatch, 3)
-    with pytest.raises(Broken, match="disturbed"):
-        comes_back(mute, pre_vote=False)
-
-
 def leader_goes_away(cut: Cut) -> None:
     """Isolates the leader. Raises Broken if it does not step down in time or is not replaced."""
     network = with_leader(3)
@@ -117,12 +102,3 @@ def test_a_leader_without_replies_from_a_quorum_steps_down_and_is_replaced(cut: 
     would follow it without end.
     """
     leader_goes_away(cut)
-
-
-@pytest.mark.parametrize("cut", [isolated, deaf])  # a mute leader learns of its successor
-def test_twin_without_quorum_checks_an_isolated_leader_does_not_step_down(
-    cut: Cut, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    leaders_never_step_down(monkeypatch)
-    with pytest.raises(Broken, match="it steps down"):
-        leader_goes_away(cut)

@@ -9,8 +9,6 @@ import pytest
 from metastore.node.raft.messages import (
     AppendEntriesReply,
     InstallSnapshot,
-    RequestPreVote,
-    RequestVote,
     RequestVoteReply,
     TimeoutNow,
     TransferLeadership,
@@ -84,25 +82,6 @@ def test_a_follower_forwards_a_transfer_request_to_the_leader(settings: dict[str
     assert is_led_by(network, 2)
     network.propose(1)
     transfer(network, 1, asked_at=1)
-    assert is_led_by(network, 1)
-
-
-def test_the_target_of_a_leadership_transfer_campaigns_without_a_pre_vote() -> None:
-    # All nodes that receive the leader's messages would refuse a pre-vote. Otherwise the pre-vote
-    # would cost one round trip.
-    network = elected(pre_vote=True, check_quorum=True)
-    network.delivered.clear()
-    transfer(network, 2)
-    requests = [m for m in network.delivered if isinstance(m, RequestVote | RequestPreVote)]
-    assert [type(request) for request in requests] == [RequestVote, RequestVote]
-    assert all(request.forced for request in requests)
-
-
-def test_an_ordinary_campaign_does_not_bypass_the_lease() -> None:
-    # §4.2.3: only transfers may set the flag. Otherwise the lease would protect nothing.
-    network = elected(check_quorum=True)
-    network.campaign(2)
-    assert network[2].core.role is Role.CANDIDATE
     assert is_led_by(network, 1)
 
 

@@ -2,16 +2,10 @@
 
 import pytest
 
-from metastore.node.raft.messages import AppendEntries, Message, RequestVote, RequestVoteReply
+from metastore.node.raft.messages import AppendEntries, Message, RequestVote
 from metastore.node.raft.model import Role
-from metastore.node.tests.raft.raft_checks import Broken
 from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import Server, grant, refuse
-from metastore.node.tests.raft.sabotaged.elections import (
-    every_answer_is_another_vote,
-    one_grant_for_each_vote,
-    stepping_down_frees_the_vote,
-)
 
 # B1: repeated answers
 
@@ -37,15 +31,6 @@ def test_votes_that_arrive_three_times_are_one_vote(pre_vote: bool) -> None:
     assert network.leader is network[3]
 
 
-@pytest.mark.parametrize("pre_vote", [False, True], ids=["vote", "pre-vote"])
-def test_twin_counting_repeated_votes_elects_two_leaders_in_one_term(
-    pre_vote: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    every_answer_is_another_vote(monkeypatch)
-    with pytest.raises(Broken, match="1 and 3 both lead in term 1"):
-        two_of_five_hear_everything_three_times(pre_vote=pre_vote)
-
-
 def test_a_cluster_keeps_its_leader_when_every_message_arrives_twice() -> None:
     network = Network.as_nodes(3)
     network.copies = 2
@@ -56,32 +41,6 @@ def test_a_cluster_keeps_its_leader_when_every_message_arrives_twice() -> None:
 
 
 # B2: a repeated request
-
-
-def the_first_grant_is_lost() -> Network:
-    """Node 2 votes for 1, but its reply is lost, and 1 repeats the request. Node 3 is down."""
-    network = Network.as_nodes(3, pre_vote=False)
-    network.kill(3)
-    network.filter = lambda message: not isinstance(message, RequestVoteReply)
-    network.campaign(1)
-    asked = [message for message in network.delivered if isinstance(message, RequestVote)]
-    assert network[2].voted_for == 1
-    network.filter = lambda message: True
-    network.send(*asked)
-    return network
-
-
-def test_a_voter_repeats_its_vote_for_the_same_candidate() -> None:
-    network = the_first_grant_is_lost()
-    assert network.leader is network[1]
-    assert network[1].core.term == 1
-
-
-def test_twin_no_leader_is_elected_if_a_voter_does_not_repeat_a_lost_vote(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    one_grant_for_each_vote(monkeypatch)
-    assert the_first_grant_is_lost().leader is None
 
 
 def test_a_restarted_voter_repeats_its_vote_and_refuses_another_candidate() -> None:
@@ -116,10 +75,3 @@ def a_candidate_yields_and_starts_again() -> list[Message]:
 
 def test_a_candidate_that_becomes_a_follower_grants_no_second_vote_in_its_term() -> None:
     assert a_candidate_yields_and_starts_again() == [refuse(RequestVote(sender=2, to=3, term=1))]
-
-
-def test_twin_a_candidate_that_clears_its_vote_on_stepping_down_votes_twice_in_a_term(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    stepping_down_frees_the_vote(monkeypatch)
-    assert a_candidate_yields_and_starts_again() == [grant(RequestVote(sender=2, to=3, term=1))]

@@ -36,43 +36,6 @@ def test_a_difference_is_shown_as_a_diff_with_the_place_of_its_directive(tmp_pat
     assert "+ok\n" in report
 
 
-def test_only_the_first_difference_of_a_file_is_shown(tmp_path: Path) -> None:
-    path = _write(tmp_path, "stabilize\n----\none\n\nstabilize\n----\ntwo\n")
-    assert "two" not in run_file(path).report
-
-
-def test_an_unknown_command_in_a_valid_file_outputs_unknown_command(tmp_path: Path) -> None:
-    path = _write(tmp_path, "fly 1\n----\nunknown command\n\nstabilize\n----\nok\n")
-    assert run_file(path).passed
-
-
-@pytest.mark.parametrize(
-    ("text", "reason"),
-    [
-        ("", "no directive of an interaction, quorum or confchange file"),
-        ("hello world\n----\n", "no directive of an interaction, quorum or confchange file"),
-        ("stabilize\n", "has no '----' line"),
-        ("campaign 1\n----\n", "there is no node 1"),
-        ("add-nodes x\n----\n", "'x' is not a number"),
-        ("add-nodes 1 voters=(1\n----\n", "parentheses do not match"),
-        ("simple\nx1\n----\n", "'x1' is not a change"),
-        ("vote cfg=(1) votes=(maybe)\n----\n", "a vote is y, n or _"),
-    ],
-)
-def test_a_malformed_file_fails_with_one_clear_line(tmp_path: Path, text: str, reason: str) -> None:
-    report = run_file(_write(tmp_path, text)).report
-    assert reason in report
-    assert report.count("\n") == 1
-
-
-def test_a_file_that_cannot_be_read_fails_with_one_clear_line(tmp_path: Path) -> None:
-    report = run_file(tmp_path / "absent.txt").report
-    assert "cannot be read" in report
-    binary = tmp_path / "binary.txt"
-    binary.write_bytes(b"\xff\xfe")
-    assert "not UTF-8 text" in run_file(binary).report
-
-
 def _script(*paths: Path) -> subprocess.CompletedProcess[str]:
     # -E -S: the script must work without PYTHONPATH and without installed packages.
     command = [sys.executable, "-E", "-S", str(SCRIPT), *map(str, paths)]

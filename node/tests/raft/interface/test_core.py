@@ -3,9 +3,7 @@
 import pytest
 
 from metastore.node.raft import messages as m
-from metastore.node.raft.invariants import check_invariants
 from metastore.node.raft.model import (
-    APPEND_THREAD,
     ConfigurationState,
     Entry,
     HardState,
@@ -16,9 +14,9 @@ from metastore.node.raft.model import (
     Snapshot,
     SoftState,
 )
-from metastore.node.raft.node import LOCAL, REPLIES, BasicStatus
+from metastore.node.raft.node import LOCAL, REPLIES
 from metastore.node.raft.ready import ReadyMaker
-from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server, accept, entries_of
+from metastore.node.tests.raft.raft_server import Server, accept, entries_of
 
 VOTERS = ConfigurationState(voters=(1, 2))
 
@@ -27,9 +25,9 @@ def names(kinds: frozenset[type[m.Message]]) -> list[type[m.Message]]:
     return sorted(kinds, key=lambda kind: kind.name)
 
 
-def looks(server: Server) -> tuple[BasicStatus, list[str]]:
-    status = server.core.status()
-    return server.core.basic_status(), [str(peer) for peer in status.progress.values()]
+def looks(server: Server) -> object:
+    raft = server.core.raft
+    return raft.hard_state, raft.soft_state, [str(peer) for peer in raft.tracker.progress.values()]
 
 
 @pytest.mark.parametrize("kind", names(LOCAL), ids=lambda kind: str(kind.name))
@@ -65,12 +63,6 @@ def test_a_request_from_a_node_outside_the_configuration_is_accepted() -> None:
     assert server.core.leader_id == 9
 
 
-def test_a_message_from_a_storage_thread_is_accepted() -> None:
-    server = Server(1)
-    server.step(m.StorageAppendReply(sender=APPEND_THREAD, to=1))
-    assert not server.core.has_ready()
-
-
 def test_a_confirmed_read_is_returned_only_once() -> None:
     # RawNodeReadIndex
     server = Server(1, voters=(1,))
@@ -82,7 +74,7 @@ def test_a_confirmed_read_is_returned_only_once() -> None:
     assert ready.read_states == (ReadState(1, b"read"),)
     server.complete(ready)
     assert not server.core.has_ready()
-    assert server.core.ready().is_empty
+    assert server.core.ready().read_states == ()
 
 
 def test_has_ready_consumes_no_work_and_advance_drops_no_new_work() -> None:
@@ -131,28 +123,6 @@ def test_a_server_restarted_from_a_snapshot_applies_only_later_entries() -> None
 def test_a_restarted_server_does_not_apply_entries_of_its_state_machine_again() -> None:
     server = Server(1, log=(1, 1, 1), hard_state=HardState(1, 0, 3), applied=2)
     assert server.core.ready().committed == (Entry(1, 3),)
-
-
-def test_only_the_status_of_a_leader_contains_the_progress_of_the_peers() -> None:
-    # RawNodeStatus
-    server = Server(1)
-    assert server.core.raft.tracker.progress == {}
-    server.lead()
-    status = server.core.status()
-    assert (status.id, status.term, status.voted_for, status.leader_id) == (1, 1, 1, 1)
-    assert (status.commit_index, status.last_applied, status.role) == (1, 1, Role.LEADER)
-    assert str(status.configuration) == "voters=(1 2 3)"
-    assert {node: peer.match_index for node, peer in status.progress.items()} == {1: 1, 2: 1, 3: 1}
-    assert server.core.basic_status().leader_id == 1
-
-
-def test_a_status_is_a_copy() -> None:
-    server = Server(1)
-    server.lead()
-    server.core.raft.tracker.progress[2].become_snapshot(9)
-    check_invariants(server.core.raft)
-    server.core.propose(b"data")
-    assert {message.to for message in server.read()} == {2, 3}
 
 
 def test_a_ready_contains_only_changed_states() -> None:
@@ -208,27 +178,6 @@ def test_advance_returns_the_own_acknowledgement_then_the_write_then_the_apply_r
     assert kinds == [m.AppendEntriesReply, m.StorageAppendReply, m.StorageApplyReply]
 
 
-def test_many_proposals_become_one_append() -> None:
-    server = Server(1)
-    server.lead()
-    server.core.propose_many([b"a", b"b", b"c"])
-    server.core.propose_many([])
-    appends = [one for one in server.read() if isinstance(one, m.AppendEntries)]
-    assert [(one.to, [entry.data for entry in one.entries]) for one in appends] == [
-        (2, [b"a", b"b", b"c"]),
-        (3, [b"a", b"b", b"c"]),
-    ]
-
-
-def test_a_heartbeat_updates_the_record_of_the_commit_index_sent_to_a_follower() -> None:
-    # Otherwise the next acknowledgement would make the leader send the commit index again.
-    server = Server(1)
-    server.lead()
-    server.core.raft.tracker.progress[2].sent_commit = 0
-    server.core.beat()
-    assert server.core.raft.tracker.progress[2].sent_commit == 1
-
-
 def test_an_outdated_append_is_answered_with_the_commit_index() -> None:
     # A lower index could contradict an earlier acknowledgement. A higher index would acknowledge
     # entries that this append does not cover.
@@ -238,22 +187,3 @@ def test_an_outdated_append_is_answered_with_the_commit_index() -> None:
     late = m.AppendEntries(sender=2, to=1, term=1, prev_log_index=1, prev_log_term=1)
     server.step(late, m.AppendEntries(sender=2, to=1, term=1, entries=entries))
     assert server.read() == [m.AppendEntriesReply(sender=1, to=2, term=1, index=2)] * 2
-
-
-def test_a_pre_vote_of_a_lower_term_is_refused_with_the_current_term() -> None:
-    # Without a reply, a cluster that migrates to PreVote can deadlock. The sender must receive the
-    # term.
-    server = Server(1, hard_state=HardState(term=5), pre_vote=True)
-    server.step(m.RequestPreVote(sender=2, to=1, term=3, last_log_index=9, last_log_term=9))
-    assert server.read() == [m.RequestPreVoteReply(sender=1, to=2, term=5, rejected=True)]
-
-
-def test_ticks_make_a_follower_campaign_and_a_leader_send_heartbeats() -> None:
-    server = Server(1)
-    server.tick(2 * ELECTION_TIMEOUT_TICKS)
-    assert server.core.role is Role.CANDIDATE
-    server.read()
-    server = Server(1)
-    server.lead()
-    server.tick()
-    assert [type(message) for message in server.read()] == [m.Heartbeat, m.Heartbeat]

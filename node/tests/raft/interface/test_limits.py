@@ -45,7 +45,7 @@ def test_proposals_beyond_the_limit_of_uncommitted_data_are_dropped() -> None:
 
     # If there is no uncommitted data, even a proposal above the limit is accepted. Otherwise, it
     # could never be accepted.
-    server.core.propose_many([ENTRY] * 2 * COUNT_MAX)
+    server.core.propose(ENTRY * 2 * COUNT_MAX)
     with pytest.raises(ProposalDropped):
         server.core.propose(ENTRY)
     server.core.propose(b"")

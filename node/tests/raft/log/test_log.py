@@ -1,4 +1,4 @@
-"""Reading, comparing and compacting the log (PAPER_TESTS C2, C3, C10-C12; paper 5.4.1).
+"""Reading, comparing and compacting the log (paper §5.4.1).
 
 test_log_appending.py tests new entries, and test_log_applying.py tests committed entries.
 """
@@ -10,8 +10,6 @@ from metastore.node.raft.log import RaftLog
 from metastore.node.raft.model import ENTRY_OVERHEAD_BYTES, NO_LIMIT, Entry, RaftFailed, Snapshot
 from metastore.node.raft.storage import Compacted, MemoryStorage, Unavailable
 from metastore.node.tests.raft.log_builder import Log, Terms, entries
-
-# C2
 
 
 @pytest.mark.parametrize(
@@ -62,31 +60,6 @@ def test_find_conflict_by_term_returns_term_zero_outside_the_log(
     assert log.find_conflict_by_term(index, term) == (expected, known)
     assert (known == 0) == (not 10 <= expected <= 15)
 
-
-# C3
-
-
-@pytest.mark.parametrize(
-    ("term", "index", "up_to_date"),
-    [
-        (4, 2, True),
-        (4, 3, True),
-        (4, 4, True),
-        (2, 2, False),
-        (2, 3, False),
-        (2, 4, False),
-        (3, 2, False),
-        (3, 3, True),
-        (3, 4, True),
-    ],
-)
-def test_a_log_is_more_up_to_date_with_a_later_last_term_or_with_more_entries(  # §5.4.1
-    term: int, index: int, up_to_date: bool
-) -> None:
-    assert Log(1, 2, 3).is_up_to_date(term, index) is up_to_date
-
-
-# C10
 
 HALF = 4  # entries in storage, and as many unstable ones
 
@@ -155,32 +128,10 @@ def test_reading_from_beyond_the_end_of_the_log_returns_no_entries() -> None:
     assert two_halves().entries(107) == entries(107, 1, 1)
 
 
-@pytest.mark.parametrize(
-    ("page_entries", "pages"),
-    [(0, [1] * 8), (1, [1] * 8), (2, [2] * 4), (3, [3, 3, 2]), (100, [8])],
-)
-def test_a_scan_visits_every_entry_once_in_pages_within_the_limit(
-    page_entries: int, pages: list[int]
-) -> None:
-    seen: list[tuple[Entry, ...]] = []
-    two_halves().scan(101, 109, page_entries * ENTRY_OVERHEAD_BYTES, seen.append)
-    assert [len(page) for page in seen] == pages
-    assert sum(seen, ()) == entries(101, *(1,) * 8)
-
-
-def test_a_scan_ends_with_the_error_of_its_visitor() -> None:
-    seen = []
-
-    def stop(page: tuple[Entry, ...]) -> None:
-        seen.append(page)
-        raise StopIteration
-
-    with pytest.raises(StopIteration):
-        two_halves().scan(101, 109, 0, stop)
-    assert len(seen) == 1
-
-
-# C11
+@pytest.mark.parametrize("page_entries", [0, 3, 100])
+def test_a_scan_yields_every_entry_once(page_entries: int) -> None:
+    seen = two_halves().scan(101, 109, page_entries * ENTRY_OVERHEAD_BYTES)
+    assert tuple(seen) == entries(101, *(1,) * 8)
 
 
 def test_terms_are_known_from_the_compacted_position_to_the_end() -> None:
@@ -241,9 +192,6 @@ def test_unstable_entries_are_handed_out_once() -> None:
     log.unstable.accept_in_progress()
     assert not log.unstable.has_next
     assert log.unstable.next_entries() == ()
-
-
-# C12
 
 
 def test_compaction_leaves_the_entries_above_it() -> None:

@@ -1,12 +1,10 @@
-"""How the log grows, commits and becomes stable (PAPER_TESTS C1, C4-C6; paper 5.3, 5.4)."""
+"""How the log grows, commits and becomes stable (paper §5.3, 5.4)."""
 
 import pytest
 
 from metastore.node.raft.events import EventKind
 from metastore.node.raft.model import Entry, RaftFailed
 from metastore.node.tests.raft.log_builder import Log, Terms, entries
-
-# C1
 
 
 @pytest.mark.parametrize(
@@ -41,9 +39,6 @@ def test_a_conflict_is_reported_only_if_it_overwrites_an_entry() -> None:
     assert log.events == [(EventKind.CONFLICT_FOUND, fields)]
 
 
-# C4
-
-
 @pytest.mark.parametrize(
     ("first", "terms", "last", "expected", "offset"),
     [
@@ -64,9 +59,6 @@ def test_an_append_replaces_what_it_overlaps_and_makes_it_unstable(
 def test_an_append_over_committed_entries_is_a_broken_invariant() -> None:
     with pytest.raises(RaftFailed):
         Log(1, 2, commit=2).append(entries(2, 3))
-
-
-# C5
 
 
 @pytest.mark.parametrize(
@@ -112,20 +104,11 @@ def test_a_leaders_append_that_conflicts_with_a_committed_entry_is_a_broken_inva
         Log(1, 2, 3, commit=1).maybe_append(0, 0, 3, entries(1, 4))
 
 
-def test_a_late_duplicate_of_an_append_does_not_truncate_the_log() -> None:  # §5.3
-    log = Log(1, 2, 3, commit=1)
-    assert log.maybe_append(1, 1, 1, entries(2, 2)) == 2
-    assert log.terms == (1, 2, 3)
-
-
 def test_a_partly_matching_append_replaces_the_log_from_the_conflict_on() -> None:
     log = Log(stable=(1, 2, 3), commit=1)
     assert log.maybe_append(1, 1, 1, entries(2, 2, 4, 4)) == 4
     assert log.terms == (1, 2, 4, 4)
     assert log.unstable.offset == 3
-
-
-# C6
 
 
 def test_the_commit_index_rises_and_never_falls() -> None:
@@ -155,26 +138,3 @@ def test_only_an_entry_of_the_given_term_is_committed_by_a_quorum(  # §5.4.2
 
 def test_term_zero_never_commits() -> None:
     assert not Log(0, after=(1, 0), commit=1).maybe_commit(2, 0)
-
-
-@pytest.mark.parametrize(
-    ("index", "term", "offset"),
-    [(1, 1, 2), (2, 2, 3), (2, 1, 1), (3, 1, 1)],
-)
-def test_entries_become_stable_only_if_index_and_term_of_the_write_match(
-    index: int, term: int, offset: int
-) -> None:
-    log = Log(1, 2)
-    log.unstable.stable_to(index, term)
-    assert log.unstable.offset == offset
-
-
-@pytest.mark.parametrize("unstable", [(), (2,)])
-@pytest.mark.parametrize("index", [4, 5, 6])
-@pytest.mark.parametrize("term", [1, 2, 3])
-def test_a_write_up_to_a_snapshot_or_of_another_term_makes_no_entry_stable(
-    unstable: Terms, index: int, term: int
-) -> None:
-    log = Log(*unstable, after=(5, 2))
-    log.unstable.stable_to(index, term)
-    assert log.unstable.offset == (7 if unstable and (index, term) == (6, 2) else 6)

@@ -1,4 +1,4 @@
-"""Handing out committed entries and their acknowledgement (PAPER_TESTS C7-C9; SPEC 5.6)."""
+"""Handing out committed entries and their acknowledgement."""
 
 import pytest
 
@@ -26,9 +26,6 @@ def is_paused(log: RaftLog) -> bool:
     log.commit_index = 7
     log.unstable.offset_in_progress = log.unstable.offset
     return not log.has_next_committed(True)
-
-
-# C7
 
 
 @pytest.mark.parametrize(
@@ -76,9 +73,6 @@ def test_nothing_is_handed_out_while_a_snapshot_is_pending() -> None:
     assert log.next_committed(True) == ()
 
 
-# C8
-
-
 @pytest.mark.parametrize(
     ("index", "size", "allow_unstable", "paused"),
     [
@@ -97,9 +91,6 @@ def test_applying_pauses_at_the_byte_limit_and_after_a_cut_batch(
     log = log_through_6(bytes_max=100)
     log.accept_applying(index, size, allow_unstable)
     assert is_paused(log) is paused
-
-
-# C9
 
 
 @pytest.mark.parametrize(
@@ -135,9 +126,6 @@ def test_an_acknowledgement_frees_its_bytes_for_further_entries(
         log.unstable.entries.append(Entry(1, 9))
         log.commit_index = 9
         assert not log.has_next_committed(True)
-
-
-# SPEC 5.6 and the edges
 
 
 def test_a_batch_to_apply_respects_the_size_limit_but_has_at_least_one_entry() -> None:

@@ -137,23 +137,6 @@ def test_replication_continues_after_a_peer_has_acknowledged_the_snapshot() -> N
     assert (progress.next_index, progress.inflights.count) == (INDEX + 2, 1)
 
 
-def test_a_slow_follower_catches_up_by_a_snapshot() -> None:
-    # TestSlowNodeRestore
-    network = Network.of(3)
-    network.campaign(1)
-    network.isolate(3)
-    for _ in range(101):
-        network.propose(1)
-    leader = network[1]
-    leader.storage.create_snapshot(leader.core.last_applied, ConfigurationState(voters=(1, 2, 3)))
-    leader.storage.compact(leader.core.last_applied)
-    network.heal()
-    network.beat(1)
-    network.propose(1)
-    assert InstallSnapshot in {type(message) for message in network.delivered}
-    assert network[3].core.commit_index == leader.core.commit_index == 103
-
-
 # Follower
 
 

@@ -1,4 +1,4 @@
-"""The in-memory log and the size limit (PAPER_TESTS C12, C14, C15, C16)."""
+"""The in-memory log and the size limit."""
 
 import pytest
 
@@ -17,7 +17,6 @@ from metastore.node.raft.storage import (
     MemoryStorage,
     SnapshotOutOfDate,
     Unavailable,
-    check_slice,
     limit_size,
 )
 
@@ -41,7 +40,7 @@ def content(storage: MemoryStorage) -> list[tuple[int, int]]:
     return [(entry.index, entry.term) for entry in storage.entries(low, high, NO_LIMIT)]
 
 
-# C14: reading
+# Reading
 
 
 @pytest.mark.parametrize("index", [3, 4, 5])
@@ -106,7 +105,7 @@ def test_the_initial_state_is_what_was_set() -> None:
     assert storage.initial_state() == (HardState(3, 2, 1), STATE)
 
 
-# C14: appending
+# Appending
 
 
 @pytest.mark.parametrize(
@@ -140,7 +139,7 @@ def test_an_append_of_entries_that_are_not_contiguous_is_a_broken_invariant() ->
         storage_345().append([Entry(5, 6), Entry(5, 8)])
 
 
-# C12, C14: compacting
+# Compacting
 
 
 @pytest.mark.parametrize("index", [2, 3])
@@ -169,7 +168,7 @@ def test_compacting_beyond_the_last_entry_is_a_broken_invariant() -> None:
         storage_345().compact(6)
 
 
-# C14: snapshots
+# Snapshots
 
 
 def test_a_snapshot_replaces_the_whole_log() -> None:
@@ -236,9 +235,6 @@ def test_setting_the_configuration_does_not_change_the_one_in_the_snapshot() -> 
     assert storage.snapshot().configuration == STATE
 
 
-# C15
-
-
 @pytest.mark.parametrize(
     ("limit", "count"),
     [
@@ -262,39 +258,3 @@ def test_limiting_an_empty_list_of_entries_returns_an_empty_list() -> None:
 def test_the_payload_of_empty_entries_is_zero() -> None:
     assert payload_bytes(entries(1, 1, 1)) == 0
     assert payload_bytes([Entry(1, 1, data=b"abc"), Entry(1, 2, data=b"d")]) == 4
-
-
-# C16
-
-
-@pytest.mark.parametrize(
-    ("leader_term", "prev", "batch"),
-    [
-        (0, (0, 0), []),
-        (5, (0, 0), entries(1, 1, 1, 5)),
-        (5, (7, 4), entries(8, 4, 5)),
-        (4, (7, 4), []),
-    ],
-)
-def test_contiguous_entries_with_rising_terms_are_a_valid_slice(
-    leader_term: int, prev: tuple[int, int], batch: list[Entry]
-) -> None:
-    check_slice(leader_term, *prev, batch)
-
-
-@pytest.mark.parametrize(
-    ("leader_term", "prev", "batch"),
-    [
-        (5, (7, 4), entries(9, 4)),  # does not follow
-        (5, (7, 4), [Entry(4, 8), Entry(4, 10)]),  # a hole
-        (5, (7, 4), entries(8, 3)),  # term below the one before
-        (5, (7, 4), entries(8, 5, 4)),  # terms fall
-        (5, (7, 4), entries(8, 6)),  # beyond the leader's term
-        (3, (7, 4), []),  # already the position before is
-    ],
-)
-def test_a_slice_with_a_gap_or_an_impossible_term_is_refused(
-    leader_term: int, prev: tuple[int, int], batch: list[Entry]
-) -> None:
-    with pytest.raises(ValueError, match="entry"):
-        check_slice(leader_term, *prev, batch)

@@ -1,4 +1,4 @@
-"""The unstable end of the log (PAPER_TESTS C11, C13; SPEC 5.5)."""
+"""The unstable end of the log."""
 
 from typing import Any
 
@@ -61,7 +61,7 @@ def test_the_unstable_log_contains_the_terms_of_its_entries_and_of_its_snapshot(
     assert Log(*terms, snapshot=snapshot).unstable.maybe_term(index) == expected
 
 
-# C13: handing out
+# Handing out
 
 
 def test_next_entries_are_those_beyond_the_in_progress_mark() -> None:
@@ -98,7 +98,7 @@ def test_a_snapshot_replacing_one_in_progress_is_handed_out_again() -> None:
     assert log.shape == (10, 10, [])
 
 
-# C13: becoming stable
+# Becoming stable
 
 
 @pytest.mark.parametrize(
@@ -158,7 +158,7 @@ def test_a_snapshot_becomes_stable_by_its_own_index_only() -> None:
     assert not log.unstable.snapshot_in_progress
 
 
-# C13: truncate and append
+# Truncate and append
 
 
 @pytest.mark.parametrize(

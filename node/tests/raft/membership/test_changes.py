@@ -1,4 +1,4 @@
-"""Simple and joint membership changes (SPEC 6.7, 9.2; paper 6). See also test_restoring.py."""
+"""Simple and joint membership changes (paper §6). See also test_restoring.py."""
 
 import pytest
 

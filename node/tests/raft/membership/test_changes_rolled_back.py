@@ -8,20 +8,18 @@ old configuration has to be restored.
 import pytest
 
 from metastore.node.raft.model import EntryType, Transition
-from metastore.node.tests.raft.raft_checks import Broken
 from metastore.node.tests.raft.raft_network import Network
-from metastore.node.tests.raft.raft_server import Server, Stage
-from metastore.node.tests.raft.sabotaged.members import Hasty
+from metastore.node.tests.raft.raft_server import Stage
 
 BEFORE = "voters=(1 2 3) learners=(4)"
 CHANGES = ["v4", "r3", "l3", "l5", "r4", "v4 r3", "v5 l1 r2"]
 
 
-def a_change_is_overwritten(text: str, *, restarts: bool, server: type[Server] = Server) -> Network:
+def a_change_is_overwritten(text: str, *, restarts: bool) -> Network:
     """Node 1 appends a change that no other node receives. Another leader commits a different
     entry. Then the links of 1 are healed.
     """
-    network = Network.bootstrapped(learners=(4,), server=server)
+    network = Network.bootstrapped(learners=(4,))
     network.elect(1)
     network.catch_up()
     network.partition((2, 3, 4))
@@ -52,14 +50,6 @@ def test_an_overwritten_membership_change_has_no_effect_on_the_configuration(
     network.wait(lambda: network.leader is not None, "somebody leads")
     network.catch_up()
     assert {network[node].members for node in (1, 2, 3, 4)} == {BEFORE}
-
-
-@pytest.mark.parametrize("text", CHANGES)
-def test_twin_a_change_applied_before_its_commit_remains_after_its_entry_is_overwritten(
-    text: str,
-) -> None:
-    with pytest.raises(Broken):
-        a_change_is_overwritten(text, restarts=False, server=Hasty)
 
 
 @pytest.mark.parametrize("power", [False, True])
@@ -100,24 +90,3 @@ def test_a_follower_that_was_killed_starts_with_the_configuration_of_its_last_sn
     assert network[2].members == BEFORE
     network.catch_up()
     assert network[2].members == after
-
-
-def test_twin_a_snapshot_with_an_outdated_configuration_is_detected() -> None:
-    """A member loses a change in a restart: its snapshot index includes the change, but its
-    configuration does not.
-    """
-    network = Network.bootstrapped()
-    network.add(4)
-    network.add(5)
-    network.elect(1)
-    network.try_change(1, "v4")
-    network.catch_up()
-    network.kill(2)
-    disk = network[2].disk
-    first = network[2].storage.snapshot().configuration
-    index = network[2].applied_index
-    disk.write(lambda storage: storage.create_snapshot(index, first))
-    network.restart(2)
-    network.try_change(1, "l5")
-    with pytest.raises(Broken, match="another had"):
-        network.catch_up()

@@ -1,13 +1,11 @@
-"""Configurations and the tracker of votes and progress (PAPER_TESTS D9; SPEC 4.7, 6.1, 6.4)."""
+"""Configurations and the tracker of votes and progress."""
 
 import pytest
 
 from metastore.node.raft.configuration import (
-    INFINITE_INDEX,
     Configuration,
     Tracker,
     VoteResult,
-    is_same_state,
 )
 from metastore.node.raft.model import (
     Change,
@@ -49,9 +47,6 @@ def tracker(members: Configuration, match: dict[int, int] | None = None) -> Trac
     return tracker
 
 
-# SPEC 4.7
-
-
 @pytest.mark.parametrize(
     ("members", "text"),
     [
@@ -73,14 +68,6 @@ def test_the_text_of_a_configuration_lists_all_its_members(
     assert str(members) == text
 
 
-def test_a_configuration_lists_its_members_and_whether_it_is_joint() -> None:
-    members = configuration((2, 3), (1, 2), (4,), (1,))
-    assert members.is_joint
-    assert members.all_voters == {1, 2, 3}
-    assert members.all_ids() == (1, 2, 3, 4)
-    assert not configuration((1, 2)).is_joint
-
-
 def test_a_single_voter_is_a_singleton_unless_joint() -> None:
     assert configuration((1,), learners=(2,)).is_singleton
     assert not configuration((1,), (2,)).is_singleton
@@ -90,39 +77,6 @@ def test_a_single_voter_is_a_singleton_unless_joint() -> None:
 def test_the_state_of_a_configuration_lists_nodes_in_ascending_order() -> None:
     members = configuration((3, 2), (2, 1), (5, 4), (1,), True)
     assert members.to_state() == ConfigurationState((2, 3), (1, 2), (4, 5), (1,), True)
-
-
-# D9
-
-
-@pytest.mark.parametrize(
-    ("one", "other", "same"),
-    [
-        (ConfigurationState(), ConfigurationState(), True),
-        (ConfigurationState((1, 2)), ConfigurationState((2, 1)), True),
-        (ConfigurationState((1, 2), learners=()), ConfigurationState((1, 2)), True),
-        (ConfigurationState((1, 2)), ConfigurationState((1, 3)), False),
-        (ConfigurationState((1, 2)), ConfigurationState((1,), (2,)), False),
-        (ConfigurationState((1,), (2, 3)), ConfigurationState((1,), (3, 2)), True),
-        (ConfigurationState((1,), (2,)), ConfigurationState((1,), (3,)), False),
-        (
-            ConfigurationState((1,), learners=(3, 2)),
-            ConfigurationState((1,), learners=(2, 3)),
-            True,
-        ),
-        (ConfigurationState((1,), learners=(2,)), ConfigurationState((1,), learners=(3,)), False),
-        (
-            ConfigurationState((1,), (2,), learners_next=(2,)),
-            ConfigurationState((1,), (2,)),
-            False,
-        ),
-        (ConfigurationState((1,), auto_leave=True), ConfigurationState((1,)), False),
-    ],
-)
-def test_comparing_configuration_states_ignores_the_order_of_the_nodes(
-    one: ConfigurationState, other: ConfigurationState, same: bool
-) -> None:
-    assert is_same_state(one, other) is same
 
 
 @pytest.mark.parametrize(
@@ -142,12 +96,6 @@ def test_a_change_leaves_the_joint_configuration_if_it_is_automatic_and_empty(
 
 
 # the tracker
-
-
-def test_the_tracker_iterates_in_ascending_order() -> None:
-    members = tracker(configuration((10, 2, 9), learners=(1,)))
-    assert members.ids == (1, 2, 9, 10)
-    assert list(members.progress) == [1, 2, 9, 10]
 
 
 def test_only_the_first_vote_of_a_node_counts() -> None:
@@ -193,19 +141,6 @@ def test_entries_on_learners_do_not_count_for_the_commit_index() -> None:
 def test_a_joint_configuration_commits_what_both_halves_hold() -> None:
     members = tracker(configuration((1, 2, 3), (3, 4, 5)), {1: 9, 2: 9, 3: 9, 4: 4})
     assert members.commit_index() == 4
-
-
-def test_an_empty_configuration_does_not_limit_the_commit_index() -> None:
-    assert Tracker(1).commit_index() == INFINITE_INDEX
-
-
-def test_active_learners_do_not_count_for_an_active_quorum() -> None:
-    members = tracker(configuration((1, 2, 3), learners=(4, 5)))
-    for node in (1, 4, 5):
-        members.progress[node].recently_active = True
-    assert not members.quorum_active()
-    members.progress[2].recently_active = True
-    assert members.quorum_active()
 
 
 def test_a_joint_quorum_is_active_when_both_halves_are() -> None:

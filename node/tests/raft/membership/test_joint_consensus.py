@@ -6,6 +6,7 @@ import pytest
 
 from metastore.node.raft.messages import (
     AppendEntries,
+    AppendEntriesReply,
     HeartbeatReply,
     RequestVoteReply,
     StorageApplyReply,
@@ -225,3 +226,26 @@ def test_an_election_in_a_joint_configuration_needs_both_majorities() -> None:
         server.step(RequestVoteReply(sender=node, to=1, term=1))
         roles.append(server.core.role)
     assert roles == [Role.CANDIDATE, Role.CANDIDATE, Role.LEADER]
+
+
+def test_a_new_leader_leaves_a_joint_configuration_after_applying_inherited_entries() -> None:
+    # The inherited entries of a new leader may contain a change. The leader may propose another
+    # change only after it has applied them. Leaving a joint configuration is also a change.
+    joint = ConfigurationState(voters=(1, 2), voters_outgoing=(1, 2, 3), auto_leave=True)
+    server = Server(
+        1,
+        snapshot=Snapshot(5, 1, joint),
+        log=(1, 1),
+        hard_state=HardState(term=1, commit_index=5),
+        max_committed_bytes_per_ready=1,
+    )
+    for append in server.elect():
+        index = server.core.last_index
+        server.step(AppendEntriesReply(sender=append.to, to=1, term=2, index=index))
+    assert (server.core.role, server.core.commit_index) == (Role.LEADER, 8)
+    server.complete(server.core.ready())
+    assert (server.core.last_applied, server.core.last_index) == (6, 8)
+    server.complete(server.core.ready())
+    assert (server.core.last_applied, server.core.last_index) == (7, 9)
+    server.read()
+    assert server.log[-1].type is EntryType.CONFIGURATION

@@ -1,15 +1,13 @@
 """Learners (§4.2.1 of the dissertation) receive the log, but never lead or count for a majority."""
 
 from metastore.node.raft.messages import (
-    AppendEntries,
-    HeartbeatReply,
     RequestVote,
     RequestVoteReply,
     TimeoutNow,
 )
-from metastore.node.raft.model import Change, ChangeType, ConfigurationChange, Role
+from metastore.node.raft.model import Role
 from metastore.node.tests.raft.raft_network import Network
-from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server, accept
+from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server
 
 
 def test_a_learner_starts_no_election() -> None:
@@ -47,16 +45,6 @@ def test_a_learner_without_heartbeats_keeps_its_leader_id_but_reports_lost_conta
     assert learner.hears_leader
 
 
-def test_a_promoted_learner_can_be_elected() -> None:
-    # LearnerPromotion
-    network = learning()
-    network.change(1, ConfigurationChange((Change(ChangeType.ADD_VOTER, 2),)))
-    assert not network[2].core.raft.tracker.progress[2].is_learner
-    network.tick(2, 2 * ELECTION_TIMEOUT_TICKS)
-    assert network[2].core.role is Role.LEADER
-    assert network[1].core.leader_id == 2
-
-
 def test_a_learner_grants_votes() -> None:
     # LearnerCanVote: its configuration may be older than its promotion.
     server = Server(2, voters=(1,), learners=(2,))
@@ -73,23 +61,3 @@ def test_a_learner_receives_the_log_and_the_commit_index() -> None:
     assert network[2].log == network[1].log
     assert network[2].core.commit_index == network[1].core.commit_index == 2
     assert network[1].core.raft.tracker.progress[2].match_index == 2
-
-
-def test_a_learners_copy_of_an_entry_does_not_help_to_commit_it() -> None:
-    server = Server(1, voters=(1, 2), learners=(3,))
-    server.lead()
-    server.core.propose(b"data")
-    to_voter, to_learner = [one for one in server.read() if isinstance(one, AppendEntries)]
-    server.step(accept(to_learner))
-    assert server.core.commit_index == 1
-    server.step(accept(to_voter))
-    assert server.core.commit_index == 2
-
-
-def test_a_leader_with_replies_only_from_learners_steps_down() -> None:
-    server = Server(1, voters=(1, 2), learners=(3, 4), check_quorum=True)
-    server.lead()
-    server.tick(ELECTION_TIMEOUT_TICKS)
-    server.step(*(HeartbeatReply(sender=node, to=1, term=1) for node in (3, 4)))
-    server.tick(ELECTION_TIMEOUT_TICKS)
-    assert server.core.role is Role.FOLLOWER

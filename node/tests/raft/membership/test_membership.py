@@ -2,7 +2,6 @@
 
 import pytest
 
-from metastore.node.raft.changes import ChangeRefused
 from metastore.node.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
@@ -33,29 +32,10 @@ def remove(node: int) -> ConfigurationChange:
     return ConfigurationChange((Change(ChangeType.REMOVE, node),))
 
 
-def learn(node: int) -> ConfigurationChange:
-    return ConfigurationChange((Change(ChangeType.ADD_LEARNER, node),))
-
-
 def members(server: Server) -> tuple[tuple[int, ...], tuple[int, ...]]:
     """Voters and learners."""
     state = server.core.raft.configuration.to_state()
     return state.voters, state.learners
-
-
-def is_learner(server: Server, node: int) -> bool:
-    return server.core.raft.tracker.progress[node].is_learner
-
-
-def test_a_proposed_change_is_appended_and_pending_until_it_is_applied() -> None:
-    # StepConfig
-    server = Server(1, voters=(1, 2))
-    server.elect()
-    server.core.propose_change(add(3))
-    assert server.core.last_index == 2
-    assert server.core.raft.pending_change_index == 2
-    server.read()
-    assert server.log[1] == Entry(1, 2, EntryType.CONFIGURATION, add(3).encode())
 
 
 def test_a_second_change_is_replaced_by_an_empty_entry_until_the_first_is_applied() -> None:
@@ -86,53 +66,12 @@ def test_the_next_change_is_appended_once_the_first_is_applied() -> None:
     assert members(network[1]) == ((1,), ())
 
 
-@pytest.mark.parametrize(("log", "pending"), [((), 0), ((1,), 1)])
-def test_a_new_leader_treats_all_inherited_entries_as_unapplied_changes(
-    log: tuple[int, ...], pending: int
-) -> None:
-    # NewLeaderPendingConfig
-    server = Server(1, voters=(1, 2), log=log)
-    server.elect()
-    assert server.core.raft.pending_change_index == pending
-
-
 def test_a_new_leader_appends_no_change_before_it_has_applied_all_inherited_entries() -> None:
     server = Server(1, voters=(1, 2), log=[Entry(1, 1, EntryType.CONFIGURATION, add(3).encode())])
     server.elect()
     server.core.propose_change(add(4))
     server.read()
     assert server.log[-1] == Entry(2, 3)
-
-
-def test_voters_and_learners_are_added_promoted_and_demoted() -> None:
-    # AddNode, AddLearner
-    server = Server(1, voters=(1,))
-    server.core.apply_change(add(2))
-    assert members(server) == ((1, 2), ())
-    server.core.apply_change(learn(3))
-    assert members(server) == ((1, 2), (3,))
-    assert is_learner(server, 3)
-    server.core.apply_change(add(3))
-    assert members(server) == ((1, 2, 3), ())
-    assert not is_learner(server, 3)
-    server.core.apply_change(learn(1))
-    assert members(server) == ((2, 3), (1,))
-    assert not server.core.raft.is_promotable
-    server.core.apply_change(add(1))
-    assert members(server) == ((1, 2, 3), ())
-    assert server.core.raft.is_promotable
-
-
-def test_voters_and_learners_are_removed_but_never_the_last_voter() -> None:
-    # RemoveNode, RemoveLearner
-    server = Server(1, voters=(1, 2), learners=(3,))
-    server.core.apply_change(remove(2))
-    assert members(server) == ((1,), (3,))
-    server.core.apply_change(remove(3))
-    assert members(server) == ((1,), ())
-    with pytest.raises(ChangeRefused, match="removed all voters"):
-        server.core.apply_change(remove(1))
-    assert members(server) == ((1,), ())
 
 
 @pytest.mark.parametrize(

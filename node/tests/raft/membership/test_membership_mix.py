@@ -2,16 +2,16 @@
 
 import pytest
 
+from metastore.node.raft.model import ConfigurationChange, EntryType
+from metastore.node.raft.ready import Ready
 from metastore.node.tests.raft.membership_mix import Mix
 from metastore.node.tests.raft.raft_checks import LOST, Broken
 from metastore.node.tests.raft.raft_server import Server
-from metastore.node.tests.raft.sabotaged.members import Forgetful, Hasty, Unsynced
 from metastore.node.tests.raft.seeds import TIMEOUT_SECONDS, run_seeds
 
 pytestmark = pytest.mark.timeout(TIMEOUT_SECONDS)
 
 SEEDS = 60
-REVEALING_SEED = 123
 
 
 @pytest.mark.long
@@ -29,11 +29,28 @@ def test_membership_changes_and_random_faults_lose_nothing_and_elect_one_leader_
     assert sum(counts) > 5 * len(counts)  # otherwise the test proves nothing
 
 
+class Hasty(Server):
+    """Applies a configuration when it is written, and keeps it after a truncation."""
+
+    def _write(self, ready: Ready) -> None:
+        for entry in ready.entries:
+            if entry.type is EntryType.CONFIGURATION:
+                self.core.apply_change(ConfigurationChange.decode(entry.data))
+        super()._write(ready)
+
+
+class Unsynced(Server):
+    """Sends its promises before the disk has synced."""
+
+    def _sync(self) -> None:
+        pass
+
+
 @pytest.mark.parametrize(
     ("server", "harm"),
     [(Unsynced, rf"{LOST}|the term of node \d went back"), (Hasty, "another had")],
 )
-def test_twin_a_sabotaged_member_is_found_within_a_few_seeds(
+def test_the_checks_find_a_faulty_driver_within_a_few_seeds(
     server: type[Server], harm: str
 ) -> None:
     def run_all() -> None:
@@ -42,9 +59,3 @@ def test_twin_a_sabotaged_member_is_found_within_a_few_seeds(
 
     with pytest.raises(Broken, match=harm):
         run_all()
-
-
-def test_twin_a_node_that_loses_its_commit_index_wins_with_an_outdated_configuration() -> None:
-    # A random test of complete nodes found this case. test_single_changes.py shows the steps.
-    with pytest.raises(Broken, match="without committed entry"):
-        Mix(REVEALING_SEED, server=Forgetful).run()

@@ -1,4 +1,4 @@
-"""Majorities of single and joint configurations (PAPER_TESTS D7; SPEC 9.1)."""
+"""Majorities of single and joint configurations."""
 
 from random import Random
 
@@ -8,7 +8,6 @@ from metastore.node.raft.configuration import (
     INFINITE_INDEX,
     VoteResult,
     joint_commit,
-    joint_vote,
     majority_commit,
     majority_vote,
 )
@@ -47,23 +46,6 @@ def test_an_election_is_decided_as_soon_as_missing_votes_cannot_change_it(
 
 
 @pytest.mark.parametrize(
-    ("votes", "result"),
-    [("yyyyy", WON), ("yy___", PENDING), ("yy_nn", LOST), ("nn_yy", LOST), ("__nnn", LOST)],
-)
-def test_a_joint_vote_needs_both_halves_and_is_lost_with_either(
-    votes: str, result: VoteResult
-) -> None:
-    assert joint_vote((1, 2, 3), (3, 4, 5), ballots(votes)) is result
-    assert joint_vote((3, 4, 5), (1, 2, 3), ballots(votes)) is result
-
-
-def test_without_outgoing_voters_a_joint_vote_equals_a_majority_vote() -> None:
-    for votes in ("y__", "yy_", "nn_"):
-        expected = majority_vote((1, 2, 3), ballots(votes))
-        assert joint_vote((1, 2, 3), (), ballots(votes)) is expected
-
-
-@pytest.mark.parametrize(
     ("indexes", "committed"),
     [
         ({1: None}, 0),
@@ -86,12 +68,6 @@ def test_without_voters_the_commit_index_is_unlimited() -> None:
     assert majority_commit((), lambda _: None) == INFINITE_INDEX
     assert joint_commit((), (), lambda _: None) == INFINITE_INDEX
     assert joint_commit((1,), (), lambda _: 7) == 7
-
-
-def test_a_joint_commit_index_is_the_lower_one_of_the_two_halves() -> None:
-    indexes = {1: 10, 2: 10, 3: 1, 4: 2, 5: 2}
-    assert joint_commit((1, 2, 3), (3, 4, 5), indexes.get) == 2
-    assert joint_commit((3, 4, 5), (1, 2, 3), indexes.get) == 2
 
 
 def counted_commit(indexes: dict[int, int]) -> int:

@@ -2,11 +2,6 @@
 nodes have the change (§4.2.2).
 """
 
-import pytest
-
-from metastore.node.raft.model import ConfigurationChange, EntryType
-from metastore.node.raft.state import RaftState
-from metastore.node.tests.raft.raft_checks import Broken
 from metastore.node.tests.raft.raft_network import Network
 
 
@@ -38,23 +33,6 @@ def test_a_node_with_its_own_uncommitted_removal_in_the_log_can_be_elected() -> 
     network.catch_up()
     assert network[3].values == ["not known to 3"]
     assert network[3].members == "voters=(2 3)"
-
-
-def test_twin_no_leader_is_elected_if_an_uncommitted_removal_prevents_a_campaign(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    promotable = RaftState.is_promotable
-
-    def stands_in_its_newest_configuration(raft: RaftState) -> bool:
-        log = raft.log
-        tail = log.slice(log.commit_index + 1, log.last_index + 1)
-        changes = [ConfigurationChange.decode(e.data) for e in tail if e.type != EntryType.NORMAL]
-        gone = {change.node_id for each in changes for change in each.changes}
-        return raft.id not in gone and promotable.__get__(raft)
-
-    monkeypatch.setattr(RaftState, "is_promotable", property(stands_in_its_newest_configuration))
-    with pytest.raises(Broken, match="somebody leads"):
-        the_leader_alone_has_its_removal()
 
 
 def test_the_last_voter_is_never_removed() -> None:

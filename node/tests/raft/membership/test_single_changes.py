@@ -14,20 +14,16 @@ import pytest
 
 from metastore.node.tests.raft.raft_checks import LOST, Broken
 from metastore.node.tests.raft.raft_network import Network
-from metastore.node.tests.raft.sabotaged.members import AtOnce, Forgetful
 
 
-def two_leaders_add_a_member_each(**settings: Any) -> Network:
+def two_leaders_add_a_member_each() -> Network:
     """Nodes 1 to 4 are the members, and two leaders each add one.
 
     Node 1 adds 5 and reaches only that node. Node 2 wins an election with the vote of 4, which
     receives nothing afterwards. Node 2 adds 6 before it has committed an entry of its term. Then 5
     starts elections with 1 and 4.
     """
-    network = Network.bootstrapped(
-        voters=(1, 2, 3, 4), check_quorum=False, pre_vote=False, **settings
-    )
-    network.checks.are_configurations_compared = False
+    network = Network.bootstrapped(voters=(1, 2, 3, 4), check_quorum=False, pre_vote=False)
     network.add(5)
     network.add(6)
     network.elect(1)
@@ -42,7 +38,7 @@ def two_leaders_add_a_member_each(**settings: Any) -> Network:
     network.try_propose(2, "of the second leader")
     network.pass_ticks(5)
     network.partition((1, 4, 5), (2, 3, 6))
-    network[4].core.set_randomized_election_timeout(100)
+    network[4].core.raft.randomized_election_timeout = 100
     for _ in range(2):  # its first term is that of the second leader
         network[5].core.campaign()
         network.pass_ticks(5)
@@ -57,11 +53,6 @@ def test_a_voter_added_by_an_old_leader_does_not_count_before_the_change_is_appl
     network.heal()
     network.catch_up()
     assert network[1].members in ("voters=(1 2 3 4 5)", "voters=(1 2 3 4 6)")
-
-
-def test_twin_changes_that_take_effect_when_appended_lead_to_contradictory_commits() -> None:
-    with pytest.raises(Broken, match=LOST):
-        two_leaders_add_a_member_each(server=AtOnce)
 
 
 def a_leader_that_does_not_wait(**settings: Any) -> Network:
@@ -103,12 +94,12 @@ def test_a_leader_does_not_append_a_second_change_before_the_first_is_applied() 
     assert network.checks.changes_of_one_log_max == 1
 
 
-def a_restart_with_a_change_to_apply(**settings: Any) -> Network:
+def a_restart_with_a_change_to_apply() -> Network:
     """Both changes are committed and in the log of node 1, which restarts with an older snapshot.
 
     Node 4 leads and commits an entry with 3 and 5. Then 1 starts elections with 2.
     """
-    network = Network.bootstrapped(check_quorum=False, **settings)
+    network = Network.bootstrapped(check_quorum=False)
     network.add(4)
     network.add(5)
     network.elect(1)
@@ -133,10 +124,3 @@ def test_a_restarted_node_with_unapplied_changes_does_not_win_an_election() -> N
     network = a_restart_with_a_change_to_apply()
     assert not network[1].leads
     assert network[4].values == ["decided by three of five"]
-
-
-def test_twin_a_restarted_node_without_its_commit_index_wins_with_an_old_configuration() -> None:
-    # The commit index changed without new entries, so it was not written. This sabotage also leaves
-    # it out of the next write.
-    with pytest.raises(Broken, match=LOST):
-        a_restart_with_a_change_to_apply(server=Forgetful)

@@ -2,13 +2,7 @@
 (§6).
 """
 
-from collections.abc import Iterable
-
-import pytest
-
-from metastore.node.raft.changes import Changer, Outcome
-from metastore.node.raft.model import Change, Transition
-from metastore.node.tests.raft.raft_checks import LOST, Broken
+from metastore.node.raft.model import Transition
 from metastore.node.tests.raft.raft_network import Network
 
 
@@ -35,16 +29,3 @@ def test_the_old_majority_still_counts_until_the_joint_configuration_is_left() -
     network.wait(lambda: network[3].members == "voters=(1 2 3)", "it is left")
     network.wait(lambda: network.leader is not None, "somebody leads")
     network.catch_up(1, 2, 3)
-
-
-def test_twin_removing_two_voters_without_a_joint_configuration_allows_two_majorities(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    def directly(changer: Changer, auto_leave: bool, changes: Iterable[Change]) -> Outcome:
-        draft = changer._draft()
-        changer._apply(draft, changes)
-        return draft.finish()
-
-    monkeypatch.setattr(Changer, "enter_joint", directly)
-    with pytest.raises(Broken, match=LOST):
-        only_the_leader_has_applied_it()

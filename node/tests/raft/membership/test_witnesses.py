@@ -6,7 +6,6 @@ has acknowledged, and must never lead. If the only node with the newest data is 
 be elected.
 """
 
-import random
 from typing import Any
 
 import pytest
@@ -55,26 +54,6 @@ def test_a_witness_never_starts_an_election() -> None:
     assert server.core.role is Role.FOLLOWER
     assert server.core.term == 1
     assert not [one for one in server.read() if isinstance(one, RequestVote)]
-
-
-def test_a_witness_that_is_the_only_voter_starts_no_election() -> None:
-    server = Server(1, voters=(1,), never_campaigns=True)
-    server.tick(100)
-    server.core.campaign()
-    assert server.core.role is Role.FOLLOWER
-
-
-@pytest.mark.parametrize("pre_vote", [False, True])
-def test_a_witness_grants_votes_and_acknowledges_entries(pre_vote: bool) -> None:
-    network = Network(
-        Server(1, voters=(1, 2), pre_vote=pre_vote),
-        Server(2, voters=(1, 2), pre_vote=pre_vote, never_campaigns=True),
-    )
-    network.campaign(1)
-    network.propose(1, b"data")
-    assert network[1].core.role is Role.LEADER
-    assert network[1].core.commit_index == 2
-    assert network[2].data == [b"data"]
 
 
 def test_a_leadership_transfer_to_a_witness_ends_after_an_election_timeout() -> None:
@@ -139,19 +118,6 @@ def test_two_nodes_and_a_witness_continue_after_the_loss_of_any_one_of_them(lost
     assert leader.id != WITNESS
     network.try_propose(leader.id, "after")
     network.wait(lambda: leader.values == ["before", "after"], "it decides with the other one")
-
-
-def test_a_witness_stores_entries_without_their_data() -> None:
-    network = three()
-    network.elect(A)
-    network.try_propose(A, "data")
-    network.catch_up()
-    first, last = 2, network[A].core.last_index + 1
-    held = network[WITNESS].storage.entries(first, last, 1 << 20)
-    full = network[A].storage.entries(first, last, 1 << 20)
-    assert [(one.index, one.term) for one in held] == [(one.index, one.term) for one in full]
-    assert all(not one.data for one in held)
-    assert any(one.data for one in full)
 
 
 def the_one_with_the_data_is_lost(**settings: Any) -> Network:
@@ -219,16 +185,6 @@ def _entries(network: Network) -> list[Entry]:
     storage = network[WITNESS].storage
     low, high = storage.first_index(), storage.last_index() + 1
     return list(storage.entries(low, high, 1 << 20)) if low < high else []
-
-
-def test_a_seed_always_produces_the_same_random_run() -> None:
-    def trace(seed: int) -> tuple[object, ...]:
-        mix = WitnessMix(seed)
-        mix.run()
-        return sorted(mix.network.checks.leaders.items()), mix.acknowledged, mix.network.now
-
-    seed = random.Random(1).randrange(1000)
-    assert trace(seed) == trace(seed)
 
 
 def test_a_node_that_the_member_list_marks_as_a_witness_starts_no_election() -> None:

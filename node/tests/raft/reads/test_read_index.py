@@ -280,3 +280,18 @@ def test_a_deposed_leader_drops_its_unconfirmed_reads() -> None:
 def test_lease_reads_cannot_be_configured_without_check_quorum() -> None:
     with pytest.raises(ValueError, match="lease-based reads need check_quorum"):
         Server(1, read_only=ReadOnly.LEASE, check_quorum=False)
+
+
+def test_a_read_forwarded_during_a_leadership_transfer_is_not_stale() -> None:
+    network = Network.of(3, check_quorum=True, pre_vote=True)
+    network.campaign(1)
+    network.propose(1)
+    network[1].core.transfer_leadership(2)
+    network[3].core.read_index(b"read")
+    network.settle()
+    assert network[2].core.role is Role.LEADER
+    network.propose(2)
+    network[3].core.read_index(b"again")
+    network.settle()
+    assert all(read.read_index >= 2 for read in network[3].read_states)
+    assert network[3].read_states[-1] == ReadState(4, b"again")

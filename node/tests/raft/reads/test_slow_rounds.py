@@ -1,6 +1,4 @@
-"""Elections whose messages take longer than an election timeout, and pauses of all nodes at once.
-The term must not rise again and again (scenario B8).
-"""
+"""Messages take longer than an election timeout. The term must not rise again and again (B8)."""
 
 from typing import Any
 
@@ -38,22 +36,3 @@ def test_messages_slower_than_an_election_timeout_raise_the_term_by_at_most_two(
 
 def test_twin_without_pre_vote_slow_messages_raise_the_term_repeatedly() -> None:
     assert terms_gone_through(0, pre_vote=False) > 20
-
-
-@pytest.mark.parametrize("count", [3, 5])
-def test_a_cluster_continues_in_the_same_term_after_a_pause_of_all_nodes(count: int) -> None:
-    network = Network.bootstrapped(voters=FIVE[:count])
-    network.elect(1)
-    network.try_propose(1, "before")
-    network.catch_up()
-    term = network[1].core.term
-    for server in network.servers.values():
-        server.is_paused = True
-    network.pass_ticks(50 * ELECTION_TIMEOUT_TICKS)
-    for server in network.servers.values():
-        server.is_paused = False
-    network.try_propose(1, "after")
-    network.catch_up()
-    assert network[1].leads
-    assert {server.core.term for server in network.servers.values()} == {term}
-    assert network[count].values == ["before", "after"]

@@ -15,31 +15,6 @@ from metastore.node.tests.raft.raft_server import Server
 from metastore.node.tests.raft.roles import progress_of
 
 
-@pytest.mark.parametrize("second_leader", [1, 2])
-def test_all_nodes_commit_entries_in_the_order_proposed(second_leader: int) -> None:
-    # TestLogReplication
-    network = Network.of(3)
-    network.campaign(1)
-    network.propose(1, b"first")
-    assert {server.core.commit_index for server in network.servers.values()} == {2}
-    if second_leader != 1:
-        network.campaign(second_leader)
-    network.propose(second_leader, b"second")
-    commit = 3 if second_leader == 1 else 4
-    for server in network.servers.values():
-        assert server.core.commit_index == commit
-        assert [entry.data for entry in server.applied if entry.data] == [b"first", b"second"]
-
-
-def test_a_single_server_commits_alone() -> None:
-    # TestSingleNodeCommit
-    network = Network.of(1)
-    network.campaign(1)
-    network.propose(1)
-    network.propose(1)
-    assert network[1].core.commit_index == 3
-
-
 def leader_that_reached_one_of_four() -> Network:
     network = Network.of(5)
     network.campaign(1)

@@ -2,11 +2,7 @@
 counting replicas. Entry 2 is the first entry of each leader.
 """
 
-import pytest
-
-from metastore.node.tests.raft.raft_checks import LOST, Broken
 from metastore.node.tests.raft.raft_network import Network
-from metastore.node.tests.raft.sabotaged.log import old_terms_commit_by_counting
 
 
 def stand_until_elected(network: Network, node_id: int) -> None:
@@ -75,14 +71,6 @@ def test_an_entry_of_an_earlier_term_on_a_majority_may_be_overwritten() -> None:
     network.catch_up()
     logs = {str(server.core.raft.log.slice(2, 4)) for server in network.servers.values()}
     assert len(logs) == 1
-
-
-def test_twin_committing_entries_of_earlier_terms_by_counting_loses_a_committed_entry(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    old_terms_commit_by_counting(monkeypatch)
-    with pytest.raises(Broken, match=LOST):
-        five_leads_again()
 
 
 def test_a_node_without_a_committed_entry_of_the_last_leaders_term_is_not_elected() -> None:

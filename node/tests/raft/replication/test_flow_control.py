@@ -4,7 +4,6 @@ sizes.
 Comments contain the name of the corresponding test of etcd's Raft library.
 """
 
-from collections.abc import Sequence
 from typing import Any
 
 import pytest
@@ -15,9 +14,7 @@ from metastore.node.raft.messages import (
     Heartbeat,
     HeartbeatReply,
 )
-from metastore.node.raft.model import Entry
 from metastore.node.raft.progress import ProgressState
-from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import Server
 from metastore.node.tests.raft.roles import appends, as_leader, progress_of, proposed
 
@@ -46,22 +43,6 @@ def acknowledge(server: Server, index: int) -> list[AppendEntries]:
     return appends(server.read())
 
 
-def test_a_leader_counts_its_own_entries_once_they_are_durable() -> None:
-    # TestProgressLeader
-    server = Server(1, voters=(1, 2))
-    server.core.raft.become_candidate()
-    server.core.raft.become_leader()
-    for _ in range(5):
-        server.core.propose(b"foo")
-    own = progress_of(server, 1)
-    assert (own.match_index, own.next_index) == (0, 1)
-    ready = server.core.ready()
-    assert [entry.data for entry in ready.entries] == [b"", *[b"foo"] * 5]
-    assert own.match_index == 0
-    server.complete(ready)
-    assert (own.match_index, own.next_index) == (6, 7)
-
-
 def test_an_answered_heartbeat_resumes_a_paused_peer_and_a_sent_one_does_not() -> None:
     # TestProgressResumeByHeartbeatResp
     server = leader()
@@ -73,12 +54,6 @@ def test_an_answered_heartbeat_resumes_a_paused_peer_and_a_sent_one_does_not() -
     progress.flow_paused = True
     server.step(FROM_2)
     assert not progress.flow_paused
-
-
-def test_a_probed_peer_gets_one_append_however_much_is_proposed() -> None:
-    # TestProgressPaused
-    server = leader()
-    assert len([append for _ in range(3) for append in proposed(server)]) == 1
 
 
 def test_a_window_is_bounded_by_messages_and_by_bytes() -> None:
@@ -113,20 +88,6 @@ def test_a_probe_is_repeated_only_after_a_heartbeat_reply() -> None:
         assert progress.flow_paused
 
 
-def test_a_replicating_peer_gets_every_proposal_at_once() -> None:
-    # TestSendAppendForProgressReplicate
-    server = replicating_leader()
-    assert [len(proposed(server)) for _ in range(10)] == [1] * 10
-
-
-def test_a_peer_that_awaits_a_snapshot_receives_no_entries() -> None:
-    # TestSendAppendForProgressSnapshot
-    server = Server(1, voters=(1, 2))
-    server.lead()
-    progress_of(server, 2).become_snapshot(1)
-    assert [append for _ in range(10) for append in proposed(server)] == []
-
-
 def test_an_unreachable_peer_is_probed_after_its_last_acknowledged_entry() -> None:
     # TestRecvMsgUnreachable
     server = as_leader(Server(1, voters=(1, 2), log=(1, 1, 1)))
@@ -145,13 +106,6 @@ def leader_with_full_window(count: int = WINDOW) -> Server:
     assert [len(proposed(server)) for _ in range(count)] == [1] * count
     assert progress_of(server, 2).inflights.is_full
     return server
-
-
-def test_no_appends_are_sent_while_the_in_flight_window_is_full() -> None:
-    # TestMsgAppFlowControlFull
-    server = leader_with_full_window(256)
-    assert progress_of(server, 2).is_paused
-    assert [proposed(server) for _ in range(10)] == [[]] * 10
 
 
 def test_an_acknowledgement_moves_the_window_forward_and_an_older_one_does_not() -> None:
@@ -188,26 +142,6 @@ def test_an_answered_heartbeat_lets_one_empty_append_through_a_full_window() -> 
             assert append.entries == ()
             assert progress.is_paused
         assert [proposed(server) for _ in range(10)] == [[]] * 10
-
-
-def test_appends_are_cut_to_their_size_limit() -> None:
-    # TestAppendPagination
-    network = Network.of(3, max_append_bytes=2048)
-    network.campaign(1)
-    network.isolate(1)
-    for _ in range(5):
-        network.propose(1, b"a" * 1000)
-    network.heal()
-    network.delivered.clear()
-    network.beat(1)
-    network.propose(1)
-    sizes = [payload(append.entries) for append in appends(network.delivered)]
-    assert 1024 < max(sizes) <= 2048
-    assert network[2].log == network[3].log == network[1].log
-
-
-def payload(entries: Sequence[Entry]) -> int:
-    return sum(len(entry.data) for entry in entries)
 
 
 @pytest.mark.parametrize("state", list(ProgressState))

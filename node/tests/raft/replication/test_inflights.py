@@ -1,11 +1,9 @@
-"""The window of appends in flight (PAPER_TESTS D6)."""
+"""The window of appends in flight."""
 
 import pytest
 
 from metastore.node.raft.model import RaftFailed
 from metastore.node.raft.progress import Inflights
-
-# D6
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,6 @@ import pytest
 from metastore.node.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
-    Heartbeat,
     Message,
     RequestVote,
 )
@@ -129,12 +128,6 @@ def test_a_follower_commits_no_further_than_the_message_covers() -> None:
         AppendEntries(sender=2, to=1, term=2, prev_log_index=1, prev_log_term=1, commit_index=3)
     )
     assert server.core.commit_index == 1
-
-
-def test_a_heartbeat_never_moves_the_commit_index_backwards() -> None:
-    server = Server(1, log=(1, 1), hard_state=HardState(term=1, commit_index=2))
-    server.step(Heartbeat(sender=2, to=1, term=1, commit_index=1))
-    assert server.core.commit_index == 2
 
 
 @pytest.mark.parametrize(

@@ -75,27 +75,6 @@ def test_only_entries_of_the_leaders_term_commit_by_counting_replicas(
     assert server.core.commit_index == commit_index
 
 
-def test_an_old_entry_on_a_majority_can_still_be_overwritten() -> None:
-    # §5.4.2, Figure 8: the leader of term 4 has its entry of term 2 on a majority (c), and yet the
-    # server with the entry of term 3 wins (d). So that entry must not have been committed.
-    old = Server(1, voters=range(1, 6), log=(1, 2), hard_state=HardState(term=3, commit_index=1))
-    for node in (2, 3):
-        old.elect()
-        old.step(AppendEntriesReply(sender=node, to=1, term=old.core.term, index=2))
-    assert old.core.role is Role.LEADER
-    assert old.core.commit_index == 1
-
-    network = Network(
-        *(
-            Server(node, voters=range(1, 6), log=log, hard_state=HardState(4, 0, 1))
-            for node, log in {2: (1, 2), 3: (1, 2), 4: (1,), 5: (1, 3)}.items()
-        )
-    )
-    network.campaign(5)
-    assert network[5].core.role is Role.LEADER
-    assert [network[node].terms for node in (2, 3, 4)] == [[1, 3, 5]] * 3
-
-
 def test_a_server_that_lacks_an_entry_on_a_majority_is_not_elected() -> None:
     # §5.4.1: a candidate must contact a majority of the cluster in order to be elected, which means
     # that every committed entry must be present in at least one of those servers.

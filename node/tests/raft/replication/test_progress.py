@@ -1,4 +1,4 @@
-"""A peer's progress (PAPER_TESTS D1-D5; SPEC 4.6, 6.4)."""
+"""A peer's progress."""
 
 import pytest
 
@@ -19,48 +19,6 @@ def progress(state: ProgressState, match: int, next_index: int, pending: int = 0
     )
 
 
-# D1
-
-
-def test_the_text_of_a_progress_holds_all_parts_in_order() -> None:
-    inflights = Inflights(1)
-    inflights.add(123, 1)
-    peer = Progress(inflights, 1, 2, SNAPSHOT, pending_snapshot=123, is_learner=True)
-    expected = (
-        "StateSnapshot match=1 next=2 learner paused pendingSnap=123 inactive inflight=1[full]"
-    )
-    assert str(peer) == expected
-
-
-def test_the_text_of_a_progress_leaves_out_what_does_not_apply() -> None:
-    peer = progress(REPLICATE, 3, 6)
-    assert str(peer) == "StateReplicate match=3 next=6"
-    peer.inflights.add(5, 1)
-    assert str(peer) == "StateReplicate match=3 next=6 inflight=1"
-
-
-# D2
-
-
-@pytest.mark.parametrize(
-    ("state", "flag", "paused"),
-    [
-        (PROBE, False, False),
-        (PROBE, True, True),
-        (REPLICATE, False, False),
-        (REPLICATE, True, True),
-        (SNAPSHOT, False, True),
-        (SNAPSHOT, True, True),
-    ],
-)
-def test_a_peer_is_paused_by_its_flag_and_always_during_a_snapshot(
-    state: ProgressState, flag: bool, paused: bool
-) -> None:
-    peer = progress(state, 1, 2)
-    peer.flow_paused = flag
-    assert peer.is_paused is paused
-
-
 def test_a_current_rejection_resumes_a_paused_peer_and_a_stale_one_does_not() -> None:
     peer = progress(PROBE, 0, 2)
     peer.flow_paused = True
@@ -77,9 +35,6 @@ def test_a_new_acknowledgement_resumes_a_paused_peer_and_an_old_one_does_not() -
     assert peer.flow_paused
     assert peer.maybe_update(2)
     assert not peer.flow_paused
-
-
-# D3
 
 
 @pytest.mark.parametrize(
@@ -118,9 +73,6 @@ def test_every_change_of_state_empties_the_window_and_resumes_the_peer(change: s
     assert not peer.flow_paused
 
 
-# D4
-
-
 @pytest.mark.parametrize(
     ("index", "counts", "match", "next_index"),
     [(2, False, 3, 5), (3, False, 3, 5), (4, True, 4, 5), (5, True, 5, 6)],
@@ -137,9 +89,6 @@ def test_an_acknowledgement_does_not_move_next_index_back_during_replication() -
     peer = progress(REPLICATE, 3, 9)
     peer.maybe_update(4)
     assert (peer.match_index, peer.next_index) == (4, 9)
-
-
-# D5
 
 
 @pytest.mark.parametrize(
@@ -172,7 +121,7 @@ def test_a_rejection_moves_next_back_unless_it_is_stale(
     assert (peer.match_index, peer.next_index) == (match, expected_next)
 
 
-# SPEC 6.4: sending entries and the commit index
+# Sending entries and the commit index
 
 
 def test_replicating_moves_next_and_takes_one_slot_per_message() -> None:

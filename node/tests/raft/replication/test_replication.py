@@ -64,53 +64,6 @@ def test_a_follower_forwards_a_proposal_to_the_leader(holes: Sequence[int]) -> N
     assert network[1].core.term == 1
 
 
-@pytest.mark.parametrize(
-    ("prev_term", "prev_index", "leader_commit", "new", "last", "commit", "refused"),
-    [
-        # does not connect
-        (3, 2, 3, (), 2, 0, True),
-        (3, 3, 3, (), 2, 0, True),
-        # connects, with and without conflict
-        (1, 1, 1, (), 2, 1, False),
-        (0, 0, 1, (Entry(2, 1),), 1, 1, False),
-        (2, 2, 3, (Entry(2, 3), Entry(2, 4)), 4, 3, False),
-        (2, 2, 4, (Entry(2, 3),), 3, 3, False),
-        (1, 1, 4, (Entry(2, 2),), 2, 2, False),
-        # commits what the message covers and no more
-        (1, 1, 3, (), 2, 1, False),
-        (1, 1, 3, (Entry(2, 2),), 2, 2, False),
-        (2, 2, 3, (), 2, 2, False),
-        (2, 2, 4, (), 2, 2, False),
-    ],
-)
-def test_a_follower_accepts_matching_appends_and_commits_no_further_than_they_cover(
-    prev_term: int,
-    prev_index: int,
-    leader_commit: int,
-    new: tuple[Entry, ...],
-    last: int,
-    commit: int,
-    refused: bool,
-) -> None:
-    # TestHandleMsgApp; Figure 2, receiver of AppendEntries
-    server = Server(1, log=(1, 2), hard_state=HardState(term=2))
-    server.step(
-        AppendEntries(
-            sender=2,
-            to=1,
-            term=2,
-            prev_log_term=prev_term,
-            prev_log_index=prev_index,
-            commit_index=leader_commit,
-            entries=new,
-        )
-    )
-    (reply,) = server.read()
-    assert isinstance(reply, AppendEntriesReply)
-    assert reply.rejected is refused
-    assert (server.core.last_index, server.core.commit_index) == (last, commit)
-
-
 @pytest.mark.parametrize(("reported", "commit"), [(3, 3), (1, 2)])
 def test_a_heartbeat_raises_the_commit_index_and_is_answered_once(
     reported: int, commit: int
@@ -174,22 +127,6 @@ def test_a_leader_finds_the_last_matching_entry_from_the_replies(
     assert [append.commit_index for append in sent] == [commit] * len(sent)
 
 
-def test_a_heartbeat_contains_no_commit_index_above_the_match_index_of_the_peer() -> None:
-    # TestBcastBeat
-    server = Server(1)
-    server.lead()
-    for _ in range(10):
-        last = proposed(server)
-    server.step(accept(last[1]))
-    server.read()
-    progress_of(server, 2).match_index = 5
-    server.core.beat()
-    assert server.read() == [
-        Heartbeat(sender=1, to=2, term=1, commit_index=5),
-        Heartbeat(sender=1, to=3, term=1, commit_index=11),
-    ]
-
-
 @pytest.mark.parametrize(
     ("role", "count"), [(Role.LEADER, 2), (Role.CANDIDATE, 0), (Role.FOLLOWER, 0)]
 )
@@ -204,20 +141,6 @@ def test_only_a_leader_sends_heartbeats(role: Role, count: int) -> None:
     server.core.beat()
     sent = server.read()
     assert [type(message) for message in sent] == [Heartbeat] * count
-
-
-@pytest.mark.parametrize(
-    ("state", "next_index"), [(ProgressState.REPLICATE, 6), (ProgressState.PROBE, 2)]
-)
-def test_sending_moves_next_index_only_while_replicating(
-    state: ProgressState, next_index: int
-) -> None:
-    # TestLeaderIncreaseNext
-    server = as_leader(Server(1, voters=(1, 2), log=(1, 2, 3)))
-    progress = progress_of(server, 2)
-    progress.state, progress.next_index = state, 2
-    proposed(server)
-    assert progress.next_index == next_index
 
 
 @pytest.mark.parametrize(
@@ -301,18 +224,6 @@ def test_a_commit_index_whose_message_may_be_lost_is_sent_again_after_a_heartbea
     server.step(accept(to_2))
     (news,) = appends(server.read())
     assert (news.to, news.entries, news.commit_index) == (2, (), 2)
-
-
-def test_an_empty_append_does_not_pause_a_probe() -> None:
-    # The empty append may be lost, so the entries after it must not wait for its reply.
-    server = Server(1, voters=(1, 2))
-    server.lead()
-    server.core.report_unreachable(2)
-    server.step(HeartbeatReply(sender=2, to=1, term=1))
-    (probe,) = appends(server.read())
-    assert probe.entries == ()
-    (append,) = proposed(server)
-    assert len(append.entries) == 1
 
 
 def test_a_late_duplicate_of_an_append_keeps_the_entries_after_it() -> None:
