@@ -8,21 +8,18 @@ Python, because it can import the packages from the folders of the checkout.
 """
 
 import argparse
-import importlib
 import sys
-import types
 from collections.abc import Sequence
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-sys.path.insert(0, str(ROOT / "integration"))
+sys.path[:0] = [str(ROOT / "integration"), str(ROOT / "src")]
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n\n")[0])
     parser.add_argument("paths", nargs="+", type=Path, metavar="FILE_OR_FOLDER")
     paths = parser.parse_args(arguments).paths
-    make_importable()
     from conformance.runner import find_files, run_file
 
     counts = {True: 0, False: 0}
@@ -37,20 +34,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
             print(outcome.report, end="")
     print(f"{counts[True]} passed, {counts[False]} failed")
     return 1 if counts[False] else 0
-
-
-def make_importable() -> None:
-    """Makes `metastore.node.raft` importable from the checkout of this script, if necessary."""
-    try:
-        importlib.import_module("metastore.node.raft.model")
-        return
-    except ModuleNotFoundError:
-        pass
-    package = types.ModuleType("metastore")
-    package.__path__ = [str(ROOT)]
-    for name in [name for name in sys.modules if name.split(".")[0] == "metastore"]:
-        del sys.modules[name]
-    sys.modules["metastore"] = package
 
 
 if __name__ == "__main__":
