@@ -18,10 +18,13 @@ import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
+from dataclasses import fields
 from importlib.util import find_spec
-from typing import Any, BinaryIO
+from typing import BinaryIO
 
 from metastore.base.private_files import temporary_folder
+from metastore.node.logs import Logger
+from metastore.node.settings.gateway import EtcdSettings, gateway_flag
 from metastore.node.settings.schema import PackageMissing, Settings
 from metastore.transport.addresses import NodeAddress, parse_bind_address
 
@@ -58,40 +61,16 @@ def command_of(settings: Settings, bound: Sequence[str]) -> Sequence[str]:
     node's public address, which may be out of reach from here, for example behind NAT."""
     node = NodeAddress(*(str(parse_bind_address(at).seen_from_here) for at in bound))
     arguments: list[str] = ["--node", str(node)]
-    for option, values in (
-        ("--listen", settings.etcd),
-        ("--listen-metrics", settings.etcd_metrics),
-    ):
-        for url in values:
-            arguments += [option, url]
-    for option, value in (
-        ("--secret-file", settings.secret_file),
-        ("--cert-file", settings.etcd_cert_file),
-        ("--cert-key-file", settings.etcd_key_file),
-        ("--trusted-ca-file", settings.etcd_trusted_ca_file),
-        ("--auth-token", settings.etcd_auth_token),
-        ("--auth-token-ttl-s", settings.etcd_auth_token_ttl_s),
-        ("--bcrypt-cost", settings.etcd_bcrypt_cost),
-        ("--tls-min-version", settings.etcd_tls_min_version),
-        ("--tls-max-version", settings.etcd_tls_max_version),
-        ("--cipher-suites", settings.etcd_cipher_suites),
-        ("--etcd-version", settings.etcd_version),
-        ("--watch-progress-ms", settings.etcd_watch_progress_ms),
-        ("--learners-max", settings.etcd_learners_max),
-        ("--log-level", settings.log_level),
-        ("--log-format", settings.log_format),
-    ):
-        if value not in (None, ""):
-            arguments += [option, str(value)]
-    for option, is_on in (
-        ("--client-cert-auth", settings.etcd_client_cert_auth),
-        ("--insecure", settings.insecure or settings.insecure_plaintext),
-        ("--insecure-anonymous", settings.etcd_insecure_anonymous),
-    ):
-        if is_on:
-            arguments.append(option)
-    if settings.etcd_advertise:
-        arguments += ["--advertised", ",".join(settings.etcd_advertise)]
+    names = [field.name for field in fields(EtcdSettings)]
+    for name in (*names, "secret_file", "log_level", "log_format"):
+        value = getattr(settings, name)
+        text = ",".join(value) if isinstance(value, tuple) else str(value)
+        if value is True:
+            arguments.append(gateway_flag(name))
+        elif text and value is not False and value is not None:
+            arguments += [gateway_flag(name), text]
+    if settings.insecure or settings.insecure_plaintext:
+        arguments.append("--insecure")
     return [sys.executable, "-P", "-m", "metastore.gateway", *arguments, "--until-stdin-ends"]
 
 
@@ -120,7 +99,7 @@ class Gateway:
     def __init__(
         self,
         command: Sequence[str],
-        logger: Any,
+        logger: Logger,
         *,
         environment: Mapping[str, str] | None = None,
         clock: Callable[[], float] = time.monotonic,

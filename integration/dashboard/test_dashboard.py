@@ -8,7 +8,7 @@ import subprocess
 import sys
 from base64 import b64decode, b64encode
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import AsyncExitStack, closing
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -18,7 +18,7 @@ from certificates import Authority
 
 from metastore.client import ops
 from metastore.dashboard import contents
-from metastore.gateway.server import Gateway
+from metastore.gateway.server import start_gateway
 from metastore.gateway.settings import GatewaySettings
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
@@ -182,12 +182,13 @@ def test_with_tls_the_page_can_be_opened_by_any_name_of_the_gateway(
     async def serve() -> list[int]:
         settings = GatewaySettings(
             node=cluster.endpoint(1),
-            listen=("https://127.0.0.1:0", "http://127.0.0.1:0"),
-            cert_file=cert_file,
-            cert_key_file=key_file,
+            etcd=("https://127.0.0.1:0", "http://127.0.0.1:0"),
+            etcd_cert_file=cert_file,
+            etcd_key_file=key_file,
         )
-        async with Gateway(settings) as gateway:
-            return [await asyncio.to_thread(status_of, url) for url in gateway.urls]
+        async with AsyncExitStack() as stack:
+            urls = await start_gateway(settings, stack)
+            return [await asyncio.to_thread(status_of, url) for url in urls]
 
     assert asyncio.run(serve()) == [200, 403]
 
@@ -224,7 +225,7 @@ def test_with_users_each_request_needs_a_token_and_only_root_transfers_the_leade
 
 
 def test_the_command_serves_the_page_for_nodes_without_gateways_to_holders_of_the_secret() -> None:
-    with LocalCluster(1, settings=FAST) as cluster:
+    with LocalCluster(2, settings=FAST) as cluster:
         command = [sys.executable, "-m", "metastore.cli.main", "--endpoints"]
         process = subprocess.Popen(
             [*command, cluster.endpoints[0], "dashboard"], stdout=subprocess.PIPE, text=True
@@ -233,29 +234,16 @@ def test_the_command_serves_the_page_for_nodes_without_gateways_to_holders_of_th
             assert process.stdout is not None
             url, _, secret = process.stdout.readline().strip().partition("#")
             assert ask(url, "/dashboard/")[0] == 200
-            for path in ("/dashboard/api/history", "/dashboard/api/key", "/v3/kv/txn"):
+            for path in ("/dashboard/api/key", "/v3/kv/txn"):
                 assert ask(url, path, {"key": "YQ=="})[0] == 401
                 assert ask(url, path, {"key": "YQ=="}, Authorization=secret)[0] == 200
             foreign = {"Authorization": secret, "Origin": "http://127.0.0.1:1"}
             assert ask(url, "/v3/kv/txn", {}, **foreign)[0] == 403
+            cluster.kill(1)  # the node of the command fails before the first overview
+            status, overview = ask(url, "/dashboard/api/overview", {}, Authorization=secret)
+            assert (status, sorted(overview["nodes"])) == (200, ["1", "2"])
+            assert "error" in overview["nodes"]["1"]
         finally:
             process.terminate()
             assert process.wait(ANSWER_S) == 0
             process.stdout.close()
-
-
-def test_the_command_shows_the_other_nodes_if_its_own_has_failed_before_the_first_page() -> None:
-    with LocalCluster(3, settings=FAST) as cluster:
-        command = [sys.executable, "-m", "metastore.cli.main", "--endpoints"]
-        with subprocess.Popen(
-            [*command, ",".join(cluster.endpoints), "dashboard"], stdout=subprocess.PIPE, text=True
-        ) as process:
-            try:
-                assert process.stdout is not None
-                url, _, secret = process.stdout.readline().strip().partition("#")
-                cluster.kill(1)
-                status, overview = ask(url, "/dashboard/api/overview", {}, Authorization=secret)
-                assert (status, sorted(overview["nodes"])) == (200, ["1", "2", "3"])
-                assert "error" in overview["nodes"]["1"]
-            finally:
-                process.terminate()

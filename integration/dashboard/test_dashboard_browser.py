@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from browser import CHROMIUM, running_browser
+from etcd_starts import post
 from tenants import add_token, url_of
 
 from metastore.testing import LocalCluster
@@ -282,17 +283,16 @@ def test_a_hidden_page_sends_no_requests(cluster: LocalCluster, open_page: Open)
         page.evaluate(HIDE, False)
 
 
-def test_with_users_the_page_shows_nothing_before_the_login(open_page: Open) -> None:
-    with LocalCluster(1, etcd=True, settings={"sync": "never"}) as cluster:
+def test_with_users_the_page_shows_nothing_before_the_login_and_alarms_after_it(
+    open_page: Open,
+) -> None:
+    with LocalCluster(1, etcd=True, settings={"sync": "never", "quota_bytes": 100_000}) as cluster:
         url = cluster.etcd_endpoints[0]
-        page = open_page(url)
-        headline(page, "^The only node runs.")
-        send = "([path, body]) => fetch(path, {method: 'POST', body: JSON.stringify(body)})"
         user = {"name": "root", "password": "secret"}
-        page.evaluate(send, ["/v3/auth/user/add", user])
-        page.evaluate(send, ["/v3/auth/user/grant", {"user": "root", "role": "root"}])
-        page.evaluate(send, ["/v3/auth/enable", {}])
-        page.reload()
+        post(url, "/v3/auth/user/add", user)
+        post(url, "/v3/auth/user/grant", {"user": "root", "role": "root"})
+        post(url, "/v3/auth/enable", {})
+        page = open_page(url)
         headline(page, "^Sign in to see the cluster.$")
         assert page.locator("#nodes tr").count() == 0
         page.get_by_label("User").fill("root")
@@ -304,6 +304,10 @@ def test_with_users_the_page_shows_nothing_before_the_login(open_page: Open) -> 
         headline(page, "^The only node runs. Node 1 leads.$")
         stored = "[localStorage.length, sessionStorage.length, document.cookie]"
         assert page.evaluate(stored) == [0, 0, ""]
+        token = post(url, "/v3/auth/authenticate", user)["token"]
+        post(url, "/v3/kv/put", {"key": "YQ==", "value": "A" * 300_000}, token)
+        headline(page, "^Node 1 leads, but writes do not succeed.$")
+        api.expect(page.locator("#events")).to_contain_text("The alarm NOSPACE was raised")
 
 
 def test_with_a_secret_the_page_has_the_permissions_of_a_token(open_page: Open) -> None:
@@ -325,12 +329,3 @@ def test_with_a_secret_the_page_has_the_permissions_of_a_token(open_page: Open) 
         cluster.client().admin.token_revoke("ann")
         headline(page, "^Sign in to see the cluster.$")
         api.expect(page.locator("#entry pre")).to_be_hidden()
-
-
-def test_the_headline_reports_a_full_store(open_page: Open) -> None:
-    with LocalCluster(1, etcd=True, settings={"quota_bytes": 100_000}) as full:
-        page = open_page(full.etcd_endpoints[0])
-        with full.client() as client:
-            client.put("large", bytes(200_000))
-        headline(page, "^Node 1 leads, but writes do not succeed.$")
-        api.expect(page.locator("#events")).to_contain_text("The alarm NOSPACE was raised")

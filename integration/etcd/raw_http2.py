@@ -50,11 +50,6 @@ def call(stream: int, path: bytes) -> bytes:
     return frame(HEADERS, END_HEADERS, stream, call_headers(path))
 
 
-def message(data: bytes, declared: int | None = None) -> bytes:
-    """Encodes a gRPC message. `declared` replaces the true length in its prefix."""
-    return b"\0" + struct.pack(">I", len(data) if declared is None else declared) + data
-
-
 def reset(stream: int) -> bytes:
     return frame(RST_STREAM, 0, stream, struct.pack(">I", CANCEL))
 

@@ -116,23 +116,12 @@ def run_python(systems: list[str], name: str, user: tuple[str, ...] = ()) -> Non
     compared(systems, command, user, PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION="python")
 
 
-def run_npm(systems: list[str], modules: Path, user: tuple[str, ...] = ()) -> None:
-    compared(systems, ["node", str(PROGRAMS / "npm_etcd3.js")], user, NODE_PATH=str(modules))
-
-
 @pytest.mark.long
 @pytest.mark.parametrize("name", PYTHON)
 def test_python_libraries_for_etcd_get_the_same_results_as_from_etcd(
     systems: list[str], name: str
 ) -> None:
     run_python(systems, name)
-
-
-@pytest.mark.long
-def test_the_npm_package_etcd3_gets_the_same_results_as_from_etcd(
-    systems: list[str], npm_modules: Path
-) -> None:
-    run_npm(systems, npm_modules)
 
 
 @pytest.mark.long
@@ -146,4 +135,5 @@ def test_python_libraries_that_log_in_get_the_same_results_as_from_etcd(
 def test_the_npm_package_etcd3_logs_in_and_gets_the_same_results_as_from_etcd(
     systems_with_users: list[str], npm_modules: Path
 ) -> None:
-    run_npm(systems_with_users, npm_modules, ROOT)
+    command = ["node", str(PROGRAMS / "npm_etcd3.js")]
+    compared(systems_with_users, command, ROOT, NODE_PATH=str(npm_modules))

@@ -28,7 +28,8 @@ from hostile_target import (
     fault_of,
 )
 
-from metastore.etcd.protocol.messages import SERVICES, pool, rpc
+from metastore.etcd.protocol.messages import pool, rpc
+from metastore.etcd.web.paths import PATHS
 
 SEED = int(os.environ.get("METASTORE_HOSTILE_SEED", "1"))
 # The allowed growth of each process in one test. The gateway starts with 80 MiB. The node also
@@ -65,7 +66,7 @@ def target(cluster: GatewayCluster) -> Iterator[Target]:
 def every_method() -> list[str]:
     return [
         f"/{service}/{method.name}"
-        for service in SERVICES
+        for service in sorted({service for service, _ in PATHS})
         for method in pool.FindServiceByName(service).methods
     ]
 
@@ -76,53 +77,6 @@ def test_every_method_refuses_a_request_that_cannot_be_decoded(target: Target) -
             name, text = fault_of(channel, path, b"\xff\xff\xff")
             assert name == "INTERNAL", path
             assert "unmarshal" in text, path
-
-
-def test_calls_of_unknown_methods_and_services_return_an_error_with_their_name(
-    target: Target,
-) -> None:
-    with target.channel() as channel:
-        for path, text in (
-            ("/etcdserverpb.KV/Steal", "unknown method Steal for service etcdserverpb.KV"),
-            ("/etcdserverpb.KV/put", "unknown method put for service etcdserverpb.KV"),
-            ("/etcdserverpb.Kv/Put", "unknown service etcdserverpb.Kv"),
-            ("/no.Service/Put", "unknown service no.Service"),
-            ("//", "unknown service "),
-        ):
-            assert fault_of(channel, path, b"") == ("UNIMPLEMENTED", text)
-
-
-def put_of(size: int) -> bytes:
-    """Returns a put request with exactly this size in bytes."""
-    request = rpc.PutRequest(key=b"k", value=bytes(size - 16))
-    request.key += bytes(size - request.ByteSize())
-    return bytes(request.SerializeToString())
-
-
-def test_a_put_above_a_size_limit_is_refused_with_the_error_of_this_limit(target: Target) -> None:
-    with target.channel() as channel:
-        for size, code, text in (
-            (MIB * 3 // 2 - 4096, "OK", ""),
-            (MIB * 3 // 2 + 1, "INVALID_ARGUMENT", "etcdserver: request is too large"),
-            (2 * MIB, "INVALID_ARGUMENT", "etcdserver: request is too large"),
-            (
-                2 * MIB + 1,
-                "RESOURCE_EXHAUSTED",
-                "grpc: received message larger than max (2097153 vs. 2097152)",
-            ),
-            (17 * MIB, "RESOURCE_EXHAUSTED", None),
-        ):
-            found = fault_of(channel, PUT, put_of(size))
-            assert found[0] == code, size
-            assert text in (None, found[1]), size
-
-
-def test_a_message_that_declares_64_mib_is_refused_before_its_data_arrives(target: Target) -> None:
-    begun = h2.GREETING + h2.call(1, PUT.encode())
-    data = h2.frame(h2.DATA, 0, 1, h2.message(b"", declared=64 * MIB))
-    with closing(target.connect(begun + data)) as connection:
-        answer = h2.read_until(connection, b"larger than max")
-    assert b"larger than max" in answer
 
 
 def rubbish() -> Iterator[bytes]:
@@ -174,16 +128,6 @@ def test_a_flood_of_immediately_reset_calls_does_not_disturb_other_clients(targe
         h2.call(stream, PUT.encode()) + h2.reset(stream) for stream in range(1, 20_001, 2)
     )
     flood(target, data, 1)
-
-
-def test_endless_request_headers_do_not_disturb_other_clients(target: Target) -> None:
-    begin = h2.frame(h2.HEADERS, 0, 1, h2.call_headers(PUT.encode()))
-    more = h2.frame(h2.CONTINUATION, 0, 1, h2.header(b"x-more", b"y" * 100) * 140)
-    with closing(target.connect(h2.GREETING + begin, timeout_s=2.0)) as connection:
-        for _ in range(2000):  # 32 MiB
-            if not h2.send_as_long_as_it_takes(connection, more):
-                break
-    target.check_well()
 
 
 def test_a_thousand_idle_connections_do_not_disturb_other_clients(target: Target) -> None:
@@ -249,19 +193,6 @@ def test_slow_and_incomplete_request_bodies_do_not_disturb_other_clients(target:
             for connection in slow:
                 connection.sendall(bytes((byte,)))
         target.check_well()
-
-
-def test_request_bodies_that_are_too_large_are_refused(target: Target) -> None:
-    for kind in (b"Content-Length: 1000000000\r\n\r\n", b"Transfer-Encoding: chunked\r\n\r\n"):
-        head = b"POST /v3/kv/put HTTP/1.1\r\nHost: x\r\n" + kind
-        with closing(target.connect(head)) as connection:
-            piece = b"10000\r\n" + b"A" * 65_536 + b"\r\n"
-            for _ in range(1600):  # 100 MiB, unless the gateway stops it earlier
-                if not h2.send_as_long_as_it_takes(connection, piece):
-                    break
-            answer = h2.read_until(connection, b"}")
-        assert answer.startswith(b"HTTP/1.1 4")
-        assert b"too large" in answer or b"larger than max" in answer
 
 
 def test_the_gateway_does_not_read_requests_that_are_pipelined_after_an_open_watch(

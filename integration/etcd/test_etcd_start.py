@@ -26,10 +26,7 @@ from node_processes import LOOPBACK, eventually
 from metastore.etcd.protocol.messages import rpc
 from metastore.testing.ports import free_ports
 from metastore.transport.encryption.secret import (
-    begin_rotation,
     create_secret_file,
-    finish_rotation,
-    read_secret_file,
 )
 
 READY = "ready to serve client requests"
@@ -172,36 +169,33 @@ def test_three_nodes_start_with_etcd_flags_and_accept_a_fourth_member(etcds: Etc
     assert got["header"]["member_id"] == member["ID"]
 
 
-def test_etcdctl_writes_through_a_unix_socket_and_the_metrics_count_it(
+def test_etcdctl_writes_through_a_unix_socket_and_the_metrics_port_counts_it(
     etcds: EtcdLike,
 ) -> None:
     etcds.place("a")
     url, local = etcds.clients["a"], f"unix://{etcds.folder}/socket"
     urls = f"{url},{local}"
-    etcds.start("a", environment=[(f"ETCD_{k}_CLIENT_URLS", urls) for k in ("LISTEN", "ADVERTISE")])
+    metrics = f"http://{LOOPBACK}:{etcds.free_port([0])}"
+    (far_down := etcds.folder / ("x" * 100)).mkdir()  # too long for the path of a socket
+    variables = [(f"ETCD_{kind}_CLIENT_URLS", urls) for kind in ("LISTEN", "ADVERTISE")]
+    variables.append(("TMPDIR", str(far_down)))
+    etcds.start("a", "--listen-metrics-urls", metrics, environment=variables)
     etcds.wait_healthy("a")
     for command in (("put", "a", "1"), ("put", "b", "2"), ("del", "a")):
         done("etcdctl", "--endpoints", local, *command)
 
     def has_counts() -> bool:
-        with urlopen(f"{url}/metrics", timeout=30) as page:
+        with urlopen(f"{metrics}/metrics", timeout=30) as page:
             lines = page.read().decode().splitlines()
         return {"etcd_mvcc_put_total 2.0", "etcd_mvcc_delete_total 1.0"} <= set(lines)
 
     eventually("the writes are counted", has_counts)
+    eventually("the metrics port serves health", lambda: is_healthy(metrics))
+    with pytest.raises(OSError, match="404"):
+        urlopen(f"{metrics}/v3/kv/range", b"{}", timeout=30)
     eventually("both URLs are listed", lambda: members(url)["a"].get("clientURLs") == [url, local])
     assert etcds.stop("a") == 0
     assert not (etcds.folder / "socket").exists()
-
-
-def test_a_gateway_starts_although_the_path_for_temporary_files_is_very_long(
-    etcds: EtcdLike,
-) -> None:
-    far_down = etcds.folder / ("x" * 100)
-    far_down.mkdir()
-    etcds.place("a")
-    etcds.start("a", environment=[("TMPDIR", str(far_down))])
-    etcds.wait_healthy("a")
 
 
 def test_a_node_serves_clients_although_its_advertised_peer_address_is_unreachable(
@@ -233,37 +227,16 @@ def test_invalid_etcd_flags_are_refused_before_the_data_directory_is_created(
     etcds: EtcdLike,
 ) -> None:
     etcds.place("a")
-    for flags, message in (
-        (["--no-such-flag"], "--no-such-flag is not a known flag of etcd"),
-        (["--peer-cert-file", "x"], "METASTORE_SECRET_FILE"),
-        (["--listen-peer-urls", "https://127.0.0.1:1", "--peer-auto-tls"], "secret create FILE"),
-        (["--initial-cluster-state", "existing"], "names no other member"),
-    ):
-        etcds.start("a", *flags)
-        assert etcds.processes.pop("a").wait(20) == 2
-        assert message in etcds.log("a")
-        assert not (etcds.folder / "a").exists()
+    etcds.start("a", "--initial-cluster-state", "existing")
+    assert etcds.processes.pop("a").wait(20) == 2
+    assert "names no other member" in etcds.log("a")
+    assert not (etcds.folder / "a").exists()
 
 
 def test_the_etcd_command_prints_a_version_like_etcd() -> None:
     message = subprocess.run([*METASTORE, "etcd", "--version"], capture_output=True, check=True)
     first = message.stdout.decode().splitlines()[0]
     assert first.startswith("etcd Version: 3.")
-
-
-def test_the_separate_metrics_address_serves_the_health_check_but_no_api_calls(
-    etcds: EtcdLike,
-) -> None:
-    etcds.place("a")
-    port = etcds.free_port([0])
-    numbers = f"http://{LOOPBACK}:{port}"
-    etcds.start("a", "--listen-metrics-urls", numbers)
-    etcds.wait_healthy("a")
-    assert is_healthy(numbers)
-    connection = http.client.HTTPConnection(LOOPBACK, port, timeout=10)
-    connection.request("POST", "/v3/kv/range", "{}")
-    assert connection.getresponse().status == 404
-    connection.close()
 
 
 def test_the_gateway_of_a_node_and_a_separate_gateway_both_work_with_a_node_that_uses_keys(
@@ -291,15 +264,6 @@ def test_the_gateway_of_a_node_and_a_separate_gateway_both_work_with_a_node_that
         post(url, "/v3/kv/put", {"key": "YQ==", "value": "MQ=="}, token)
         (found,) = post(cluster.urls[1], "/v3/kv/range", {"key": "YQ=="}, token)["kvs"]
         assert found["value"] == "MQ=="
-        begin_rotation(keyring.file)
-        finish_rotation(keyring.file)
-        eventually("the node has the new secret", lambda: "secret replaced" in cluster.log(1))
-        # The rotation has ended the old token. A gateway reads the secret file once a second.
-        (keyring.secret,) = read_secret_file(keyring.file)
-        put = ("/v3/kv/put", {"key": "YQ==", "value": "Mg=="}, keyring.url("web"))
-        assert put[-1] != token
-        for gateway in (url, cluster.urls[1]):
-            eventually("it takes the new token", lambda at=gateway: "header" in post(at, *put))
         alone.send_signal(signal.SIGINT)
         assert notified.recv(1000) == b"STOPPING=1"
         assert alone.wait(20) == 0

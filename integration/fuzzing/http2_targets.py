@@ -7,7 +7,7 @@ from typing import Any
 from fuzzing.mutation import Parts
 from fuzzing.targets import Target, each, of_one
 
-from metastore.etcd.calls import ApiError, Peer
+from metastore.etcd.calls import ApiError, Caller
 from metastore.etcd.grpc import heads
 from metastore.etcd.grpc.framing import MessageReader, framed
 from metastore.etcd.grpc.limits import METADATA_BYTES_MAX
@@ -89,7 +89,7 @@ def _conversations() -> Sequence[Parts]:
 
 def _serve(parts: Parts) -> None:
     """Replies to every complete request. The output must be whole frames for any input."""
-    connection = ServerConnection(heads.head_reader(heads.Methods(()), Peer("")), lambda: 0.0)
+    connection = ServerConnection(heads.head_reader(heads.Methods(()), Caller()), lambda: 0.0)
     for data in (PREFACE, *parts):
         for event in connection.receive(data):
             if isinstance(event, Opened | Received) and event.is_complete:
@@ -120,7 +120,7 @@ def _read_fields(block: bytes) -> Any:
 
 
 def _read_head(block: bytes) -> None:
-    heads.head_reader(heads.Methods(()), Peer(""))(_read_fields(block))
+    heads.head_reader(heads.Methods(()), Caller())(_read_fields(block))
 
 
 def _read_messages(parts: Parts) -> None:

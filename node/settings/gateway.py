@@ -1,7 +1,6 @@
-"""The settings for the etcd gateway. etcd_gateway.py passes them on to the gateway process.
+"""The settings for the etcd gateway: a part of the schema, and the options of `metastore gateway`.
 
-These settings are part of the schema in schema.py. This module checks the URLs only as far as
-possible without the code of the gateway. The gateway checks the rest.
+This module checks the values only as far as possible without the code of the gateway.
 """
 
 import re
@@ -29,6 +28,17 @@ from metastore.transport.addresses import (
 from metastore.transport.errors import BadAddress
 
 URLS_MAX = 16
+_GATEWAY_FLAGS = {
+    "etcd": "--listen",
+    "etcd_metrics": "--listen-metrics",
+    "etcd_key_file": "--cert-key-file",
+    "etcd_version": "--etcd-version",
+}
+
+
+def gateway_flag(name: str) -> str:
+    """Returns the option of `metastore gateway` for a setting."""
+    return _GATEWAY_FLAGS.get(name) or "--" + name.removeprefix("etcd_").replace("_", "-")
 
 
 def parse_listen_urls(value: object) -> tuple[str, ...]:
@@ -208,7 +218,7 @@ class EtcdSettings:
         etcd_options.ETCD_VERSION,
     )
     etcd_watch_progress_ms: int = setting(
-        number_from(100, 1 << 40),
+        number_from(1, 1 << 40),
         "The interval of the progress notifications for watches that request them and have no "
         "events. Use 5000 for Kubernetes.",
         "With a long interval, a quiet watch that reconnects can find its revision compacted. "

@@ -1,11 +1,10 @@
 """Runs all commands of an unchanged etcdctl. Their output must be the same as with a real etcd.
 
-The scenarios are in key_scenarios.py, etcdctl_cluster.py and etcdctl_access.py. They share one
+The scenarios are in the three files *_scenarios.py. They share one
 cluster of three nodes for each engine, and one cluster of real etcd members.
 """
 
 import itertools
-import os
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -22,7 +21,7 @@ from gateways import EtcdCluster
 from node_processes import eventually
 
 SCENARIOS = KEYS | CLUSTER | ACCESS
-# Each etcdctl runs with at least one engine. METASTORE_ETCDCTL=all runs each with every engine.
+# Each etcdctl runs with at least one engine.
 PAIRS = [
     pytest.param(
         engine,
@@ -32,7 +31,7 @@ PAIRS = [
         ),
     )
     for engine, version in itertools.product(("memory", "rocksdb"), PROGRAMS)
-    if (engine, version) != ("rocksdb", "3.4") or os.environ.get("METASTORE_ETCDCTL") == "all"
+    if (engine, version) != ("rocksdb", "3.4")
 ]
 EACH = pytest.mark.parametrize(("nodes", "version"), PAIRS, indirect=["nodes"], scope="module")
 

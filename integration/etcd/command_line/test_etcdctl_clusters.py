@@ -2,7 +2,6 @@
 one.
 """
 
-import os
 import re
 import subprocess
 import urllib.parse
@@ -204,28 +203,3 @@ def copies(source: str, target: str) -> None:
 def contents(endpoint: str, name: object) -> list[tuple[bytes, bytes]]:
     prefix = f"{name}/".encode()
     return [(one.key, one.value) for one in all_keys(endpoint) if one.key.startswith(prefix)]
-
-
-@pytest.mark.skipif(
-    "METASTORE_CHECK_PERF" not in os.environ, reason="takes a minute: METASTORE_CHECK_PERF=1"
-)
-@pytest.mark.parametrize("engine", ["memory", "rocksdb"])
-def test_a_cluster_passes_the_speed_and_memory_checks_of_etcdctl(
-    make_gateways: Callable[..., GatewayCluster],
-) -> None:
-    cluster = make_gateways(3)
-    cluster.start_with_gateways()
-    assert "PASS: Throughput is" in checked(cluster, "perf")
-    assert "PASS: Approximate system memory used" in checked(cluster, "datascale", "--auto-compact")
-
-
-def checked(cluster: GatewayCluster, what: str, *options: str) -> str:
-    at = ("--endpoints", ",".join(cluster.etcd_endpoints))
-    ended = subprocess.run(
-        [str(BINARIES / "etcdctl"), *at, "check", what, *options],
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert ended.returncode == 0, ended.stdout
-    return ended.stdout

@@ -67,7 +67,7 @@ class Member(NamedTuple):
 
 
 @dataclass(frozen=True)
-class ClusterService:
+class Cluster:
     """The cluster before a scenario. The leader is the first member; the followers are sorted by
     name.
     """
@@ -84,7 +84,7 @@ class Words:
     `made` maps names to the ids, in hexadecimal, that the scenario has created so far.
     """
 
-    def __init__(self, cluster: ClusterService, made: Mapping[str, str], folder: Path) -> None:
+    def __init__(self, cluster: Cluster, made: Mapping[str, str], folder: Path) -> None:
         self._cluster = cluster
         self._made = made
         self._folder = folder

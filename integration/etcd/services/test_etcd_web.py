@@ -5,14 +5,14 @@ The comparison ignores ids, terms and tokens.
 
 import http.client
 import json
+import math
 from collections.abc import Iterator
 from contextlib import closing
 from typing import Any
 
 import pytest
-from etcd_process import EtcdProcess
-from gateways import GatewayCluster
 from prometheus_client.parser import text_string_to_metric_families
+from services.compared_systems import both_systems
 from services.web_requests import QUIRKS, REQUESTS, b64, key
 
 ANSWER_S = 10
@@ -22,7 +22,6 @@ class System:
     def __init__(self, name: str, url: str) -> None:
         self.name = name
         self.host = url.removeprefix("http://")
-        self.base = 0
 
     def ask(
         self, path: str, body: Any, method: str = "POST", **headers: str
@@ -36,7 +35,9 @@ class System:
 
     def ask_json(self, path: str, body: Any, **headers: str) -> tuple[int, Any]:
         status, _, data = self.ask(path, body, **headers)
-        lines = [normal(json.loads(line), self.base) for line in data.splitlines() if is_json(line)]
+        lines = [
+            json.loads(line, object_hook=without_ids) for line in data.splitlines() if is_json(line)
+        ]
         return status, lines
 
 
@@ -45,36 +46,21 @@ def is_json(line: bytes) -> bool:
 
 
 _DROPPED = ("cluster_id", "member_id", "raft_term", "memberID", "token")
-_REVISIONS = ("revision", "create_revision", "mod_revision")
 
 
-def normal(value: Any, base: int) -> Any:
-    if isinstance(value, list):
-        return [normal(one, base) for one in value]
-    if not isinstance(value, dict):
-        return value
-    found = {}
-    for name, inner in value.items():
-        if name in _REVISIONS:
-            found[name] = str(int(inner) - base)
-        elif name not in _DROPPED:
-            found[name] = normal(inner, base)
-    return found
+def without_ids(fields: dict[str, Any]) -> dict[str, Any]:
+    """Also rounds the remaining time of a lease up to minutes."""
+    if "grantedTTL" in fields:
+        fields["TTL"] = math.ceil(int(fields["TTL"]) / 60)
+    return {name: value for name, value in fields.items() if name not in _DROPPED}
 
 
 @pytest.fixture(scope="module")
 def systems(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[System, System]]:
-    etcd = EtcdProcess(tmp_path_factory.mktemp("etcd"))
-    ours = GatewayCluster(tmp_path_factory.mktemp("web"), 1, ("--sync", "never"))
-    try:
-        ours.start_with_gateways()
-        yield (System("etcd", f"http://127.0.0.1:{etcd.port}"), System("ours", ours.urls[1]))
-    finally:
-        ours.end()
-        etcd.stop()
+    with both_systems(tmp_path_factory.mktemp("both")) as (etcd, ours):
+        yield System("etcd", etcd.url), System("ours", ours.url)
 
 
-@pytest.mark.long
 def test_json_requests_get_the_same_replies_as_from_etcd(systems: tuple[System, System]) -> None:
     differences = []
     for path, body in [*REQUESTS, *QUIRKS]:

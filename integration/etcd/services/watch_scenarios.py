@@ -156,10 +156,10 @@ async def transactions(system: System) -> Any:
         await talk.until(responses=1)
         puts = [rpc.PutRequest(key=key, value=b"1") for key in (b"b", b"a", b"c")]
         operations = [rpc.RequestOp(request_put=put) for put in puts]
-        await system.call("etcdserverpb.KV/Txn", rpc.TxnRequest(success=operations))
+        await system.call("Txn", rpc.TxnRequest(success=operations))
         gone = rpc.RequestOp(request_delete_range=rpc.DeleteRangeRequest(key=b"a", range_end=b"c"))
         operations = [gone, rpc.RequestOp(request_put=rpc.PutRequest(key=b"d"))]
-        await system.call("etcdserverpb.KV/Txn", rpc.TxnRequest(success=operations))
+        await system.call("Txn", rpc.TxnRequest(success=operations))
         await talk.until(responses=3)
         return [system.plain(response) for response in talk.heard]
 

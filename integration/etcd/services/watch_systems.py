@@ -1,5 +1,4 @@
-"""The two systems that test_etcd_watch.py compares: a real etcd through gRPC, and MetaStore's
-services with a node.
+"""The client for the scenarios of test_etcd_watch.py.
 
 `call` performs a unary call and returns etcd's message, or ("error", code, text). `watch` and
 `observe` open streams. `plain` removes unavoidable differences: the ids of cluster, member and
@@ -14,17 +13,10 @@ from collections.abc import AsyncIterator, Callable
 from typing import Any
 
 import grpc
-import zmq
 from google.protobuf import json_format
+from services.compared_systems import stub
 
-from metastore.etcd import calls
-from metastore.etcd.calls import ApiError, Caller
-from metastore.etcd.node_client import NodeClient
-from metastore.etcd.protocol.messages import election, lock, rpc
-from metastore.etcd.services.concurrency import ElectionService, LockService
-from metastore.etcd.services.kv import KvService
-from metastore.etcd.services.lease import LeaseService
-from metastore.etcd.services.watch.service import WatchService
+from metastore.etcd.protocol.messages import election, rpc
 
 ANSWER_S = 20.0
 QUIET_S = 0.3  # if no response arrives for this time, none is expected
@@ -83,51 +75,51 @@ class Talk:
 
 
 class System:
-    """The common part of both systems."""
+    """A connection to etcd or to a gateway."""
 
-    name: str
-    base = 0  # revision at the start of the test
-    leases: dict[int, str]
+    def __init__(self, channel: grpc.aio.Channel) -> None:
+        self._channel = channel
+        self.base = 0  # revision at the start of the test
+        self.leases: dict[int, str] = {}
 
     async def call(self, method: str, request: Any, timeout_s: float = ANSWER_S) -> Any:
-        raise NotImplementedError
+        try:
+            return await stub(self._channel, method)(request, timeout=timeout_s)
+        except grpc.RpcError as error:
+            return ("error", error.code().value[0], error.details())
 
     def watch(self) -> Talk:
-        raise NotImplementedError
+        return Talk(stub(self._channel, "Watch"))
 
     def observe(self, name: bytes) -> AsyncIterator[Any]:
-        raise NotImplementedError
-
-    async def close(self) -> None:
-        raise NotImplementedError
+        return stub(self._channel, "Observe")(election.LeaderRequest(name=name))
 
     async def begin(self) -> None:
         everything = rpc.DeleteRangeRequest(key=b"\0", range_end=b"\0")
-        await self.call("etcdserverpb.KV/DeleteRange", everything)
-        found = await self.call("etcdserverpb.KV/Range", rpc.RangeRequest(key=b"none"))
+        await self.call("DeleteRange", everything)
+        found = await self.call("Range", rpc.RangeRequest(key=b"none"))
         self.base = found.header.revision
-        self.leases = {}
 
     async def put(self, key: bytes, value: bytes = b"", lease: int = 0) -> Any:
         request = rpc.PutRequest(key=key, value=value, lease=lease)
-        return await self.call("etcdserverpb.KV/Put", request)
+        return await self.call("Put", request)
 
     async def delete(self, key: bytes, range_end: bytes = b"") -> Any:
         request = rpc.DeleteRangeRequest(key=key, range_end=range_end)
-        return await self.call("etcdserverpb.KV/DeleteRange", request)
+        return await self.call("DeleteRange", request)
 
     async def compact(self, revision: int) -> Any:
         request = rpc.CompactionRequest(revision=self.base + revision)
-        return await self.call("etcdserverpb.KV/Compact", request)
+        return await self.call("Compact", request)
 
     async def grant(self, name: str) -> int:
         """Grants a lease. `plain` replaces its id by this name."""
-        granted = await self.call("etcdserverpb.Lease/LeaseGrant", rpc.LeaseGrantRequest(TTL=600))
+        granted = await self.call("LeaseGrant", rpc.LeaseGrantRequest(TTL=600))
         self.leases[granted.ID] = name
         return int(granted.ID)
 
     async def revoke(self, lease: int) -> None:
-        await self.call("etcdserverpb.Lease/LeaseRevoke", rpc.LeaseRevokeRequest(ID=lease))
+        await self.call("LeaseRevoke", rpc.LeaseRevokeRequest(ID=lease))
 
     def plain(self, answer: Any) -> Any:
         if isinstance(answer, tuple):
@@ -155,82 +147,3 @@ class System:
     def _plain_key(self, value: str) -> str:
         text = base64.b64decode(value).decode("latin-1")
         return re.sub("(?<=/)[0-9a-f]+$", lambda m: self.leases.get(int(m[0], 16), "?"), text)
-
-
-class Etcd(System):
-    name = "etcd"
-
-    def __init__(self, port: int) -> None:
-        self._channel = grpc.aio.insecure_channel(f"127.0.0.1:{port}")
-
-    async def call(self, method: str, request: Any, timeout_s: float = ANSWER_S) -> Any:
-        ask = self._channel.unary_unary(
-            f"/{method}", lambda m: m.SerializeToString(), _reply_class(method).FromString
-        )
-        try:
-            return await ask(request, timeout=timeout_s)
-        except grpc.RpcError as error:
-            return ("error", error.code().value[0], error.details())
-
-    def watch(self) -> Talk:
-        ask = self._channel.stream_stream(
-            "/etcdserverpb.Watch/Watch",
-            lambda m: m.SerializeToString(),
-            rpc.WatchResponse.FromString,
-        )
-        return Talk(lambda requests: ask(requests))
-
-    def observe(self, name: bytes) -> AsyncIterator[Any]:
-        ask = self._channel.unary_stream(
-            "/v3electionpb.Election/Observe",
-            lambda m: m.SerializeToString(),
-            election.LeaderResponse.FromString,
-        )
-        return ask(election.LeaderRequest(name=name))  # type: ignore[no-any-return]
-
-    async def close(self) -> None:
-        await self._channel.close()
-
-
-class Ours(System):
-    name = "ours"
-
-    def __init__(self, client_address: str, status_address: str) -> None:
-        context = zmq.Context.instance()
-        self.link = NodeClient(client_address, status_address, context=context)
-        self.watches = WatchService(self.link)
-        self._election = ElectionService(self.link)
-        table = calls.methods(
-            [
-                ("etcdserverpb.KV", KvService(self.link)),
-                ("etcdserverpb.Lease", LeaseService(self.link)),
-                ("v3lockpb.Lock", LockService(self.link)),
-                ("v3electionpb.Election", self._election),
-            ]
-        )
-        self._methods = {method.path: method.handler for method in table}
-
-    async def call(self, method: str, request: Any, timeout_s: float = ANSWER_S) -> Any:
-        try:
-            async with asyncio.timeout(timeout_s):
-                return await self._methods[f"/{method}"](request, Caller())
-        except ApiError as error:
-            return ("error", int(error.code), error.message)
-        except TimeoutError:
-            return ("error", grpc.StatusCode.DEADLINE_EXCEEDED.value[0], "Deadline Exceeded")
-
-    def watch(self) -> Talk:
-        return Talk(lambda requests: self.watches.watch(requests, Caller()))
-
-    def observe(self, name: bytes) -> AsyncIterator[Any]:
-        return self._election.observe(election.LeaderRequest(name=name), Caller())
-
-    async def close(self) -> None:
-        await self.link.close()
-
-
-def _reply_class(method: str) -> Any:
-    package, _, rest = method.partition(".")
-    name = rest.partition("/")[2]
-    messages = {"etcdserverpb": rpc, "v3lockpb": lock, "v3electionpb": election}[package]
-    return getattr(messages, "CompactionResponse" if name == "Compact" else f"{name}Response")

@@ -1,16 +1,16 @@
 """Settings of the etcd gateway: URLs, settings that depend on each other, and the command line."""
 
 import sys
-from collections.abc import Sequence
-from dataclasses import replace
-from itertools import pairwise
+from dataclasses import fields, replace
 from pathlib import Path
 
 import pytest
 
-from metastore.gateway.settings import GatewaySettings, check
+from metastore.gateway.process import main
+from metastore.gateway.settings import GatewaySettings, read_settings
 from metastore.node import etcd_gateway
 from metastore.node.etcd_gateway import check_installed, command_of, environment_of
+from metastore.node.settings.gateway import EtcdSettings
 from metastore.node.settings.schema import Settings, SettingsInvalid
 from metastore.node.settings.sources import load
 
@@ -21,10 +21,6 @@ TLS = ["--etcd-cert-file", "cert.pem", "--etcd-key-file", "key.pem"]
 
 def flags(*more: str) -> Settings:
     return load([*REQUIRED, *more], {})
-
-
-def options(command: Sequence[str]) -> list[tuple[str, str]]:
-    return list(pairwise(command))
 
 
 @pytest.mark.parametrize(
@@ -80,20 +76,28 @@ def test_the_settings_of_the_gateway_are_passed_as_command_line_options() -> Non
     )
     command = command_of(settings, [f"tcp://[::]:{port}" for port in (5, 6, 7, 8)])
     assert command[:4] == [sys.executable, "-P", "-m", "metastore.gateway"]
-    assert {
-        ("--node", "127.0.0.1:5"),
-        ("--listen", "https://127.0.0.1:1"),
-        ("--advertised", "https://127.0.0.1:1"),
-        ("--listen-metrics", "http://127.0.0.1:2"),
-        ("--cert-file", f"{Path.cwd()}/cert.pem"),
-        ("--cert-key-file", f"{Path.cwd()}/key.pem"),
-        ("--trusted-ca-file", f"{Path.cwd()}/ca.pem"),
-        ("--auth-token", "simple"),
-        ("--log-level", "debug"),
-    } <= set(options(command))
-    assert "--client-cert-auth" in command
-    assert "--insecure" not in command
-    assert command[-1] == "--until-stdin-ends"
+    received = read_settings.main(command[4:], standalone_mode=False)
+    for field in fields(EtcdSettings):
+        assert getattr(received, field.name) == getattr(settings, field.name)
+    assert (received.node, received.log_level) == ("127.0.0.1:5", "debug")
+    assert received.until_stdin_ends
+    assert not received.insecure
+
+
+@pytest.mark.parametrize(
+    ("given", "message"),
+    [
+        ("--listen=http://10.0.0.1:1", "give --insecure"),
+        ("--listen-metrics=https://127.0.0.1:1", "needs --cert-file"),
+        ("--client-cert-auth", "needs --trusted-ca-file"),
+        ("--bcrypt-cost=99", "--bcrypt-cost: expected"),
+    ],
+)
+def test_a_separate_gateway_refuses_invalid_options(
+    given: str, message: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert main(["--node", "a", given]) == 2
+    assert message in capsys.readouterr().err
 
 
 def test_a_gateway_that_is_not_installed_prevents_the_start_with_install_instructions(
@@ -124,7 +128,7 @@ def test_metrics_over_http_need_no_insecure_setting() -> None:
     url = "http://0.0.0.0:1"
     settings = flags("--etcd", LOCAL, "--etcd-metrics", url, "--metrics", url)
     assert settings.metrics == settings.etcd_metrics == (url,)
-    check(GatewaySettings(node="a", listen_metrics=[url]))
+    GatewaySettings(node="a", etcd_metrics=(url,))
 
 
 def test_a_variable_cannot_open_the_gateway_without_the_knowledge_of_its_node(

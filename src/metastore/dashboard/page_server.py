@@ -9,7 +9,6 @@ import hashlib
 import re
 from base64 import b64decode
 from collections.abc import Awaitable, Callable, Iterable
-from functools import partial
 from importlib.resources import files
 from typing import Any, NamedTuple
 
@@ -153,22 +152,22 @@ class PageServer:
 
     async def _read_folder(self, caller: Caller, body: Any) -> dict[str, Any]:
         prefix, start = _bytes_in(body, "prefix"), _bytes_in(body, "start")
-        return await self._read(caller, partial(contents.read_folder, prefix=prefix, start=start))
+        return await self._read(caller, contents.read_folder, prefix, start)
 
     async def _read_key(self, caller: Caller, body: Any) -> dict[str, Any]:
         key, revision = _bytes_in(body, "key"), _number_in(body, "revision", "0")
-        return await self._read(caller, partial(contents.read_key, key=key, revision=revision))
+        return await self._read(caller, contents.read_key, key, revision)
 
     async def _read_activity(self, caller: Caller, body: Any) -> dict[str, Any]:
         prefix = _bytes_in(body, "prefix")
-        return await self._read(caller, partial(contents.read_activity, prefix=prefix))
+        return await self._read(caller, contents.read_activity, prefix)
 
     async def _read(
-        self, caller: Caller, read: Callable[[UserReads], Awaitable[dict[str, Any]]]
+        self, caller: Caller, read: Callable[..., Awaitable[dict[str, Any]]], *arguments: Any
     ) -> dict[str, Any]:
         reads = UserReads(self._link, caller)
         await reads.begin()
-        return await read(reads) | {"is_current": reads.is_current}
+        return await read(reads, *arguments) | {"is_current": reads.is_current}
 
     async def _describe_session(self, caller: Caller, _: Any) -> dict[str, Any]:
         await self._check_user(caller)

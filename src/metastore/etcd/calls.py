@@ -42,6 +42,12 @@ class Status(IntEnum):
     DATA_LOSS = 15
     UNAUTHENTICATED = 16
 
+    @property
+    def go_name(self) -> str:
+        """The name in Go, such as "InvalidArgument", which etcd uses in metrics and errors."""
+        special = {Status.OK: "OK", Status.CANCELLED: "Canceled"}
+        return special.get(self) or self.name.title().replace("_", "")
+
 
 class ApiError(Exception):
     """Raised when a call fails. Clients of etcd compare the text."""
@@ -54,13 +60,18 @@ class ApiError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Caller:
-    """The sender of a call, as described by the call itself."""
+    """The sender of a call, as described by the call itself and by its connection."""
 
     token: str = field(default="", repr=False)  # from Authenticate or `metastore token create`
     certificate_name: str = ""  # common name of a verified client certificate
     requires_leader: bool = False  # `hasleader`: the stream ends when the node has no leader
     address: str = ""  # for logs
     has_certificate: bool = False  # a verified one, even if it names no user
+
+    def with_metadata(self, token: str, requires_leader: bool) -> "Caller":
+        """Returns the caller of one call on the connection that this caller describes."""
+        name = self.certificate_name
+        return Caller(token, name, requires_leader, self.address, self.has_certificate)
 
 
 class DirectCall(Protocol):
@@ -83,7 +94,6 @@ class Method(NamedTuple):
     service: str  # full name: "etcdserverpb.KV"
     name: str
     request_class: Any
-    reply_class: Any
     takes_stream: bool
     sends_stream: bool
     handler: Callable[..., Any]
@@ -108,7 +118,6 @@ def methods(services: Iterable[tuple[str, object]]) -> Iterator[Method]:
                 service,
                 descriptor.name,
                 message_factory.GetMessageClass(descriptor.input_type),
-                message_factory.GetMessageClass(descriptor.output_type),
                 descriptor.client_streaming,
                 descriptor.server_streaming,
                 getattr(implementation, name),
@@ -139,7 +148,7 @@ NOBODY = Identity("", 0)
 
 
 class Access(Protocol):
-    """Identifies callers. Implemented by authenticator.py."""
+    """Identifies callers. Implemented by access/authenticator.py."""
 
     async def identity_of(
         self, caller: Caller, level: ReadLevel = ReadLevel.LINEARIZABLE
@@ -155,13 +164,3 @@ class Access(Protocol):
     async def refresh(self, level: ReadLevel = ReadLevel.LINEARIZABLE) -> None:
         """Reads the auth state again, because users or roles have changed."""
         ...
-
-
-@dataclass(frozen=True, slots=True)
-class Peer:
-    """A client. `address` has the form "192.0.2.1:40000". `certificate_name` is the common name of
-    its verified certificate, or "" if it has none or the name is not used."""
-
-    address: str
-    certificate_name: str = ""
-    has_certificate: bool = False

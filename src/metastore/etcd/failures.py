@@ -10,6 +10,8 @@ from metastore.transport.protocol import auth_ops
 from metastore.transport.protocol.schema import COMPACTED, CORRUPT_CLUSTER
 
 TIMED_OUT = "etcdserver: request timed out"
+NO_LEADER = "etcdserver: no leader"
+TOO_MANY = "etcdserver: too many requests"
 STOPPED = "etcdserver: server stopped"
 TOO_LARGE = "etcdserver: request is too large"
 OTHER_CLUSTER = (

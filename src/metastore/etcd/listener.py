@@ -19,7 +19,7 @@ from urllib.parse import urlsplit
 
 from metastore.base import system
 from metastore.base.tls import Tls, TlsFiles
-from metastore.etcd.calls import Peer
+from metastore.etcd.calls import Caller
 from metastore.etcd.http2.frames import PREFACE
 from metastore.transport.addresses import TLS_SCHEMES, check_socket_path, socket_path_or_none
 
@@ -155,19 +155,20 @@ class AcceptedConnection(asyncio.Protocol):
         protocol.connection_made(self._transport)
         protocol.data_received(data)
 
-    def _peer(self) -> Peer:
+    def _peer(self) -> Caller:
         host, port = self.host, self._port
         connection = self._transport.get_extra_info("ssl_object")
         name = "" if self._tls is None else self._tls.name_of(connection)
         address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-        return Peer(address, name, bool(self._transport.get_extra_info("peercert")))
+        has_certificate = bool(self._transport.get_extra_info("peercert"))
+        return Caller(certificate_name=name, address=address, has_certificate=has_certificate)
 
 
 class _HttpSide(asyncio.Protocol):
     """Wraps the protocol of the HTTP server, and reports the end of the connection to the
     listener. The HTTP server reads `peer`."""
 
-    def __init__(self, inner: Any, connection: AcceptedConnection, peer: Peer) -> None:
+    def __init__(self, inner: Any, connection: AcceptedConnection, peer: Caller) -> None:
         self.peer = peer
         self._inner = inner
         self._connection = connection
@@ -240,7 +241,7 @@ class Listener:
         listen: Sequence[str],
         make_http_protocol: Callable[[], asyncio.Protocol],
         make_grpc_protocol: Callable[
-            [Peer, Callable[[], None], Callable[[], asyncio.Protocol]], asyncio.Protocol
+            [Caller, Callable[[], None], Callable[[], asyncio.Protocol]], asyncio.Protocol
         ],
         *,
         tls: TlsFiles | None = None,
@@ -260,12 +261,6 @@ class Listener:
         self._tasks: set[asyncio.Task[None]] = set()
 
     @property
-    def addresses(self) -> Sequence[tuple[str, int]]:
-        """(host, port) of each listening TCP socket, in the order of `listen`."""
-        sockets = [sock for server in self._servers for sock in server.sockets]
-        return tuple(sock.getsockname()[:2] for sock in sockets if sock.family != socket.AF_UNIX)
-
-    @property
     def urls(self) -> Sequence[str]:
         """The URLs of `listen`. A port of 0 is replaced by the port that the system chose."""
         names = [server.sockets[0].getsockname() for server in self._servers]
@@ -273,10 +268,6 @@ class Listener:
             url if socket_path_or_none(url) else f"{url.rstrip('/').rpartition(':')[0]}:{name[1]}"
             for url, name in zip(self._listen, names, strict=True)
         ]
-
-    @property
-    def connection_count(self) -> int:
-        return len(self._connections)
 
     async def start(self) -> None:
         """Opens the sockets. If an address cannot be used, closes them and raises OSError."""
@@ -326,7 +317,7 @@ class Listener:
             self.refused_count += 1
             if self.refused_count & (self.refused_count - 1) == 0:  # the 1st, 2nd, 4th, 8th ...
                 _log.warning(
-                    "a connection was refused: there are as many as may be",
+                    "a connection was refused: the limit of connections is reached",
                     extra={"connections_max": self.connections_max, "refused": self.refused_count},
                 )
             busiest = max(self._by_host.values(), key=len)
@@ -363,7 +354,7 @@ class Listener:
         tls = None
         if url.partition(":")[0].lower() in TLS_SCHEMES:
             if self._tls is None:
-                raise ValueError(f"{url}: https needs the files of TLS")
+                raise ValueError(f"{url}: https needs a certificate and its key")
             tls = self._tls
         if (path := socket_path_or_none(url)) is not None:
             check_socket_path(path)  # asyncio would replace the socket of a running program

@@ -1,6 +1,6 @@
 """The metrics of the gateway for Prometheus, under etcd's names, so that etcd's dashboards work.
 
-The values of the node are read from its status socket for each request. metrics contains
+The values of the node are read from its status socket for each request. metrics/ contains
 the names, and converts the status.
 """
 
@@ -12,12 +12,6 @@ from prometheus_client.metrics_core import Metric
 from metastore.base.etcd_options import ETCD_VERSION
 from metastore.etcd.calls import Method, Status
 from metastore.metrics.node_metrics import metric, of_status, to_text
-
-# Dashboards expect Go's names of the codes: "OK", "InvalidArgument".
-_CODE_NAMES = {
-    code: "OK" if code is Status.OK else code.name.title().replace("_", "") for code in Status
-}
-_CODE_NAMES[Status.CANCELLED] = "Canceled"
 
 
 class MethodCounts:
@@ -84,7 +78,7 @@ class Metrics:
         yield metric(
             "grpc_server_handled_total",
             *(
-                ((*one.labels, _CODE_NAMES[code]), count)
+                ((*one.labels, code.go_name), count)
                 for one in methods
                 for code, count in one.handled_counts.items()
             ),

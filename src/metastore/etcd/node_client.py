@@ -25,10 +25,7 @@ from metastore.client.connections.routing import HEADER_BYTES_MAX
 from metastore.client.connections.watch_state import WatchState
 from metastore.client.system_environment import SocketEnvironment
 from metastore.etcd.calls import NOBODY, Access, ApiError, Caller, Identity, Status
-from metastore.etcd.failures import STOPPED as STOPPED
 from metastore.etcd.failures import TIMED_OUT, TOO_LARGE, translated
-from metastore.etcd.failures import ResultTooLarge as ResultTooLarge
-from metastore.etcd.failures import WatchCompacted as WatchCompacted
 from metastore.etcd.followed_watch import FollowedWatch
 from metastore.etcd.own_node import LocalReads, OwnNode
 from metastore.etcd.protocol.messages import rpc
@@ -66,7 +63,6 @@ class NodeClient:
         client_address: str,
         status_address: str,
         *,
-        context: "zmq.Context[zmq.Socket[bytes]]",
         security: ClientSecurity | None = None,
         private_id: bytes = b"",
         timeout_s: float = REQUEST_TIMEOUT_S,
@@ -82,11 +78,11 @@ class NodeClient:
         self._last_cluster_id = 0  # the id of the cluster that sent the replies
         # Set once, before the first call. If it is None, callers are not checked.
         self.access: Access | None = None
-        self._context = context
+        self.context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
         self.security = security
         self._timeout_s = timeout_s
         self._discovery = OwnNode(client_address, is_pinned=bool(private_id))
-        environment = SocketEnvironment(context, private_id)
+        environment = SocketEnvironment(self.context, private_id)
         self._bridge = Bridge(Driver(environment, self._discovery, security))
         self._status_requests: set[asyncio.Future[dict[str, dict[str, Any]]]] = set()
         self._header_values = (0, 0, 0)  # the values in _header
@@ -97,11 +93,24 @@ class NodeClient:
 
     async def start(self, timeout_s: float) -> None:
         """Waits until the own node has sent its identity. Raises ApiError with the reason if this
-        takes more than `timeout_s` seconds."""
-        node = self._discovery
-        if not await self._is_reached_within(timeout_s):
-            text = f"the node at {self.client_address} was not reached within {timeout_s:g} s"
-            raise ApiError(Status.UNAVAILABLE, f"{text}: {node.reason}")
+        takes more than `timeout_s` seconds. Logs the reason for the delay at doubling intervals,
+        because the gateway's port is closed until then."""
+        node, passed_s, step_s = self._discovery, 0.0, FIRST_REPORT_S
+        while passed_s < timeout_s:
+            wait_s = min(step_s, timeout_s - passed_s)
+            try:
+                if await self._bridge.wait(lambda: node.is_reached, wait_s, asks=True):
+                    return
+            except errors.MetastoreError as error:
+                raise translated(error) from None
+            passed_s, step_s = passed_s + wait_s, step_s * 2
+            if passed_s < timeout_s:
+                _log.warning(
+                    "etcd clients are not served: the node does not answer",
+                    extra={"node": node.own_address, "reason": node.reason, "waited_s": passed_s},
+                )
+        text = f"the node at {self.client_address} was not reached within {timeout_s:g} s"
+        raise ApiError(Status.UNAVAILABLE, f"{text}: {node.reason}")
 
     async def wait_until_listed(self, client_urls: str) -> None:
         """Waits until the member list has these URLs for the own node, so that the first response
@@ -117,26 +126,6 @@ class NodeClient:
                     return
             await asyncio.sleep(LISTED_PAUSE_S)
         _log.warning("the member list does not have the URLs of this gateway yet")
-
-    async def _is_reached_within(self, timeout_s: float) -> bool:
-        """Returns whether the own node was reached within `timeout_s` seconds. Logs the reason for
-        the delay at doubling intervals, because the gateway's port is closed until then. Raises
-        ApiError."""
-        node, passed_s, step_s = self._discovery, 0.0, FIRST_REPORT_S
-        while passed_s < timeout_s:
-            wait_s = min(step_s, timeout_s - passed_s)
-            try:
-                if await self._bridge.wait(lambda: node.is_reached, wait_s, asks=True):
-                    return True
-            except errors.MetastoreError as error:
-                raise translated(error) from None
-            passed_s, step_s = passed_s + wait_s, step_s * 2
-            if passed_s < timeout_s:
-                _log.warning(
-                    "etcd clients are not served: the node does not answer",
-                    extra={"node": node.own_address, "reason": node.reason, "waited_s": passed_s},
-                )
-        return False
 
     @property
     def node_id(self) -> int:
@@ -212,8 +201,7 @@ class NodeClient:
         Raises ApiError if the request or its last operation was refused."""
         if self.access is None:
             results = await self._perform(operations, level, timeout_s)
-            if results[-1][0] != Status.OK:
-                raise ApiError(Status(results[-1][0]), results[-1][1])
+            _checked(results[-1])
             return results
         for attempt in range(STALE_ATTEMPTS_MAX):
             identity = await self.access.identity_of(caller, level)
@@ -280,6 +268,11 @@ class NodeClient:
     ) -> Sequence[Any]:
         """Like `ask_as_gateway`, for a read that is about the own node, even if it is behind."""
         return _checked((await self._send((operation,), ReadLevel.LOCAL, timeout_s)).results[-1])
+
+    async def read_own_revision(self) -> None:
+        """Makes `revision` and `term` as new as those of the own node, if it replies."""
+        with suppress(ApiError):
+            await self.ask_as_gateway(_PROBE, level=ReadLevel.LOCAL)
 
     async def ask_together(
         self, operations: Sequence[Operation], *, timeout_s: float | None = None
@@ -348,7 +341,7 @@ class NodeClient:
         request = asyncio.ensure_future(
             asyncio.to_thread(
                 ask_statuses,
-                self._context,
+                self.context,
                 tuple(addresses),
                 timeout_s,
                 self.security,
@@ -396,6 +389,7 @@ class NodeClient:
     async def close(self) -> None:
         await self._bridge.close()
         await asyncio.gather(*self._status_requests, return_exceptions=True)
+        self.context.term()
 
     async def _perform(
         self, operations: Sequence[Operation], level: ReadLevel, timeout_s: float | None

@@ -11,9 +11,8 @@ import logging
 import os
 import signal
 import sys
-from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import asynccontextmanager, suppress
-from typing import Any
+from collections.abc import Sequence
+from contextlib import AsyncExitStack, suppress
 
 import click
 
@@ -23,8 +22,8 @@ from metastore.base.service_manager import WATCHDOG_SHARE, ServiceManager
 from metastore.client.errors import InvalidRequest
 from metastore.etcd.access.tokens import TokenSpecInvalid
 from metastore.etcd.calls import ApiError
-from metastore.gateway.server import Gateway
-from metastore.gateway.settings import GatewaySettings, GatewaySettingsInvalid, options
+from metastore.gateway.server import start_gateway
+from metastore.gateway.settings import GatewaySettings, GatewaySettingsInvalid, read_settings
 
 EXIT_OK, EXIT_CONFIGURATION, EXIT_NETWORK = 0, 2, 5  # the same codes as the node's
 
@@ -34,15 +33,13 @@ _log = logging.getLogger("metastore.etcd")
 def main(argv: Sequence[str]) -> int:
     """Serves until SIGTERM or SIGINT arrives, and returns the exit code."""
     try:
-        settings = _command.main(list(argv), "metastore gateway", standalone_mode=False)
+        settings = read_settings.main(list(argv), "metastore gateway", standalone_mode=False)
+        if isinstance(settings, GatewaySettings):  # not with --help
+            log_lines.configure(settings.log_level, settings.log_format, is_root=True)
+            asyncio.run(_serve(settings, ServiceManager(os.environ)))
     except click.ClickException as error:
         error.show(sys.stderr)
         return EXIT_CONFIGURATION
-    if not isinstance(settings, GatewaySettings):  # --help
-        return EXIT_OK
-    log_lines.configure(settings.log_level, settings.log_format, is_root=True)
-    try:
-        asyncio.run(_serve(settings, ServiceManager(os.environ)))
     except (GatewaySettingsInvalid, TlsFilesInvalid, TokenSpecInvalid, InvalidRequest) as error:
         return _failed(error, EXIT_CONFIGURATION)
     except (OSError, ApiError) as error:  # the port is in use, or the node was not reached
@@ -58,24 +55,6 @@ def _failed(error: Exception, code: int) -> int:
     return code
 
 
-@click.command(context_settings={"show_default": True, "auto_envvar_prefix": "METASTORE_GATEWAY"})
-@options
-def _command(**values: Any) -> GatewaySettings:
-    """The etcd v3 API of one node, for clients of etcd: gRPC and JSON over HTTP on one port.
-
-    \b
-    metastore gateway --node 10.0.0.1
-    """
-    return GatewaySettings(**values)
-
-
-def flags() -> Iterator[tuple[str, str]]:
-    """Yields the options of `metastore gateway`, each with its help text."""
-    for option in _command.params:
-        if isinstance(option, click.Option) and not option.hidden:
-            yield option.opts[0], option.help or ""
-
-
 async def _serve(settings: GatewaySettings, manager: ServiceManager) -> None:
     stop = asyncio.Event()
     loop = asyncio.get_running_loop()
@@ -86,20 +65,19 @@ async def _serve(settings: GatewaySettings, manager: ServiceManager) -> None:
     if settings.ready_fd >= 0:
         os.set_blocking(settings.ready_fd, False)
         _beat(settings.ready_fd)
-    start = asyncio.ensure_future(Gateway(settings).__aenter__())
-    stop_wait = asyncio.ensure_future(stop.wait())
-    # The gateway can also be stopped while it waits for its node.
-    await asyncio.wait((start, stop_wait), return_when=asyncio.FIRST_COMPLETED)
-    if not start.done():
-        start.cancel()
-        with suppress(asyncio.CancelledError):
-            await (await start).__aexit__()
-        return
-    async with _closing(await start) as gateway:
+    async with AsyncExitStack() as stack:
+        start = asyncio.ensure_future(start_gateway(settings, stack))
+        stop_wait = asyncio.ensure_future(stop.wait())
+        # The gateway can also be stopped while it waits for its node.
+        await asyncio.wait((start, stop_wait), return_when=asyncio.FIRST_COMPLETED)
+        if start.cancel():
+            await asyncio.wait((start,))
+            return
+        urls = start.result()
         # Modules and message classes never become garbage. Without this call, each full collection
         # would examine them, and all clients would have to wait.
         gc.freeze()
-        _log.info("ready to serve client requests", extra={"listen": ", ".join(gateway.urls)})
+        _log.info("ready to serve client requests", extra={"listen": ", ".join(urls)})
         if settings.ready_fd >= 0:
             with suppress(OSError):  # the node has exited
                 os.write(settings.ready_fd, b"1")
@@ -108,7 +86,7 @@ async def _serve(settings: GatewaySettings, manager: ServiceManager) -> None:
         while not (await asyncio.wait((stop_wait,), timeout=pause_s))[0]:
             manager.notify(WATCHDOG="1")
         manager.notify(STOPPING="1")
-        _log.info("the gateway stops")
+        _log.info("the gateway is stopping")
 
 
 def _beat(descriptor: int) -> None:
@@ -116,14 +94,6 @@ def _beat(descriptor: int) -> None:
     with suppress(OSError):  # the node is paused, or has exited
         os.write(descriptor, b".")
     asyncio.get_running_loop().call_later(1.0, _beat, descriptor)
-
-
-@asynccontextmanager
-async def _closing(gateway: Gateway) -> AsyncIterator[Gateway]:
-    try:
-        yield gateway
-    finally:
-        await gateway.__aexit__()
 
 
 async def _watch_stdin(stop: asyncio.Event) -> None:

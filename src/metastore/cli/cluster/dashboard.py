@@ -59,16 +59,16 @@ def _find_node(ctx: click.Context) -> tuple[str, str]:
 
 
 async def _serve(ctx: click.Context, node: tuple[str, str], port: int, opens: bool) -> None:
-    from metastore.dashboard.standalone import StandaloneDashboard
+    from metastore.dashboard.standalone import serving_page
     from metastore.etcd.calls import ApiError
 
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
     try:
-        async with StandaloneDashboard(node, port=port, security=find_security(ctx)) as server:
-            click.echo(f"{server.url}\nCtrl-C stops the page.")
-            with _opened(server.url) if opens else nullcontext():
+        async with serving_page(node, port=port, security=find_security(ctx)) as url:
+            click.echo(f"{url}\nCtrl-C stops the page.")
+            with _opened(url) if opens else nullcontext():
                 await stop.wait()
     except ApiError as error:
         raise Unavailable(error.message) from None

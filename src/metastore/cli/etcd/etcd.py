@@ -1,8 +1,7 @@
 """`metastore etcd` accepts the flags of etcd, so that it can replace etcd in a script.
 
-Except for `serve`, this is the only client module that runs a node. etcd_flags.py parses the flags,
-and etcd_mapping.py converts them. This module finds the ids of the node and the cluster, in the
-data directory or at a running cluster.
+etcd_flags.py parses the flags, and etcd_mapping.py converts them. This module finds the ids of the
+node and the cluster, in the data directory or at a running cluster.
 """
 
 import os

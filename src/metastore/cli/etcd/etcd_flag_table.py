@@ -134,10 +134,8 @@ REFUSED: Mapping[str, Fixed] = {
     "force-new-cluster": Fixed("false", "run `metastore recover` on the data directory"),
     "strict-reconfig-check": Fixed("true", "make a risky change with `metastore member … --force`"),
     "auto-tls": Fixed("false", "give --cert-file and --key-file"),
-    "client-crl-file": Fixed(
-        "", "revoked certificates are not looked up; change --trusted-ca-file"
-    ),
-    "client-cert-allowed-hostname": Fixed("", "any certificate of --trusted-ca-file is let in"),
+    "client-crl-file": Fixed("", "revoked certificates are not checked; change --trusted-ca-file"),
+    "client-cert-allowed-hostname": Fixed("", "any certificate of --trusted-ca-file is accepted"),
     "cors": _OWN_PAGES,
     "host-whitelist": _OWN_PAGES,
     "max-txn-ops": Fixed("128", "the limit is always 128; leave the flag out"),

@@ -161,7 +161,7 @@ def _take_gates(flags: EtcdFlags, text: str, source: str) -> None:
     for gate, _, value in sorted(pairs, key=lambda pair: pair[0] != "AllAlpha"):
         if gate not in FEATURE_GATES:
             known = ", ".join(FEATURE_GATES)
-            raise click.UsageError(f"{source}: {gate!r} is none of the feature gates {known}")
+            raise click.UsageError(f"{source}: {gate!r} is not one of the feature gates {known}")
         switch = _to_switch(value, f"{source} {gate}")
         if FEATURE_GATES[gate]:
             _take(flags, FEATURE_GATES[gate], switch, f"{source} {gate}")

@@ -169,7 +169,7 @@ def _place(flag: str, url: str) -> Place:
         host, port = parts.hostname, parts.port
     except ValueError:
         host, port = None, None
-    if parts.scheme not in ("http", "https") or not host or port is None:
+    if not host or port is None or parts.scheme not in ("http", "https"):
         raise click.UsageError(f"--{flag} {url!r}: expected http://HOST:PORT or https://HOST:PORT")
     return Place(host, port)
 

@@ -32,9 +32,9 @@ def check_installed() -> None:
 def _flags() -> Iterable[tuple[str, str]]:
     if not is_installed():  # a shell that completes the options must not show an error
         return ()
-    from metastore.gateway.process import flags
+    from metastore.gateway.settings import OPTIONS
 
-    return flags()
+    return [(option.opts[0], option.help or "") for option in OPTIONS if not option.hidden]
 
 
 @click.command(cls=ForwardingCommand, flags=_flags, context_settings=FORWARDED)

@@ -70,7 +70,7 @@ def read_spec(spec: str, simple_ttl_s: float = TOKEN_TTL_S) -> Tokens:
         name, equals, value = part.partition("=")
         if not equals or name not in _OPTIONS:
             names = ", ".join(_OPTIONS)
-            raise TokenSpecInvalid(f"--auth-token: {part!r} is none of {names}, each NAME=VALUE")
+            raise TokenSpecInvalid(f"--auth-token: {part!r} is not one of {names}, each NAME=VALUE")
         if name in options:
             raise TokenSpecInvalid(f"--auth-token: {name} is given twice")
         options[name] = value

@@ -64,7 +64,9 @@ class JwtTokens:
         family = _FAMILIES.get(self._method)
         if family is None:
             names = ", ".join(_FAMILIES)
-            raise TokenSpecInvalid(f"--auth-token: sign-method {self._method!r} is none of {names}")
+            raise TokenSpecInvalid(
+                f"--auth-token: sign-method {self._method!r} is not one of {names}"
+            )
         self.ttl_s = _to_seconds(options["ttl"]) if "ttl" in options else TOKEN_TTL_S
         keys = _secret_of(options) if family == _HMAC else _keys_of(options, family)
         self._signing, self._checking = keys
@@ -101,7 +103,7 @@ class JwtTokens:
         """Raises TokenSpecInvalid if the keys do not fit the method or each other."""
         if self._method in _CURVE_BITS and self._checking.key_size != _CURVE_BITS[self._method]:
             bits = self._checking.key_size
-            raise TokenSpecInvalid(f"--auth-token: {self._method} needs another curve than {bits}")
+            raise TokenSpecInvalid(f"--auth-token: {self._method} cannot use a {bits}-bit curve")
         if self._signing is None:
             return
         try:
@@ -110,7 +112,7 @@ class JwtTokens:
             text = f"--auth-token: priv-key does not fit {self._method}: {error}"
             raise TokenSpecInvalid(text) from None
         if self.read_or_none(token, b"") is None:
-            raise TokenSpecInvalid("--auth-token: pub-key is not the public half of priv-key")
+            raise TokenSpecInvalid("--auth-token: pub-key is not the public key of priv-key")
 
 
 def _secret_of(options: Mapping[str, str]) -> tuple[Any, Any]:
@@ -151,7 +153,7 @@ def _loaded(data: bytes, name: str, family: str) -> Any:
     classes = _PRIVATE_CLASSES if name == "priv-key" else _PUBLIC_CLASSES
     if not isinstance(key, classes[family]):
         half = "private" if name == "priv-key" else "public"
-        raise TokenSpecInvalid(f"--auth-token: {name} holds no {half} {family} key as PEM")
+        raise TokenSpecInvalid(f"--auth-token: {name} contains no {half} {family} key as PEM")
     return key
 
 

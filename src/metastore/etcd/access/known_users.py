@@ -59,9 +59,6 @@ class KnownUsers:
         self._waiting: dict[_Question, asyncio.Task[Credentials]] = {}  # not sent yet
         self._under_way: dict[_Question, asyncio.Task[Credentials]] = {}
 
-    def __len__(self) -> int:
-        return len(self._users)
-
     def find(self, name: str) -> KnownUser | None:
         return self._users.get(name)
 

@@ -14,13 +14,13 @@ import bcrypt
 
 from metastore.base.etcd_options import BCRYPT_COST
 from metastore.etcd.calls import ApiError, Status
+from metastore.etcd.failures import TOO_MANY
 
 # bcrypt uses only this many bytes of a password. etcd ignores the rest, but the library refuses
 # longer passwords.
 BYTES_USED = 72
 AT_ONCE_MAX = 2
 WAITING_MAX = 256  # about as many as can be finished before their callers time out
-TOO_MANY = "etcdserver: too many requests"
 
 Result = TypeVar("Result")
 

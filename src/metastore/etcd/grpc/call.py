@@ -19,7 +19,7 @@ from metastore.etcd.grpc.running import RunningCalls
 from metastore.etcd.http2.frames import WINDOW_DEFAULT
 from metastore.etcd.metrics import Metrics
 
-FAILED = "etcdserver: the gateway failed to answer; its log says why"
+FAILED = "etcdserver: internal error of the gateway; see its log"
 NO_MESSAGE = "EOF"  # the text of etcd for a call that ends before its only message
 TOO_LATE = "context deadline exceeded"
 UNFINISHED = "metastore: the request did not arrive completely in time; send it again"

@@ -80,7 +80,7 @@ class MessageReader:
         while end - place >= _PREFIX_BYTES:
             flag, size = _PREFIX.unpack_from(data, place)
             if size > MESSAGE_BYTES_MAX:
-                raise _too_large("", size)
+                raise too_large(size)
             needed = _PREFIX_BYTES + size
             if place + needed > end:
                 break
@@ -104,11 +104,11 @@ class MessageReader:
             text = f"grpc: failed to decompress the received message: {error}"
             raise ApiError(Status.INTERNAL, text) from None
         if len(found) > MESSAGE_BYTES_MAX:
-            raise _too_large("after decompression ", len(found))
+            raise too_large(len(found), "after decompression ")
         return found
 
 
-def _too_large(stage: str, size: int) -> ApiError:
+def too_large(size: int, stage: str = "") -> ApiError:
     text = f"grpc: received message {stage}larger than max ({size} vs. {MESSAGE_BYTES_MAX})"
     return ApiError(Status.RESOURCE_EXHAUSTED, text)
 
@@ -117,20 +117,13 @@ def decoded(method: Method, data: bytes) -> Any:
     """Returns the decoded request. Raises ApiError with RESOURCE_EXHAUSTED if the message is too
     large, and with INTERNAL if the message is malformed."""
     if len(data) > MESSAGE_BYTES_MAX:
-        raise ApiError(
-            Status.RESOURCE_EXHAUSTED,
-            f"grpc: received message larger than max ({len(data)} vs. {MESSAGE_BYTES_MAX})",
-        )
+        raise too_large(len(data))
     try:
         return method.request_class.FromString(data)
     except DecodeError:
         prefix = OF_STREAM if method.is_stream else OF_UNARY
         reason = _reason(data, method.request_class.DESCRIPTOR.name)
         raise ApiError(Status.INTERNAL, prefix + reason) from None
-
-
-class _Malformed(Exception):
-    pass
 
 
 def _reason(data: bytes, name: str) -> str:
@@ -152,19 +145,19 @@ def _reason(data: bytes, name: str) -> str:
                 position += _FIXED_BYTES[wire_type]
             else:
                 return f"proto: illegal wireType {wire_type}"
-    except _Malformed as error:
+    except DecodeError as error:
         return str(error)
     return TRUNCATED if position > len(data) else INVALID
 
 
 def _varint(data: bytes, position: int) -> tuple[int, int]:
-    """Returns (value, position of the next byte). Raises _Malformed."""
+    """Returns (value, position of the next byte). Raises DecodeError."""
     value = 0
     for count in range(_VARINT_BYTES_MAX):
         if position + count >= len(data):
-            raise _Malformed(TRUNCATED)
+            raise DecodeError(TRUNCATED)
         byte = data[position + count]
         value |= (byte & 0x7F) << (7 * count)
         if byte < 0x80:
             return value, position + count + 1
-    raise _Malformed("proto: integer overflow")
+    raise DecodeError("proto: integer overflow")

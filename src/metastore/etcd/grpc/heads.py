@@ -6,7 +6,7 @@ A request has a method, a caller, a deadline and an encoding. A response has a s
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
-from metastore.etcd.calls import ApiError, Caller, Method, Peer, Status
+from metastore.etcd.calls import ApiError, Caller, Method, Status
 from metastore.etcd.grpc.framing import ENCODINGS, IDENTITY
 from metastore.etcd.http2.fields import Field, write_fields
 from metastore.etcd.http2.requests import Request, read_request
@@ -56,7 +56,7 @@ class Methods:
 
 
 def head_reader(
-    methods: Methods, peer: Peer
+    methods: Methods, peer: Caller
 ) -> Callable[[Sequence[Field]], Head | InvalidCall | Request]:
     """Returns the function that reads the requests of a connection from `peer`. The function
     returns a Request if the request is not gRPC."""
@@ -75,7 +75,7 @@ def head_reader(
             if encoding not in ENCODINGS:
                 text = f"grpc: unknown encoding {encoding.decode(errors='replace')!r}"
                 raise ApiError(Status.UNIMPLEMENTED, text)
-            timeout_s = _timeout_of(texts.get(b"grpc-timeout"))
+            timeout_s = timeout_of(texts.get(b"grpc-timeout"))
         except ApiError as fault:
             return InvalidCall(fault)
         return Head(method, _caller_of(texts, peer), encoding, timeout_s)
@@ -83,21 +83,15 @@ def head_reader(
     return read
 
 
-def _caller_of(texts: dict[bytes, bytes], peer: Peer) -> Caller:
+def _caller_of(texts: dict[bytes, bytes], peer: Caller) -> Caller:
     """Ignores other metadata of etcd clients, such as `client-api-version`."""
     token = texts.get(b"token")
     if token is None:
         token = texts.get(b"authorization", b"")  # some clients send this one instead
-    return Caller(
-        token=token.decode("latin-1"),
-        certificate_name=peer.certificate_name,
-        has_certificate=peer.has_certificate,
-        requires_leader=texts.get(b"hasleader") == b"true",
-        address=peer.address,
-    )
+    return peer.with_metadata(token.decode("latin-1"), texts.get(b"hasleader") == b"true")
 
 
-def _timeout_of(text: bytes | None) -> float:
+def timeout_of(text: bytes | None) -> float:
     if text is None:
         return 0.0
     digits, unit = text[:-1], text[-1:]

@@ -7,11 +7,8 @@ import asyncio
 from typing import Protocol
 
 from metastore.etcd.calls import ApiError, Status
-from metastore.etcd.grpc.limits import CALLS_MAX, REQUEST_BYTES_FREE, REQUEST_BYTES_MAX
-from metastore.etcd.node_client import STOPPED
-
-NO_LEADER = "etcdserver: no leader"
-TOO_MANY = "etcdserver: too many requests"
+from metastore.etcd.failures import NO_LEADER, STOPPED, TOO_MANY
+from metastore.etcd.grpc.limits import CALLS_MAX, REQUEST_BYTES_FREE
 
 
 class RunningCall(Protocol):
@@ -29,19 +26,13 @@ class RunningCall(Protocol):
 class RunningCalls:
     """All running calls. `has_leader` is the last state that the node reported."""
 
-    def __init__(
-        self, calls_max: int = CALLS_MAX, request_bytes_max: int = REQUEST_BYTES_MAX
-    ) -> None:
+    def __init__(self, request_bytes_max: int) -> None:
         self.has_leader = True
         self._is_stopping = False
-        self._calls_max = calls_max
         self._bytes_free = request_bytes_max
         self._calls: set[RunningCall] = set()
         self._idle = asyncio.Event()
         self._idle.set()
-
-    def __len__(self) -> int:
-        return len(self._calls)
 
     def begin(self, call: RunningCall) -> None:
         """Adds a call. Raises ApiError if the call must not start."""
@@ -49,7 +40,7 @@ class RunningCalls:
             raise ApiError(Status.UNAVAILABLE, STOPPED)
         if call.requires_leader and not self.has_leader:
             raise ApiError(Status.UNAVAILABLE, NO_LEADER)
-        if len(self._calls) >= self._calls_max:
+        if len(self._calls) >= CALLS_MAX:
             raise ApiError(Status.RESOURCE_EXHAUSTED, TOO_MANY)
         if not self._calls:
             self._idle.clear()

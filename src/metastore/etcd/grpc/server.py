@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from metastore.etcd.calls import ApiError, Method, Peer, Status
+from metastore.etcd.calls import ApiError, Caller, Method, Status
 from metastore.etcd.calls import methods as methods_of
 from metastore.etcd.grpc import heads, limits
 from metastore.etcd.grpc.call import UNFINISHED, Call, StreamCall, UnaryCall
@@ -43,7 +43,7 @@ class GrpcConnection(asyncio.Protocol):
 
     def __init__(
         self,
-        peer: Peer,
+        peer: Caller,
         methods: Methods,
         running: RunningCalls,
         metrics: Metrics,
@@ -250,36 +250,20 @@ class GrpcConnection(asyncio.Protocol):
 class GrpcServer:
     """For the event loop in which it is created."""
 
-    def __init__(
-        self,
-        methods: Iterable[Method],
-        *,
-        metrics: Metrics | None = None,
-        calls_max: int = limits.CALLS_MAX,
-        request_bytes_max: int = limits.REQUEST_BYTES_MAX,
-    ) -> None:
+    def __init__(self, methods: Iterable[Method], *, metrics: Metrics | None = None) -> None:
         table = tuple(methods)
         services = {method.service for method in table}
         self._health = HealthService(services)
         reflection = Reflection({*services, HEALTH, *REFLECTIONS})
         for_tools = [(HEALTH, self._health), *((name, reflection) for name in REFLECTIONS)]
-        self._running = RunningCalls(calls_max, request_bytes_max)
+        self._running = RunningCalls(limits.REQUEST_BYTES_MAX)
         self._metrics = metrics or Metrics()
         self._methods = Methods((*table, *methods_of(for_tools)))
         self._connections: set[GrpcConnection] = set()
 
-    @property
-    def running_count(self) -> int:
-        """Calls being served."""
-        return len(self._running)
-
-    @property
-    def connection_count(self) -> int:
-        return len(self._connections)
-
     def make_protocol(
         self,
-        peer: Peer,
+        peer: Caller,
         on_lost: Callable[[], None],
         make_http_protocol: Callable[[], asyncio.Protocol],
     ) -> asyncio.Protocol:
@@ -304,8 +288,8 @@ class GrpcServer:
         self._running.set_leader(has_leader)
 
     async def stop(self, grace_s: float) -> None:
-        """GOAWAY to all; streams end now with etcd's "server stopped", other calls after `grace_s`
-        at the latest. Takes no longer than that and STOP_S."""
+        """Sends GOAWAY to all clients. Streams end now with etcd's "server stopped", and other
+        calls within `grace_s`. The stop takes at most STOP_S longer."""
         self._health.set_serving(False)
         for connection in tuple(self._connections):
             connection.shut_down()

@@ -8,8 +8,6 @@ import asyncio
 from collections.abc import AsyncIterator, Iterable
 from typing import Any
 
-from google.protobuf import descriptor_pb2
-
 from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.protocol.messages import health, pool, reflection
 
@@ -24,9 +22,9 @@ NOT_FOUND = "Symbol not found."
 class HealthService:
     """For one event loop."""
 
-    def __init__(self, services: Iterable[str], is_serving: bool = True) -> None:
+    def __init__(self, services: Iterable[str]) -> None:
         self._services = {"", HEALTH, *services}
-        self._is_serving = is_serving
+        self._is_serving = True
         self._changed = asyncio.Event()
 
     def set_serving(self, is_serving: bool) -> None:
@@ -106,8 +104,6 @@ def _collect(file: Any, files: dict[str, bytes]) -> None:
     """Adds the file and everything that it imports to `files`, as encoded FileDescriptorProtos."""
     if file.name in files:
         return
-    copy = descriptor_pb2.FileDescriptorProto()
-    file.CopyToProto(copy)
-    files[file.name] = copy.SerializeToString()
+    files[file.name] = file.serialized_pb
     for imported in file.dependencies:
         _collect(imported, files)

@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, Protocol
 
-from metastore.etcd.calls import ApiError, Peer
+from metastore.etcd.calls import ApiError, Caller
 from metastore.etcd.grpc.call import CallConnection
 from metastore.etcd.grpc.running import RunningCalls
 from metastore.etcd.http2.fields import Field, write_fields
@@ -24,7 +24,7 @@ _WITHOUT_BODY = (b"204", b"304")
 class WebConnection(CallConnection, Protocol):
     """The parts of a connection that a request for the HTTP server uses."""
 
-    peer: Peer
+    peer: Caller
 
     @property
     def is_writable(self) -> bool: ...

@@ -275,12 +275,12 @@ class ServerConnection(Generic[T]):
             payload = unpadded(payload)
         if flags & _PRIORITY:
             if len(payload) < 5:
-                raise ConnectionFailed(ErrorCode.FRAME_SIZE_ERROR, "a priority is cut off")
+                raise ConnectionFailed(ErrorCode.FRAME_SIZE_ERROR, "truncated priority")
             if _U32.unpack_from(payload)[0] & STREAM_ID_MAX == stream_id:
                 raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "a stream depends on itself")
             payload = payload[5:]
         if stream_id == 0:
-            raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "header fields of no stream")
+            raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "HEADERS without a stream")
         if flags & _END_HEADERS:
             self._on_block(flags, stream_id, payload)
         else:
@@ -288,7 +288,7 @@ class ServerConnection(Generic[T]):
 
     def _on_continuation(self, flags: int, stream_id: int, payload: bytes) -> None:
         if not self._blocks.open_stream:
-            raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "a continuation of nothing")
+            raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "CONTINUATION without HEADERS")
         self._blocks.go_on(payload)
         if flags & _END_HEADERS:
             first_flags, block = self._blocks.complete()
@@ -314,7 +314,7 @@ class ServerConnection(Generic[T]):
 
     def _open(self, stream_id: int, block: bytes, is_complete: bool) -> None:
         if not stream_id & 1:
-            raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "a client's streams are odd")
+            raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "the stream id must be odd")
         self._last_id = stream_id
         try:
             request = self._blocks.request_or_none(block)
@@ -354,7 +354,7 @@ class ServerConnection(Generic[T]):
 
     def _on_priority(self, _: int, stream_id: int, payload: bytes) -> None:
         if stream_id == 0:
-            raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "a priority of no stream")
+            raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "PRIORITY without a stream")
         if len(payload) != 5:
             self._fail(stream_id, ErrorCode.FRAME_SIZE_ERROR)
         elif _U32.unpack_from(payload)[0] & STREAM_ID_MAX == stream_id:
@@ -374,15 +374,15 @@ class ServerConnection(Generic[T]):
     def _on_settings(self, flags: int, stream_id: int, payload: bytes) -> None:
         self._has_settings = True
         if stream_id:
-            raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "settings of a stream")
+            raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "SETTINGS on a stream")
         if len(payload) % _SETTING.size or (flags & _ACK and payload):
-            raise ConnectionFailed(ErrorCode.FRAME_SIZE_ERROR, "settings that are cut off")
+            raise ConnectionFailed(ErrorCode.FRAME_SIZE_ERROR, "truncated SETTINGS")
         if flags & _ACK:
             return
         # A later value replaces an earlier one. Each change of the windows visits all streams.
         for name, value in dict(_SETTING.iter_unpack(payload)).items():
             if name == Setting.ENABLE_PUSH and value > 1:
-                raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "push is neither on nor off")
+                raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "ENABLE_PUSH must be 0 or 1")
             if name == Setting.HEADER_TABLE_SIZE and value < TABLE_BYTES_DEFAULT:
                 # The encoder uses no table, but must confirm the smaller size (RFC 7541, 4.2).
                 self._sending.table_update = EMPTY_TABLE
@@ -398,11 +398,11 @@ class ServerConnection(Generic[T]):
         self._sending.send_queued()
 
     def _on_push_promise(self, *_: object) -> None:
-        raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "a client promises nothing")
+        raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "PUSH_PROMISE from a client")
 
     def _on_ping(self, flags: int, stream_id: int, payload: bytes) -> None:
         if stream_id:
-            raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "a ping of a stream")
+            raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "PING on a stream")
         if len(payload) != 8:
             raise ConnectionFailed(ErrorCode.FRAME_SIZE_ERROR, "a ping has 8 bytes")
         if not flags & _ACK:
@@ -411,16 +411,16 @@ class ServerConnection(Generic[T]):
     def _on_go_away(self, _: int, stream_id: int, payload: bytes) -> None:
         """Checks the frame. The client will open no more streams, so no other action is needed."""
         if stream_id or len(payload) < 8:
-            raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "a farewell that is malformed")
+            raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "malformed GOAWAY")
 
     def _on_window_update(self, _: int, stream_id: int, payload: bytes) -> None:
         if len(payload) != 4:
-            raise ConnectionFailed(ErrorCode.FRAME_SIZE_ERROR, "a window without a size")
+            raise ConnectionFailed(ErrorCode.FRAME_SIZE_ERROR, "malformed WINDOW_UPDATE")
         more = _U32.unpack(payload)[0] & STREAM_ID_MAX
         if stream_id == 0:
             self._sending.window += more
             if more == 0:
-                raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "a window that stays as it is")
+                raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "WINDOW_UPDATE of 0 bytes")
             if self._sending.window > WINDOW_MAX:
                 raise ConnectionFailed(ErrorCode.FLOW_CONTROL_ERROR, "a window is too large")
         elif stream_id > self._last_id:

@@ -108,7 +108,7 @@ class FieldReader:
 
     def _resize(self, size: int) -> None:
         if size > TABLE_BYTES_DEFAULT:
-            raise FieldsInvalid(f"a table of {size} bytes is larger than it may be")
+            raise FieldsInvalid(f"a table of {size} bytes exceeds the limit")
         self.changes_count += 1
         self._table_bytes_max = size
         self._evict()

@@ -47,7 +47,7 @@ def read_request(fields: Sequence[Field]) -> Request:
             pseudo[name] = value
             continue
         if not _NAME.fullmatch(name):
-            raise RequestMalformed(f"{name!r} is no name of a field")
+            raise RequestMalformed(f"{name!r} is not a valid field name")
         if name in FORBIDDEN_FIELDS or (name == b"te" and value != b"trailers"):
             raise RequestMalformed(f"HTTP/2 has no field {name!r}")
         others.append((name, value))
@@ -83,7 +83,7 @@ class Blocks(Generic[T]):
         self._parts.append(part)
         self._bytes += len(part)
         if self._bytes > 2 * self._fields_bytes_max:
-            raise ConnectionFailed(ErrorCode.ENHANCE_YOUR_CALM, "header fields without end")
+            raise ConnectionFailed(ErrorCode.ENHANCE_YOUR_CALM, "header fields are too large")
 
     def complete(self) -> tuple[int, bytes]:
         """Returns the flags of the first frame and the whole block."""

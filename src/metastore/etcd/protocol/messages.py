@@ -38,14 +38,3 @@ lock: Any = _packages["v3lockpb"]
 election: Any = _packages["v3electionpb"]
 health: Any = _packages["grpc.health.v1"]
 reflection: Any = _packages["grpc.reflection.v1"]
-
-SERVICES = (
-    "etcdserverpb.KV",
-    "etcdserverpb.Watch",
-    "etcdserverpb.Lease",
-    "etcdserverpb.Cluster",
-    "etcdserverpb.Maintenance",
-    "etcdserverpb.Auth",
-    "v3lockpb.Lock",
-    "v3electionpb.Election",
-)

@@ -53,9 +53,7 @@ class AuthService:
         """Returns a new token. The token of the call itself is ignored, because a client that needs
         a new one may still send its expired token."""
         token, revision = await self._authenticator.log_in(request.name, request.password)
-        reply = rpc.AuthenticateResponse(token=token)
-        self._link.fill_header(reply.header, revision)
-        return reply
+        return rpc.AuthenticateResponse(header=self._link.header(revision), token=token)
 
     # Users
 
@@ -117,12 +115,10 @@ class AuthService:
 
     async def role_grant_permission(self, request: Any, caller: Caller) -> Any:
         granted = request.perm
-        if not request.HasField("perm"):
+        if not request.HasField("perm") or granted.permType not in _PERMISSIONS:
             await self._link.check(caller, Need.ADMIN)
-            raise ApiError(Status.INVALID_ARGUMENT, PERMISSION_NOT_GIVEN)
-        if granted.permType not in _PERMISSIONS:
-            await self._link.check(caller, Need.ADMIN)
-            raise ApiError(Status.INVALID_ARGUMENT, PERMISSION_UNKNOWN)
+            text = PERMISSION_UNKNOWN if request.HasField("perm") else PERMISSION_NOT_GIVEN
+            raise ApiError(Status.INVALID_ARGUMENT, text)
         arguments = (request.name, granted.permType, granted.key, granted.range_end)
         reply = rpc.AuthRoleGrantPermissionResponse()
         return await self._change(reply, caller, AuthAction.ROLE_GRANT, *arguments)

@@ -9,7 +9,7 @@ that a client gets the same error as from etcd's `strict-reconfig-check`.
 """
 
 import random
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Collection, Sequence
 from typing import Any, NamedTuple
 
 from metastore.base.etcd_options import LEARNERS_MAX
@@ -131,7 +131,7 @@ def check_may_promote(members: Sequence[MemberInfo], learner: MemberInfo) -> Non
         raise _not_enough_started()
 
 
-def in_etcds_words(error: ApiError, *, is_promotion: bool = False, peer: str = "") -> ApiError:
+def _to_etcd_error(error: ApiError, *, is_promotion: bool = False, peer: str = "") -> ApiError:
     """Returns etcd's error for a change that the leader refused, if etcd has one. `peer` is the
     requested peer address."""
     text = error.message
@@ -166,22 +166,12 @@ class _Reply(NamedTuple):
     members: Sequence[MemberInfo]
 
 
-def draw_node_id() -> int:
-    return random.SystemRandom().randint(NODE_ID_MIN, NODE_ID_MAX)
-
-
 class ClusterService:
-    """Implements `etcdserverpb.Cluster`. `draw_id` returns the id for a new member."""
+    """Implements `etcdserverpb.Cluster`."""
 
-    def __init__(
-        self,
-        link: NodeClient,
-        draw_id: Callable[[], int] = draw_node_id,
-        learners_max: int = LEARNERS_MAX,
-    ) -> None:
+    def __init__(self, link: NodeClient, learners_max: int = LEARNERS_MAX) -> None:
         self._learners_max = learners_max
         self._link = link
-        self._draw_id = draw_id
 
     async def member_list(self, request: Any, caller: Caller) -> Any:
         """Lists the members. The caller needs no permission. If the request is not linearizable,
@@ -193,8 +183,7 @@ class ClusterService:
     async def member_add(self, request: Any, caller: Caller) -> Any:
         """Adds a member. All its peer URLs are listed, but nodes connect only to the first."""
         urls = parse_peer_urls(request.peerURLs)
-        await self._link.check(caller, Need.ADMIN)
-        reply = await self._ask(member_ops.members())
+        reply = await self._members_for_admin(caller)
         alive = await self._alive(reply)
         check_may_add(
             reply.members,
@@ -205,7 +194,7 @@ class ClusterService:
         )
         place = Place(urls[0].host, urls[0].port)
         role = Role.LEARNER if request.isLearner else Role.VOTER
-        node_id = self._draw_id()
+        node_id = random.SystemRandom().randint(NODE_ID_MIN, NODE_ID_MAX)
         change = (int(ChangeKind.ADD), node_id, role.value, *place.addresses, 0, _listed(request))
         new_members = await self._change(change, peer=place.address("peer"))
         return rpc.MemberAddResponse(
@@ -216,8 +205,7 @@ class ClusterService:
 
     async def member_remove(self, request: Any, caller: Caller) -> Any:
         """Removes a member permanently. Its id can never be used again."""
-        await self._link.check(caller, Need.ADMIN)
-        reply = await self._ask(member_ops.members())
+        reply = await self._members_for_admin(caller)
         leaving = find_member(reply.members, request.ID)
         check_may_remove(reply.members, leaving)
         new_members = await self._change(members.remove(leaving.node_id))
@@ -225,8 +213,7 @@ class ClusterService:
 
     async def member_update(self, request: Any, caller: Caller) -> Any:
         """Changes the address at which the other nodes reach the member."""
-        await self._link.check(caller, Need.ADMIN)
-        reply = await self._ask(member_ops.members())
+        reply = await self._members_for_admin(caller)
         updated = find_member(reply.members, request.ID)
         urls = parse_peer_urls(request.peerURLs)
         others = [member for member in reply.members if member.node_id != updated.node_id]
@@ -241,12 +228,15 @@ class ClusterService:
         return rpc.MemberUpdateResponse(header=self._link.header(), members=_messages(new_members))
 
     async def member_promote(self, request: Any, caller: Caller) -> Any:
-        await self._link.check(caller, Need.ADMIN)
-        reply = await self._ask(member_ops.members())
+        reply = await self._members_for_admin(caller)
         learner = find_member(reply.members, request.ID)
         check_may_promote(reply.members, learner)
         new_members = await self._change(members.promote(learner.node_id), is_promotion=True)
         return rpc.MemberPromoteResponse(header=self._link.header(), members=_messages(new_members))
+
+    async def _members_for_admin(self, caller: Caller) -> _Reply:
+        await self._link.check(caller, Need.ADMIN)
+        return await self._ask(member_ops.members())
 
     async def _ask(
         self,
@@ -264,7 +254,7 @@ class ClusterService:
         try:
             reply = await self._ask(operation, timeout_s=CHANGE_S_MAX)
         except ApiError as error:
-            raise in_etcds_words(error, peer=peer, is_promotion=is_promotion) from None
+            raise _to_etcd_error(error, peer=peer, is_promotion=is_promotion) from None
         return reply.members
 
     async def _alive(self, reply: _Reply) -> Sequence[int]:

@@ -8,8 +8,8 @@ queue through NodeClient, as the user of the caller.
 import asyncio
 import math
 from collections import deque
-from collections.abc import AsyncIterator, Sequence
-from contextlib import aclosing, suppress
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import aclosing, contextmanager, suppress
 from dataclasses import astuple, dataclass
 from typing import Any
 
@@ -173,7 +173,7 @@ class QueuePosition:
         put = ops.put(self.key, value, lease=self.lease_id)
         done = await self.queue.steps.txn(create_revision(self.key) == self.revision, [put])
         if not done.succeeded:
-            raise LeaseLost(self.lease_id, "its key is gone")
+            raise LeaseLost(self.lease_id, "its key was deleted")
         self.mod_revision = done.revision
 
     async def entry_before(self) -> KeyValue | None:
@@ -281,15 +281,19 @@ class Waiters:
             del self._calls[place.key]
 
 
-def as_concurrency_error(error: ApiError | errors.MetastoreError) -> ApiError:
-    """Returns an error as etcd's lock and election services report it. These services use etcd's
+@contextmanager
+def _etcd_errors(if_lease_lost: str = SESSION_EXPIRED) -> Iterator[None]:
+    """Raises errors as etcd's lock and election services report them. These services use etcd's
     own client library, whose errors have lost their codes, so the code is always Unknown. Here,
     Unavailable and Unauthenticated keep their codes, because clients should then try again."""
-    if isinstance(error, errors.MetastoreError):
-        error = translated(error)
-    if error.code in (Status.UNAVAILABLE, Status.UNAUTHENTICATED):
-        return error
-    return ApiError(Status.UNKNOWN, error.message)
+    try:
+        yield
+    except LeaseLost:
+        raise ApiError(Status.UNKNOWN, if_lease_lost) from None
+    except (ApiError, RequestRefused) as error:
+        fault = error if isinstance(error, ApiError) else translated(error)
+        keeps_code = fault.code in (Status.UNAVAILABLE, Status.UNAUTHENTICATED)
+        raise ApiError(fault.code if keeps_code else Status.UNKNOWN, fault.message) from None
 
 
 class LockService:
@@ -304,22 +308,16 @@ class LockService:
         """Returns when the lease holds the lock. Raises ApiError with the code Unknown, as etcd
         does. If the lease ends while the call waits, the call fails immediately. etcd notices this
         only at the front of the queue."""
-        try:
+        with _etcd_errors():
             place = await self._waiters.wait_for_front(caller, request.name, request.lease, b"")
-        except LeaseLost:
-            raise ApiError(Status.UNKNOWN, SESSION_EXPIRED) from None
-        except (ApiError, RequestRefused) as error:
-            raise as_concurrency_error(error) from None
         return lock.LockResponse(header=self._link.header(place.seen_revision), key=place.key)
 
     async def unlock(self, request: Any, caller: Caller) -> Any:
         """Deletes the key, even if it belongs to another client, as etcd does."""
         if not request.key:
             raise ApiError(Status.UNKNOWN, KEY_NOT_PROVIDED)
-        try:
+        with _etcd_errors():
             result = await self._link.ask(caller, delete_range(request.key))
-        except ApiError as error:
-            raise as_concurrency_error(error) from None
         return lock.UnlockResponse(header=self._link.header(result[1]))
 
 
@@ -338,12 +336,8 @@ class ElectionService:
         """Returns when the candidate is the leader. Fails if the lease of the candidate ends
         earlier. In this case etcd would reply that the candidate leads."""
         name = request.name
-        try:
+        with _etcd_errors(NOT_LEADER):
             place = await self._waiters.wait_for_front(caller, name, request.lease, request.value)
-        except LeaseLost:
-            raise ApiError(Status.UNKNOWN, NOT_LEADER) from None
-        except (ApiError, RequestRefused) as error:
-            raise as_concurrency_error(error) from None
         leader = election.LeaderKey(
             name=name, key=place.key, rev=place.revision, lease=place.lease_id
         )
@@ -366,10 +360,8 @@ class ElectionService:
 
     async def leader(self, request: Any, caller: Caller) -> Any:
         queue = LockQueue(LinkSteps(self._link, caller), request.name)
-        try:
+        with _etcd_errors():
             revision, found = await queue.first()
-        except ApiError as error:
-            raise as_concurrency_error(error) from None
         if found is None:
             raise ApiError(Status.UNKNOWN, NO_LEADER)
         return self._leader_response(revision, found)
@@ -378,20 +370,16 @@ class ElectionService:
         """Yields the current leader, if there is one, and then every new leader. Yields a leader
         again when its value changes."""
         queue = LockQueue(LinkSteps(self._link, caller), request.name)
-        try:
+        with _etcd_errors():
             async with aclosing(observe(queue, math.inf)) as leaders:
                 async for revision, leader in leaders:
                     yield self._leader_response(revision, leader)
-        except ApiError as error:
-            raise as_concurrency_error(error) from None
 
     async def _do_as_leader(self, caller: Caller, leader: Any, operation: Operation) -> TxnResult:
         """Performs the operation only if the key still belongs to this leader."""
         is_leader = create_revision(leader.key) == leader.rev
-        try:
+        with _etcd_errors():
             return await LinkSteps(self._link, caller).txn(is_leader, [operation])
-        except ApiError as error:
-            raise as_concurrency_error(error) from None
 
     def _leader_response(self, revision: int, found: KeyValue) -> Any:
         header = self._link.header(revision)

@@ -5,6 +5,7 @@ operations (ranges.py). Reads are linearizable unless the request accepts old da
 """
 
 from collections.abc import AsyncIterator
+from functools import partial
 from typing import Any
 
 from metastore.base import clock
@@ -20,7 +21,6 @@ from metastore.etcd.services.translation import (
     fill_range,
     fill_txn,
     is_serializable,
-    to_compact,
     to_delete_range,
     to_put,
     to_range,
@@ -32,7 +32,6 @@ from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import (
     Flag,
     Operation,
-    Result,
     SortOrder,
     SortTarget,
     is_read_only,
@@ -62,50 +61,27 @@ class KvService:
     async def range(self, request: Any, caller: Caller) -> Any:
         operation = to_range(request)
         level = ReadLevel.LOCAL if request.serializable else ReadLevel.LINEARIZABLE
+        ask = partial(self._link.ask, caller, level=level)
         reply = rpc.RangeResponse()
-        if operation[0] != _RANGE:
-            result = await self._sorted(operation, caller, level)
-        elif operation[2] and not operation[5] & _COUNT_ONLY:
-            revision = await self._range_in_pages(reply, operation, caller, level)
-            self._link.fill_header(reply.header, revision)
-            return reply
+        if operation[0] == _RANGE and operation[2] and not operation[5] & _COUNT_ONLY:
+            result = await ranges.collect(ask, operation, partial(fill_range, reply), reply.Clear)
         else:
-            result = await self._link.ask(caller, operation, level=level)
+            try:
+                result = await ask(operation)
+            except ResultTooLarge:
+                if operation[0] == _RANGE:
+                    raise
+                result = await ranges.collect_sorted(ask, operation)
+            fill_range(reply, result)
         self._link.fill_header(reply.header, result[1])
-        fill_range(reply, result)
         return reply
-
-    async def _sorted(self, operation: Operation, caller: Caller, level: ReadLevel) -> Result:
-        async def ask(page: Operation) -> Result:
-            return await self._link.ask(caller, page, level=level)
-
-        try:
-            return await ask(operation)
-        except ResultTooLarge:
-            return await ranges.collect_sorted(ask, operation)
-
-    async def _range_in_pages(
-        self, reply: Any, operation: Operation, caller: Caller, level: ReadLevel
-    ) -> int:
-        async def ask(page: Operation) -> Result:
-            return await self._link.ask(caller, page, level=level)
-
-        def take(part: Result) -> None:
-            if part[0]:
-                del reply.kvs[:]
-            fill_range(reply, part)
-
-        return await ranges.collect(ask, operation, take)
 
     async def range_stream(self, request: Any, caller: Caller) -> AsyncIterator[Any]:
         """Sends a range as a stream, as etcd 3.7 does. Together, the parts are one RangeResponse.
         The last part contains the header, the count and `more`."""
         operation = _to_stream(request)
         level = ReadLevel.LOCAL if request.serializable else ReadLevel.LINEARIZABLE
-
-        async def ask(page: Operation) -> Result:
-            return await self._link.ask(caller, page, level=level)
-
+        ask = partial(self._link.ask, caller, level=level)
         if operation[5] & _COUNT_ONLY:
             held = await ask(operation)
         else:
@@ -187,10 +163,10 @@ class KvService:
         return reply
 
     async def compact(self, request: Any, caller: Caller) -> Any:
-        result = await self._link.ask(caller, to_compact(request))
-        reply = rpc.CompactionResponse()
-        self._link.fill_header(reply.header, result[1])
-        return reply
+        result = await self._link.ask(
+            caller, (validation.COMPACT, request.revision, request.physical)
+        )
+        return rpc.CompactionResponse(header=self._link.header(result[1]))
 
 
 def _to_stream(request: Any) -> Operation:

@@ -36,9 +36,9 @@ class LeaseService:
         """Grants a lease. If the request has the id 0, the gateway chooses a random id. The id must
         not be guessable, because every client that has it can keep the lease alive."""
         result = await self._grant(request.ID, request.TTL, caller)
-        reply = rpc.LeaseGrantResponse(ID=result[2], TTL=result[3])
-        self._link.fill_header(reply.header, result[1])
-        return reply
+        return rpc.LeaseGrantResponse(
+            header=self._link.header(result[1]), ID=result[2], TTL=result[3]
+        )
 
     async def _grant(self, lease: int, ttl_s: int, caller: Caller) -> Result:
         if lease:
@@ -58,9 +58,7 @@ class LeaseService:
 
     async def lease_revoke(self, request: Any, caller: Caller) -> Any:
         result = await self._link.ask(caller, (validation.LEASE_REVOKE, request.ID))
-        reply = rpc.LeaseRevokeResponse()
-        self._link.fill_header(reply.header, result[1])
-        return reply
+        return rpc.LeaseRevokeResponse(header=self._link.header(result[1]))
 
     async def lease_keep_alive(
         self, requests: AsyncIterator[Any], caller: Caller
@@ -73,7 +71,6 @@ class LeaseService:
             async for lease, outcome in renewing.outcomes():
                 if isinstance(outcome, Exception):
                     raise outcome
-                # The TTL is 0 if the lease does not exist.
                 reply = rpc.LeaseKeepAliveResponse(ID=lease, TTL=outcome[2])
                 self._link.fill_header(reply.header, outcome[1])
                 yield reply
@@ -87,9 +84,9 @@ class LeaseService:
         lease = request.ID
         result = await self._link.ask(caller, (validation.LEASE_TIME_TO_LIVE, lease, request.keys))
         _, revision, ttl_s, granted_s, keys = result
-        reply = rpc.LeaseTimeToLiveResponse(ID=lease, TTL=ttl_s, grantedTTL=granted_s, keys=keys)
-        self._link.fill_header(reply.header, revision)
-        return reply
+        return rpc.LeaseTimeToLiveResponse(
+            header=self._link.header(revision), ID=lease, TTL=ttl_s, grantedTTL=granted_s, keys=keys
+        )
 
     async def lease_leases(self, request: Any, caller: Caller) -> Any:
         result = await self._link.ask(caller, (validation.LEASES,))

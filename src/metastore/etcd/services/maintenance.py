@@ -5,20 +5,21 @@ leader. Defragmentation does nothing, because the engines release unused space a
 """
 
 import re
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Iterable
 from typing import Any
 
 from metastore.base.etcd_options import ETCD_VERSION, cluster_version_of
 from metastore.etcd.access.authenticator import INVALID_TOKEN
 from metastore.etcd.calls import ApiError, Caller, Status
+from metastore.etcd.failures import NO_LEADER
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.protocol.messages import rpc
+from metastore.etcd.services.snapshot import SnapshotFiles
 from metastore.transport.protocol import member_ops
 from metastore.transport.protocol.auth_ops import PERMISSION_DENIED, USER_EMPTY, Need
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import Alarm, Op
 
-NO_LEADER = "etcdserver: no leader"
 NOT_LEADER = "etcdserver: not leader"
 BAD_TRANSFEREE = "etcdserver: bad leader transferee"
 BAD_VERSION = "etcdserver: wrong downgrade target version format"
@@ -32,26 +33,19 @@ _SWITCHES = (rpc.AlarmRequest.ACTIVATE, rpc.AlarmRequest.DEACTIVATE)
 _32_BITS = (1 << 32) - 1
 _VERSION = re.compile(r"(0|[1-9]\d*)\.(0|[1-9]\d*)(\.(0|[1-9]\d*))?")
 
-Snapshots = Callable[[Caller], AsyncIterator[Any]]
-
 
 class MaintenanceService:
-    """Implements `etcdserverpb.Maintenance`. `snapshots` returns the messages of one snapshot.
+    """Implements `etcdserverpb.Maintenance`.
     `moves_need_root` is for a cluster with a secret. etcd lets everybody move the leader."""
 
     def __init__(
-        self,
-        link: NodeClient,
-        snapshots: Snapshots,
-        *,
-        moves_need_root: bool = False,
-        version: str = ETCD_VERSION,
+        self, link: NodeClient, *, moves_need_root: bool = False, version: str = ETCD_VERSION
     ) -> None:
         self._version = version
         self._cluster_version = cluster_version_of(version)
         self._moves_need_root = moves_need_root
         self._link = link
-        self._snapshots = snapshots
+        self._snapshots = SnapshotFiles(link)
 
     async def status(self, request: Any, caller: Caller) -> Any:
         """Returns the status of this node, with or without a leader. The caller needs no
@@ -125,7 +119,7 @@ class MaintenanceService:
     async def snapshot(self, request: Any, caller: Caller) -> AsyncIterator[Any]:
         """Sends a bbolt file and its checksum in pieces."""
         await self._check_admin(caller)
-        async for message in self._snapshots(caller):
+        async for message in self._snapshots.messages():
             yield message
 
     async def move_leader(self, request: Any, caller: Caller) -> Any:

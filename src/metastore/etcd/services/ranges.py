@@ -74,25 +74,24 @@ def _next_keys(found: Sequence[KeyValue], page_limit: int) -> int:
     return max(1, min(PAGE_BYTES * len(found) // size_bytes, page_limit * 2, PAGE_KEYS_MAX))
 
 
-async def collect(ask: Ask, operation: Operation, take: Callable[[Result], None]) -> int:
-    """Passes a RANGE to `take` in parts, and returns its revision.
+async def collect(
+    ask: Ask, operation: Operation, take: Callable[[Result], None], restart: Callable[[], None]
+) -> Result:
+    """Passes a RANGE to `take` in parts, and returns the last part.
 
     If the revision is compacted in the meantime, the read starts again, unless the caller requested
-    this revision. The first element of a part is True if it is the first part. `take` must then
-    drop all earlier parts."""
-    for attempt in range(ATTEMPTS_MAX):
-        revision, is_first = 0, True
+    this revision. `restart` must then drop all earlier parts."""
+    attempts_left = 1 if operation[4] > 0 else ATTEMPTS_MAX
+    while True:
         try:
             async for part in pages(ask, operation):
-                revision = part[1]
-                take((is_first, *part[1:]))
-                is_first = False
-            return revision
+                take(part)
+            return part
         except ApiError as error:
-            is_final = is_first or operation[4] > 0 or attempt == ATTEMPTS_MAX - 1
-            if is_final or error.code != Status.OUT_OF_RANGE:
+            attempts_left -= 1
+            if not attempts_left or error.code != Status.OUT_OF_RANGE:
                 raise
-    return revision
+            restart()
 
 
 async def collect_sorted(ask: Ask, operation: Operation) -> Result:
@@ -113,16 +112,8 @@ async def collect_sorted(ask: Ask, operation: Operation) -> Result:
         flags & ~_KEYS_ONLY if strips else flags,
     )
     found: list[KeyValue] = []
-    count = 0
-
-    def take(part: Result) -> None:
-        nonlocal count
-        if part[0]:
-            found.clear()
-        found.extend(part[2])
-        count = part[4]
-
-    answered_revision = await collect(ask, plain, take)
+    last = await collect(ask, plain, lambda part: found.extend(part[2]), found.clear)
+    _, answered_revision, _, _, count = last
     kvs = _arrange(found, order, target, bounds)
     more = 0 < limit < len(kvs)
     if more:

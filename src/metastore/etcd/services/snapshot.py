@@ -13,17 +13,13 @@ import os
 import sys
 import tempfile
 import threading
-from collections.abc import AsyncIterator, Iterator
-from contextlib import contextmanager
+from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import Any
-
-import zmq
+from typing import Any, BinaryIO
 
 from metastore.client import errors
 from metastore.client.cluster.backups import fetch_backup
-from metastore.client.connections.client_keys import ClientSecurity
-from metastore.etcd.calls import ApiError, Caller, Status
+from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.protocol.messages import rpc
 from metastore.transport.protocol.schema import range_
@@ -39,12 +35,8 @@ LEADER_S = 2.0  # without a reply in this time, the cluster counts as one withou
 BACKUP_TIMEOUT_S = 60.0  # for the node to make its backup
 
 
-class ConversionFailed(Exception):
-    """Raised if the conversion failed. The message is that of the command."""
-
-
 async def convert(backup: Path, target: Path) -> None:
-    """Converts `backup` and writes the result to `target`. Raises ConversionFailed or OSError. If
+    """Converts `backup` and writes the result to `target`. Raises OSError. If
     the call is cancelled, the process has ended before the call returns."""
     process = await asyncio.create_subprocess_exec(
         sys.executable,
@@ -64,7 +56,7 @@ async def convert(backup: Path, target: Path) -> None:
         raise
     if process.returncode:
         text = " ".join(error_output[-OUTPUT_BYTES_MAX:].decode(errors="replace").split())
-        raise ConversionFailed(text or f"the conversion ended with {process.returncode}")
+        raise ChildProcessError(text or f"the conversion ended with {process.returncode}")
 
 
 class _ClientLeft(Exception):
@@ -72,58 +64,38 @@ class _ClientLeft(Exception):
 
 
 class SnapshotFiles:
-    """Creates snapshots, for one gateway. `folder` is for temporary files, which need twice the
-    size of the data. If `folder` is None, the system's temporary folder is used."""
+    """Creates snapshots, for one gateway. The temporary files need twice the size of the data."""
 
-    def __init__(
-        self,
-        link: NodeClient,
-        *,
-        context: "zmq.Context[zmq.Socket[bytes]]",
-        security: ClientSecurity | None = None,
-        folder: Path | None = None,
-    ) -> None:
+    def __init__(self, link: NodeClient) -> None:
         self._link = link
-        self._context = context
-        self._security = security
-        self._folder = folder
-        self._room = asyncio.Semaphore(AT_ONCE_MAX)
+        self._slots = asyncio.Semaphore(AT_ONCE_MAX)
 
-    async def messages(self, caller: Caller) -> AsyncIterator[Any]:
-        """Yields the SnapshotResponse messages. Does not check the permission of the caller. Raises
-        ApiError."""
-        async with self._room:
-            descriptor = await self._make()
-            try:
-                async for message in _messages(descriptor):
-                    yield message
-            except OSError as error:
-                raise _failed(error) from None
-            finally:
-                os.close(descriptor)
-
-    async def _make(self) -> int:
-        """Returns the open file of a new snapshot. The file has no name any more."""
-        is_current = await self._has_leader()
+    async def messages(self) -> AsyncIterator[Any]:
+        """Yields the SnapshotResponse messages. Raises ApiError."""
         try:
-            with self._new_folder() as folder:
-                backup, snapshot = Path(folder, "backup"), Path(folder, "snapshot")
-                with _leaving() as has_left:
-                    await asyncio.to_thread(self._fetch, backup, is_current, has_left)
-                await convert(backup, snapshot)
-                return os.open(snapshot, os.O_RDONLY | os.O_CLOEXEC)
+            async with self._slots:
+                with await self._make() as file:
+                    async for message in _messages(file.fileno()):
+                        yield message
         except errors.PermissionDenied as error:
             raise ApiError(Status.PERMISSION_DENIED, str(error)) from None
         except errors.MetastoreError as error:
             raise ApiError(Status.UNAVAILABLE, f"etcdserver: no snapshot: {error}") from None
-        except (ConversionFailed, OSError) as error:
-            raise _failed(error) from None
+        except OSError as error:
+            raise ApiError(Status.UNKNOWN, f"etcdserver: no snapshot: {error}") from None
 
-    def _new_folder(self) -> "tempfile.TemporaryDirectory[str]":
+    async def _make(self) -> BinaryIO:
+        """Returns the open file of a new snapshot. The file has no name any more."""
+        is_current, has_left = await self._has_leader(), threading.Event()
         # The thread of a cancelled call may still create a file in the folder.
-        return tempfile.TemporaryDirectory(
-            prefix="metastore-", dir=self._folder, ignore_cleanup_errors=True
-        )
+        with tempfile.TemporaryDirectory(prefix="metastore-", ignore_cleanup_errors=True) as folder:
+            backup, snapshot = Path(folder, "backup"), Path(folder, "snapshot")
+            try:
+                await asyncio.to_thread(self._fetch, backup, is_current, has_left)
+            finally:
+                has_left.set()
+            await convert(backup, snapshot)
+            return snapshot.open("rb")
 
     async def _has_leader(self) -> bool:
         question = range_(b"\0", limit=1, keys_only=True)
@@ -141,26 +113,16 @@ class SnapshotFiles:
                 raise _ClientLeft
 
         fetch_backup(
-            self._context,
+            self._link.context,
             self._link.client_address,
             backup,
             check=lambda path: None,  # the conversion reads and checks the whole backup
             is_current=is_current,
             patience_s=BACKUP_TIMEOUT_S,
             progress=look,
-            security=self._security,
+            security=self._link.security,
             private_id=self._link.private_id,
         )
-
-
-@contextmanager
-def _leaving() -> Iterator[threading.Event]:
-    """Yields an event that is set at the end of the block, also if the call is cancelled."""
-    has_left = threading.Event()
-    try:
-        yield has_left
-    finally:
-        has_left.set()
 
 
 async def _messages(descriptor: int) -> AsyncIterator[Any]:
@@ -178,7 +140,3 @@ async def _messages(descriptor: int) -> AsyncIterator[Any]:
 
 def _message(remaining_bytes: int, blob: bytes) -> Any:
     return rpc.SnapshotResponse(remaining_bytes=remaining_bytes, blob=blob, version=VERSION)
-
-
-def _failed(error: Exception) -> ApiError:
-    return ApiError(Status.UNKNOWN, f"etcdserver: no snapshot: {error}")

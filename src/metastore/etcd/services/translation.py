@@ -5,12 +5,11 @@ request. Their order and texts are etcd's. The functions are pure. `to_x` conver
 operation. `fill_x` writes a result into a response. The caller fills the header of the response.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Any
 
 from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.failures import TOO_LARGE
-from metastore.transport.protocol import validation
 from metastore.transport.protocol.schema import (
     INVALID_SORT_OPTION,
     KEY_NOT_FOUND,
@@ -27,23 +26,18 @@ from metastore.transport.protocol.schema import (
     SortTarget,
     compare,
 )
+from metastore.transport.protocol.validation import DELETE_RANGE, FILTERED_RANGE, PUT, RANGE, TXN
 
 # etcd limits the size that a request has in its log. There it has an envelope of 18 bytes, or up to
 # three bytes less, because one of the ids in the envelope can be shorter.
 MESSAGE_BYTES_MAX = 1536 * 1024 - 18
 SMALL_BYTES = 64  # more than a put or a delete needs besides its key and value
 
-_PUT, _DELETE_RANGE, _RANGE, _FILTERED_RANGE = (
-    validation.PUT,
-    validation.DELETE_RANGE,
-    validation.RANGE,
-    validation.FILTERED_RANGE,
-)
-_TXN = validation.TXN
 _ORDER_MAX, _TARGET_MAX = max(SortOrder), max(SortTarget)
 _VALUE = int(CompareTarget.VALUE)
 _EQUAL = int(CompareResult.EQUAL)
 _RESULT_MAX, _COMPARED_MAX = max(CompareResult), max(CompareTarget)
+_OPERANDS = ("version", "create_revision", "mod_revision", "value", "lease")  # by target
 _NO_VERSION = -1  # no key ever has this version
 
 
@@ -75,7 +69,7 @@ def to_put(request: Any) -> Operation:
     # matters.
     if len(key) + len(value) > MESSAGE_BYTES_MAX - SMALL_BYTES:
         check_size(request)
-    return (_PUT, key, value, lease, flags)
+    return (PUT, key, value, lease, flags)
 
 
 def to_delete_range(request: Any) -> Operation:
@@ -84,7 +78,7 @@ def to_delete_range(request: Any) -> Operation:
         raise _refusal(KEY_NOT_PROVIDED)
     if len(key) + len(range_end) > MESSAGE_BYTES_MAX - SMALL_BYTES:
         check_size(request)
-    return (_DELETE_RANGE, key, range_end, int(request.prev_kv))
+    return (DELETE_RANGE, key, range_end, int(request.prev_kv))
 
 
 def to_range(request: Any) -> Operation:
@@ -92,7 +86,7 @@ def to_range(request: Any) -> Operation:
     if not key:
         raise _refusal(KEY_NOT_PROVIDED)
     flags = request.keys_only << 3 | request.count_only << 4
-    plain = (_RANGE, key, request.range_end, request.limit, request.revision, flags)
+    plain = (RANGE, key, request.range_end, request.limit, request.revision, flags)
     if not (
         request.sort_order
         or request.sort_target
@@ -111,11 +105,7 @@ def to_range(request: Any) -> Operation:
         request.min_create_revision,
         request.max_create_revision,
     )
-    return (_FILTERED_RANGE, *plain[1:], order, target, *bounds)
-
-
-def to_compact(request: Any) -> Operation:
-    return (validation.COMPACT, request.revision, request.physical)
+    return (FILTERED_RANGE, *plain[1:], order, target, *bounds)
 
 
 def to_txn(request: Any, operations_max: int = TXN_OPERATIONS_MAX) -> Operation:
@@ -126,7 +116,7 @@ def to_txn(request: Any, operations_max: int = TXN_OPERATIONS_MAX) -> Operation:
     if left < 0:
         raise _refusal(TOO_MANY_OPERATIONS)
     return (
-        _TXN,
+        TXN,
         tuple(map(_to_compare, compares)),
         tuple([_to_part(part, left) for part in success]),
         tuple([_to_part(part, left) for part in failure]),
@@ -159,12 +149,12 @@ def _to_compare(comparison: Any) -> Operation:
         raise _refusal(KEY_NOT_PROVIDED)
     result, target, range_end = comparison.result, comparison.target, comparison.range_end
     if not 0 <= result <= _RESULT_MAX or not 0 <= target <= _COMPARED_MAX:
-        return _compare_oddly(result, target, key, range_end)
+        return _undefined_comparison(result, target, key, range_end)
     # If the union contains a field that does not fit the target, this is 0 or b"", as in etcd.
-    return (result, target, key, range_end, _OPERANDS[target](comparison))
+    return (result, target, key, range_end, getattr(comparison, _OPERANDS[target]))
 
 
-def _compare_oddly(result: int, target: int, key: bytes, range_end: bytes) -> Operation:
+def _undefined_comparison(result: int, target: int, key: bytes, range_end: bytes) -> Operation:
     """Converts a comparison whose result or target is an undefined number. In etcd, an unknown
     comparison is always true, and an unknown target is equal to any value."""
     version = CompareTarget.VERSION
@@ -176,15 +166,6 @@ def _compare_oddly(result: int, target: int, key: bytes, range_end: bytes) -> Op
         holds = result == _EQUAL or not 0 <= result <= _RESULT_MAX
     always = CompareResult.NOT_EQUAL if holds else CompareResult.EQUAL
     return compare(version, always, key, _NO_VERSION, range_end)
-
-
-_OPERANDS: tuple[Callable[[Any], bytes | int], ...] = (
-    lambda comparison: comparison.version,
-    lambda comparison: comparison.create_revision,
-    lambda comparison: comparison.mod_revision,
-    lambda comparison: comparison.value,
-    lambda comparison: comparison.lease,
-)
 
 
 # Results
@@ -220,13 +201,13 @@ def fill_txn(reply: Any, result: Result, operation: Operation) -> None:
     for part, answer in zip(operation[2] if succeeded else operation[3], results, strict=True):
         response = responses.add()
         kind = part[0]
-        if kind == _PUT:
+        if kind == PUT:
             nested = response.response_put
             fill_put(nested, answer)
-        elif kind == _DELETE_RANGE:
+        elif kind == DELETE_RANGE:
             nested = response.response_delete_range
             fill_delete_range(nested, answer)
-        elif kind == _TXN:
+        elif kind == TXN:
             nested = response.response_txn
             nested.header.SetInParent()
             fill_txn(nested, answer, part)

@@ -1,11 +1,9 @@
 """Runs a NodeClient with a cluster of scripted nodes, for one test."""
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterator
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, closing
 from typing import Any
-
-import zmq
 
 from metastore.client.tests.fake_cluster import FakeCluster
 from metastore.etcd.calls import Caller
@@ -18,44 +16,28 @@ READ = schema.range_(b"k")
 PUT = schema.put(b"k", b"v")
 
 
-@contextmanager
-def cluster_of(count: int, leader_id: int = 1) -> Iterator[FakeCluster]:
-    cluster = FakeCluster(count, leader_id)
+@asynccontextmanager
+async def link_to(
+    cluster: FakeCluster, node_id: int = 1, timeout_s: float = 7.0, starts: bool = True
+) -> AsyncIterator[NodeClient]:
+    node = cluster[node_id]
+    link = NodeClient(node.client_address, node.status_address, timeout_s=timeout_s)
     try:
-        yield cluster
+        if starts:
+            await link.start(PLAY_S)
+        yield link
     finally:
-        cluster.close()
+        await link.close()
 
 
-def play(
-    cluster: FakeCluster,
-    body: Callable[[NodeClient], Coroutine[Any, Any, Any]],
-    *,
-    node_id: int = 1,
-    timeout_s: float = 7.0,
-    starts: bool = True,
-) -> Any:
-    """Runs the test body with the NodeClient of one node."""
-
-    async def main() -> Any:
-        context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
-        node = cluster[node_id]
-        link = NodeClient(
-            node.client_address,
-            node.status_address,
-            context=context,
-            timeout_s=timeout_s,
-        )
-        try:
-            async with asyncio.timeout(PLAY_S):
-                if starts:
-                    await link.start(PLAY_S)
-                return await body(link)
-        finally:
-            await link.close()
-            context.term()
-
-    return asyncio.run(main())
+@asynccontextmanager
+async def linked(
+    count: int, leader_id: int = 1, **options: Any
+) -> AsyncIterator[tuple[FakeCluster, NodeClient]]:
+    """Yields a new cluster of `count` nodes and a link. The options are those of `link_to`."""
+    with closing(FakeCluster(count, leader_id)) as cluster:
+        async with link_to(cluster, **options) as link:
+            yield cluster, link
 
 
 async def eventually(condition: Callable[[], bool]) -> None:

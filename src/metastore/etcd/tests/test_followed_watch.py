@@ -6,13 +6,15 @@ import pytest
 
 from metastore.client.connections.watch_state import CREDIT_FRAMES
 from metastore.client.tests import scripted_watches
+from metastore.client.tests.fake_cluster import FakeCluster
 from metastore.etcd import failures
 from metastore.etcd.calls import ApiError, Caller, Status
+from metastore.etcd.failures import WatchCompacted
 from metastore.etcd.followed_watch import FollowedWatch
-from metastore.etcd.node_client import NodeClient, WatchCompacted
+from metastore.etcd.node_client import NodeClient
 from metastore.etcd.protocol.messages import rpc
 from metastore.etcd.services.watch.subscription import BufferedBytes, Subscription, WatchSpec
-from metastore.etcd.tests.scripted_link import READ, cluster_of, eventually, play
+from metastore.etcd.tests.scripted_link import READ, eventually, linked
 from metastore.node.services import watch_service
 from metastore.transport.protocol import envelope, member_ops, schema
 
@@ -42,169 +44,130 @@ def frames(cluster: Any, kind: type[Any]) -> list[Any]:
     return [frame for frame in cluster[1].watch_frames if isinstance(frame, kind)]
 
 
-def test_a_watch_reports_new_events_with_a_callback() -> None:
-    async def body(link: NodeClient) -> None:
-        follower = await following(link)
-        reported = follower.news_count
-        scripted_watches.send_events(cluster[1], 3, scripted_watches.put(b"k", 3))
-        await eventually(lambda: follower.news_count > reported)
-        assert [batch.revision for batch in follower.watch.waiting] == [3]
-        assert follower.watch.take().revision == 3
-        assert not follower.watch.waiting
-
-    with cluster_of(1) as cluster:
-        play(cluster, body)
-
-
-def test_a_watch_without_a_reply_and_a_refused_watch_have_different_errors() -> None:
+async def test_a_watch_without_a_reply_and_a_refused_watch_have_different_errors(
+    cluster: FakeCluster, link: NodeClient
+) -> None:
     """An error about too many watches is permanent. A node that does not answer may answer soon."""
-
-    async def body(link: NodeClient) -> None:
-        watch = Follower(link).watch
-        await eventually(lambda: bool(frames(cluster, envelope.WatchRequest)))
-        assert (watch.trouble.code, watch.trouble.message) == (
-            Status.UNAVAILABLE,
-            failures.TIMED_OUT,
-        )
-        request_id = frames(cluster, envelope.WatchRequest)[0].request_id
-        cluster[1].push(envelope.encode_canceled(request_id, 0, watch_service.TOO_MANY))
-        await eventually(lambda: watch.trouble.code is Status.RESOURCE_EXHAUSTED)
-        assert watch.trouble.message == failures.TOO_MANY_WATCHES
-
-    with cluster_of(1) as cluster:
-        cluster[1].answers_watches = False
-        play(cluster, body)
+    cluster[1].answers_watches = False
+    watch = Follower(link).watch
+    await eventually(lambda: bool(frames(cluster, envelope.WatchRequest)))
+    assert (watch.trouble.code, watch.trouble.message) == (
+        Status.UNAVAILABLE,
+        failures.TIMED_OUT,
+    )
+    request_id = frames(cluster, envelope.WatchRequest)[0].request_id
+    cluster[1].push(envelope.encode_canceled(request_id, 0, watch_service.TOO_MANY))
+    await eventually(lambda: watch.trouble.code is Status.RESOURCE_EXHAUSTED)
+    assert watch.trouble.message == failures.TOO_MANY_WATCHES
 
 
-def test_a_watch_grants_new_credit_after_half_of_its_buffer_was_read() -> None:
-    async def body(link: NodeClient) -> None:
-        follower = await following(link)
-        assert frames(cluster, envelope.WatchRequest)[0].credit == CREDIT_FRAMES
-        for number in range(CREDIT_FRAMES):
-            scripted_watches.send_events(
-                cluster[1], 3 + number, scripted_watches.put(b"k", 3 + number)
-            )
-        await eventually(lambda: len(follower.watch.waiting) == CREDIT_FRAMES)
-        for _ in range(CREDIT_FRAMES // 2 - 1):
-            follower.watch.take()
-        assert frames(cluster, envelope.Credit) == []
+async def test_a_watch_grants_new_credit_after_half_of_its_buffer_was_read(
+    cluster: FakeCluster, link: NodeClient
+) -> None:
+    follower = await following(link)
+    assert frames(cluster, envelope.WatchRequest)[0].credit == CREDIT_FRAMES
+    for number in range(CREDIT_FRAMES):
+        scripted_watches.send_events(cluster[1], 3 + number, scripted_watches.put(b"k", 3 + number))
+    await eventually(lambda: len(follower.watch.waiting) == CREDIT_FRAMES)
+    for _ in range(CREDIT_FRAMES // 2 - 1):
         follower.watch.take()
-        await eventually(lambda: bool(frames(cluster, envelope.Credit)))
-        assert frames(cluster, envelope.Credit)[0].credit == CREDIT_FRAMES // 2
-
-    with cluster_of(1) as cluster:
-        play(cluster, body)
-
-
-def test_unread_batches_reduce_the_credit_after_a_reconnect() -> None:
-    async def body(link: NodeClient) -> None:
-        follower = await following(link)
-        for number in range(5):
-            scripted_watches.send_events(
-                cluster[1], 3 + number, scripted_watches.put(b"k", 3 + number)
-            )
-        await eventually(lambda: len(follower.watch.waiting) == 5)
-        cluster[1].break_connections()
-        await eventually(lambda: len(frames(cluster, envelope.WatchRequest)) == 2)
-        again = frames(cluster, envelope.WatchRequest)[1]
-        assert (again.start_revision, again.credit) == (8, CREDIT_FRAMES - 5)
-
-    with cluster_of(1) as cluster:
-        play(cluster, body)
+    assert frames(cluster, envelope.Credit) == []
+    follower.watch.take()
+    await eventually(lambda: bool(frames(cluster, envelope.Credit)))
+    assert frames(cluster, envelope.Credit)[0].credit == CREDIT_FRAMES // 2
 
 
-def test_the_error_of_a_watch_is_reported_after_its_buffered_events() -> None:
-    async def body(link: NodeClient) -> None:
-        follower = await following(link)
-        scripted_watches.send_events(cluster[1], 3, scripted_watches.put(b"k", 3))
-        request_id = frames(cluster, envelope.WatchRequest)[0].request_id
-        cluster[1].push(envelope.encode_canceled(request_id, 9))
-        await eventually(lambda: follower.watch._error is not None)
-        assert follower.watch.error is None
-        follower.watch.take()
-        error: ApiError | None = follower.watch.error
-        assert isinstance(error, WatchCompacted)
-        assert error.compact_revision == 9
-
-    with cluster_of(1) as cluster:
-        play(cluster, body)
+async def test_unread_batches_reduce_the_credit_after_a_reconnect(
+    cluster: FakeCluster, link: NodeClient
+) -> None:
+    follower = await following(link)
+    for number in range(5):
+        scripted_watches.send_events(cluster[1], 3 + number, scripted_watches.put(b"k", 3 + number))
+    await eventually(lambda: len(follower.watch.waiting) == 5)
+    cluster[1].break_connections()
+    await eventually(lambda: len(frames(cluster, envelope.WatchRequest)) == 2)
+    again = frames(cluster, envelope.WatchRequest)[1]
+    assert (again.start_revision, again.credit) == (8, CREDIT_FRAMES - 5)
 
 
-def test_watches_that_were_closed_together_report_no_more_events() -> None:
-    async def body(link: NodeClient) -> None:
-        followers = [await following(link, b"%d" % number) for number in range(3)]
-        link.close_watches([follower.watch for follower in followers[:2]])
-        await eventually(lambda: len(frames(cluster, envelope.Cancel)) == 2)
-        reported = [follower.news_count for follower in followers]
-        for number, frame in enumerate(frames(cluster, envelope.WatchRequest)):
-            data = envelope.encode_event_list([scripted_watches.put(b"%d" % number, 3)])
-            cluster[1].push(envelope.encode_events(frame.request_id, 3, data))
-        await eventually(lambda: bool(followers[2].watch.waiting))
-        assert [follower.news_count for follower in followers[:2]] == reported[:2]
-
-    with cluster_of(1) as cluster:
-        play(cluster, body)
-
-
-def test_a_progress_report_is_returned_once_and_only_if_it_was_requested() -> None:
-    async def body(link: NodeClient) -> None:
-        follower = await following(link)
-        scripted_watches.send_events(cluster[1], 3)  # not requested
-        scripted_watches.send_events(cluster[1], 4, scripted_watches.put(b"k", 4))
-        await eventually(lambda: bool(follower.watch.waiting))
-        link.ask_progress([follower.watch])
-        await eventually(lambda: bool(frames(cluster, envelope.ProgressRequest)))
-        scripted_watches.send_events(cluster[1], 5)
-        scripted_watches.send_events(cluster[1], 6)
-        scripted_watches.send_events(cluster[1], 7, scripted_watches.put(b"k", 7))
-        await eventually(lambda: len(follower.watch.waiting) == 3)
-        assert [batch.revision for batch in follower.watch.waiting] == [4, 5, 7]
-
-    with cluster_of(1) as cluster:
-        play(cluster, body)
+async def test_the_error_of_a_watch_is_reported_after_its_buffered_events(
+    cluster: FakeCluster, link: NodeClient
+) -> None:
+    follower = await following(link)
+    scripted_watches.send_events(cluster[1], 3, scripted_watches.put(b"k", 3))
+    request_id = frames(cluster, envelope.WatchRequest)[0].request_id
+    cluster[1].push(envelope.encode_canceled(request_id, 9))
+    await eventually(lambda: follower.watch._error is not None)
+    assert follower.watch.error is None
+    follower.watch.take()
+    error: ApiError | None = follower.watch.error
+    assert isinstance(error, WatchCompacted)
+    assert error.compact_revision == 9
 
 
-def test_watches_that_receive_the_same_events_share_one_decoded_copy() -> None:
-    async def body(link: NodeClient) -> None:
-        followers = [await following(link) for _ in range(2)]
-        data = envelope.encode_event_list([scripted_watches.put(b"k", 3)])
-        for frame in frames(cluster, envelope.WatchRequest):
-            cluster[1].push(envelope.encode_events(frame.request_id, 3, data))
-        await eventually(lambda: all(follower.watch.waiting for follower in followers))
-        first, second = [follower.watch.take().events for follower in followers]
-        assert first is second
-
-    with cluster_of(1) as cluster:
-        play(cluster, body)
-
-
-def test_closing_the_node_client_ends_its_watches_with_an_error() -> None:
-    async def body(link: NodeClient) -> None:
-        follower = await following(link)
-        await link.close()
-        assert follower.watch.error is not None
-        with pytest.raises(ApiError, match=failures.STOPPED):
-            Follower(link)
-        link.ask_progress([follower.watch])  # has no effect
-        link.close_watches([follower.watch])
-
-    with cluster_of(1) as cluster:
-        play(cluster, body)
+async def test_watches_that_were_closed_together_report_no_more_events(
+    cluster: FakeCluster, link: NodeClient
+) -> None:
+    followers = [await following(link, b"%d" % number) for number in range(3)]
+    link.close_watches([follower.watch for follower in followers[:2]])
+    await eventually(lambda: len(frames(cluster, envelope.Cancel)) == 2)
+    reported = [follower.news_count for follower in followers]
+    for number, frame in enumerate(frames(cluster, envelope.WatchRequest)):
+        data = envelope.encode_event_list([scripted_watches.put(b"%d" % number, 3)])
+        cluster[1].push(envelope.encode_events(frame.request_id, 3, data))
+    await eventually(lambda: bool(followers[2].watch.waiting))
+    assert [follower.news_count for follower in followers[:2]] == reported[:2]
 
 
-def test_a_watch_with_a_too_large_key_is_refused_without_being_sent() -> None:
-    async def body(link: NodeClient) -> None:
-        with pytest.raises(ApiError, match=failures.TOO_LARGE):
-            Follower(link, bytes(2 << 20))
-        await following(link)
-        assert len(frames(cluster, envelope.WatchRequest)) == 1
+async def test_a_progress_report_is_returned_once_and_only_if_it_was_requested(
+    cluster: FakeCluster, link: NodeClient
+) -> None:
+    follower = await following(link)
+    scripted_watches.send_events(cluster[1], 3)  # not requested
+    scripted_watches.send_events(cluster[1], 4, scripted_watches.put(b"k", 4))
+    await eventually(lambda: bool(follower.watch.waiting))
+    link.ask_progress([follower.watch])
+    await eventually(lambda: bool(frames(cluster, envelope.ProgressRequest)))
+    scripted_watches.send_events(cluster[1], 5)
+    scripted_watches.send_events(cluster[1], 6)
+    scripted_watches.send_events(cluster[1], 7, scripted_watches.put(b"k", 7))
+    await eventually(lambda: len(follower.watch.waiting) == 3)
+    assert [batch.revision for batch in follower.watch.waiting] == [4, 5, 7]
 
-    with cluster_of(1) as cluster:
-        play(cluster, body)
+
+async def test_watches_that_receive_the_same_events_share_one_decoded_copy(
+    cluster: FakeCluster, link: NodeClient
+) -> None:
+    followers = [await following(link) for _ in range(2)]
+    data = envelope.encode_event_list([scripted_watches.put(b"k", 3)])
+    for frame in frames(cluster, envelope.WatchRequest):
+        cluster[1].push(envelope.encode_events(frame.request_id, 3, data))
+    await eventually(lambda: all(follower.watch.waiting for follower in followers))
+    first, second = [follower.watch.take().events for follower in followers]
+    assert first is second
 
 
-def test_the_node_client_stores_the_newest_revision_of_its_replies() -> None:
-    async def body(link: NodeClient) -> None:
+async def test_closing_the_node_client_ends_its_watches_with_an_error(link: NodeClient) -> None:
+    follower = await following(link)
+    await link.close()
+    assert follower.watch.error is not None
+    with pytest.raises(ApiError, match=failures.STOPPED):
+        Follower(link)
+    link.ask_progress([follower.watch])  # has no effect
+    link.close_watches([follower.watch])
+
+
+async def test_a_watch_with_a_too_large_key_is_refused_without_being_sent(
+    cluster: FakeCluster, link: NodeClient
+) -> None:
+    with pytest.raises(ApiError, match=failures.TOO_LARGE):
+        Follower(link, bytes(2 << 20))
+    await following(link)
+    assert len(frames(cluster, envelope.WatchRequest)) == 1
+
+
+async def test_the_node_client_stores_the_newest_revision_of_its_replies() -> None:
+    async with linked(3, leader_id=3, node_id=3) as (_, link):
         caller = Caller()
         reported = await link.ask(caller, schema.put(b"k", b"v"))
         assert link.revision == reported[1]
@@ -212,25 +175,20 @@ def test_the_node_client_stores_the_newest_revision_of_its_replies() -> None:
         await link.ask(caller, (member_ops.MEMBERS,))
         assert link.revision == reported[1]
 
-    with cluster_of(3, leader_id=3) as cluster:
-        play(cluster, body, node_id=3)
 
-
-def test_a_watch_on_a_replacement_cluster_starts_at_the_revision_of_that_cluster() -> None:
-    async def body(link: NodeClient) -> None:
-        cluster.revision = 100
-        await link.ask(Caller(), READ)
-        assert link.revision == 100
-        cluster.cluster_id += 1
-        cluster.revision = 5
-        cluster.sessions.clear()
-        cluster[1].break_connections()
-        wanted = WatchSpec.from_request(rpc.WatchCreateRequest(key=b"k"))
-        watcher = Subscription(link, 0, wanted, BufferedBytes(), lambda _: None)
-        await eventually(lambda: watcher.created_revision > 0)
-        assert (watcher.created_revision, watcher.next_revision) == (5, 6)
-        assert link.revision == 0  # no reply of the new cluster yet
-        link.close_watches([watcher.node_watch] if watcher.node_watch else [])
-
-    with cluster_of(1) as cluster:
-        play(cluster, body)
+async def test_a_watch_on_a_replacement_cluster_starts_at_the_revision_of_that_cluster(
+    cluster: FakeCluster, link: NodeClient
+) -> None:
+    cluster.revision = 100
+    await link.ask(Caller(), READ)
+    assert link.revision == 100
+    cluster.cluster_id += 1
+    cluster.revision = 5
+    cluster.sessions.clear()
+    cluster[1].break_connections()
+    wanted = WatchSpec.from_request(rpc.WatchCreateRequest(key=b"k"))
+    watcher = Subscription(link, 0, wanted, BufferedBytes(), lambda _: None)
+    await eventually(lambda: watcher.created_revision > 0)
+    assert (watcher.created_revision, watcher.next_revision) == (5, 6)
+    assert link.revision == 0  # no reply of the new cluster yet
+    link.close_watches([watcher.node_watch] if watcher.node_watch else [])

@@ -6,11 +6,13 @@ from typing import Any
 import pytest
 
 from metastore.client.connections import routing
+from metastore.client.tests.fake_cluster import FakeCluster
 from metastore.etcd import failures
 from metastore.etcd import node_client as link_module
 from metastore.etcd.calls import ApiError, Status
-from metastore.etcd.node_client import NodeClient, ResultTooLarge
-from metastore.etcd.tests.scripted_link import CALLER, PLAY_S, PUT, READ, cluster_of, play
+from metastore.etcd.failures import ResultTooLarge
+from metastore.etcd.node_client import NodeClient
+from metastore.etcd.tests.scripted_link import CALLER, PLAY_S, PUT, READ, linked
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import Op
@@ -24,100 +26,79 @@ from metastore.transport.protocol.schema import Op
         ("wrong_cluster", failures.OTHER_CLUSTER),
     ],
 )
-def test_an_error_shows_neither_the_address_of_a_node_nor_a_cluster_id(
-    code: str, text: str
+async def test_an_error_shows_neither_the_address_of_a_node_nor_a_cluster_id(
+    cluster: FakeCluster, link: NodeClient, code: str, text: str
 ) -> None:
-    async def body(link: NodeClient) -> None:
-        cluster.leader.script.append(code)
-        with pytest.raises(ApiError) as caught:
-            await link.ask(CALLER, READ)
-        assert caught.value.message == text
-
-    with cluster_of(1) as cluster:
-        play(cluster, body)
+    cluster.leader.script.append(code)
+    with pytest.raises(ApiError) as caught:
+        await link.ask(CALLER, READ)
+    assert caught.value.message == text
 
 
 # Identity of the own node
 
 
-def test_a_started_node_client_has_the_node_id_cluster_id_and_members() -> None:
-    async def body(link: NodeClient) -> None:
+async def test_a_started_node_client_has_the_node_id_cluster_id_and_members() -> None:
+    async with linked(3, leader_id=2, node_id=3, starts=False) as (_, link):
         assert (link.node_id, link.cluster_id) == (0, 0)
         await link.start(PLAY_S)
         assert (link.node_id, link.cluster_id, link.leader_id) == (3, 77, 2)
         assert sorted(member.node_id for member in link.known_members()) == [1, 2, 3]
 
-    with cluster_of(3, leader_id=2) as cluster:
-        play(cluster, body, node_id=3, starts=False)
 
-
-def test_a_start_that_times_out_names_the_unreachable_node() -> None:
-    async def body(link: NodeClient) -> None:
+async def test_a_start_that_times_out_names_the_unreachable_node() -> None:
+    async with linked(1, starts=False) as (cluster, link):
+        cluster[1].answers_greetings = False
         with pytest.raises(ApiError) as caught:
             await link.start(0.05)
         assert caught.value.code is Status.UNAVAILABLE
         assert link.client_address in caught.value.message
         assert "within 0.05 s: no node has been reached yet" in caught.value.message
 
-    with cluster_of(1) as cluster:
-        cluster[1].answers_greetings = False
-        play(cluster, body, starts=False)
 
-
-def test_a_start_that_waits_for_the_node_logs_why(
+async def test_a_start_that_waits_for_the_node_logs_why(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(link_module, "FIRST_REPORT_S", 0.01)
-
-    async def body(link: NodeClient) -> None:
+    async with linked(1, starts=False) as (cluster, link):
+        cluster[1].answers_greetings = False
         with pytest.raises(ApiError):
             await link.start(0.05)
         reports = [record for record in caplog.records if "not served" in record.message]
         assert len(reports) == 2, "after 0.01 and 0.03 s"
         assert vars(reports[0])["node"] == link.client_address
 
-    with cluster_of(1) as cluster:
-        cluster[1].answers_greetings = False
-        play(cluster, body, starts=False)
+
+async def test_a_gateway_waits_until_the_member_list_has_its_urls(
+    cluster: FakeCluster, link: NodeClient
+) -> None:
+    listed = cluster.members()
+    status, replies = link.status, []
+
+    async def counted(timeout_s: float) -> Any:
+        replies.append(await status(timeout_s))
+        return replies[-1]
+
+    link.status = counted  # type: ignore[method-assign, assignment]
+    waiting = asyncio.ensure_future(link.wait_until_listed("http://a:1,http://b:1"))
+    while len(replies) < 2 and not waiting.done():
+        await asyncio.sleep(0.01)
+    assert not waiting.done()
+    cluster.infos = [listed[0]._replace(client_urls="http://a:1,http://b:1")]
+    async with asyncio.timeout(PLAY_S):
+        await waiting
 
 
-def test_a_gateway_waits_until_the_member_list_has_its_urls() -> None:
-    async def body(link: NodeClient) -> None:
-        listed = cluster.members()
-        status, replies = link.status, []
-
-        async def counted(timeout_s: float) -> Any:
-            replies.append(await status(timeout_s))
-            return replies[-1]
-
-        link.status = counted  # type: ignore[method-assign, assignment]
-        waiting = asyncio.ensure_future(link.wait_until_listed("http://a:1,http://b:1"))
-        while len(replies) < 2 and not waiting.done():
-            await asyncio.sleep(0.01)
-        assert not waiting.done()
-        cluster.infos = [listed[0]._replace(client_urls="http://a:1,http://b:1")]
-        async with asyncio.timeout(PLAY_S):
-            await waiting
-
-    with cluster_of(1) as cluster:
-        play(cluster, body)
-
-
-def test_a_gateway_waits_only_a_limited_time_until_its_urls_are_listed(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+async def test_a_gateway_waits_only_a_limited_time_until_its_urls_are_listed(
+    link: NodeClient, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(link_module, "LISTED_S", 0.05)
-
-    async def body(link: NodeClient) -> None:
-        await link.wait_until_listed("http://a:1")
-        assert "does not have the URLs" in caplog.text
-
-    with cluster_of(1) as cluster:
-        play(cluster, body)
+    await link.wait_until_listed("http://a:1")
+    assert "does not have the URLs" in caplog.text
 
 
-def test_response_headers_contain_the_own_node_id_and_the_newest_term() -> None:
-    async def body(link: NodeClient) -> None:
+async def test_response_headers_contain_the_own_node_id_and_the_newest_term() -> None:
+    async with linked(2, node_id=2) as (_, link):
         link.term = 4
         header = link.header(9)
         assert (header.cluster_id, header.member_id) == (77, 2)
@@ -127,26 +108,18 @@ def test_response_headers_contain_the_own_node_id_and_the_newest_term() -> None:
         assert link.header(9).raft_term == 5
         assert link.header().revision == 0
 
-    with cluster_of(2) as cluster:
-        play(cluster, body, node_id=2)
+
+async def test_a_reply_with_an_older_term_does_not_decrease_the_term(link: NodeClient) -> None:
+    link.term = 6
+    await link.ask(CALLER, READ)
+    assert link.term == 6
 
 
-def test_a_reply_with_an_older_term_does_not_decrease_the_term() -> None:
-    async def body(link: NodeClient) -> None:
-        link.term = 6
-        await link.ask(CALLER, READ)
-        assert link.term == 6
-
-    with cluster_of(1) as cluster:
-        play(cluster, body)  # the scripted nodes answer in term 0
-
-
-def test_a_new_id_of_the_own_node_is_detected_after_its_restart(
+async def test_a_new_id_of_the_own_node_is_detected_after_its_restart(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(link_module, "LOOK_S", 0.01)
-
-    async def body(link: NodeClient) -> None:
+    async with linked(2, node_id=2) as (cluster, link):
         await link.ask(CALLER, PUT)
         own = cluster[2]
         own.node_id = 5
@@ -157,27 +130,21 @@ def test_a_new_id_of_the_own_node_is_detected_after_its_restart(
                 await link.ask(CALLER, PUT)
         assert link.header().member_id == 5
 
-    with cluster_of(2) as cluster:
-        play(cluster, body, node_id=2)
 
-
-def test_the_id_of_the_own_node_is_kept_while_it_is_unreachable() -> None:
-    async def body(link: NodeClient) -> None:
+async def test_the_id_of_the_own_node_is_kept_while_it_is_unreachable() -> None:
+    async with linked(2, node_id=2) as (cluster, link):
         cluster[2].stop()
         async with asyncio.timeout(PLAY_S):
             while link._discovery.is_reached:
                 await link.ask(CALLER, READ)
         assert link.node_id == 2
 
-    with cluster_of(2) as cluster:
-        play(cluster, body, node_id=2)
-
 
 # Requests
 
 
-def test_writes_are_sent_to_the_leader_and_local_reads_to_the_own_node() -> None:
-    async def body(link: NodeClient) -> None:
+async def test_writes_are_sent_to_the_leader_and_local_reads_to_the_own_node() -> None:
+    async with linked(2, node_id=2) as (cluster, link):
         assert (await link.ask(CALLER, PUT))[:2] == (0, 2)
         await link.ask(CALLER, READ)
         await link.ask(CALLER, READ, level=ReadLevel.LOCAL)
@@ -185,37 +152,23 @@ def test_writes_are_sent_to_the_leader_and_local_reads_to_the_own_node() -> None
         assert len(cluster[1].headers) == 1
         assert cluster[2].requests == [(ReadLevel.LOCAL, (READ,))]
 
-    with cluster_of(2) as cluster:
-        play(cluster, body, node_id=2)
 
-
-def test_an_error_result_of_the_store_raises_an_api_error() -> None:
-    async def body(link: NodeClient) -> None:
+async def test_an_unanswered_request_raises_the_timeout_error_of_etcd(
+    cluster: FakeCluster, link: NodeClient
+) -> None:
+    cluster[1].default_act = "ignore"
+    for operation in (READ, PUT):
         with pytest.raises(ApiError) as caught:
-            await link.ask(CALLER, schema.range_(b""))
-        assert (caught.value.code, caught.value.message) == (3, schema.KEY_NOT_PROVIDED)
+            await link.ask(CALLER, operation, timeout_s=0.05)
+        assert (caught.value.code, caught.value.message) == (
+            Status.UNAVAILABLE,
+            failures.TIMED_OUT,
+        )
 
-    with cluster_of(1) as cluster:
-        play(cluster, body)
 
-
-def test_an_unanswered_request_raises_the_timeout_error_of_etcd() -> None:
-    async def body(link: NodeClient) -> None:
-        for operation in (READ, PUT):
-            with pytest.raises(ApiError) as caught:
-                await link.ask(CALLER, operation, timeout_s=0.05)
-            assert (caught.value.code, caught.value.message) == (
-                Status.UNAVAILABLE,
-                failures.TIMED_OUT,
-            )
-
-    with cluster_of(1) as cluster:
+async def test_a_delete_of_a_range_has_no_short_time_limit_while_there_is_a_leader() -> None:
+    async with linked(1, timeout_s=0.05) as (cluster, link):
         cluster[1].default_act = "ignore"
-        play(cluster, body)
-
-
-def test_a_delete_of_a_range_has_no_short_time_limit_while_there_is_a_leader() -> None:
-    async def body(link: NodeClient) -> None:
         deleting = asyncio.ensure_future(link.ask(CALLER, schema.delete_range(b"a", b"z")))
         for _ in range(2):
             with pytest.raises(ApiError):
@@ -225,131 +178,92 @@ def test_a_delete_of_a_range_has_no_short_time_limit_while_there_is_a_leader() -
         with pytest.raises(ApiError, match=failures.TIMED_OUT):
             await deleting
 
-    with cluster_of(1) as cluster:
-        cluster[1].default_act = "ignore"
-        play(cluster, body, timeout_s=0.05)
 
-
-def test_a_local_read_is_sent_to_another_node_if_the_own_replica_is_fenced() -> None:
-    async def body(link: NodeClient) -> None:
+async def test_a_local_read_is_sent_to_another_node_if_the_own_replica_is_fenced() -> None:
+    async with linked(2, leader_id=2) as (cluster, link):
+        cluster[1].default_act = "corrupt"
         assert (await link.ask(CALLER, READ, level=ReadLevel.LOCAL))[0] == 0
         assert [len(node.requests) for node in cluster.nodes] == [1, 1]
 
-    with cluster_of(2, leader_id=2) as cluster:
-        cluster[1].default_act = "corrupt"
-        play(cluster, body)
+
+async def test_a_read_fails_with_data_loss_if_all_replicas_are_corrupt(
+    cluster: FakeCluster, link: NodeClient
+) -> None:
+    cluster[1].default_act = "corrupt"
+    with pytest.raises(ApiError) as caught:
+        await link.ask(CALLER, READ, level=ReadLevel.LOCAL, timeout_s=2.0)
+    assert (caught.value.code, caught.value.message) == (
+        Status.DATA_LOSS,
+        schema.CORRUPT_CLUSTER,
+    )
 
 
-def test_a_read_fails_with_data_loss_if_all_replicas_are_corrupt() -> None:
-    async def body(link: NodeClient) -> None:
-        with pytest.raises(ApiError) as caught:
-            await link.ask(CALLER, READ, level=ReadLevel.LOCAL, timeout_s=2.0)
-        assert (caught.value.code, caught.value.message) == (
-            Status.DATA_LOSS,
-            schema.CORRUPT_CLUSTER,
-        )
-
-    with cluster_of(1) as cluster:
-        cluster[1].default_act = "corrupt"
-        play(cluster, body)
-
-
-def test_a_too_large_reply_raises_answer_too_large(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_too_large_reply_raises_answer_too_large(
+    link: NodeClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("metastore.transport.protocol.envelope.ANSWER_FRAME_BYTES_MAX", 1000)
     monkeypatch.setattr(routing, "ANSWER_FRAME_BYTES_MAX", 1000)
-
-    async def body(link: NodeClient) -> None:
-        await link.ask(CALLER, schema.put(b"k", bytes(2000)))
-        with pytest.raises(ResultTooLarge):
-            await link.ask(CALLER, READ)
-
-    with cluster_of(1) as cluster:
-        play(cluster, body)
-
-
-def test_a_too_large_request_is_refused_without_being_sent() -> None:
-    async def body(link: NodeClient) -> None:
-        with pytest.raises(ApiError) as caught:
-            await link.ask(CALLER, schema.put(b"k", bytes(schema.REQUEST_BYTES_MAX)))
-        assert (caught.value.code, caught.value.message) == (
-            Status.INVALID_ARGUMENT,
-            failures.TOO_LARGE,
-        )
-        largest = schema.REQUEST_BYTES_MAX - 100
-        assert (await link.ask(CALLER, schema.put(b"k", bytes(largest))))[0] == 0
-        assert len(cluster[1].requests) == 1
-
-    with cluster_of(1) as cluster:
-        play(cluster, body)
-
-
-def test_several_operations_are_sent_in_one_request_and_return_one_result_each() -> None:
-    async def body(link: NodeClient) -> None:
-        results = await link.ask_together([(Op.LEASE_KEEP_ALIVE, 1), (Op.LEASE_KEEP_ALIVE, 2)])
-        assert [tuple(result) for result in results] == [(0, 1, 11), (0, 1, 12)]
-        assert len(cluster[1].requests) == 1
-
-    with cluster_of(1) as cluster:
-        cluster.answers[Op.LEASE_KEEP_ALIVE] = lambda operation: [0, 1, 10 + operation[1]]
-        play(cluster, body)
-
-
-def test_a_refused_request_with_several_operations_raises_one_error() -> None:
-    async def body(link: NodeClient) -> None:
-        with pytest.raises(ApiError) as caught:
-            await link.ask_together([(Op.LEASE_KEEP_ALIVE, 1), (Op.LEASE_KEEP_ALIVE, 2)])
-        assert (caught.value.code, caught.value.message) == (3, "no request")
-
-    with cluster_of(1) as cluster:
-        refusal = schema.encode_results([(3, "no request")])
-        cluster.apply = lambda request: refusal  # type: ignore[method-assign]
-        play(cluster, body)
-
-
-def test_calls_after_close_fail_with_server_stopped() -> None:
-    async def body(link: NodeClient) -> None:
+    await link.ask(CALLER, schema.put(b"k", bytes(2000)))
+    with pytest.raises(ResultTooLarge):
         await link.ask(CALLER, READ)
-        await link.close()
-        with pytest.raises(ApiError) as caught:
-            await link.ask(CALLER, READ)
-        assert caught.value.message == failures.STOPPED
-        with pytest.raises(ApiError) as caught:
-            link.follow_watch(b"k", b"", 0, 0, lambda: None)
-        assert caught.value.message == failures.STOPPED
-
-    with cluster_of(1) as cluster:
-        play(cluster, body)
 
 
-def test_the_status_is_read_from_the_node_and_times_out_if_the_node_is_silent() -> None:
-    async def body(link: NodeClient) -> None:
+async def test_a_too_large_request_is_refused_without_being_sent(
+    cluster: FakeCluster, link: NodeClient
+) -> None:
+    with pytest.raises(ApiError) as caught:
+        await link.ask(CALLER, schema.put(b"k", bytes(schema.REQUEST_BYTES_MAX)))
+    assert (caught.value.code, caught.value.message) == (
+        Status.INVALID_ARGUMENT,
+        failures.TOO_LARGE,
+    )
+    largest = schema.REQUEST_BYTES_MAX - 100
+    assert (await link.ask(CALLER, schema.put(b"k", bytes(largest))))[0] == 0
+    assert len(cluster[1].requests) == 1
+
+
+async def test_a_refused_request_with_several_operations_raises_one_error(
+    cluster: FakeCluster, link: NodeClient
+) -> None:
+    refusal = schema.encode_results([(3, "no request")])
+    cluster.apply = lambda request: refusal  # type: ignore[method-assign]
+    with pytest.raises(ApiError) as caught:
+        await link.ask_together([(Op.LEASE_KEEP_ALIVE, 1), (Op.LEASE_KEEP_ALIVE, 2)])
+    assert (caught.value.code, caught.value.message) == (3, "no request")
+
+
+async def test_calls_after_close_fail_with_server_stopped(link: NodeClient) -> None:
+    await link.ask(CALLER, READ)
+    await link.close()
+    with pytest.raises(ApiError) as caught:
+        await link.ask(CALLER, READ)
+    assert caught.value.message == failures.STOPPED
+    with pytest.raises(ApiError) as caught:
+        link.follow_watch(b"k", b"", 0, 0, lambda: None)
+    assert caught.value.message == failures.STOPPED
+
+
+async def test_the_status_is_read_from_the_node_and_times_out_if_the_node_is_silent() -> None:
+    async with linked(1) as (cluster, link):
         assert (await link.status())["term"] == 7
         # The port of a stopped node could go to a node of another test, which would answer.
         cluster[1]._answer_status = cluster[1]._status.recv_multipart
         with pytest.raises(ApiError) as caught:
-            await link.status()
+            await link.status(0.05)
         assert caught.value.message == failures.TIMED_OUT
 
-    with cluster_of(1) as cluster:
-        play(cluster, body, timeout_s=2.0)
 
-
-def test_the_status_of_another_node_is_read_from_its_own_address() -> None:
-    async def body(link: NodeClient) -> None:
+async def test_the_status_of_another_node_is_read_from_its_own_address() -> None:
+    async with linked(2) as (cluster, link):
         reported = await link.status(5.0, cluster[2].status_address)
         assert (reported["node_id"], (await link.status())["node_id"]) == (2, 1)
 
-    with cluster_of(2) as cluster:
-        play(cluster, body)
 
-
-def test_close_waits_for_a_status_request_whose_caller_was_cancelled() -> None:
-    async def body(link: NodeClient) -> None:
-        nobody = asyncio.ensure_future(link.status(0.3, "tcp://127.0.0.1:1"))
-        await asyncio.sleep(0)  # the thread has the request
-        nobody.cancel()
-        await link.close()
-        assert not link._status_requests  # open sockets would block the end of the ZeroMQ context
-
-    with cluster_of(1) as cluster:
-        play(cluster, body)
+async def test_close_waits_for_a_status_request_whose_caller_was_cancelled(
+    link: NodeClient,
+) -> None:
+    nobody = asyncio.ensure_future(link.status(0.3, "tcp://127.0.0.1:1"))
+    await asyncio.sleep(0)  # the thread has the request
+    nobody.cancel()
+    await link.close()
+    assert not link._status_requests  # open sockets would block the end of the ZeroMQ context

@@ -10,7 +10,7 @@ from metastore.client.tests.fake_cluster import FakeCluster
 from metastore.etcd import node_client as link_module
 from metastore.etcd.calls import ApiError, Caller, Identity
 from metastore.etcd.node_client import NodeClient
-from metastore.etcd.tests.scripted_link import CALLER, PUT, READ, cluster_of, eventually, play
+from metastore.etcd.tests.scripted_link import CALLER, PUT, READ, eventually, linked
 from metastore.transport.protocol import auth_ops, schema
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import Code, Op
@@ -57,132 +57,106 @@ def stale(cluster: FakeCluster, auth_revision: int) -> None:
     cluster.decode, cluster.apply = decode, apply_checked  # type: ignore[method-assign]
 
 
-def test_a_request_contains_its_user_and_is_repeated_after_a_change_of_users() -> None:
-    async def body(link: NodeClient) -> None:
-        access = FakeAccess(Identity("ann", 3), Identity("ann", 4))
-        link.access = access
-        assert (await link.ask(CALLER, READ))[0] == 0
-        assert access.callers == [CALLER, CALLER]
-        headers = [operations[0] for _, operations in cluster[1].requests]
-        assert headers == [(auth_ops.AS, "ann", 3), (auth_ops.AS, "ann", 4)]
-
-    with cluster_of(1) as cluster:
-        stale(cluster, 4)
-        play(cluster, body)
+async def test_a_request_contains_its_user_and_is_repeated_after_a_change_of_users(
+    cluster: FakeCluster, link: NodeClient
+) -> None:
+    stale(cluster, 4)
+    access = FakeAccess(Identity("ann", 3), Identity("ann", 4))
+    link.access = access
+    assert (await link.ask(CALLER, READ))[0] == 0
+    assert access.callers == [CALLER, CALLER]
+    headers = [operations[0] for _, operations in cluster[1].requests]
+    assert headers == [(auth_ops.AS, "ann", 3), (auth_ops.AS, "ann", 4)]
 
 
-def test_small_operations_of_one_user_share_a_request() -> None:
-    async def body(link: NodeClient) -> None:
-        link.access = FakeAccess(Identity("ann", 4))
-        outcomes: list[Any] = []
-        for operation in (READ, READ):
-            assert link.ask_shared(CALLER, operation, outcomes.append, bool)
-        assert link.ask_shared(CALLER, PUT, outcomes.append, bool, writes=True)
-        await eventually(lambda: len(outcomes) == 3)
-        assert [outcome[0] for outcome in outcomes] == [0, 0, 0]
-        asked = [
-            [operation[0] for operation in operations] for _, operations in cluster[1].requests
-        ]
-        assert sorted(asked) == [[Op.AS, Op.PUT], [Op.AS, Op.RANGE, Op.RANGE]]
-
-    with cluster_of(1) as cluster:
-        stale(cluster, 4)
-        play(cluster, body)
+async def test_small_operations_of_one_user_share_a_request(
+    cluster: FakeCluster, link: NodeClient
+) -> None:
+    stale(cluster, 4)
+    link.access = FakeAccess(Identity("ann", 4))
+    outcomes: list[Any] = []
+    for operation in (READ, READ):
+        assert link.ask_shared(CALLER, operation, outcomes.append, bool)
+    assert link.ask_shared(CALLER, PUT, outcomes.append, bool, writes=True)
+    await eventually(lambda: len(outcomes) == 3)
+    assert [outcome[0] for outcome in outcomes] == [0, 0, 0]
+    asked = [[operation[0] for operation in operations] for _, operations in cluster[1].requests]
+    assert sorted(asked) == [[Op.AS, Op.PUT], [Op.AS, Op.RANGE, Op.RANGE]]
 
 
-def test_shared_operations_are_repeated_after_a_change_of_users() -> None:
-    async def body(link: NodeClient) -> None:
-        access = link.access = FakeAccess(*(Identity("ann", number) for number in (3, 4)))
-        outcomes: list[Any] = []
-        assert link.ask_shared(CALLER, READ, outcomes.append, bool)
-        await eventually(lambda: len(outcomes) == 1)
-        assert outcomes[0][0] == 0
-        assert access.refreshed == [ReadLevel.LINEARIZABLE]
-
-    with cluster_of(1) as cluster:
-        stale(cluster, 4)
-        play(cluster, body)
+async def test_shared_operations_are_repeated_after_a_change_of_users(
+    cluster: FakeCluster, link: NodeClient
+) -> None:
+    stale(cluster, 4)
+    access = link.access = FakeAccess(*(Identity("ann", number) for number in (3, 4)))
+    outcomes: list[Any] = []
+    assert link.ask_shared(CALLER, READ, outcomes.append, bool)
+    await eventually(lambda: len(outcomes) == 1)
+    assert outcomes[0][0] == 0
+    assert access.refreshed == [ReadLevel.LINEARIZABLE]
 
 
-def test_an_operation_that_is_repeated_alone_has_its_own_caller() -> None:
+async def test_an_operation_that_is_repeated_alone_has_its_own_caller(
+    cluster: FakeCluster, link: NodeClient
+) -> None:
     """Two callers can be the same user with different tokens, and one of the tokens can expire."""
+    stale(cluster, 4)
+    access = link.access = FakeAccess(Identity("ann", 4))
+    outcomes: list[Any] = []
+    assert link.ask_shared(CALLER, READ, outcomes.append, bool)
+    await eventually(lambda: len(outcomes) == 1)
+    other = Caller(token="another token")
+    access.identities = [Identity("ann", 4)]
+    cluster.answers[Op.RANGE] = [Code.NOT_FOUND, "no"]
+    assert link.ask_shared(other, READ, outcomes.append, bool)
+    await eventually(lambda: len(outcomes) == 2)
+    assert access.callers == [other]
 
-    async def body(link: NodeClient) -> None:
-        access = link.access = FakeAccess(Identity("ann", 4))
-        outcomes: list[Any] = []
-        assert link.ask_shared(CALLER, READ, outcomes.append, bool)
-        await eventually(lambda: len(outcomes) == 1)
-        other = Caller(token="another token")
-        access.identities = [Identity("ann", 4)]
-        cluster.answers[Op.RANGE] = [Code.NOT_FOUND, "no"]
-        assert link.ask_shared(other, READ, outcomes.append, bool)
-        await eventually(lambda: len(outcomes) == 2)
-        assert access.callers == [other]
 
-    with cluster_of(1) as cluster:
+async def test_the_revision_of_a_request_counts_even_if_its_last_operation_failed(
+    cluster: FakeCluster, link: NodeClient
+) -> None:
+    cluster.answers[Op.RANGE] = [0, 70, [], False, 0]
+    cluster.answers[Op.LEASES] = [Code.NOT_FOUND, "no"]
+    outcomes: list[Any] = []
+    for operation in (READ, (Op.LEASES,)):
+        assert link.ask_shared(CALLER, operation, outcomes.append, bool)
+    await eventually(lambda: len(outcomes) == 2)
+    assert link.revision == 70
+
+
+async def test_a_caller_who_must_be_looked_up_shares_no_request(link: NodeClient) -> None:
+    link.access = FakeAccess()
+    assert not link.ask_shared(CALLER, READ, print, bool)
+
+
+async def test_a_local_read_after_a_change_of_users_needs_no_leader() -> None:
+    async with linked(2, node_id=2) as (cluster, link):
         stale(cluster, 4)
-        play(cluster, body)
-
-
-def test_the_revision_of_a_request_counts_even_if_its_last_operation_failed() -> None:
-    async def body(link: NodeClient) -> None:
-        outcomes: list[Any] = []
-        for operation in (READ, (Op.LEASES,)):
-            assert link.ask_shared(CALLER, operation, outcomes.append, bool)
-        await eventually(lambda: len(outcomes) == 2)
-        assert link.revision == 70
-
-    with cluster_of(1) as cluster:
-        cluster.answers[Op.RANGE] = [0, 70, [], False, 0]
-        cluster.answers[Op.LEASES] = [Code.NOT_FOUND, "no"]
-        play(cluster, body)
-
-
-def test_a_caller_who_must_be_looked_up_shares_no_request() -> None:
-    async def body(link: NodeClient) -> None:
-        link.access = FakeAccess()
-        assert not link.ask_shared(CALLER, READ, print, bool)
-
-    with cluster_of(1) as cluster:
-        play(cluster, body)
-
-
-def test_a_local_read_after_a_change_of_users_needs_no_leader() -> None:
-    async def body(link: NodeClient) -> None:
         access = link.access = FakeAccess(Identity("ann", 3), Identity("ann", 4))
         await link.ask(CALLER, READ, level=ReadLevel.LOCAL)
         assert access.refreshed == [ReadLevel.LOCAL]
         assert [len(cluster[node_id].requests) for node_id in (1, 2)] == [0, 2]
 
-    with cluster_of(2) as cluster:
+
+async def test_a_local_read_that_the_own_node_refuses_twice_is_sent_to_the_leader() -> None:
+    async with linked(2, node_id=2) as (cluster, link):
         stale(cluster, 4)
-        play(cluster, body, node_id=2)
-
-
-def test_a_local_read_that_the_own_node_refuses_twice_is_sent_to_the_leader() -> None:
-    async def body(link: NodeClient) -> None:
         access = link.access = FakeAccess(*(Identity("ann", number) for number in (2, 3, 4)))
         await link.ask(CALLER, READ, level=ReadLevel.LOCAL)
         assert access.refreshed == [ReadLevel.LOCAL, ReadLevel.LINEARIZABLE]
         assert [len(cluster[node_id].requests) for node_id in (1, 2)] == [1, 2]
 
-    with cluster_of(2) as cluster:
+
+async def test_permissions_for_local_reads_are_checked_by_the_own_node() -> None:
+    async with linked(2, node_id=2) as (cluster, link):
+        cluster.answers[Op.AUTH] = [0, 1]
         stale(cluster, 4)
-        play(cluster, body, node_id=2)
-
-
-def test_permissions_for_local_reads_are_checked_by_the_own_node() -> None:
-    async def body(link: NodeClient) -> None:
         link.access = FakeAccess(Identity("ann", 4))
         await link.check(CALLER, auth_ops.Need.READ, b"k", level=ReadLevel.LOCAL)
         await link.check(CALLER, auth_ops.Need.READ, b"k")
         asked = [[level for level, _ in cluster[node_id].requests] for node_id in (1, 2)]
         assert asked == [[ReadLevel.LINEARIZABLE], [ReadLevel.LOCAL]]
-
-    with cluster_of(2) as cluster:
-        cluster.answers[Op.AUTH] = [0, 1]
-        stale(cluster, 4)
-        play(cluster, body, node_id=2)
 
 
 DENIED = [Code.PERMISSION_DENIED, auth_ops.PERMISSION_DENIED]
@@ -192,42 +166,35 @@ DENIED = [Code.PERMISSION_DENIED, auth_ops.PERMISSION_DENIED]
     ("leader_reply", "reported"),
     [([0, 1], ""), ([Code.INVALID_ARGUMENT, "no"], "no"), ([14, "no leader"], DENIED[1])],
 )
-def test_a_permission_that_the_own_node_denies_is_checked_again_by_the_leader(
+async def test_a_permission_that_the_own_node_denies_is_checked_again_by_the_leader(
     leader_reply: list[Any], reported: str
 ) -> None:
-    async def body(link: NodeClient) -> None:
+    async with linked(2, node_id=2) as (cluster, link):
+        answers = iter((DENIED, leader_reply))
+        cluster.answers[Op.AUTH] = lambda operation: next(answers)
+        stale(cluster, 4)
         link.access = FakeAccess(Identity("ann", 4))
         check = link.check(CALLER, auth_ops.Need.READ, b"k", level=ReadLevel.LOCAL)
         (denial,) = await asyncio.gather(check, return_exceptions=True)
         assert getattr(denial, "message", "") == reported
         assert [len(cluster[node_id].requests) for node_id in (1, 2)] == [1, 1]
 
-    with cluster_of(2) as cluster:
-        answers = iter((DENIED, leader_reply))
-        cluster.answers[Op.AUTH] = lambda operation: next(answers)
-        stale(cluster, 4)
-        play(cluster, body, node_id=2)
+
+async def test_a_request_fails_after_too_many_refusals_for_an_old_auth_revision(
+    cluster: FakeCluster, link: NodeClient
+) -> None:
+    stale(cluster, 4)
+    link.access = FakeAccess(Identity("ann", 3))
+    with pytest.raises(ApiError) as caught:
+        await link.ask(CALLER, READ)
+    assert caught.value.message == auth_ops.AUTH_OLD_REVISION
+    assert len(cluster[1].requests) == link_module.STALE_ATTEMPTS_MAX
 
 
-def test_a_request_fails_after_too_many_refusals_for_an_old_auth_revision() -> None:
-    async def body(link: NodeClient) -> None:
-        link.access = FakeAccess(Identity("ann", 3))
-        with pytest.raises(ApiError) as caught:
-            await link.ask(CALLER, READ)
-        assert caught.value.message == auth_ops.AUTH_OLD_REVISION
-        assert len(cluster[1].requests) == link_module.STALE_ATTEMPTS_MAX
-
-    with cluster_of(1) as cluster:
-        stale(cluster, 4)
-        play(cluster, body)
-
-
-def test_requests_of_the_gateway_itself_contain_no_user() -> None:
-    async def body(link: NodeClient) -> None:
-        await link.check(CALLER, auth_ops.Need.ADMIN)
-        link.access = FakeAccess(Identity("ann", 3))
-        await link.ask_as_gateway(READ)
-        assert [operations for _, operations in cluster[1].requests] == [(READ,)]
-
-    with cluster_of(1) as cluster:
-        play(cluster, body)
+async def test_requests_of_the_gateway_itself_contain_no_user(
+    cluster: FakeCluster, link: NodeClient
+) -> None:
+    await link.check(CALLER, auth_ops.Need.ADMIN)
+    link.access = FakeAccess(Identity("ann", 3))
+    await link.ask_as_gateway(READ)
+    assert [operations for _, operations in cluster[1].requests] == [(READ,)]

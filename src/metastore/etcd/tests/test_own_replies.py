@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Iterator
+from contextlib import closing
 from typing import Any
 
 import pytest
@@ -10,7 +11,7 @@ from metastore.client.tests.fake_cluster import FakeCluster
 from metastore.etcd import node_client, own_node
 from metastore.etcd.calls import ApiError
 from metastore.etcd.node_client import NodeClient
-from metastore.etcd.tests.scripted_link import CALLER, PUT, READ, cluster_of, eventually, play
+from metastore.etcd.tests.scripted_link import CALLER, PUT, READ, eventually, link_to
 from metastore.transport.protocol.envelope import ErrorCode, ReadLevel
 from metastore.transport.protocol.schema import Op
 
@@ -18,10 +19,15 @@ LEADER, OWN = 1, 2
 
 
 @pytest.fixture
+def link(cluster: FakeCluster) -> Any:
+    return link_to(cluster, OWN)
+
+
+@pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeCluster]:
     """A cluster whose follower has not applied the last entry."""
     monkeypatch.setattr(own_node, "LEADER_WAIT_S", 60.0)
-    with cluster_of(2) as made:
+    with closing(FakeCluster(2, LEADER)) as made:
         made[LEADER].index, made[OWN].index = 10, 9
         yield made
 
@@ -35,68 +41,53 @@ async def readers(link: NodeClient, cluster: FakeCluster) -> list[int]:
 
 
 @pytest.mark.parametrize("earlier", [PUT, READ], ids=["write", "read"])
-def test_the_leader_repeats_a_serializable_read_until_the_own_node_has_caught_up(
-    cluster: FakeCluster, earlier: Any
+async def test_the_leader_repeats_a_serializable_read_until_the_own_node_has_caught_up(
+    link: NodeClient, cluster: FakeCluster, earlier: Any
 ) -> None:
-    async def body(link: NodeClient) -> None:
-        assert await readers(link, cluster) == [OWN]
-        await link.ask(CALLER, earlier)
-        assert await readers(link, cluster) == [LEADER, OWN]
-        cluster[OWN].index = 10
-        assert await readers(link, cluster) == [OWN]
-
-    play(cluster, body, node_id=OWN)
+    assert await readers(link, cluster) == [OWN]
+    await link.ask(CALLER, earlier)
+    assert await readers(link, cluster) == [LEADER, OWN]
+    cluster[OWN].index = 10
+    assert await readers(link, cluster) == [OWN]
 
 
-def test_a_write_does_not_wait_for_the_own_node(cluster: FakeCluster) -> None:
-    async def body(link: NodeClient) -> None:
-        await link.ask(CALLER, PUT)
-        assert cluster[OWN].requests == []
-
-    play(cluster, body, node_id=OWN)
-
-
-def test_the_leader_decides_about_permissions_while_the_own_node_is_behind(
-    cluster: FakeCluster,
+async def test_the_leader_decides_about_permissions_while_the_own_node_is_behind(
+    link: NodeClient, cluster: FakeCluster
 ) -> None:
-    async def body(link: NodeClient) -> None:
-        await link.ask(CALLER, PUT)
-        cluster[LEADER].script.append(ErrorCode.PERMISSION_DENIED)
-        with pytest.raises(ApiError, match="permission denied"):
-            await link.ask(CALLER, READ, level=ReadLevel.LOCAL)
-
-    play(cluster, body, node_id=OWN)
+    await link.ask(CALLER, PUT)
+    cluster[LEADER].script.append(ErrorCode.PERMISSION_DENIED)
+    with pytest.raises(ApiError, match="permission denied"):
+        await link.ask(CALLER, READ, level=ReadLevel.LOCAL)
 
 
-def test_without_a_leader_the_own_node_serves_even_a_client_that_gives_up_early(
-    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+async def test_without_a_leader_the_own_node_serves_even_a_client_that_gives_up_early(
+    link: NodeClient, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(own_node, "LEADER_WAIT_S", 0.2)
-
-    async def body(link: NodeClient) -> None:
-        await link.ask(CALLER, PUT)
-        cluster[LEADER].default_act = "ignore"
-        impatient = asyncio.ensure_future(link.ask(CALLER, READ, level=ReadLevel.LOCAL))
-        await eventually(lambda: impatient.done() or len(cluster[LEADER].requests) > 1)
-        impatient.cancel()
-        await eventually(lambda: link._local_reads.index < 10)
-        assert await readers(link, cluster) == [OWN]
-
-    play(cluster, body, node_id=OWN)
+    await link.ask(CALLER, PUT)
+    cluster[LEADER].default_act = "ignore"
+    impatient = asyncio.ensure_future(link.ask(CALLER, READ, level=ReadLevel.LOCAL))
+    await eventually(lambda: impatient.done() or len(cluster[LEADER].requests) > 1)
+    impatient.cancel()
+    await eventually(lambda: link._local_reads.index < 10)
+    assert await readers(link, cluster) == [OWN]
 
 
-def test_a_read_about_the_own_node_stays_there(cluster: FakeCluster) -> None:
-    async def body(link: NodeClient) -> None:
-        await link.ask(CALLER, PUT)
-        await link.ask_own_node(READ)
-        assert [len(node.requests) for node in cluster.nodes] == [1, 1]
-
-    play(cluster, body, node_id=OWN)
+async def test_a_read_about_the_own_node_stays_there(
+    link: NodeClient, cluster: FakeCluster
+) -> None:
+    await link.ask(CALLER, PUT)
+    await link.ask_own_node(READ)
+    assert [len(node.requests) for node in cluster.nodes] == [1, 1]
 
 
 @pytest.mark.parametrize(("leader_id", "applied"), [(LEADER, 10), (0, 8)])
-def test_a_status_waits_for_the_own_node_if_there_is_a_leader(
-    cluster: FakeCluster, leader_id: int, applied: int, monkeypatch: pytest.MonkeyPatch
+async def test_a_status_waits_for_the_own_node_if_there_is_a_leader(
+    link: NodeClient,
+    cluster: FakeCluster,
+    leader_id: int,
+    applied: int,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(node_client, "CATCH_UP_S", 60.0)
     indexes = iter(range(8, 12))
@@ -104,21 +95,17 @@ def test_a_status_waits_for_the_own_node_if_there_is_a_leader(
     async def status(timeout_s: float | None) -> dict[str, Any]:
         return {"applied": next(indexes), "leader_id": leader_id, "store": {"revision": 2}}
 
-    async def body(link: NodeClient) -> None:
-        await link.ask(CALLER, PUT)
-        monkeypatch.setattr(link, "status", status)
-        assert (await link.current_status())["applied"] == applied
-
-    play(cluster, body, node_id=OWN)
+    await link.ask(CALLER, PUT)
+    monkeypatch.setattr(link, "status", status)
+    assert (await link.current_status())["applied"] == applied
 
 
-def test_the_gateway_remembers_its_compactions(cluster: FakeCluster) -> None:
-    async def body(link: NodeClient) -> None:
-        cluster.answers[Op.COMPACT] = (0, 20)
-        await link.ask(CALLER, (int(Op.COMPACT), 15, False))
-        cluster.answers[Op.COMPACT] = (11, "a future revision")
-        with pytest.raises(ApiError):
-            await link.ask(CALLER, (int(Op.COMPACT), 99, False))
-        assert link.compact_revision == 15
-
-    play(cluster, body, node_id=OWN)
+async def test_the_gateway_remembers_its_compactions(
+    link: NodeClient, cluster: FakeCluster
+) -> None:
+    cluster.answers[Op.COMPACT] = (0, 20)
+    await link.ask(CALLER, (int(Op.COMPACT), 15, False))
+    cluster.answers[Op.COMPACT] = (11, "a future revision")
+    with pytest.raises(ApiError):
+        await link.ask(CALLER, (int(Op.COMPACT), 99, False))
+    assert link.compact_revision == 15

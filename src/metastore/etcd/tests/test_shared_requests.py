@@ -1,7 +1,7 @@
 """Operations of many calls in one request: their order, their limits, and whose error is whose."""
 
 import asyncio
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import pytest
@@ -11,7 +11,6 @@ from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.shared_requests import Outcome, SharedRequests
 from metastore.transport.protocol.schema import Operation, Result
 
-PLAY_S = 20.0
 CALLER = Caller()
 REFUSED = ApiError(Status.INVALID_ARGUMENT, "no")
 LOST = ApiError(Status.UNAVAILABLE, "etcdserver: request timed out")
@@ -62,119 +61,103 @@ class Node:
             await asyncio.sleep(0)
 
 
-def play(body: Callable[[Node], Coroutine[Any, Any, None]]) -> None:
-    async def main() -> None:
-        async with asyncio.timeout(PLAY_S):
-            await body(Node())
-
-    asyncio.run(main())
+@pytest.fixture
+def node() -> Node:
+    return Node()
 
 
-def test_operations_of_one_turn_share_a_request_and_each_gets_its_own_result() -> None:
-    async def body(node: Node) -> None:
-        node.add(1, 2, 3)
-        assert not node.shared.is_idle
-        await node.until(lambda: len(node.outcomes) == 3)
-        assert node.requests == [[1, 2, 3]]
-        assert node.outcomes == {1: (0, 1), 2: (0, 2), 3: (0, 3)}
-        await node.until(lambda: node.shared.is_idle)
-
-    play(body)
-
-
-def test_operations_wait_while_the_maximum_number_of_requests_is_running() -> None:
-    async def body(node: Node) -> None:
-        node.shared = SharedRequests(node._ask, node._ask_alone, together_max=4)
-        node.gate.clear()
-        node.add(*range(1, 12))
-        await node.until(lambda: len(node.requests) == shared_requests.REQUESTS_MAX)
-        node.add(*range(12, 15))
-        for _ in range(10):
-            await asyncio.sleep(0)
-        assert len(node.requests) == shared_requests.REQUESTS_MAX
-        node.gate.set()
-        await node.until(lambda: len(node.outcomes) == 14)
-        assert node.requests == [[1, 2, 3, 4], [5, 6, 7, 8], [9, 10, 11, 12], [13, 14]]
-
-    play(body)
+async def test_operations_of_one_turn_share_a_request_and_each_gets_its_own_result(
+    node: Node,
+) -> None:
+    node.add(1, 2, 3)
+    assert not node.shared.is_idle
+    await node.until(lambda: len(node.outcomes) == 3)
+    assert node.requests == [[1, 2, 3]]
+    assert node.outcomes == {1: (0, 1), 2: (0, 2), 3: (0, 3)}
+    await node.until(lambda: node.shared.is_idle)
 
 
-def test_one_refused_operation_does_not_fail_the_others_of_its_request() -> None:
-    async def body(node: Node) -> None:
-        node.bad = 2
-        node.add(1, 2, 3)
-        await node.until(lambda: len(node.outcomes) == 3)
-        assert node.outcomes == {1: (0, 1), 2: REFUSED, 3: (0, 3)}
-        assert node.alone == [1, 2, 3]
-        node.wrong, node.bad = 5, 0
-        node.add(4, 5, 6)
-        await node.until(lambda: len(node.outcomes) == 6)
-        assert (node.outcomes[5], node.alone[3:]) == (REFUSED, [5])
-
-    play(body)
-
-
-def test_operations_are_not_repeated_if_the_node_may_have_carried_them_out() -> None:
-    async def body(node: Node) -> None:
-        for node.failure in (LOST, ZeroDivisionError()):
-            node.outcomes.clear()
-            node.add(1, 2)
-            await node.until(lambda: len(node.outcomes) == 2)
-            assert node.outcomes == {1: node.failure, 2: node.failure}
-        assert node.alone == []
-
-    play(body)
+async def test_operations_wait_while_the_maximum_number_of_requests_is_running(node: Node) -> None:
+    node.shared = SharedRequests(node._ask, node._ask_alone, together_max=4)
+    node.gate.clear()
+    node.add(*range(1, 12))
+    await node.until(lambda: len(node.requests) == shared_requests.REQUESTS_MAX)
+    node.add(*range(12, 15))
+    for _ in range(10):
+        await asyncio.sleep(0)
+    assert len(node.requests) == shared_requests.REQUESTS_MAX
+    node.gate.set()
+    await node.until(lambda: len(node.outcomes) == 14)
+    assert node.requests == [[1, 2, 3, 4], [5, 6, 7, 8], [9, 10, 11, 12], [13, 14]]
 
 
-def test_a_call_that_cannot_take_its_outcome_gets_the_error_and_does_not_stop_the_others() -> None:
-    async def body(node: Node) -> None:
-        taken: list[Any] = []
-
-        def take(outcome: Any) -> None:
-            taken.append(outcome)
-            [].pop()
-
-        node.shared.add((1, 1), CALLER, take, bool)
-        node.add(2)
-        await node.until(lambda: len(node.outcomes) == 1)
-        assert taken[0] == (0, 1)
-        assert isinstance(taken[1], IndexError)
-
-    play(body)
+async def test_one_refused_operation_does_not_fail_the_others_of_its_request(node: Node) -> None:
+    node.bad = 2
+    node.add(1, 2, 3)
+    await node.until(lambda: len(node.outcomes) == 3)
+    assert node.outcomes == {1: (0, 1), 2: REFUSED, 3: (0, 3)}
+    assert node.alone == [1, 2, 3]
+    node.wrong, node.bad = 5, 0
+    node.add(4, 5, 6)
+    await node.until(lambda: len(node.outcomes) == 6)
+    assert (node.outcomes[5], node.alone[3:]) == (REFUSED, [5])
 
 
-def test_operations_of_ended_calls_are_not_sent() -> None:
-    async def body(node: Node) -> None:
-        node.dropped = {1, 3, 5}
+async def test_operations_are_not_repeated_if_the_node_may_have_carried_them_out(
+    node: Node,
+) -> None:
+    for node.failure in (LOST, ZeroDivisionError()):
+        node.outcomes.clear()
         node.add(1, 2)
-        await node.until(lambda: len(node.outcomes) == 1)
-        node.add(3)
-        await node.until(lambda: node.shared.is_idle)
-        node.wrong = 5
-        node.dropped = set()
-        node.gate.clear()
-        node.add(5)
-        await node.until(lambda: len(node.requests) == 2)
-        node.dropped = {5}
-        node.gate.set()
-        await node.until(lambda: node.shared.is_idle)
-        assert (node.requests, node.alone) == ([[2], [5]], [])
-
-    play(body)
+        await node.until(lambda: len(node.outcomes) == 2)
+        assert node.outcomes == {1: node.failure, 2: node.failure}
+    assert node.alone == []
 
 
-def test_an_operation_that_waited_too_long_is_not_sent(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def body(node: Node) -> None:
-        node.gate.clear()
-        node.add(1)
-        await node.until(lambda: len(node.requests) == 1)
-        node.add(2)
-        await node.until(lambda: len(node.requests) == 2)
-        monkeypatch.setattr(shared_requests, "WAIT_S", 0.0)
-        node.add(3)  # waits for one of the others
-        node.gate.set()
-        await node.until(lambda: len(node.outcomes) == 3)
-        assert node.requests == [[1], [2]]
-        assert getattr(node.outcomes[3], "code", None) == Status.UNAVAILABLE
+async def test_a_call_that_cannot_take_its_outcome_gets_the_error_and_does_not_stop_the_others(
+    node: Node,
+) -> None:
+    taken: list[Any] = []
 
-    play(body)
+    def take(outcome: Any) -> None:
+        taken.append(outcome)
+        [].pop()
+
+    node.shared.add((1, 1), CALLER, take, bool)
+    node.add(2)
+    await node.until(lambda: len(node.outcomes) == 1)
+    assert taken[0] == (0, 1)
+    assert isinstance(taken[1], IndexError)
+
+
+async def test_operations_of_ended_calls_are_not_sent(node: Node) -> None:
+    node.dropped = {1, 3, 5}
+    node.add(1, 2)
+    await node.until(lambda: len(node.outcomes) == 1)
+    node.add(3)
+    await node.until(lambda: node.shared.is_idle)
+    node.wrong = 5
+    node.dropped = set()
+    node.gate.clear()
+    node.add(5)
+    await node.until(lambda: len(node.requests) == 2)
+    node.dropped = {5}
+    node.gate.set()
+    await node.until(lambda: node.shared.is_idle)
+    assert (node.requests, node.alone) == ([[2], [5]], [])
+
+
+async def test_an_operation_that_waited_too_long_is_not_sent(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node.gate.clear()
+    node.add(1)
+    await node.until(lambda: len(node.requests) == 1)
+    node.add(2)
+    await node.until(lambda: len(node.requests) == 2)
+    monkeypatch.setattr(shared_requests, "WAIT_S", 0.0)
+    node.add(3)  # waits for one of the others
+    node.gate.set()
+    await node.until(lambda: len(node.outcomes) == 3)
+    assert node.requests == [[1], [2]]
+    assert getattr(node.outcomes[3], "code", None) == Status.UNAVAILABLE

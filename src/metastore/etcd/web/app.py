@@ -8,8 +8,8 @@ is a bug: it is logged, and ends only its call.
 import asyncio
 import logging
 import posixpath
-from collections.abc import Awaitable, Callable, Iterable, Iterator, MutableMapping
-from contextlib import aclosing, contextmanager
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import AsyncExitStack, aclosing
 from functools import partial
 from typing import Any
 
@@ -19,6 +19,8 @@ from aiohttp.http_exceptions import HttpProcessingError
 from metastore.etcd.calls import ApiError, Caller, Method, Status
 from metastore.etcd.grpc.call import FAILED, TOO_LATE
 from metastore.etcd.grpc.running import RunningCalls
+from metastore.etcd.grpc.server import GrpcServer
+from metastore.etcd.listener import Listener
 from metastore.etcd.metrics import Metrics
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.web import limits
@@ -37,19 +39,14 @@ from metastore.etcd.web.outgoing import (
 )
 from metastore.etcd.web.paths import PATHS, PREFIXES
 
-Handler = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]
-Serve = Callable[[Method, Incoming, Outgoing, Caller], Awaitable[web.StreamResponse]]
-
 CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 
 _log = logging.getLogger("metastore.etcd.web")
 
 
-def handler_of(method: Method, metrics: Metrics, running: RunningCalls) -> Handler:
+def handler_of(method: Method, metrics: Metrics, running: RunningCalls) -> Page:
     """Returns the handler of a method. The handler counts the call, limits its time, and always
     returns a response, unless the client has left."""
-    serve: Serve = _serve_stream if method.sends_stream else _serve_once
-    is_stream = method.is_stream
     counts = metrics.of(method)
 
     async def handle(request: web.BaseRequest) -> web.StreamResponse:
@@ -64,11 +61,14 @@ def handler_of(method: Method, metrics: Metrics, running: RunningCalls) -> Handl
         try:
             caller = caller_of(request)
             timeout_s = timeout_s_of(request.headers)
-            call = _WebCall(is_stream, caller.requires_leader)
-            with _registered(running, call):
+            call = _WebCall(method.is_stream, caller.requires_leader)
+            running.begin(call)
+            try:
                 read = None if socket is None else socket.read
                 incoming = Incoming(method, request, metrics, partial(running.hold, call), read)
-                response = await _in_time(timeout_s, serve(method, incoming, outgoing, caller))
+                response = await _in_time(timeout_s, _call(method, incoming, outgoing, caller))
+            finally:
+                running.ended(call)
             counts.end(Status.OK)
             return response
         except ApiError as error:
@@ -107,16 +107,6 @@ class _WebCall:
             self._task.cancel()
 
 
-@contextmanager
-def _registered(running: RunningCalls, call: _WebCall) -> Iterator[None]:
-    """Registers the call while the block runs. Raises ApiError if the call may not begin."""
-    running.begin(call)
-    try:
-        yield
-    finally:
-        running.ended(call)
-
-
 async def _in_time(
     timeout_s: float | None, serving: Awaitable[web.StreamResponse]
 ) -> web.StreamResponse:
@@ -130,16 +120,12 @@ async def _in_time(
         raise ApiError(Status.DEADLINE_EXCEEDED, TOO_LATE) from None
 
 
-async def _serve_once(
-    method: Method, incoming: Incoming, outgoing: Outgoing, caller: Caller
-) -> web.StreamResponse:
-    return outgoing.reply(await method.handler(await incoming.message(), caller))
-
-
-async def _serve_stream(
+async def _call(
     method: Method, incoming: Incoming, outgoing: Outgoing, caller: Caller
 ) -> web.StreamResponse:
     requests = await (incoming.messages() if method.takes_stream else incoming.message())
+    if not method.sends_stream:
+        return outgoing.reply(await method.handler(requests, caller))
     # The generator is closed with the call, not by the garbage collector. So a watch ends when its
     # client leaves.
     async with aclosing(method.handler(requests, caller)) as replies:
@@ -149,8 +135,7 @@ async def _serve_stream(
 
 
 class WebApp:
-    """The HTTP server. Call `start` first, then `make_protocol` for each connection, and `stop` at
-    the end."""
+    """The HTTP server. It belongs to the event loop in which it is created."""
 
     def __init__(
         self,
@@ -161,13 +146,12 @@ class WebApp:
         rules: BrowserRules | None = None,
         dashboard: tuple[str, Page] | None = None,
         admit: Callable[[Caller], Awaitable[None]] | None = None,
-        bodies_bytes_max: int = limits.BODIES_BYTES_MAX,
     ) -> None:
         """`dashboard` is a path, and the handler for this path and all paths below it. `admit`
         raises ApiError if a caller may not read the metrics."""
         self._admit = admit
-        self._running = RunningCalls(limits.CALLS_MAX, bodies_bytes_max)
-        self._calls: dict[str, Handler] = {}
+        self._running = RunningCalls(limits.BODIES_BYTES_MAX)
+        self._calls: dict[str, Page] = {}
         for method in methods:
             handler = handler_of(method, metrics, self._running)
             for path in PATHS.get((method.service, method.name), ()):
@@ -177,9 +161,6 @@ class WebApp:
         self._metrics_page = health.metrics
         self._rules = rules or BrowserRules()
         self._dashboard = dashboard
-        self._server: web.Server | None = None
-
-    async def start(self) -> None:
         # The handler of a client that has left is cancelled, so that its watches end immediately.
         # Bodies are not decompressed, because etcd ignores their encoding.
         self._server = web.Server(
@@ -194,17 +175,16 @@ class WebApp:
             logger=_OfConnections(_log, {}),
         )
 
-    def make_protocol(self) -> asyncio.Protocol:
-        """Returns the protocol for a connection that has just received its first bytes."""
-        if self._server is None:
-            raise RuntimeError("start() comes before make_protocol()")
-        protocol: asyncio.Protocol = self._server()
-        return protocol
-
-    @property
-    def running_count(self) -> int:
-        """The number of running calls."""
-        return len(self._running)
+    async def listen(
+        self, stack: AsyncExitStack, urls: Sequence[str], grpc: GrpcServer, **options: Any
+    ) -> Listener:
+        """Shares the ports with `grpc` until the end of `stack`. The options are for Listener."""
+        listener = Listener(urls, self._server, grpc.make_protocol, **options)
+        stack.push_async_callback(listener.close)
+        # Runs first: the server ends its streams, and then the connections are closed.
+        stack.push_async_callback(self.stop)
+        await listener.start()
+        return listener
 
     def set_leader(self, has_leader: bool) -> None:
         """Sets whether the node has a leader. If not, the streams that require one are ended."""
@@ -214,8 +194,7 @@ class WebApp:
         """Stops the server. Streams end immediately with etcd's error "server stopped", and other
         calls after a moment. Then the connections are closed. New calls get the same error."""
         await self._running.stop(limits.STOP_S)
-        if self._server is not None:
-            await self._server.shutdown(limits.STOP_S)
+        await self._server.shutdown(limits.STOP_S)
 
     async def _serve(self, request: web.BaseRequest) -> web.StreamResponse:
         path, verb = request.path, request.method
@@ -270,11 +249,6 @@ def _is_for(dashboard: str, request: web.BaseRequest) -> bool:
 class _OfConnections(logging.LoggerAdapter[logging.Logger]):
     """Sets the log level for messages of the HTTP library. Exceptions of the gateway's code are
     errors. Invalid HTTP and clients that left are only debug messages."""
-
-    def process(
-        self, msg: Any, kwargs: MutableMapping[str, Any]
-    ) -> tuple[Any, MutableMapping[str, Any]]:
-        return msg, kwargs
 
     def exception(self, msg: object, *args: object, exc_info: Any = True, **kwargs: Any) -> None:
         is_clients = isinstance(exc_info, HttpProcessingError | ConnectionError)

@@ -3,7 +3,7 @@
 The responses are those of etcd 3.5.21. `/livez` and `/readyz` follow the conventions of Kubernetes.
 """
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 from aiohttp import web
@@ -133,20 +133,14 @@ def _page_of(checks: dict[str, Check]) -> Page:
 
     async def page(request: web.BaseRequest) -> web.StreamResponse:
         excluded = request.query.getall("exclude", [])
-        lines, is_good = await _run_checks(
-            (name, check) for name, check in checks.items() if name not in excluded
-        )
+        lines, is_good = "", True
+        for name, check in checks.items():
+            if name not in excluded:
+                reason = await check()
+                is_good = is_good and not reason
+                lines += f"[-]{name} failed: {reason}\n" if reason else f"[+]{name} ok\n"
         if not is_good:
             return plain(lines + "\n", 503)
         return plain((lines if "verbose" in request.query else "") + "ok\n")
 
     return page
-
-
-async def _run_checks(checks: Iterable[tuple[str, Check]]) -> tuple[str, bool]:
-    lines, is_good = [], True
-    for name, check in checks:
-        reason = await check()
-        is_good = is_good and not reason
-        lines.append(f"[-]{name} failed: {reason}\n" if reason else f"[+]{name} ok\n")
-    return "".join(lines), is_good

@@ -13,8 +13,10 @@ from typing import Any
 from aiohttp import web
 from aiohttp.web_protocol import RequestPayloadError
 
-from metastore.etcd.calls import ApiError, Caller, Method, Peer, Status
+from metastore.etcd.calls import ApiError, Caller, Method, Status
 from metastore.etcd.grpc.call import UNFINISHED
+from metastore.etcd.grpc.framing import too_large
+from metastore.etcd.grpc.heads import timeout_of
 from metastore.etcd.grpc.limits import MESSAGE_BYTES_MAX
 from metastore.etcd.metrics import Metrics
 from metastore.etcd.web import limits
@@ -23,12 +25,8 @@ from metastore.etcd.web.limits import BODY_BYTES_MAX
 
 _NO_MORE = object()
 
-TIMEOUT = "Grpc-Timeout"
-_METADATA = "Grpc-Metadata-"
-TOKEN, TOKEN_OF_HTTP, HAS_LEADER = "token", "authorization", "hasleader"
-_UNITS_S = {"H": 3600.0, "M": 60.0, "S": 1.0, "m": 1e-3, "u": 1e-6, "n": 1e-9}
-_DIGITS_MAX = 8  # as in gRPC
-_UNKNOWN_PEER = Peer("")
+_TOKEN_HEADERS = ("Grpc-Metadata-token", "Authorization", "Grpc-Metadata-authorization")
+_UNKNOWN_PEER = Caller()
 
 _log = logging.getLogger("metastore.etcd.web")
 
@@ -149,39 +147,23 @@ async def _next_piece(
 def _too_large(size: int) -> BadRequest:
     """Returns the error for a message that is too large. `size` is the size of the message, or of
     the body if the body was not read to the end of a message."""
-    return BadRequest(
-        Status.RESOURCE_EXHAUSTED,
-        f"grpc: received message larger than max ({size} vs. {MESSAGE_BYTES_MAX})",
-    )
+    return BadRequest(Status.RESOURCE_EXHAUSTED, too_large(size).message)
 
 
 def caller_of(request: web.BaseRequest) -> Caller:
     """Returns the caller. A token of Authenticate has no word like `Bearer` before it."""
     headers = request.headers
-    token = headers.get(_METADATA + TOKEN)
-    if token is None:
-        token = headers.get(TOKEN_OF_HTTP)
-    if token is None:
-        token = headers.get(_METADATA + TOKEN_OF_HTTP, "")
+    token = next((headers[name] for name in _TOKEN_HEADERS if name in headers), "")
     transport = request.transport  # None if the client has left
     peer = getattr(transport and transport.get_protocol(), "peer", _UNKNOWN_PEER)
-    return Caller(
-        token=token,
-        certificate_name=peer.certificate_name,
-        has_certificate=peer.has_certificate,
-        requires_leader=headers.get(_METADATA + HAS_LEADER) == "true",
-        address=request.remote or "",
-    )
+    return peer.with_metadata(token, headers.get("Grpc-Metadata-hasleader") == "true")
 
 
 def timeout_s_of(headers: Mapping[str, str]) -> float | None:
     """Returns the time limit in seconds, or None if there is no limit. Raises ApiError if the
     header is not a valid time."""
-    text = headers.get(TIMEOUT, "")
-    if not text:
-        return None
-    digits, unit = text[:-1], text[-1]
-    is_number = digits.isascii() and digits.isdigit() and len(digits) <= _DIGITS_MAX
-    if not is_number or unit not in _UNITS_S:
-        raise ApiError(Status.INVALID_ARGUMENT, f"invalid grpc-timeout: {text}")
-    return int(digits) * _UNITS_S[unit] or None
+    text = headers.get("Grpc-Timeout", "")
+    try:
+        return (timeout_of(text.encode(errors="replace")) or None) if text else None
+    except ApiError:
+        raise ApiError(Status.INVALID_ARGUMENT, f"invalid grpc-timeout: {text}") from None

@@ -11,6 +11,7 @@ import binascii
 import json
 import re
 from collections.abc import Callable, Iterator, Mapping
+from functools import cache
 from typing import Any, NamedTuple
 
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
@@ -191,10 +192,6 @@ class _Output(NamedTuple):
     write: Write
 
 
-_inputs: dict[Descriptor, tuple[_Input, ...]] = {}
-_outputs: dict[Descriptor, Mapping[int, _Output]] = {}
-
-
 def to_message(message_class: Any, value: Any) -> Any:
     """Converts a parsed value to a message. Raises Malformed."""
     message = message_class()
@@ -205,12 +202,7 @@ def to_message(message_class: Any, value: Any) -> Any:
 def to_json(message: Any) -> Any:
     """Converts a message to a value for json.dumps. The names are those of the .proto files. 64-bit
     numbers are strings, and enums are names. Fields that are zero or empty are left out."""
-    descriptor = message.DESCRIPTOR
-    outputs = _outputs.get(descriptor)
-    if outputs is None:
-        outputs = _outputs[descriptor] = {
-            field.number: _output_of(field) for field in descriptor.fields
-        }
+    outputs = _outputs(message.DESCRIPTOR)
     found: dict[str, Any] = {}
     for field, value in message.ListFields():
         name, is_repeated, write = outputs[field.number]
@@ -225,13 +217,9 @@ def _fill(message: Any, value: Any, depth: int) -> None:
         raise _mismatch(value, "map[string]json.RawMessage")
     if depth > DEPTH_MAX:
         raise Malformed("proto: messages are nested too deep")
-    descriptor = message.DESCRIPTOR
-    inputs = _inputs.get(descriptor)
-    if inputs is None:
-        inputs = _inputs[descriptor] = tuple(map(_input_of, descriptor.fields))
     # The fields are set in their order. So if several fields of a oneof are given, the last one
     # counts.
-    for name, json_name, is_repeated, read in inputs:
+    for name, json_name, is_repeated, read in _inputs(message.DESCRIPTOR):
         found = value.get(json_name if json_name in value else name)
         if found is None:
             continue
@@ -251,6 +239,16 @@ def _fill(message: Any, value: Any, depth: int) -> None:
                 _fill(repeated.add(), item, depth + 1)
             else:
                 repeated.append(read(item))
+
+
+@cache
+def _inputs(descriptor: Descriptor) -> tuple[_Input, ...]:
+    return tuple(map(_input_of, descriptor.fields))
+
+
+@cache
+def _outputs(descriptor: Descriptor) -> Mapping[int, _Output]:
+    return {field.number: _output_of(field) for field in descriptor.fields}
 
 
 def _input_of(field: FieldDescriptor) -> _Input:

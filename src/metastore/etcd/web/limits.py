@@ -10,7 +10,6 @@ BODY_BYTES_MAX = 2 * MESSAGE_BYTES_MAX
 BODIES_BYTES_MAX = 128 << 20
 # For one header, as for gRPC metadata; tokens with long signatures need it.
 HEADER_BYTES_MAX = 64 << 10
-CALLS_MAX = 65_536  # on all connections together
 MESSAGE_S = 40.0  # for a body, or for a message of a stream from its first byte on
 KEEPALIVE_S = 3600.0  # clients keep pools of idle connections
 LINGER_S = 10.0  # for the rest of a body that is too large; then the connection is closed

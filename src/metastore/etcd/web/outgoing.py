@@ -63,9 +63,9 @@ def plain(text: str, status: int = 200, allow: str = "") -> web.Response:
     return web.Response(text=text, status=status, headers=headers, content_type="text/plain")
 
 
-def refusal(error: ApiError) -> web.Response:
-    """Returns the error of a call with a single response, or of an invalid request."""
-    body = refusal_line(error)
+def refusal(error: ApiError, *, of_stream: bool = False) -> web.Response:
+    """Returns the error of a call that has not sent anything yet."""
+    body = last_line_of(error) if of_stream else refusal_line(error)
     return web.Response(
         body=body, status=HTTP_STATUS[error.code], headers=HEADERS, content_type=JSON
     )
@@ -73,21 +73,6 @@ def refusal(error: ApiError) -> web.Response:
 
 def refusal_line(error: ApiError) -> bytes:
     return json_bytes({"error": error.message, "code": int(error.code), "message": error.message})
-
-
-def refusal_of_stream(error: ApiError) -> web.Response:
-    """Returns the error of a stream that has not sent anything yet."""
-    return web.Response(
-        body=last_line_of(error),
-        status=HTTP_STATUS[error.code],
-        headers=HEADERS,
-        content_type=JSON,
-    )
-
-
-def line_of(value: Any) -> bytes:
-    """Returns the line for one message of a stream."""
-    return json_bytes({"result": value}) + b"\n"
 
 
 def last_line_of(error: ApiError) -> bytes:
@@ -126,8 +111,7 @@ class Outgoing:
         """Sends one message of a stream immediately, because the client may wait for the first one
         before it continues. Waits while the client does not read."""
         self._metrics.sent(message.ByteSize())
-        stream = await self._opened_stream()
-        await stream.write(line_of(to_json(message)))
+        await self._send_line(json_bytes({"result": to_json(message)}) + b"\n")
         await asyncio.sleep(0)  # a service with many messages at hand must not stop all others
 
     async def finish(self) -> web.StreamResponse:
@@ -142,9 +126,10 @@ class Outgoing:
         if self._stream is not None:
             await self._stream.write(last_line_of(error))
             return await self.finish()
-        if self._is_stream and not is_answered_once:
-            return refusal_of_stream(error)
-        return refusal(error)
+        return refusal(error, of_stream=self._is_stream and not is_answered_once)
+
+    async def _send_line(self, line: bytes) -> None:
+        await (await self._opened_stream()).write(line)
 
     async def _opened_stream(self) -> web.StreamResponse:
         if self._stream is None:
@@ -177,11 +162,6 @@ class WebSocket(Outgoing):
             return b""
         data: bytes = message.data.encode() if isinstance(message.data, str) else message.data
         return data + b"\n"
-
-    async def send(self, message: Any) -> None:
-        self._metrics.sent(message.ByteSize())
-        await self._send_line(line_of(to_json(message)))
-        await asyncio.sleep(0)  # a service with many messages at hand must not stop all others
 
     async def finish(self) -> web.StreamResponse:
         await self._socket.close()

@@ -78,7 +78,7 @@ def test_a_boolean_flag_does_not_take_the_next_argument_as_its_value() -> None:
         (["--cors=https://a.example"], "only the dashboard"),
         (["--metrics=extensive"], "use basic"),
         (["--discovery-token=t"], "give --initial-cluster"),
-        (["--feature-gates=Nothing=true"], "none of the feature gates"),
+        (["--feature-gates=Nothing=true"], "not one of the feature gates"),
         (["--feature-gates=InitialCorruptCheck"], "neither true nor false"),
     ],
 )
@@ -109,6 +109,7 @@ def test_flags_without_an_effect_are_accepted_and_reported() -> None:
             ],
             "port 0",
         ),
+        (["--listen-peer-urls", "http://[::1:2380"], "expected http://HOST:PORT"),
         (["--initial-cluster-state", "old"], "expected new or existing"),
         (["--listen-peer-urls", "http://h:x"], "expected http://HOST:PORT"),
     ],

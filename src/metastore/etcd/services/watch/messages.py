@@ -17,6 +17,7 @@ INVALID_WATCH_ID = -1
 FRAGMENT_BYTES_MAX = 2 << 20  # of a response, if the watch requested fragments; as in etcd
 _EVENT_HEAD_BYTES = 6  # tag and length of one event, at most
 _RESPONSE_HEAD_BYTES = 128  # everything except the events, at most
+_OBJECTS_BYTES = 400  # for each event: its tuples, its numbers, and the headers of its strings
 
 EMPTY_RANGE = "mvcc: watcher range is empty"
 DUPLICATE_ID = "mvcc: duplicate watch ID provided on the WatchStream"
@@ -30,8 +31,7 @@ def as_reason(error: ApiError) -> str:
     canceled."""
     if error.code == Status.UNAVAILABLE:
         raise error
-    code = "".join(word.capitalize() for word in error.code.name.split("_"))
-    return f"rpc error: code = {code} desc = {error.message}"
+    return f"rpc error: code = {error.code.go_name} desc = {error.message}"
 
 
 def refusal(link: NodeClient, reason: str) -> Any:
@@ -80,13 +80,8 @@ class EventEncoder:
         response into another one."""
         if events is not self._events:
             self._events = events
-            self._encoded = _encode(events)
+            self._encoded = rpc.WatchResponse(events=map(event_message, events)).SerializeToString()
         return self._encoded
-
-
-def _encode(events: Sequence[WatchEvent]) -> bytes:
-    encoded: bytes = rpc.WatchResponse(events=map(event_message, events)).SerializeToString()
-    return encoded
 
 
 def split(events: Sequence[WatchEvent], bytes_max: int) -> Iterator[tuple[bytes, bool]]:
@@ -114,6 +109,3 @@ def events_bytes(events: Sequence[WatchEvent]) -> int:
         _OBJECTS_BYTES + len(kv[0]) + len(kv[1]) + (len(previous[1]) if previous is not None else 0)
         for kv, previous in events
     )
-
-
-_OBJECTS_BYTES = 400  # for each event: its tuples, its numbers, and the headers of its strings

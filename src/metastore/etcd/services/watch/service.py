@@ -9,7 +9,6 @@ response, and never follow its `canceled` response. A watch needs no task and no
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Iterable
-from contextlib import suppress
 from types import AsyncGeneratorType
 from typing import Any
 
@@ -34,15 +33,12 @@ from metastore.etcd.services.watch.subscription import (
 )
 from metastore.transport.protocol.auth_ops import Need
 from metastore.transport.protocol.envelope import ReadLevel
-from metastore.transport.protocol.schema import range_
 
 ANSWERS_MAX = 1024  # responses to requests that wait for the reader or for the node
 # Each stream may hold this much, even while all streams together hold too much.
 HELD_BYTES_FREE = 256 << 10
 
 REQUESTS_MAX = 64  # requests of one stream whose permissions are checked at the same time
-# A read of one key, which normally does not exist; the result has the revision.
-_NOTHING = range_(b"\0")
 
 
 class WatchStream:
@@ -74,10 +70,6 @@ class WatchStream:
         self._notice_timer: asyncio.TimerHandle | None = None
         self._reports = ProgressRequests(link)
         self._progress = StreamProgress(link, self._reports, self._announced, self._answer_progress)
-
-    @property
-    def watches_count(self) -> int:
-        return sum(not watcher.has_ended for watcher in self._watchers.values())
 
     # Requests
 
@@ -336,22 +328,11 @@ class WatchStream:
 
 
 class WatchService:
-    """Implements `etcdserverpb.Watch`, for one event loop. `shared` contains what all streams
-    share, with the limits that tests change."""
+    """Implements `etcdserverpb.Watch`, for one event loop."""
 
-    def __init__(self, link: NodeClient, *, shared: WatchResources | None = None) -> None:
+    def __init__(self, link: NodeClient, shared: WatchResources) -> None:
         self._link = link
-        self._shared = shared or WatchResources()
-        self._streams: set[WatchStream] = set()
-
-    @property
-    def streams_count(self) -> int:
-        return len(self._streams)
-
-    @property
-    def watches_count(self) -> int:
-        """The number of watches on all streams, for metrics."""
-        return sum(stream.watches_count for stream in self._streams)
+        self._shared = shared
 
     async def watch(self, requests: AsyncIterator[Any], caller: Caller) -> AsyncIterator[Any]:
         """Receives WatchRequests and yields WatchResponses until the caller ends the call. As in
@@ -364,12 +345,10 @@ class WatchService:
             begin(self._take_in(requests, caller, requested, stream)),
             begin(self._carry_out(requested, stream)),
         ]
-        self._streams.add(stream)
         try:
             async for response in stream.responses():
                 yield response
         finally:
-            self._streams.discard(stream)
             stream.close()
             for task in tasks:
                 task.cancel()
@@ -407,17 +386,11 @@ class WatchService:
                 elif request.kind == "cancel_request":
                     stream.cancel(request.body.watch_id)
                 elif request.kind == "progress_request":
-                    await self._look_at_revision()
+                    await self._link.read_own_revision()  # for the writes of other gateways
                     stream.ask_progress()
                 # Other requests are ignored, as in etcd.
         except Exception as error:
             stream.fail(error)
-
-    async def _look_at_revision(self) -> None:
-        """Reads the current revision of the own node. The progress response is then as new as this
-        node, also for writes of other clients."""
-        with suppress(ApiError):
-            await self._link.ask_as_gateway(_NOTHING, level=ReadLevel.LOCAL)
 
 
 class _Request:

@@ -73,11 +73,14 @@ class Setup:
         return await self.authenticator.identity_of(Caller(token, certificate))
 
 
-def run(work: Coroutine[Any, Any, None]) -> None:
-    asyncio.run(work)
-
-
 async def refused(work: Coroutine[Any, Any, Any]) -> tuple[int, str]:
     with pytest.raises(ApiError) as caught:
         await work
     return int(caught.value.code), caught.value.message
+
+
+async def logged_in(spec: str = "simple") -> tuple[Setup, str]:
+    """Returns a cluster with the user ann, and a token of hers."""
+    setup = Setup(spec)
+    await setup.add_user("ann", "right")
+    return setup, await setup.log_in("ann", "right")

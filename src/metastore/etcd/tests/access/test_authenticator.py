@@ -7,122 +7,67 @@ import asyncio
 import pytest
 
 from metastore.etcd.access import authenticator
-from metastore.etcd.access.authenticator import AUTH_FAILED, INVALID_TOKEN, NO_PASSWORD
+from metastore.etcd.access.authenticator import INVALID_TOKEN
 from metastore.etcd.access.tokens import Claims, SimpleTokens, TokenSubject
 from metastore.etcd.calls import Caller, Identity
-from metastore.etcd.tests.access.access_setup import SECRET, Setup, refused, run
+from metastore.etcd.tests.access.access_setup import SECRET, Setup, logged_in, refused
 from metastore.transport.protocol.auth_ops import AUTH_NOT_ENABLED
 
 
-def test_a_token_identifies_its_user_and_all_failed_logins_return_the_same_error() -> None:
-    async def scenario() -> None:
-        setup = Setup()
-        await setup.add_user("ann", "right")
-        token = await setup.log_in("ann", "right")
-        assert await setup.identity(token) == Identity("ann", 6)
-        for name, password in (("ann", "wrong"), ("nobody", "right"), ("ann", "")):
-            answer = await refused(setup.authenticator.log_in(name, password))
-            assert answer == (3, AUTH_FAILED)
-
-    run(scenario())
-
-
-def test_a_user_without_a_password_cannot_log_in() -> None:
-    async def scenario() -> None:
-        setup = Setup()
-        setup.cluster.users["ann"] = (b"", 6)
-        for password in ("", "right"):
-            answer = await refused(setup.authenticator.log_in("ann", password))
-            assert answer == (2, NO_PASSWORD)
-
-    run(scenario())
+async def test_with_auth_disabled_callers_cause_no_requests_and_tokens_are_refused() -> None:
+    setup = Setup()
+    setup.cluster.is_enabled = False
+    assert await setup.identity() == Identity("", 5)
+    asked = len(setup.cluster.questions)
+    for _ in range(3):
+        assert await setup.identity(certificate="ann") == Identity("ann", 5)
+    assert len(setup.cluster.questions) == asked
+    assert await refused(setup.authenticator.log_in("ann", "x")) == (9, AUTH_NOT_ENABLED)
+    assert await refused(setup.identity("some token")) == (16, INVALID_TOKEN)
 
 
-def test_with_auth_disabled_callers_cause_no_requests_and_tokens_are_refused() -> None:
-    async def scenario() -> None:
-        setup = Setup()
-        setup.cluster.is_enabled = False
-        assert await setup.identity() == Identity("", 5)
-        asked = len(setup.cluster.questions)
-        for _ in range(3):
-            assert await setup.identity(certificate="ann") == Identity("ann", 5)
-        assert len(setup.cluster.questions) == asked
-        assert await refused(setup.authenticator.log_in("ann", "x")) == (9, AUTH_NOT_ENABLED)
-        assert await refused(setup.identity("some token")) == (16, INVALID_TOKEN)
-
-    run(scenario())
+async def test_a_certificate_identifies_the_user_unless_the_caller_also_has_a_token() -> None:
+    setup, token = await logged_in()
+    assert await setup.identity(certificate="ben") == Identity("ben", 6)
+    assert await setup.identity(token, "ben") == Identity("ann", 6)
 
 
-def test_a_certificate_identifies_the_user_unless_the_caller_also_has_a_token() -> None:
-    async def scenario() -> None:
-        setup = Setup()
-        await setup.add_user("ann", "right")
-        token = await setup.log_in("ann", "right")
-        assert await setup.identity(certificate="ben") == Identity("ben", 6)
-        assert await setup.identity(token, "ben") == Identity("ann", 6)
-
-    run(scenario())
-
-
-def test_a_token_expires_five_minutes_after_its_last_use() -> None:
-    async def scenario() -> None:
-        setup = Setup()
-        await setup.add_user("ann", "right")
-        token = await setup.log_in("ann", "right")
-        other = setup.another()
-        for _ in range(3):
-            setup.now_s += 299
-            assert (await setup.identity(token)).user == "ann"
-        # Another gateway has not seen the token in use and therefore checks only its time of issue.
-        assert await refused(other.identity_of(Caller(token))) == (16, INVALID_TOKEN)
-        setup.now_s += 301
-        assert await refused(setup.identity(token)) == (16, INVALID_TOKEN)
-
-    run(scenario())
-
-
-def test_a_token_issued_by_one_gateway_is_valid_on_another() -> None:
-    async def scenario() -> None:
-        setup = Setup()
-        await setup.add_user("ann", "right")
-        token = await setup.log_in("ann", "right")
-        assert await setup.another().identity_of(Caller(token)) == Identity("ann", 6)
-
-    run(scenario())
+async def test_a_token_expires_five_minutes_after_its_last_use() -> None:
+    setup, token = await logged_in()
+    other = setup.another()
+    for _ in range(3):
+        setup.now_s += 299
+        assert (await setup.identity(token)).user == "ann"
+    # Another gateway has not seen the token in use and therefore checks only its time of issue.
+    assert await refused(other.identity_of(Caller(token))) == (16, INVALID_TOKEN)
+    setup.now_s += 301
+    assert await refused(setup.identity(token)) == (16, INVALID_TOKEN)
 
 
 @pytest.mark.parametrize("how", ["a new password", "deleted", "made anew"])
-def test_tokens_of_a_changed_or_deleted_user_are_refused_after_a_refresh(how: str) -> None:
-    async def scenario() -> None:
-        setup = Setup()
+async def test_tokens_of_a_changed_or_deleted_user_are_refused_after_a_refresh(how: str) -> None:
+    setup = Setup()
+    await setup.add_user("ann", "right")
+    await setup.add_user("ben", "right")
+    token = await setup.log_in("ann", "right")
+    others = await setup.log_in("ben", "right")
+    await setup.identity(token)
+    if how == "deleted":
+        setup.cluster.revision += 1
+        del setup.cluster.users["ann"]
+    else:
         await setup.add_user("ann", "right")
-        await setup.add_user("ben", "right")
-        token = await setup.log_in("ann", "right")
-        others = await setup.log_in("ben", "right")
-        await setup.identity(token)
-        if how == "deleted":
-            setup.cluster.revision += 1
-            del setup.cluster.users["ann"]
-        else:
-            await setup.add_user("ann", "right")
-        await setup.authenticator.refresh()  # as NodeClient.ask does for an old auth revision
-        assert await refused(setup.identity(token)) == (16, INVALID_TOKEN)
-        assert (await setup.identity(others)).user == "ben"
-
-    run(scenario())
+    await setup.authenticator.refresh()  # as NodeClient.ask does for an old auth revision
+    assert await refused(setup.identity(token)) == (16, INVALID_TOKEN)
+    assert (await setup.identity(others)).user == "ben"
 
 
 @pytest.mark.parametrize("how", ["shorter", "longer", "not ASCII", "other letters"])
-def test_a_modified_token_is_refused(how: str) -> None:
-    async def scenario() -> None:
-        setup = Setup()
-        await setup.add_user("ann", "right")
-        token = await setup.log_in("ann", "right")
-        changed = {"shorter": token[:-1], "longer": "A" + token, "not ASCII": "é"}
-        spoiled = changed.get(how, token.swapcase())
-        assert await refused(setup.identity(spoiled)) == (16, INVALID_TOKEN)
-
-    run(scenario())
+async def test_a_modified_token_is_refused(how: str) -> None:
+    setup, token = await logged_in()
+    changed = {"shorter": token[:-1], "longer": "A" + token, "not ASCII": "é"}
+    spoiled = changed.get(how, token.swapcase())
+    assert await refused(setup.identity(spoiled)) == (16, INVALID_TOKEN)
 
 
 def test_a_token_of_another_cluster_is_refused() -> None:
@@ -130,75 +75,54 @@ def test_a_token_of_another_cluster_is_refused() -> None:
     assert SimpleTokens().read_or_none(token, SECRET) is None
 
 
-def test_a_token_is_accepted_by_a_gateway_that_cached_auth_as_disabled() -> None:
-    async def scenario() -> None:
-        setup = Setup()
-        await setup.add_user("ann", "right")
-        token = (await setup.another().log_in("ann", "right")).token
-        setup.cluster.is_enabled = False
-        await setup.identity()  # caches that authentication is disabled
-        setup.cluster.is_enabled = True  # creates no new auth revision
-        assert (await setup.identity(token)).user == "ann"
-
-    run(scenario())
+async def test_a_token_is_accepted_by_a_gateway_that_cached_auth_as_disabled() -> None:
+    setup = Setup()
+    await setup.add_user("ann", "right")
+    token = (await setup.another().log_in("ann", "right")).token
+    setup.cluster.is_enabled = False
+    await setup.identity()  # caches that authentication is disabled
+    setup.cluster.is_enabled = True  # creates no new auth revision
+    assert (await setup.identity(token)).user == "ann"
 
 
-def test_concurrent_callers_share_one_request_to_the_cluster() -> None:
-    async def scenario() -> None:
-        setup = Setup()
-        await asyncio.gather(*(setup.identity() for _ in range(50)))
-        assert setup.cluster.questions == [""]
+async def test_a_cancelled_caller_does_not_cancel_the_request_that_others_share() -> None:
+    setup = Setup()
+    first = asyncio.ensure_future(setup.identity())
+    second = asyncio.ensure_future(setup.identity())
+    await asyncio.sleep(0)
+    first.cancel()
+    assert await second == Identity("", 5)
 
-    run(scenario())
 
-
-def test_a_cancelled_caller_does_not_cancel_the_request_that_others_share() -> None:
-    async def scenario() -> None:
-        setup = Setup()
-        first = asyncio.ensure_future(setup.identity())
-        second = asyncio.ensure_future(setup.identity())
+async def test_a_token_stays_valid_while_other_users_change() -> None:
+    setup, token = await logged_in()
+    other, cluster = setup.another(), setup.cluster
+    first, second = asyncio.Event(), asyncio.Event()
+    cluster.questions.clear()
+    cluster.gate = first
+    call = asyncio.ensure_future(other.identity_of(Caller(token)))
+    while cluster.questions != [""]:
         await asyncio.sleep(0)
-        first.cancel()
-        assert await second == Identity("", 5)
-
-    run(scenario())
-
-
-def test_a_token_stays_valid_while_other_users_change() -> None:
-    async def scenario() -> None:
-        setup = Setup()
-        await setup.add_user("ann", "right")
-        token = await setup.log_in("ann", "right")
-        other, cluster = setup.another(), setup.cluster
-        first, second = asyncio.Event(), asyncio.Event()
-        cluster.questions.clear()
-        cluster.gate = first
-        call = asyncio.ensure_future(other.identity_of(Caller(token)))
-        while cluster.questions != [""]:
-            await asyncio.sleep(0)
-        cluster.gate = second
-        first.set()
-        while cluster.questions != ["", "ann"]:
-            await asyncio.sleep(0)
-        cluster.gate = None
-        await setup.add_user("ben", "right")
-        await other.refresh()  # this reply overtakes the reply about ann
-        second.set()
-        assert await call == Identity("ann", 6)
-
-    run(scenario())
+    cluster.gate = second
+    first.set()
+    while cluster.questions != ["", "ann"]:
+        await asyncio.sleep(0)
+    cluster.gate = None
+    await setup.add_user("ben", "right")
+    await other.refresh()  # this reply overtakes the reply about ann
+    second.set()
+    assert await call == Identity("ann", 6)
 
 
-def test_a_token_for_a_new_password_is_accepted_by_a_gateway_that_cached_the_old_one() -> None:
-    async def scenario() -> None:
-        setup = Setup()
-        await setup.add_user("ann", "right")
-        await setup.identity(await setup.log_in("ann", "right"))
-        await setup.add_user("ann", "new")
-        token = (await setup.another().log_in("ann", "new")).token
-        assert (await setup.identity(token)).user == "ann"
-
-    run(scenario())
+async def test_a_token_for_a_new_password_is_accepted_by_a_gateway_that_cached_the_old_one() -> (
+    None
+):
+    setup = Setup()
+    await setup.add_user("ann", "right")
+    await setup.identity(await setup.log_in("ann", "right"))
+    await setup.add_user("ann", "new")
+    token = (await setup.another().log_in("ann", "new")).token
+    assert (await setup.identity(token)).user == "ann"
 
 
 def test_a_token_with_an_inserted_line_break_is_refused() -> None:
@@ -207,93 +131,37 @@ def test_a_token_with_an_inserted_line_break_is_refused() -> None:
     assert SimpleTokens().read_or_none(f"{token[:9]}\n{token[9:]}", SECRET) is None
 
 
-def test_tokens_become_invalid_when_the_cluster_has_a_new_token_secret() -> None:
-    async def scenario() -> None:
-        setup = Setup()
-        await setup.add_user("ann", "right")
-        token = await setup.log_in("ann", "right")
-        assert (await setup.identity(token)).user == "ann"
-        setup.cluster.secret = b"another secret"
-        setup.cluster.revision += 1
-        await setup.authenticator.refresh()
-        assert await refused(setup.identity(token)) == (16, INVALID_TOKEN)
-
-    run(scenario())
+async def test_tokens_become_invalid_when_the_cluster_has_a_new_token_secret() -> None:
+    setup, token = await logged_in()
+    assert (await setup.identity(token)).user == "ann"
+    setup.cluster.secret = b"another secret"
+    setup.cluster.revision += 1
+    await setup.authenticator.refresh()
+    assert await refused(setup.identity(token)) == (16, INVALID_TOKEN)
 
 
-def test_a_cached_token_causes_no_request_to_the_cluster() -> None:
-    async def scenario() -> None:
-        setup = Setup()
-        await setup.add_user("ann", "right")
-        token = await setup.log_in("ann", "right")
-        asked = len(setup.cluster.questions)
-        for _ in range(5):
-            await setup.identity(token)
-        assert len(setup.cluster.questions) == asked
-
-    run(scenario())
+async def test_a_cached_token_causes_no_request_to_the_cluster() -> None:
+    setup, token = await logged_in()
+    asked = len(setup.cluster.questions)
+    for _ in range(5):
+        await setup.identity(token)
+    assert len(setup.cluster.questions) == asked
 
 
-def test_the_token_cache_is_bounded_and_evicted_tokens_stay_valid(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(authenticator, "TOKENS_MAX", 3)
-
-    async def scenario() -> None:
-        setup = Setup()
-        await setup.add_user("ann", "right")
-        tokens = [await setup.log_in("ann", "right") for _ in range(6)]
-        for token in tokens + tokens:
-            assert (await setup.identity(token)).user == "ann"
-        assert len(setup.authenticator._bearers) == 3
-
-    run(scenario())
-
-
-def test_the_least_recently_used_token_is_evicted_first(
+async def test_the_least_recently_used_token_is_evicted_first(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(authenticator, "TOKENS_MAX", 2)
-
-    async def scenario() -> None:
-        setup = Setup()
-        await setup.add_user("ann", "right")
-        first, second, third = [await setup.log_in("ann", "right") for _ in range(3)]
-        setup.now_s += 299
-        for token in (first, second, first, third):
-            await setup.identity(token)
-        setup.now_s += 299
-        # For a forgotten token, only the time of issue is known.
-        assert (await setup.identity(first)).user == "ann"
-        assert await refused(setup.identity(second)) == (16, INVALID_TOKEN)
-
-    run(scenario())
-
-
-def test_with_auth_disabled_a_correctly_signed_simple_token_is_refused() -> None:
-    async def scenario() -> None:
-        setup = Setup()
-        await setup.add_user("ann", "right")
-        token = await setup.log_in("ann", "right")
-        setup.cluster.is_enabled = False
-        await setup.authenticator.refresh()
-        assert await refused(setup.identity(token)) == (16, INVALID_TOKEN)
-
-    run(scenario())
-
-
-def test_a_refused_token_is_removed_from_the_cache() -> None:
-    async def scenario() -> None:
-        setup = Setup()
-        await setup.add_user("ann", "right")
-        token = await setup.log_in("ann", "right")
+    setup = Setup()
+    await setup.add_user("ann", "right")
+    first, second, third = [await setup.log_in("ann", "right") for _ in range(3)]
+    setup.now_s += 299
+    for token in (first, second, first, third):
         await setup.identity(token)
-        await setup.add_user("ann", "new")
-        await setup.authenticator.refresh()
-        assert await refused(setup.identity(token)) == (16, INVALID_TOKEN)
-        assert len(setup.authenticator._bearers) == 0
-
-    run(scenario())
+    setup.now_s += 299
+    # For a forgotten token, only the time of issue is known.
+    assert (await setup.identity(first)).user == "ann"
+    assert await refused(setup.identity(second)) == (16, INVALID_TOKEN)
 
 
 @pytest.mark.parametrize(

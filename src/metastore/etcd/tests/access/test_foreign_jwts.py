@@ -14,7 +14,7 @@ from cryptography.x509.oid import NameOID
 
 from metastore.etcd.access.authenticator import INVALID_TOKEN, read_spec
 from metastore.etcd.access.tokens import Tokens, TokenSpecInvalid
-from metastore.etcd.tests.access.access_setup import Setup, refused, run
+from metastore.etcd.tests.access.access_setup import Setup, logged_in, refused
 
 SECRET = "a shared secret of at least 32 bytes"
 FAR_S = 9_999_999_999
@@ -67,19 +67,16 @@ def written(folder: Path, name: str, key: Any) -> Any:
         ({"iat": FAR_S}, False),
     ],
 )
-def test_only_the_claims_that_etcd_checks_decide_whether_a_jwt_is_valid(
+async def test_only_the_claims_that_etcd_checks_decide_whether_a_jwt_is_valid(
     claims: dict[str, Any], is_valid: bool, tmp_path: Path
 ) -> None:
-    async def scenario() -> None:
-        setup = Setup(hmac_spec(tmp_path))
-        await setup.add_user("ann", "right")
-        token = signed(**claims)
-        if is_valid:
-            assert (await setup.identity(token)).user == "ann"
-        else:
-            assert await refused(setup.identity(token)) == (16, INVALID_TOKEN)
-
-    run(scenario())
+    setup = Setup(hmac_spec(tmp_path))
+    await setup.add_user("ann", "right")
+    token = signed(**claims)
+    if is_valid:
+        assert (await setup.identity(token)).user == "ann"
+    else:
+        assert await refused(setup.identity(token)) == (16, INVALID_TOKEN)
 
 
 def test_a_token_that_is_too_long_is_not_read(tmp_path: Path) -> None:
@@ -88,33 +85,25 @@ def test_a_token_that_is_too_long_is_not_read(tmp_path: Path) -> None:
     assert tokens.read_or_none(signed(username="n" * 8000), b"") is None
 
 
-def test_a_jwt_stays_valid_until_the_password_of_its_user_changes(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        setup = Setup(hmac_spec(tmp_path))
-        await setup.add_user("ann", "right")
-        token = await setup.log_in("ann", "right")
-        await setup.add_user("ben", "right")
-        await setup.authenticator.refresh()
-        identity = await setup.identity(token)
-        assert (identity.user, identity.auth_revision) == ("ann", 7)
-        await setup.add_user("ann", "right")
-        await setup.authenticator.refresh()
-        assert await refused(setup.identity(token)) == (16, INVALID_TOKEN)
-
-    run(scenario())
+async def test_a_jwt_stays_valid_until_the_password_of_its_user_changes(tmp_path: Path) -> None:
+    setup, token = await logged_in(hmac_spec(tmp_path))
+    await setup.add_user("ben", "right")
+    await setup.authenticator.refresh()
+    identity = await setup.identity(token)
+    assert (identity.user, identity.auth_revision) == ("ann", 7)
+    await setup.add_user("ann", "right")
+    await setup.authenticator.refresh()
+    assert await refused(setup.identity(token)) == (16, INVALID_TOKEN)
 
 
-def test_with_auth_disabled_a_jwt_is_accepted_and_an_invalid_token_is_refused(
+async def test_with_auth_disabled_a_jwt_is_accepted_and_an_invalid_token_is_refused(
     tmp_path: Path,
 ) -> None:
-    async def scenario() -> None:
-        setup = Setup(hmac_spec(tmp_path))
-        await setup.add_user("ann", "right")
-        setup.cluster.is_enabled = False
-        assert (await setup.identity(signed())).user == "ann"
-        assert await refused(setup.identity("some token")) == (16, INVALID_TOKEN)
-
-    run(scenario())
+    setup = Setup(hmac_spec(tmp_path))
+    await setup.add_user("ann", "right")
+    setup.cluster.is_enabled = False
+    assert (await setup.identity(signed())).user == "ann"
+    assert await refused(setup.identity("some token")) == (16, INVALID_TOKEN)
 
 
 def read_back(tokens: Tokens, key: Any, method: str) -> bool:
@@ -149,19 +138,19 @@ def test_a_private_key_alone_is_sufficient_to_verify_tokens(method: str, tmp_pat
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        ("sign-method=ES256,priv-key={}/one,pub-key={}/two.pub", "not the public half"),
-        ("sign-method=ES384,priv-key={}/one", "another curve than 256"),
-        ("sign-method=ES384,pub-key={}/one.pub", "another curve than 256"),
-        ("sign-method=RS256,priv-key={}/one", "priv-key holds no private RSA key"),
-        ("sign-method=EdDSA,pub-key={}/one.pub", "pub-key holds no public Ed25519 key"),
-        ("sign-method=ES256,pub-key={}/one", "pub-key holds no public EC key"),
+        ("sign-method=ES256,priv-key={}/one,pub-key={}/two.pub", "not the public key"),
+        ("sign-method=ES384,priv-key={}/one", "cannot use a 256-bit curve"),
+        ("sign-method=ES384,pub-key={}/one.pub", "cannot use a 256-bit curve"),
+        ("sign-method=RS256,priv-key={}/one", "priv-key contains no private RSA key"),
+        ("sign-method=EdDSA,pub-key={}/one.pub", "pub-key contains no public Ed25519 key"),
+        ("sign-method=ES256,pub-key={}/one", "pub-key contains no public EC key"),
         ("sign-method=HS256,pub-key={}/one", "HS methods need priv-key"),
         ("sign-method=HS256,priv-key={}/one", "does not fit HS256"),
         ("sign-method=ES256,sign-method=ES256,priv-key={}/one", "given twice"),
         ("sign-method=ES256,priv-key={}/one,ttl=0s", "expected a duration"),
         ("sign-method=ES256,priv-key={}/one,ttl=-5m", "expected a duration"),
         ("sign-method=ES256,priv-key={}/one,ttl=", "expected a duration"),
-        ("sign-method=none,priv-key={}/one", "is none of RS256"),
+        ("sign-method=none,priv-key={}/one", "is not one of RS256"),
     ],
 )
 def test_a_jwt_spec_with_unsuitable_keys_or_options_is_refused(

@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from metastore.etcd.access.authenticator import INVALID_TOKEN, read_spec
 from metastore.etcd.access.tokens import TokenSpecInvalid
 from metastore.etcd.calls import Caller
-from metastore.etcd.tests.access.access_setup import Setup, refused, run
+from metastore.etcd.tests.access.access_setup import logged_in, refused
 
 
 def keys_of(method: str, folder: Path) -> str:
@@ -40,37 +40,27 @@ def keys_of(method: str, folder: Path) -> str:
 
 
 @pytest.mark.parametrize("method", ["RS256", "PS256", "ES256", "HS256"])
-def test_a_jwt_has_the_claims_of_etcd_and_identifies_its_user_until_it_expires(
+async def test_a_jwt_has_the_claims_of_etcd_and_identifies_its_user_until_it_expires(
     method: str, tmp_path: Path
 ) -> None:
-    async def scenario() -> None:
-        spec = keys_of(method, tmp_path) + ",ttl=10m"
-        setup = Setup(spec)
-        await setup.add_user("ann", "right")
-        token = await setup.log_in("ann", "right")
-        reported = jwt.decode(token, options={"verify_signature": False})
-        assert reported == {"username": "ann", "revision": 6, "exp": 1600}
-        setup.now_s += 599
-        assert (await setup.identity(token)).user == "ann"
-        setup.now_s += 2  # its use has not extended its lifetime
-        assert await refused(setup.identity(token)) == (16, INVALID_TOKEN)
-
-    run(scenario())
+    spec = keys_of(method, tmp_path) + ",ttl=10m"
+    setup, token = await logged_in(spec)
+    reported = jwt.decode(token, options={"verify_signature": False})
+    assert reported == {"username": "ann", "revision": 6, "exp": 1600}
+    setup.now_s += 599
+    assert (await setup.identity(token)).user == "ann"
+    setup.now_s += 2  # its use has not extended its lifetime
+    assert await refused(setup.identity(token)) == (16, INVALID_TOKEN)
 
 
-def test_a_gateway_with_only_the_public_key_accepts_tokens_but_issues_none(
+async def test_a_gateway_with_only_the_public_key_accepts_tokens_but_issues_none(
     tmp_path: Path,
 ) -> None:
-    async def scenario() -> None:
-        setup = Setup(keys_of("ES256", tmp_path))
-        await setup.add_user("ann", "right")
-        token = await setup.log_in("ann", "right")
-        other = setup.another(f"jwt,pub-key={tmp_path}/pub,sign-method=ES256")
-        assert (await other.identity_of(Caller(token))).user == "ann"
-        answer = await refused(other.log_in("ann", "right"))
-        assert answer == (2, "auth: token signing attempted with verify-only key")
-
-    run(scenario())
+    setup, token = await logged_in(keys_of("ES256", tmp_path))
+    other = setup.another(f"jwt,pub-key={tmp_path}/pub,sign-method=ES256")
+    assert (await other.identity_of(Caller(token))).user == "ann"
+    answer = await refused(other.log_in("ann", "right"))
+    assert answer == (2, "auth: token signing attempted with verify-only key")
 
 
 def test_a_jwt_with_another_signing_method_is_refused(tmp_path: Path) -> None:
@@ -89,10 +79,10 @@ def test_a_jwt_with_another_signing_method_is_refused(tmp_path: Path) -> None:
     [
         ("complex", "expected simple or jwt"),
         ("jwt", "sign-method ''"),
-        ("jwt,sign-method=MD5", "sign-method 'MD5' is none of RS256"),
+        ("jwt,sign-method=MD5", "sign-method 'MD5' is not one of RS256"),
         ("jwt,sign-method=RS256", "needs priv-key"),
         ("jwt,sign-method=RS256,priv-key=/no/such/file", "priv-key /no/such/file"),
-        ("jwt,colour=red", "'colour=red' is none of pub-key"),
+        ("jwt,colour=red", "'colour=red' is not one of pub-key"),
         ("jwt,sign-method=RS256,ttl=soon", "expected a duration like 10m"),
     ],
 )

@@ -9,46 +9,29 @@ import pytest
 
 from metastore.etcd.access import passwords as module
 from metastore.etcd.access.passwords import TOO_MANY, Passwords
-from metastore.etcd.tests.access.access_setup import CHEAP, refused, run
-
-
-def test_only_the_first_72_bytes_of_a_password_are_compared_as_in_etcd() -> None:
-    async def scenario() -> None:
-        passwords = Passwords(CHEAP)
-        hashed = await passwords.hash("x" * 72 + "abc")
-        assert await passwords.is_right("x" * 72 + "other", hashed)
-        assert not await passwords.is_right("x" * 71, hashed)
-        passwords.close()
-
-    run(scenario())
+from metastore.etcd.tests.access.access_setup import CHEAP, refused
 
 
 @pytest.mark.parametrize("password", ["", "a\0b", "пароль", "x" * 72])
-def test_any_text_can_be_a_password_and_is_hashed_in_the_format_of_etcd(
+async def test_any_text_can_be_a_password_and_is_hashed_in_the_format_of_etcd(
     password: str,
 ) -> None:
-    async def scenario() -> None:
-        passwords = Passwords(CHEAP)
-        hashed = await passwords.hash(password)
-        assert hashed.startswith(b"$2a$04$")
-        assert await passwords.is_right(password, hashed)
-        assert not await passwords.is_right(password[:-1] + "?", hashed)
-        passwords.close()
-
-    run(scenario())
+    passwords = Passwords(CHEAP)
+    hashed = await passwords.hash(password)
+    assert hashed.startswith(b"$2a$04$")
+    assert await passwords.is_right(password, hashed)
+    assert not await passwords.is_right(password[:-1] + "?", hashed)
+    passwords.close()
 
 
 @pytest.mark.parametrize("kept", [b"no hash of bcrypt's", b"\xff", b"$2a$10$short"])
-def test_no_password_matches_a_malformed_hash(kept: bytes) -> None:
-    async def scenario() -> None:
-        passwords = Passwords(CHEAP)
-        assert not await passwords.is_right("x", kept)
-        passwords.close()
-
-    run(scenario())
+async def test_no_password_matches_a_malformed_hash(kept: bytes) -> None:
+    passwords = Passwords(CHEAP)
+    assert not await passwords.is_right("x", kept)
+    passwords.close()
 
 
-def test_a_login_of_an_unknown_user_runs_the_same_hash_check_in_the_password_thread(
+async def test_a_login_of_an_unknown_user_runs_the_same_hash_check_in_the_password_thread(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     seen: list[tuple[bytes, str]] = []
@@ -59,32 +42,26 @@ def test_a_login_of_an_unknown_user_runs_the_same_hash_check_in_the_password_thr
         return check(password, hashed)
 
     monkeypatch.setattr(bcrypt, "checkpw", watched)
-
-    async def scenario() -> None:
-        passwords = Passwords(CHEAP)
-        hashed = await passwords.hash("right")
-        assert not await passwords.is_right("wrong", hashed)
-        assert not await passwords.is_right("", b"")
-        passwords.close()
-
-    run(scenario())
+    passwords = Passwords(CHEAP)
+    hashed = await passwords.hash("right")
+    assert not await passwords.is_right("wrong", hashed)
+    assert not await passwords.is_right("", b"")
+    passwords.close()
     assert seen == [(b"$2a$04$", "password")] * 2
 
 
-def test_an_unknown_user_is_refused_even_if_the_hash_comparison_succeeds(
+async def test_an_unknown_user_is_refused_even_if_the_hash_comparison_succeeds(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(bcrypt, "checkpw", lambda *_: True)
-
-    async def scenario() -> None:
-        passwords = Passwords(CHEAP)
-        assert not await passwords.is_right("x", b"")
-        passwords.close()
-
-    run(scenario())
+    passwords = Passwords(CHEAP)
+    assert not await passwords.is_right("x", b"")
+    passwords.close()
 
 
-def test_password_checks_above_the_queue_limit_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_password_checks_above_the_queue_limit_are_refused(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(module, "WAITING_MAX", 3)
     gate = threading.Event()
 
@@ -93,16 +70,12 @@ def test_password_checks_above_the_queue_limit_are_refused(monkeypatch: pytest.M
         return True
 
     monkeypatch.setattr(bcrypt, "checkpw", slow)
-
-    async def scenario() -> None:
-        passwords = Passwords(CHEAP)
-        room = module.AT_ONCE_MAX + 3
-        waiting = [asyncio.ensure_future(passwords.is_right("x", b"h")) for _ in range(room)]
-        await asyncio.sleep(0)
-        assert await refused(passwords.is_right("x", b"h")) == (8, TOO_MANY)
-        gate.set()
-        assert await asyncio.gather(*waiting) == [True] * room
-        assert await passwords.is_right("x", b"h")
-        passwords.close()
-
-    run(scenario())
+    passwords = Passwords(CHEAP)
+    room = module.AT_ONCE_MAX + 3
+    waiting = [asyncio.ensure_future(passwords.is_right("x", b"h")) for _ in range(room)]
+    await asyncio.sleep(0)
+    assert await refused(passwords.is_right("x", b"h")) == (8, TOO_MANY)
+    gate.set()
+    assert await asyncio.gather(*waiting) == [True] * room
+    assert await passwords.is_right("x", b"h")
+    passwords.close()

@@ -1,6 +1,5 @@
 """A cluster with auth enabled, but without a secret to sign tokens with."""
 
-import asyncio
 from typing import Any
 
 import pytest
@@ -31,41 +30,35 @@ class RestoredCluster:
         return (0, 9, True, 5, *known, self.secret)
 
 
-def test_a_login_fails_if_the_cluster_has_no_token_secret() -> None:
+async def test_a_login_fails_if_the_cluster_has_no_token_secret() -> None:
     class Deaf(RestoredCluster):
         async def ask_as_gateway(self, operation: Any, **more: Any) -> Any:
             answer = await super().ask_as_gateway(operation, **more)
             self.secret = b""
             return answer
 
-    async def scenario() -> None:
-        passwords = Passwords(CHEAP)
-        cluster: Any = Deaf(await passwords.hash("right"))
-        with pytest.raises(ApiError) as caught:
-            await Authenticator(cluster, passwords=passwords).log_in("ann", "right")
-        assert caught.value.message == NO_SECRET
-        passwords.close()
-
-    asyncio.run(scenario())
+    passwords = Passwords(CHEAP)
+    cluster: Any = Deaf(await passwords.hash("right"))
+    with pytest.raises(ApiError) as caught:
+        await Authenticator(cluster, passwords=passwords).log_in("ann", "right")
+    assert caught.value.message == NO_SECRET
+    passwords.close()
 
 
-def test_a_restored_cluster_gets_a_token_secret_at_the_first_successful_login() -> None:
-    async def scenario() -> None:
-        passwords = Passwords(CHEAP)
-        cluster: Any = RestoredCluster(await passwords.hash("right"))
-        gateway = Authenticator(cluster, "simple", passwords=passwords, clock=lambda: 1000.0)
-        forged = SimpleTokens().issue(TokenSubject("ann", 5, 5, b""), 1000.0)
-        with pytest.raises(ApiError) as caught:
-            await gateway.identity_of(Caller(forged))
-        assert caught.value.message == INVALID_TOKEN
-        with pytest.raises(ApiError) as caught:
-            await gateway.log_in("ann", "wrong")
-        assert cluster.secret == b""
-        token = (await gateway.log_in("ann", "right")).token
-        assert len(cluster.secret) == SECRET_BYTES
-        other = Authenticator(cluster, "simple", passwords=passwords, clock=lambda: 1000.0)
-        assert (await other.identity_of(Caller(token))).user == "ann"
-        assert cluster.enabled_count == 1
-        passwords.close()
-
-    asyncio.run(scenario())
+async def test_a_restored_cluster_gets_a_token_secret_at_the_first_successful_login() -> None:
+    passwords = Passwords(CHEAP)
+    cluster: Any = RestoredCluster(await passwords.hash("right"))
+    gateway = Authenticator(cluster, "simple", passwords=passwords, clock=lambda: 1000.0)
+    forged = SimpleTokens().issue(TokenSubject("ann", 5, 5, b""), 1000.0)
+    with pytest.raises(ApiError) as caught:
+        await gateway.identity_of(Caller(forged))
+    assert caught.value.message == INVALID_TOKEN
+    with pytest.raises(ApiError) as caught:
+        await gateway.log_in("ann", "wrong")
+    assert cluster.secret == b""
+    token = (await gateway.log_in("ann", "right")).token
+    assert len(cluster.secret) == SECRET_BYTES
+    other = Authenticator(cluster, "simple", passwords=passwords, clock=lambda: 1000.0)
+    assert (await other.identity_of(Caller(token))).user == "ann"
+    assert cluster.enabled_count == 1
+    passwords.close()

@@ -9,7 +9,7 @@ from typing import Any
 
 import grpc
 
-from metastore.etcd.calls import ApiError, Caller, DirectCall, Method, Peer, Status
+from metastore.etcd.calls import ApiError, Caller, DirectCall, Method, Status
 from metastore.etcd.grpc.server import GrpcServer
 from metastore.etcd.protocol.messages import rpc
 
@@ -17,7 +17,7 @@ KV, WATCH = "etcdserverpb.KV", "etcdserverpb.Watch"
 PUT, RANGE, STREAM = f"/{KV}/Put", f"/{KV}/Range", f"/{KV}/RangeStream"
 WATCHING = f"/{WATCH}/Watch"
 LIMIT_S = 40.0
-PEER = Peer("192.0.2.1:40000", "alice")
+PEER = Caller(address="192.0.2.1:40000", certificate_name="alice")
 
 
 class Echo:
@@ -32,8 +32,6 @@ class Echo:
 
     async def put(self, request: Any, caller: Caller) -> Any:
         self.callers.append(caller)
-        if request.key == b"fail":
-            raise ApiError(Status.FAILED_PRECONDITION, "etcdserver: requested lease not found")
         if request.key == b"defect":
             raise ZeroDivisionError("a defect")
         if request.key == b"no reply":
@@ -99,39 +97,20 @@ class Echo:
 
 def methods_of(echo: Echo) -> list[Method]:
     return [
-        Method(KV, "Put", rpc.PutRequest, rpc.PutResponse, False, False, echo.put),
-        Method(
-            KV,
-            "Range",
-            rpc.RangeRequest,
-            rpc.RangeResponse,
-            False,
-            False,
-            echo.range,
-            echo.start_range,
-        ),
-        Method(
-            KV,
-            "RangeStream",
-            rpc.RangeRequest,
-            rpc.RangeStreamResponse,
-            False,
-            True,
-            echo.range_stream,
-        ),
-        Method(WATCH, "Watch", rpc.WatchRequest, rpc.WatchResponse, True, True, echo.watch),
+        Method(KV, "Put", rpc.PutRequest, False, False, echo.put),
+        Method(KV, "Range", rpc.RangeRequest, False, False, echo.range, echo.start_range),
+        Method(KV, "RangeStream", rpc.RangeRequest, False, True, echo.range_stream),
+        Method(WATCH, "Watch", rpc.WatchRequest, True, True, echo.watch),
     ]
 
 
 @asynccontextmanager
-async def served(
-    **options: Any,
-) -> AsyncIterator[tuple[Echo, GrpcServer, grpc.aio.Channel]]:
-    """Runs a server with these options. Yields its service, the server and a channel to it."""
+async def served() -> AsyncIterator[tuple[Echo, GrpcServer, grpc.aio.Channel]]:
+    """Runs a server. Yields its service, the server and a channel to it."""
     with tempfile.TemporaryDirectory() as folder:
         path = Path(folder) / "grpc"
         echo = Echo()
-        server = GrpcServer(methods_of(echo), **options)
+        server = GrpcServer(methods_of(echo))
         listening = await asyncio.get_running_loop().create_unix_server(
             lambda: server.make_protocol(PEER, lambda: None, asyncio.Protocol), path
         )

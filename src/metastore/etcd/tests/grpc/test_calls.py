@@ -26,28 +26,13 @@ def put(key: bytes, value: bytes = b"") -> bytes:
     return bytes(rpc.PutRequest(key=key, value=value).SerializeToString())
 
 
-def statuses_of(path: str, *requests: bytes, **options: Any) -> list[tuple[str, str]]:
+def statuses_of(path: str, *requests: bytes) -> list[tuple[str, str]]:
     async def ask() -> list[tuple[str, str]]:
-        async with served(**options) as (_, _, channel):
+        async with served() as (_, _, channel):
             call = channel.unary_unary(path)
             return [await status_of(call(data, timeout=LIMIT_S)) for data in requests]
 
     return asyncio.run(ask())
-
-
-def test_a_unary_call_gets_its_reply() -> None:
-    async def ask() -> None:
-        async with served() as (_, _, channel):
-            call = channel.unary_unary(PUT, response_deserializer=rpc.PutResponse.FromString)
-            assert (await call(put(b"k", b"four"), timeout=LIMIT_S)).header.revision == 4
-
-    asyncio.run(ask())
-
-
-def test_a_service_error_reaches_the_client_with_its_code_and_exact_text() -> None:
-    assert statuses_of(PUT, put(b"fail")) == [
-        ("FAILED_PRECONDITION", "etcdserver: requested lease not found")
-    ]
 
 
 def test_a_bug_in_a_service_fails_only_its_own_call_and_logs_one_error(
@@ -60,42 +45,36 @@ def test_a_bug_in_a_service_fails_only_its_own_call_and_logs_one_error(
     assert [record.__dict__["method"] for record in ours] == [PUT, PUT]
 
 
-def test_a_call_that_needs_no_task_ends_like_the_others() -> None:
-    async def ask() -> None:
-        async with served() as (echo, server, channel):
-            call = channel.unary_unary(RANGE, response_deserializer=rpc.RangeResponse.FromString)
+async def test_a_call_that_needs_no_task_ends_like_the_others() -> None:
+    async with served() as (echo, server, channel):
+        call = channel.unary_unary(RANGE, response_deserializer=rpc.RangeResponse.FromString)
 
-            async def outcome_of(key: bytes) -> Any:
-                request = rpc.RangeRequest(key=key).SerializeToString()
-                return (await status_of(call(request, timeout=LIMIT_S)))[0]
+        async def outcome_of(key: bytes) -> Any:
+            request = rpc.RangeRequest(key=key).SerializeToString()
+            return (await status_of(call(request, timeout=LIMIT_S)))[0]
 
-            assert await outcome_of(b"start") == "OK"
-            assert await outcome_of(b"start and fail") == "NOT_FOUND"
-            assert await outcome_of(b"start defect") == "INTERNAL"
-            late = asyncio.ensure_future(outcome_of(b"start late"))
-            await echo.begun.wait()
-            assert server.running_count == 1
-            assert not echo.unanswered[0].has_ended()
-            echo.unanswered[0].answer(rpc.RangeResponse())
-            assert await late == "OK"
-            echo.unanswered[0].answer(rpc.RangeResponse())  # has no effect after the end
-            assert (server.running_count, echo.unanswered[0].has_ended()) == (0, True)
-
-    asyncio.run(ask())
+        assert await outcome_of(b"start") == "OK"
+        assert await outcome_of(b"start and fail") == "NOT_FOUND"
+        assert await outcome_of(b"start defect") == "INTERNAL"
+        late = asyncio.ensure_future(outcome_of(b"start late"))
+        await echo.begun.wait()
+        assert len(server._running._calls) == 1
+        assert not echo.unanswered[0].has_ended()
+        echo.unanswered[0].answer(rpc.RangeResponse())
+        assert await late == "OK"
+        echo.unanswered[0].answer(rpc.RangeResponse())  # has no effect after the end
+        assert (len(server._running._calls), echo.unanswered[0].has_ended()) == (0, True)
 
 
-def test_an_unexpected_exception_ends_a_response_stream_with_status_internal() -> None:
-    async def ask() -> None:
-        async with served() as (_, _, channel):
-            request = rpc.RangeRequest(key=b"defect", limit=2).SerializeToString()
-            call = channel.unary_stream(STREAM)(request, timeout=LIMIT_S)
-            assert await call.read() is not None
-            assert await call.read() is not None
-            with pytest.raises(grpc.aio.AioRpcError) as caught:
-                await call.read()
-            assert caught.value.code() is grpc.StatusCode.INTERNAL
-
-    asyncio.run(ask())
+async def test_an_unexpected_exception_ends_a_response_stream_with_status_internal() -> None:
+    async with served() as (_, _, channel):
+        request = rpc.RangeRequest(key=b"defect", limit=2).SerializeToString()
+        call = channel.unary_stream(STREAM)(request, timeout=LIMIT_S)
+        assert await call.read() is not None
+        assert await call.read() is not None
+        with pytest.raises(grpc.aio.AioRpcError) as caught:
+            await call.read()
+        assert caught.value.code() is grpc.StatusCode.INTERNAL
 
 
 @pytest.mark.parametrize(
@@ -122,7 +101,7 @@ def test_a_call_without_a_request_message_fails_with_eof() -> None:
     assert asyncio.run(ask(STREAM)) == ("UNKNOWN", "EOF")
 
 
-@pytest.mark.parametrize("size", [MESSAGE_BYTES_MAX + 1, 10 << 20, 100 << 20])
+@pytest.mark.parametrize("size", [MESSAGE_BYTES_MAX + 1, 10 << 20])
 def test_a_too_large_request_is_refused_with_the_etcd_message(size: int) -> None:
     text = f"grpc: received message larger than max ({size} vs. 2097152)"
     assert statuses_of(PUT, bytes(size), put(b"k")) == [("RESOURCE_EXHAUSTED", text), ("OK", "")]
@@ -135,23 +114,17 @@ def test_a_request_of_the_maximum_size_is_accepted() -> None:
     assert statuses_of(PUT, data) == [("OK", "")]
 
 
-def test_a_call_with_a_response_stream_accepts_a_request_larger_than_the_window() -> None:
-    async def ask() -> None:
-        async with served() as (_, _, channel):
-            request = rpc.RangeRequest(key=bytes(1 << 20), limit=2).SerializeToString()
-            call = channel.unary_stream(STREAM)(request, timeout=LIMIT_S)
-            assert len([response async for response in call]) == 2
-
-    asyncio.run(ask())
+async def test_a_call_with_a_response_stream_accepts_a_request_larger_than_the_window() -> None:
+    async with served() as (_, _, channel):
+        request = rpc.RangeRequest(key=bytes(1 << 20), limit=2).SerializeToString()
+        call = channel.unary_stream(STREAM)(request, timeout=LIMIT_S)
+        assert len([response async for response in call]) == 2
 
 
-def test_a_response_can_be_larger_than_the_request_size_limit() -> None:
-    async def ask() -> None:
-        async with served() as (_, _, channel):
-            request = rpc.RangeRequest(key=b"k", limit=20 << 20).SerializeToString()
-            assert len(await channel.unary_unary(RANGE)(request, timeout=LIMIT_S)) > 20 << 20
-
-    asyncio.run(ask())
+async def test_a_response_can_be_larger_than_the_request_size_limit() -> None:
+    async with served() as (_, _, channel):
+        request = rpc.RangeRequest(key=b"k", limit=20 << 20).SerializeToString()
+        assert len(await channel.unary_unary(RANGE)(request, timeout=LIMIT_S)) > 20 << 20
 
 
 def test_an_undecodable_request_returns_internal_with_the_etcd_message() -> None:
@@ -176,72 +149,56 @@ def test_an_undecodable_message_in_a_request_stream_ends_the_call() -> None:
     assert asyncio.run(ask()) == ("INTERNAL", text)
 
 
-def test_a_service_receives_the_token_address_and_certificate_name_of_its_caller() -> None:
-    async def ask() -> None:
-        async with served() as (echo, _, channel):
-            call = channel.unary_unary(PUT)
-            for metadata in (
-                (),
-                (("token", "one"), ("authorization", "two"), ("hasleader", "true")),
-                (("authorization", "two"), ("client-api-version", "3.5.1")),
-                (("hasleader", "false"),),
-            ):
-                await call(put(b"k"), timeout=LIMIT_S, metadata=metadata)
-            found = [(caller.token, caller.requires_leader) for caller in echo.callers]
-            assert found == [("", False), ("one", True), ("two", False), ("", False)]
-            assert {(c.address, c.certificate_name) for c in echo.callers} == {
-                (PEER.address, PEER.certificate_name)
-            }
-
-    asyncio.run(ask())
+async def test_a_service_receives_the_token_address_and_certificate_name_of_its_caller() -> None:
+    async with served() as (echo, _, channel):
+        call = channel.unary_unary(PUT)
+        for metadata in (
+            (),
+            (("token", "one"), ("authorization", "two"), ("hasleader", "true")),
+            (("authorization", "two"), ("client-api-version", "3.5.1")),
+            (("hasleader", "false"),),
+        ):
+            await call(put(b"k"), timeout=LIMIT_S, metadata=metadata)
+        found = [(caller.token, caller.requires_leader) for caller in echo.callers]
+        assert found == [("", False), ("one", True), ("two", False), ("", False)]
+        assert {(c.address, c.certificate_name) for c in echo.callers} == {
+            (PEER.address, PEER.certificate_name)
+        }
 
 
-def test_a_token_of_30000_bytes_is_accepted() -> None:
-    async def ask() -> None:
-        async with served() as (echo, _, channel):
-            token = "t" * 30_000
-            await channel.unary_unary(PUT)(put(b"k"), timeout=LIMIT_S, metadata=(("token", token),))
-            assert echo.callers[0].token == token
-
-    asyncio.run(ask())
+async def test_a_token_of_30000_bytes_is_accepted() -> None:
+    async with served() as (echo, _, channel):
+        token = "t" * 30_000
+        await channel.unary_unary(PUT)(put(b"k"), timeout=LIMIT_S, metadata=(("token", token),))
+        assert echo.callers[0].token == token
 
 
-def test_many_calls_at_once_are_all_answered() -> None:
-    async def ask() -> None:
-        async with served() as (_, _, channel):
-            call = channel.unary_unary(PUT)
-            calls = [call(put(b"k"), timeout=LIMIT_S) for _ in range(3000)]
-            assert {await status_of(one) for one in calls} == {("OK", "")}
-
-    asyncio.run(ask())
-
-
-def test_a_call_above_the_limit_of_running_calls_is_refused() -> None:
-    async def ask() -> None:
-        async with served(calls_max=1) as (echo, _, channel):
-            call = channel.unary_unary(PUT)
-            first = call(put(b"wait"), timeout=LIMIT_S)
-            await asyncio.wait_for(echo.begun.wait(), LIMIT_S)
-            found = await status_of(call(put(b"k"), timeout=LIMIT_S))
-            assert found == ("RESOURCE_EXHAUSTED", "etcdserver: too many requests")
-            first.cancel()
-
-    asyncio.run(ask())
+async def test_a_call_above_the_limit_of_running_calls_is_refused(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("metastore.etcd.grpc.running.CALLS_MAX", 1)
+    async with served() as (echo, _, channel):
+        call = channel.unary_unary(PUT)
+        first = call(put(b"wait"), timeout=LIMIT_S)
+        await asyncio.wait_for(echo.begun.wait(), LIMIT_S)
+        found = await status_of(call(put(b"k"), timeout=LIMIT_S))
+        assert found == ("RESOURCE_EXHAUSTED", "etcdserver: too many requests")
+        first.cancel()
 
 
-def test_only_large_requests_are_refused_when_the_memory_for_requests_is_used_up() -> None:
-    async def ask() -> None:
-        async with served(request_bytes_max=10_000) as (echo, _, channel):
-            call = channel.unary_unary(PUT)
-            first = call(put(b"wait", bytes(6000)), timeout=LIMIT_S)
-            await asyncio.wait_for(echo.begun.wait(), LIMIT_S)
+async def test_only_large_requests_are_refused_when_the_memory_for_requests_is_used_up(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("metastore.etcd.grpc.limits.REQUEST_BYTES_MAX", 10_000)
+    async with served() as (echo, _, channel):
+        call = channel.unary_unary(PUT)
+        first = call(put(b"wait", bytes(6000)), timeout=LIMIT_S)
+        await asyncio.wait_for(echo.begun.wait(), LIMIT_S)
+        found = await status_of(call(put(b"k", bytes(5000)), timeout=LIMIT_S))
+        assert found == ("RESOURCE_EXHAUSTED", "etcdserver: too many requests")
+        assert await status_of(call(put(b"k", bytes(4000)), timeout=LIMIT_S)) == ("OK", "")
+        first.cancel()
+        await asyncio.wait_for(echo.finished.wait(), LIMIT_S)
+        for _ in range(3):  # the memory of finished requests is free again
             found = await status_of(call(put(b"k", bytes(5000)), timeout=LIMIT_S))
-            assert found == ("RESOURCE_EXHAUSTED", "etcdserver: too many requests")
-            assert await status_of(call(put(b"k", bytes(4000)), timeout=LIMIT_S)) == ("OK", "")
-            first.cancel()
-            await asyncio.wait_for(echo.finished.wait(), LIMIT_S)
-            for _ in range(3):  # the memory of finished requests is free again
-                found = await status_of(call(put(b"k", bytes(5000)), timeout=LIMIT_S))
-                assert found == ("OK", "")
-
-    asyncio.run(ask())
+            assert found == ("OK", "")

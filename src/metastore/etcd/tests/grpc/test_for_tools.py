@@ -14,43 +14,34 @@ SERVING, NOT_SERVING = 1, 2
 REFLECTIONS = ("grpc.reflection.v1.ServerReflection", "grpc.reflection.v1alpha.ServerReflection")
 
 
-def test_the_health_service_reports_not_serving_without_a_leader() -> None:
-    async def ask() -> None:
-        async with served() as (_, server, channel):
-            health = health_pb2_grpc.HealthStub(channel)
-            for has_leader, status in ((True, SERVING), (False, NOT_SERVING)):
-                server.set_leader(has_leader)
-                for service in ("", KV, WATCH):
-                    request = health_pb2.HealthCheckRequest(service=service)
-                    answer = await health.Check(request, timeout=LIMIT_S)
-                    assert answer.status == status
-
-    asyncio.run(ask())
+async def test_the_health_service_reports_not_serving_without_a_leader() -> None:
+    async with served() as (_, server, channel):
+        health = health_pb2_grpc.HealthStub(channel)
+        for has_leader, status in ((True, SERVING), (False, NOT_SERVING)):
+            server.set_leader(has_leader)
+            for service in ("", KV, WATCH):
+                request = health_pb2.HealthCheckRequest(service=service)
+                answer = await health.Check(request, timeout=LIMIT_S)
+                assert answer.status == status
 
 
-def test_health_of_an_unknown_service_is_not_found() -> None:
-    async def ask() -> None:
-        async with served() as (_, _, channel):
-            request = health_pb2.HealthCheckRequest(service="no.Service")
-            call = health_pb2_grpc.HealthStub(channel).Check(request, timeout=LIMIT_S)
-            assert await status_of(call) == ("NOT_FOUND", "unknown service")
-
-    asyncio.run(ask())
+async def test_health_of_an_unknown_service_is_not_found() -> None:
+    async with served() as (_, _, channel):
+        request = health_pb2.HealthCheckRequest(service="no.Service")
+        call = health_pb2_grpc.HealthStub(channel).Check(request, timeout=LIMIT_S)
+        assert await status_of(call) == ("NOT_FOUND", "unknown service")
 
 
-def test_a_health_watch_reports_each_change_of_the_status() -> None:
-    async def ask() -> None:
-        async with served() as (_, server, channel):
-            request = health_pb2.HealthCheckRequest()
-            call = health_pb2_grpc.HealthStub(channel).Watch(request, timeout=LIMIT_S)
-            found = [(await call.read()).status]
-            server.set_leader(False)
-            found.append((await call.read()).status)
-            server.set_leader(True)
-            found.append((await call.read()).status)
-            assert found == [SERVING, NOT_SERVING, SERVING]
-
-    asyncio.run(ask())
+async def test_a_health_watch_reports_each_change_of_the_status() -> None:
+    async with served() as (_, server, channel):
+        request = health_pb2.HealthCheckRequest()
+        call = health_pb2_grpc.HealthStub(channel).Watch(request, timeout=LIMIT_S)
+        found = [(await call.read()).status]
+        server.set_leader(False)
+        found.append((await call.read()).status)
+        server.set_leader(True)
+        found.append((await call.read()).status)
+        assert found == [SERVING, NOT_SERVING, SERVING]
 
 
 @pytest.mark.parametrize("service", REFLECTIONS)

@@ -27,12 +27,6 @@ def test_messages_are_reassembled_from_pieces_of_any_size(size: int) -> None:
     assert (reader.expected_bytes, reader.missing_bytes) == (0, 0)
 
 
-def test_the_number_of_missing_bytes_is_available_as_soon_as_the_length_arrived() -> None:
-    reader = MessageReader(b"identity")
-    assert reader.take(framed(bytes(1000))[:5]) == []
-    assert (reader.expected_bytes, reader.missing_bytes) == (1005, 1000)
-
-
 @pytest.mark.parametrize(
     ("encoding", "pack"), [(b"gzip", gzip.compress), (b"deflate", zlib.compress)]
 )

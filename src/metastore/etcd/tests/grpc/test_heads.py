@@ -2,15 +2,15 @@
 
 import pytest
 
-from metastore.etcd.calls import ApiError, Peer, Status
+from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.grpc.heads import (
     Head,
     InvalidCall,
     Methods,
-    _timeout_of,
     failure_block,
     head_reader,
     refusal_block,
+    timeout_of,
 )
 from metastore.etcd.http2.fields import Field, FieldReader
 
@@ -19,7 +19,7 @@ PUT = "/etcdserverpb.KV/Put"
 
 def read(*more: Field, method: bytes = b"POST") -> Head | InvalidCall:
     fields = [(b":method", method), (b":scheme", b"http"), (b":path", PUT.encode())]
-    return head_reader(Methods(()), Peer("a:1"))(
+    return head_reader(Methods(()), Caller())(
         [*fields, (b"content-type", b"application/grpc"), *more]
     )
 
@@ -43,13 +43,13 @@ def test_a_wrong_http_method_or_service_is_refused(
     ("text", "seconds"), [(b"5S", 5.0), (b"2H", 7200.0), (b"250m", 0.25), (b"99999999n", 0.1)]
 )
 def test_a_timeout_header_is_converted_to_seconds(text: bytes, seconds: float) -> None:
-    assert _timeout_of(text) == pytest.approx(seconds, rel=1e-3)
+    assert timeout_of(text) == pytest.approx(seconds, rel=1e-3)
 
 
 @pytest.mark.parametrize("text", [b"", b"5", b"S", b"-1S", b"123456789S", b"5x"])
 def test_a_malformed_timeout_header_is_refused(text: bytes) -> None:
     with pytest.raises(ApiError, match="malformed grpc-timeout"):
-        _timeout_of(text)
+        timeout_of(text)
 
 
 def test_an_error_text_is_percent_encoded_in_the_grpc_message_header() -> None:

@@ -84,11 +84,11 @@ ENDS_CONNECTION = {
         + encode_frame(FrameType.CONTINUATION, END_HEADERS, 3, b""),
         ErrorCode.PROTOCOL_ERROR,
     ),
-    "a continuation of nothing": (
+    "CONTINUATION without HEADERS": (
         encode_frame(FrameType.CONTINUATION, END_HEADERS, 1, b""),
         ErrorCode.PROTOCOL_ERROR,
     ),
-    "a priority of no stream": (
+    "PRIORITY without a stream": (
         encode_frame(FrameType.PRIORITY, 0, 0, bytes(5)),
         ErrorCode.PROTOCOL_ERROR,
     ),
@@ -100,11 +100,11 @@ ENDS_CONNECTION = {
         OPEN + encode_frame(FrameType.RST_STREAM, 0, 1, b"\0"),
         ErrorCode.FRAME_SIZE_ERROR,
     ),
-    "settings of a stream": (
+    "SETTINGS on a stream": (
         encode_frame(FrameType.SETTINGS, 0, 1),
         ErrorCode.PROTOCOL_ERROR,
     ),
-    "settings that are cut off": (
+    "truncated SETTINGS": (
         encode_frame(FrameType.SETTINGS, 0, 0, bytes(5)),
         ErrorCode.FRAME_SIZE_ERROR,
     ),
@@ -119,7 +119,7 @@ ENDS_CONNECTION = {
         encode_frame(FrameType.PUSH_PROMISE, 0, 1, u32(2)),
         ErrorCode.PROTOCOL_ERROR,
     ),
-    "a ping of a stream": (
+    "PING on a stream": (
         encode_frame(FrameType.PING, 0, 1, bytes(8)),
         ErrorCode.PROTOCOL_ERROR,
     ),

@@ -25,7 +25,7 @@ class Fronted:
         self.front = front
         self.server = server
         self.echo = echo
-        self.port = front.addresses[0][1]
+        self.port = address_of(front)[1]
         self.url = f"{scheme}://127.0.0.1:{self.port}"
 
     @property
@@ -95,3 +95,7 @@ def client_context(authority: Path, client: tuple[Path, Path] | None = None) -> 
     if client is not None:
         context.load_cert_chain(*client)
     return context
+
+
+def address_of(front: Listener) -> tuple[str, int]:
+    return "127.0.0.1", int(front.urls[0].rpartition(":")[2])

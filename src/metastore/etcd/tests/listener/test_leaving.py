@@ -9,7 +9,7 @@ from aiohttp import web
 from metastore.base import system
 from metastore.etcd import listener
 from metastore.etcd.listener import Listener
-from metastore.etcd.tests.listener.fronting import no_grpc
+from metastore.etcd.tests.listener.fronting import address_of, no_grpc
 
 LIMIT_S = 20.0
 REQUEST = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -39,7 +39,7 @@ def with_a_client_that_is_not_read(body: Any) -> None:
         await front.start()
         try:
             async with asyncio.timeout(LIMIT_S):
-                _, writer = await asyncio.open_connection(*front.addresses[0])
+                _, writer = await asyncio.open_connection(*address_of(front))
                 writer.write(REQUEST * 5000)
                 await waiting.begun.wait()
                 await body(waiting, front, writer)
@@ -64,7 +64,7 @@ def test_a_disconnect_cancels_the_running_request_although_more_requests_are_unr
             await writer.drain()
             writer.close()
         await waiting.cancelled.wait()
-        while front.connection_count:
+        while len(front._connections):
             await asyncio.sleep(0.005)
 
     with_a_client_that_is_not_read(leave)
@@ -89,6 +89,6 @@ def test_a_request_continues_while_its_client_stays_connected(
         while looks < 5:
             await asyncio.sleep(0.005)
         assert not waiting.cancelled.is_set()
-        assert front.connection_count == 1
+        assert len(front._connections) == 1
 
     with_a_client_that_is_not_read(stay)

@@ -49,55 +49,47 @@ async def served_name(port: int, authority: Path) -> str:
     return dict(part[0] for part in certificate["subject"])["commonName"]
 
 
-def test_grpc_and_http_are_served_by_tls_on_one_port(authority: Authority, files: TlsFiles) -> None:
-    async def ask() -> None:
-        async with fronted(files) as fronted_:
-            async with secure_channel(fronted_.target, authority.file) as channel:
-                assert await ask_put(channel, bytes(1 << 20)) == 1 << 20
-            async with aiohttp.ClientSession() as session:
-                context = client_context(authority.file)
-                async with session.post(
-                    f"{fronted_.url}/v3", data=bytes(1 << 20), ssl=context
-                ) as reply:
-                    assert await reply.text() == f"127.0.0.1 /v3 {1 << 20}"
-            assert fronted_.echo.callers[0].address.startswith("127.0.0.1:")
-            await fronted_.until(lambda: fronted_.front.connection_count == 0)
-
-    asyncio.run(ask())
+async def test_grpc_and_http_are_served_by_tls_on_one_port(
+    authority: Authority, files: TlsFiles
+) -> None:
+    async with fronted(files) as fronted_:
+        async with secure_channel(fronted_.target, authority.file) as channel:
+            assert await ask_put(channel, bytes(1 << 20)) == 1 << 20
+        async with aiohttp.ClientSession() as session:
+            context = client_context(authority.file)
+            async with session.post(
+                f"{fronted_.url}/v3", data=bytes(1 << 20), ssl=context
+            ) as reply:
+                assert await reply.text() == f"127.0.0.1 /v3 {1 << 20}"
+        assert fronted_.echo.callers[0].address.startswith("127.0.0.1:")
+        await fronted_.until(lambda: len(fronted_.front._connections) == 0)
 
 
 @pytest.mark.parametrize(
     ("offered", "agreed"),
     [(["h2"], "h2"), (["http/1.1"], "http/1.1"), (["h2", "http/1.1"], "h2")],
 )
-def test_alpn_selects_http2_if_the_client_offers_it(
+async def test_alpn_selects_http2_if_the_client_offers_it(
     authority: Authority, files: TlsFiles, offered: list[str], agreed: str
 ) -> None:
     """A proxy such as haproxy offers both protocols, and needs HTTP/2 for gRPC."""
-
-    async def ask() -> None:
-        async with fronted(files) as fronted_:
-            context = client_context(authority.file)
-            context.set_alpn_protocols(offered)
-            _, writer = await asyncio.open_connection("127.0.0.1", fronted_.port, ssl=context)
-            assert writer.get_extra_info("ssl_object").selected_alpn_protocol() == agreed
-            writer.close()
-
-    asyncio.run(ask())
+    async with fronted(files) as fronted_:
+        context = client_context(authority.file)
+        context.set_alpn_protocols(offered)
+        _, writer = await asyncio.open_connection("127.0.0.1", fronted_.port, ssl=context)
+        assert writer.get_extra_info("ssl_object").selected_alpn_protocol() == agreed
+        writer.close()
 
 
 @pytest.mark.filterwarnings("ignore:ssl.TLSVersion")  # the deprecation of old versions
-def test_old_versions_of_tls_are_refused(authority: Authority, files: TlsFiles) -> None:
-    async def ask() -> None:
-        async with fronted(files) as fronted_:
-            context = client_context(authority.file)
-            context.minimum_version = ssl.TLSVersion.TLSv1
-            context.maximum_version = ssl.TLSVersion.TLSv1_1
-            context.set_ciphers("DEFAULT@SECLEVEL=0")
-            with pytest.raises((ssl.SSLError, ConnectionError)):
-                await asyncio.open_connection("127.0.0.1", fronted_.port, ssl=context)
-
-    asyncio.run(ask())
+async def test_old_versions_of_tls_are_refused(authority: Authority, files: TlsFiles) -> None:
+    async with fronted(files) as fronted_:
+        context = client_context(authority.file)
+        context.minimum_version = ssl.TLSVersion.TLSv1
+        context.maximum_version = ssl.TLSVersion.TLSv1_1
+        context.set_ciphers("DEFAULT@SECLEVEL=0")
+        with pytest.raises((ssl.SSLError, ConnectionError)):
+            await asyncio.open_connection("127.0.0.1", fronted_.port, ssl=context)
 
 
 def test_a_client_certificate_identifies_the_caller_only_with_client_cert_auth(
@@ -116,22 +108,18 @@ def test_a_client_certificate_identifies_the_caller_only_with_client_cert_auth(
     assert asyncio.run(ask(with_clients(files, authority, auth=False))) == ""
 
 
-def test_an_intermediate_authority_can_be_trusted_without_its_root(
+async def test_an_intermediate_authority_can_be_trusted_without_its_root(
     authority: Authority, files: TlsFiles, tmp_path: Path
 ) -> None:
     intermediate = intermediate_of(authority, tmp_path / "intermediate")
     ann, ben = intermediate.issue(tmp_path, "ann"), authority.issue(tmp_path, "ben")
-
-    async def ask() -> None:
-        async with fronted(with_clients(files, intermediate)) as fronted_:
-            async with secure_channel(fronted_.target, authority.file, ann) as channel:
-                await ask_put(channel)
-            async with secure_channel(fronted_.target, authority.file, ben) as channel:
-                call = channel.unary_unary(PUT)(b"", timeout=LIMIT_S)
-                assert (await status_of(call))[0] == "UNAVAILABLE"
-            assert [caller.certificate_name for caller in fronted_.echo.callers] == ["ann"]
-
-    asyncio.run(ask())
+    async with fronted(with_clients(files, intermediate)) as fronted_:
+        async with secure_channel(fronted_.target, authority.file, ann) as channel:
+            await ask_put(channel)
+        async with secure_channel(fronted_.target, authority.file, ben) as channel:
+            call = channel.unary_unary(PUT)(b"", timeout=LIMIT_S)
+            assert (await status_of(call))[0] == "UNAVAILABLE"
+        assert [caller.certificate_name for caller in fronted_.echo.callers] == ["ann"]
 
 
 def intermediate_of(root: Authority, folder: Path) -> Authority:
@@ -147,53 +135,42 @@ def intermediate_of(root: Authority, folder: Path) -> Authority:
 
 
 @pytest.mark.parametrize("auth", [True, False])
-def test_clients_without_a_good_certificate_are_refused(
+async def test_clients_without_a_good_certificate_are_refused(
     authority: Authority, files: TlsFiles, tmp_path: Path, auth: bool
 ) -> None:
     (tmp_path / "other").mkdir()
     stranger = Authority(tmp_path / "other", "somebody else").issue(tmp_path, "mallory")
-
-    async def ask() -> None:
-        async with fronted(with_clients(files, authority, auth=auth)) as fronted_:
-            for client in (None, stranger):
-                async with secure_channel(fronted_.target, authority.file, client) as channel:
-                    call = channel.unary_unary(PUT)(b"", timeout=LIMIT_S)
-                    assert (await status_of(call))[0] == "UNAVAILABLE"
-            assert fronted_.echo.callers == []
-            await fronted_.until(lambda: fronted_.front.connection_count == 0)
-
-    asyncio.run(ask())
+    async with fronted(with_clients(files, authority, auth=auth)) as fronted_:
+        for client in (None, stranger):
+            async with secure_channel(fronted_.target, authority.file, client) as channel:
+                call = channel.unary_unary(PUT)(b"", timeout=LIMIT_S)
+                assert (await status_of(call))[0] == "UNAVAILABLE"
+        assert fronted_.echo.callers == []
+        await fronted_.until(lambda: len(fronted_.front._connections) == 0)
 
 
-def test_plain_text_on_a_tls_port_is_disconnected(files: TlsFiles) -> None:
-    async def ask() -> None:
-        async with fronted(files) as fronted_:
-            reader, writer = await asyncio.open_connection("127.0.0.1", fronted_.port)
-            writer.write(REQUEST)
-            async with asyncio.timeout(LIMIT_S):
-                assert not (await reader.read(100)).startswith(b"HTTP/1.1 200")
-            writer.close()
-            await fronted_.until(lambda: fronted_.front.connection_count == 0)
-
-    asyncio.run(ask())
+async def test_plain_text_on_a_tls_port_is_disconnected(files: TlsFiles) -> None:
+    async with fronted(files) as fronted_:
+        reader, writer = await asyncio.open_connection("127.0.0.1", fronted_.port)
+        writer.write(REQUEST)
+        async with asyncio.timeout(LIMIT_S):
+            assert not (await reader.read(100)).startswith(b"HTTP/1.1 200")
+        writer.close()
+        await fronted_.until(lambda: len(fronted_.front._connections) == 0)
 
 
-def test_a_new_certificate_is_used_without_a_restart(
+async def test_a_new_certificate_is_used_without_a_restart(
     authority: Authority, files: TlsFiles, tmp_path: Path
 ) -> None:
     new = authority.issue(tmp_path, "renewed")
-
-    async def ask() -> None:
-        async with fronted(files) as fronted_:
-            channel = secure_channel(fronted_.target, authority.file)
-            await ask_put(channel)
-            assert await served_name(fronted_.port, authority.file) == "server"
-            replace(new, files)
-            assert await served_name(fronted_.port, authority.file) == "renewed"
-            await ask_put(channel)  # the old connection still works
-            await channel.close()
-
-    asyncio.run(ask())
+    async with fronted(files) as fronted_:
+        channel = secure_channel(fronted_.target, authority.file)
+        await ask_put(channel)
+        assert await served_name(fronted_.port, authority.file) == "server"
+        replace(new, files)
+        assert await served_name(fronted_.port, authority.file) == "renewed"
+        await ask_put(channel)  # the old connection still works
+        await channel.close()
 
 
 def test_the_old_certificate_stays_in_use_if_the_new_files_are_invalid(

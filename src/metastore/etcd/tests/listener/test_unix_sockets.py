@@ -1,6 +1,5 @@
 """The gateway on Unix sockets."""
 
-import asyncio
 import socket
 from pathlib import Path
 
@@ -22,7 +21,7 @@ async def hello(_: web.BaseRequest) -> web.Response:
     return web.Response(text="hello")
 
 
-def test_grpc_and_http_are_served_in_place_of_the_socket_of_a_killed_gateway(
+async def test_grpc_and_http_are_served_in_place_of_the_socket_of_a_killed_gateway(
     authority: Authority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -30,26 +29,22 @@ def test_grpc_and_http_are_served_in_place_of_the_socket_of_a_killed_gateway(
     urls = ["unix://localhost:2379", f"unixs://{tmp_path}/tls"]
     with socket.socket(socket.AF_UNIX) as stale:
         stale.bind("localhost:2379")
-
-    async def ask() -> None:
-        async with served() as (_, server, _):
-            tls = TlsFiles(cert_file=cert_file, key_file=key_file)
-            front = Listener(urls, web.Server(hello), server.make_protocol, tls=tls)
-            await front.start()
-            assert (front.urls, front.addresses) == (urls, ())
-            with pytest.raises(OSError, match="in use"):
-                await Listener(urls[:1], web.Server(hello), server.make_protocol).start()
-            async with (
-                grpc.aio.insecure_channel("unix:localhost:2379") as plain,
-                secure_channel(f"unix:{tmp_path}/tls", authority.file, name="localhost") as secure,
-                aiohttp.ClientSession(connector=aiohttp.UnixConnector("localhost:2379")) as session,
-            ):
-                assert (await ask_put(plain, b"a"), await ask_put(secure, b"ab")) == (1, 2)
-                assert await (await session.get("http://x/")).text() == "hello"
-                assert not any(one.has_vanished() for one in front._connections)
-            await front.close()
-
-    asyncio.run(ask())
+    async with served() as (_, server, _):
+        tls = TlsFiles(cert_file=cert_file, key_file=key_file)
+        front = Listener(urls, web.Server(hello), server.make_protocol, tls=tls)
+        await front.start()
+        assert front.urls == urls
+        with pytest.raises(OSError, match="in use"):
+            await Listener(urls[:1], web.Server(hello), server.make_protocol).start()
+        async with (
+            grpc.aio.insecure_channel("unix:localhost:2379") as plain,
+            secure_channel(f"unix:{tmp_path}/tls", authority.file, name="localhost") as secure,
+            aiohttp.ClientSession(connector=aiohttp.UnixConnector("localhost:2379")) as session,
+        ):
+            assert (await ask_put(plain, b"a"), await ask_put(secure, b"ab")) == (1, 2)
+            assert await (await session.get("http://x/")).text() == "hello"
+            assert not any(one.has_vanished() for one in front._connections)
+        await front.close()
     assert not (tmp_path / "localhost:2379").exists()
 
 

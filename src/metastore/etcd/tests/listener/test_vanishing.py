@@ -12,7 +12,7 @@ from aiohttp import web
 from metastore.base.system import _TCP_INFO
 from metastore.etcd import listener
 from metastore.etcd.listener import Listener
-from metastore.etcd.tests.listener.fronting import no_grpc
+from metastore.etcd.tests.listener.fronting import address_of, no_grpc
 
 pytestmark = pytest.mark.linux  # only Linux has filters for sockets
 
@@ -30,7 +30,7 @@ def drop_all_packets(client: socket.socket) -> None:
 
 
 @pytest.mark.parametrize("has_vanished", [True, False])
-def test_a_client_that_acknowledges_no_data_is_disconnected_but_a_slow_reader_is_not(
+async def test_a_client_that_acknowledges_no_data_is_disconnected_but_a_slow_reader_is_not(
     monkeypatch: pytest.MonkeyPatch, has_vanished: bool
 ) -> None:
     monkeypatch.setattr(listener, "UNACKNOWLEDGED_S", SILENCE_S)
@@ -53,20 +53,17 @@ def test_a_client_that_acknowledges_no_data_is_disconnected_but_a_slow_reader_is
         info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
         return int(_TCP_INFO.unpack(info)[1]) / 1000
 
-    async def main() -> None:
-        front = Listener(["http://127.0.0.1:0"], web.Server(serve), no_grpc)
-        await front.start()
-        with client:
-            client.connect(front.addresses[0])
-            client.sendall(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
-            async with asyncio.timeout(LIMIT_S):
-                while not served:
-                    await asyncio.sleep(0)
-                while has_vanished and front.connection_count:
-                    await asyncio.sleep(0.01)
-                while not has_vanished and silence_s() < 2 * SILENCE_S:
-                    await asyncio.sleep(0.01)
-            assert front.connection_count == (0 if has_vanished else 1)
-        await front.close()
-
-    asyncio.run(main())
+    front = Listener(["http://127.0.0.1:0"], web.Server(serve), no_grpc)
+    await front.start()
+    with client:
+        client.connect(address_of(front))
+        client.sendall(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+        async with asyncio.timeout(LIMIT_S):
+            while not served:
+                await asyncio.sleep(0)
+            while has_vanished and len(front._connections):
+                await asyncio.sleep(0.01)
+            while not has_vanished and silence_s() < 2 * SILENCE_S:
+                await asyncio.sleep(0.01)
+        assert len(front._connections) == (0 if has_vanished else 1)
+    await front.close()

@@ -18,7 +18,7 @@ from metastore.etcd.grpc.server import GrpcServer
 from metastore.etcd.grpc.web_request import ResponseReader
 from metastore.etcd.listener import Listener
 from metastore.etcd.tests.grpc.grpc_serving import LIMIT_S
-from metastore.etcd.tests.listener.fronting import client_context
+from metastore.etcd.tests.listener.fronting import address_of, client_context
 from metastore.etcd.web.incoming import caller_of
 
 LINE = b"x" * 9_999 + b"\n"
@@ -57,12 +57,12 @@ async def serving(tls: TlsFiles | None = None) -> AsyncIterator[tuple[Listener, 
     await front.start()
     async with asyncio.timeout(LIMIT_S):
         yield front, pages
-        while grpc.running_count or server.connections:
+        while len(grpc._running._calls) or server.connections:
             await asyncio.sleep(0.005)
     await front.close()
 
 
-def test_a_client_that_offers_both_protocols_is_served_with_its_certificate(
+async def test_a_client_that_offers_both_protocols_is_served_with_its_certificate(
     authority: Authority, tmp_path: Path
 ) -> None:
     cert_file, key_file = authority.issue(tmp_path, "server")
@@ -73,24 +73,20 @@ def test_a_client_that_offers_both_protocols_is_served_with_its_certificate(
         client_cert_auth=True,
     )
     context = client_context(authority.file, authority.issue(tmp_path, "alice"))
-
-    async def ask() -> None:
-        async with (
-            serving(files) as (front, _),
-            httpx.AsyncClient(http2=True, verify=context, timeout=None, trust_env=False) as client,
-        ):
-            url, host = front.urls[0], front.urls[0].removeprefix("https://")
-            got, posted, head = await asyncio.gather(
-                client.get(f"{url}/health?a=b", headers={"X-Ask": "this"}),
-                client.post(f"{url}/v3", content=bytes(1 << 20)),
-                client.head(f"{url}/"),
-            )
-            assert (got.http_version, got.headers["X-Asked"]) == ("HTTP/2", "this")
-            assert got.json() == ["GET", "/health?a=b", host, True, "alice", 0]
-            assert posted.json() == ["POST", "/v3", host, True, "alice", 1 << 20]
-            assert (head.status_code, head.content) == (200, b"")
-
-    asyncio.run(ask())
+    async with (
+        serving(files) as (front, _),
+        httpx.AsyncClient(http2=True, verify=context, timeout=None, trust_env=False) as client,
+    ):
+        url, host = front.urls[0], front.urls[0].removeprefix("https://")
+        got, posted, head = await asyncio.gather(
+            client.get(f"{url}/health?a=b", headers={"X-Ask": "this"}),
+            client.post(f"{url}/v3", content=bytes(1 << 20)),
+            client.head(f"{url}/"),
+        )
+        assert (got.http_version, got.headers["X-Asked"]) == ("HTTP/2", "this")
+        assert got.json() == ["GET", "/health?a=b", host, True, "alice", 0]
+        assert posted.json() == ["POST", "/v3", host, True, "alice", 1 << 20]
+        assert (head.status_code, head.content) == (200, b"")
 
 
 class Client:
@@ -116,40 +112,32 @@ class Client:
             )
 
 
-def test_a_stream_waits_for_its_reader_and_ends_when_it_is_cancelled() -> None:
-    async def ask() -> None:
-        async with serving() as (front, pages):
-            client = Client(*await asyncio.open_connection(*front.addresses[0]))
-            client.request("/endless")
-            await client.until(lambda: len(client.data) == 65_535)
-            for _ in range(200):
-                await asyncio.sleep(0)
-            assert pages.lines_count < 30
-            client.h2.increment_flow_control_window(1 << 20)
-            client.h2.increment_flow_control_window(1 << 20, 1)
-            await client.until(lambda: len(client.data) >= 50 * len(LINE))
-            assert client.data.startswith(LINE * 50)
-            client.h2.reset_stream(1)
-            await client.until(lambda: True)
-            await pages.left.wait()
-            client.writer.close()
-
-    asyncio.run(ask())
+async def test_a_stream_waits_for_its_reader_and_ends_when_it_is_cancelled() -> None:
+    async with serving() as (front, pages):
+        client = Client(*await asyncio.open_connection(*address_of(front)))
+        client.request("/endless")
+        await client.until(lambda: len(client.data) == 65_535)
+        for _ in range(200):
+            await asyncio.sleep(0)
+        assert pages.lines_count < 30
+        client.h2.increment_flow_control_window(1 << 20)
+        client.h2.increment_flow_control_window(1 << 20, 1)
+        await client.until(lambda: len(client.data) >= 50 * len(LINE))
+        assert client.data.startswith(LINE * 50)
+        client.h2.reset_stream(1)
+        await client.until(lambda: True)
+        await pages.left.wait()
+        client.writer.close()
 
 
-def test_a_body_that_differs_from_its_announced_length_is_refused() -> None:
-    async def ask() -> None:
-        async with serving() as (front, _):
-            client = Client(*await asyncio.open_connection(*front.addresses[0]))
-            client.request("/", ("content-length", "5"))
-            client.h2.send_data(1, b"four", end_stream=True)
-            await client.until(
-                lambda: any(isinstance(e, h2.events.StreamReset) for e in client.events)
-            )
-            assert (client.events[-1].error_code, client.data) == (1, b"")
-            client.writer.close()
-
-    asyncio.run(ask())
+async def test_a_body_that_differs_from_its_announced_length_is_refused() -> None:
+    async with serving() as (front, _):
+        client = Client(*await asyncio.open_connection(*address_of(front)))
+        client.request("/", ("content-length", "5"))
+        client.h2.send_data(1, b"four", end_stream=True)
+        await client.until(lambda: any(isinstance(e, h2.events.StreamReset) for e in client.events))
+        assert (client.events[-1].error_code, client.data) == (1, b"")
+        client.writer.close()
 
 
 @pytest.mark.parametrize("size", [1, 2, 7, 1000])

@@ -1,7 +1,6 @@
 """A link that sends requests as the user of the caller, like NodeClient, to a state machine."""
 
-import asyncio
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Coroutine, Sequence
 from typing import Any
 
 from metastore.etcd.access.authenticator import Authenticator
@@ -10,7 +9,7 @@ from metastore.etcd.calls import ApiError, Caller
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.protocol.messages import rpc
 from metastore.etcd.services.auth import AuthService
-from metastore.etcd.tests.services.engine_link import PLAY_S, EngineLink
+from metastore.etcd.tests.services.engine_link import EngineLink
 from metastore.transport.protocol.schema import Operation
 
 CHEAP = 4  # bcrypt's least cost
@@ -61,16 +60,6 @@ class Gateway:
         await service.user_grant_role(grant, nobody)
         await service.auth_enable(rpc.AuthEnableRequest(), nobody)
         return await self.log_in("root", "r")
-
-
-def play(body: Callable[[Gateway], Coroutine[Any, Any, None]]) -> None:
-    async def main() -> None:
-        gateway = Gateway(AuthLink())
-        async with asyncio.timeout(PLAY_S):
-            await body(gateway)
-        gateway.access.passwords.close()
-
-    asyncio.run(main())
 
 
 async def outcome(call: Coroutine[Any, Any, Any]) -> Any:

@@ -5,7 +5,7 @@ are recorded.
 """
 
 import asyncio
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from metastore.engines.contract import LogRecord
@@ -14,17 +14,17 @@ from metastore.engines.state import State
 from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.failures import ResultTooLarge
 from metastore.etcd.protocol.messages import rpc
+from metastore.etcd.tests.services.watch_link import LinkedWatch
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.envelope import ReadLevel, WatchFlag
 from metastore.transport.protocol.schema import Op, Operation
 
 CLUSTER_ID, NODE_ID, TERM = 77, 3, 5
 CALLER = Caller()
-PLAY_S = 20.0  # longer than any test takes
 
 
 class EngineLink:
-    """Replaces NodeClient for the services of keys and leases."""
+    """Replaces NodeClient for the services of keys, leases, locks and elections."""
 
     def __init__(self) -> None:
         self.state = State(MemoryRecords())
@@ -34,6 +34,9 @@ class EngineLink:
         self.before_ask: list[Any] = []  # functions to call, one before each of the next requests
         self.failure: Exception | None = None  # error of all further requests
         self.together_gate: asyncio.Event | None = None  # combined requests wait for it
+        self.slow_txns: asyncio.Event | None = None  # the replies to transactions wait for it
+        self.watches: list[LinkedWatch] = []
+        self.state.keys.events = []
         self._index = 0
 
     async def ask(
@@ -50,6 +53,8 @@ class EngineLink:
         is_range = operation[0] in (Op.RANGE, Op.FILTERED_RANGE)
         if is_range and len(result[2]) > self.answer_keys_max:
             raise ResultTooLarge("too many bytes for one")
+        if self.slow_txns is not None and operation[0] == Op.TXN:
+            await self.slow_txns.wait()
         return result
 
     def ask_shared(
@@ -67,9 +72,6 @@ class EngineLink:
         take(ApiError(Status(result[0]), result[1]) if result[0] else result)
         return True
 
-    async def ask_as_gateway(self, operation: Operation) -> Sequence[Any]:
-        return await self.ask(CALLER, operation)
-
     async def ask_together(self, operations: Sequence[Operation]) -> Sequence[Any]:
         self.requests_count += 1
         if self.together_gate is not None:
@@ -84,22 +86,58 @@ class EngineLink:
         self._index += 1
         data = schema.encode_batch([schema.encode_request(operations)])
         (reply,) = self.state.apply(LogRecord(TERM, self._index, 0, data))
+        events, self.state.keys.events = self.state.keys.events or [], []
+        for kv, _ in events:
+            for watch in list(self.watches):
+                if _is_for(watch, kv):
+                    watch.send_events(kv[3], (kv, None))
         return schema.decode_results(reply)
 
-    def fill_header(self, header: Any, revision: int) -> None:
-        header.cluster_id, header.member_id, header.raft_term = CLUSTER_ID, NODE_ID, TERM
-        header.revision = revision
+    def header(self, revision: int) -> Any:
+        return header(revision)
+
+    def fill_header(self, message: Any, revision: int) -> None:
+        message.CopyFrom(header(revision))
+
+    def follow_watch(self, *arguments: Any) -> LinkedWatch:
+        self.watches.append(LinkedWatch(*arguments))
+        return self.watches[-1]
+
+    def close_watches(self, watches: Iterable[LinkedWatch]) -> None:
+        for watch in watches:
+            watch.is_closed = True
+            self.watches.remove(watch)
+
+    # For tests
+
+    def lease(self, lease: int) -> int:
+        self.apply((Op.LEASE_GRANT, lease, 60))
+        return lease
+
+    def revoke(self, lease: int) -> None:
+        self.apply((Op.LEASE_REVOKE, lease))
+
+    def keys(self) -> list[bytes]:
+        """Returns all keys in the order of the queue, oldest first."""
+        found = self.apply(schema.range_(b"\0", b"\0"))[0][2]
+        return [kv[0] for kv in sorted(found, key=lambda kv: int(kv[2]))]
 
 
-def play(service: Any, body: Callable[[EngineLink, Any], Coroutine[Any, Any, Any]]) -> Any:
-    """Runs the body with a new link and a new instance of the service class."""
+def _is_for(watch: LinkedWatch, kv: Any) -> bool:
+    is_inside = kv[0] == watch.key or watch.key <= kv[0] < watch.range_end
+    is_wanted = not (watch.flags & WatchFlag.NO_PUT and kv[4])
+    return is_inside and is_wanted and kv[3] >= watch.start
 
-    async def main() -> Any:
-        link = EngineLink()
-        async with asyncio.timeout(PLAY_S):
-            return await body(link, service(link))
 
-    return asyncio.run(main())
+async def eventually(condition: Callable[[], bool]) -> None:
+    while not condition():
+        await asyncio.sleep(0)
+
+
+async def cancelled(call: "asyncio.Future[Any]") -> None:
+    call.cancel()
+    await asyncio.gather(call, return_exceptions=True)
+    assert call.cancelled()
 
 
 def header(revision: int) -> Any:

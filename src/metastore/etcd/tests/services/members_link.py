@@ -4,7 +4,7 @@ Changes are applied to the list as a real leader does. The next change can be re
 """
 
 import asyncio
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 from metastore.etcd.calls import ApiError, Caller, Status
@@ -22,8 +22,6 @@ from metastore.transport.protocol.schema import Operation, encode_request
 
 CALLER = Caller(token="admin")
 HEADER = rpc.ResponseHeader(cluster_id=77, member_id=1, raft_term=5)
-NEW_ID = (1 << 60) + 1
-PLAY_S = 20.0
 
 
 def info(node_id: int, role: str = "voter", state: str = "member", **more: Any) -> MemberInfo:
@@ -89,17 +87,9 @@ class MembersLink:
             )
 
 
-def play(link: MembersLink, body: Callable[[ClusterService], Coroutine[Any, Any, Any]]) -> Any:
-    async def main() -> Any:
-        async with asyncio.timeout(PLAY_S):
-            return await body(ClusterService(link, draw_id=lambda: NEW_ID))  # type: ignore[arg-type]
-
-    return asyncio.run(main())
-
-
 def answer(link: MembersLink, method: str, **fields: Any) -> Any:
     request = getattr(rpc, f"Member{method.capitalize()}Request")(**fields)
-    return play(link, lambda service: getattr(service, f"member_{method}")(request, CALLER))
+    return asyncio.run(getattr(ClusterService(link), f"member_{method}")(request, CALLER))
 
 
 def refusal(link: MembersLink, method: str, **fields: Any) -> tuple[int, str]:

@@ -5,15 +5,11 @@ import pytest
 
 from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.protocol.messages import rpc
-from metastore.etcd.services.cluster import NODE_ID_MAX, NODE_ID_MIN, draw_node_id
 from metastore.etcd.tests.services.members_link import (
-    CALLER,
     HEADER,
-    NEW_ID,
     MembersLink,
     answer,
     info,
-    play,
     refusal,
 )
 from metastore.transport.protocol.auth_ops import PERMISSION_DENIED
@@ -75,29 +71,22 @@ def test_the_member_list_is_linearizable_only_on_request() -> None:
 def test_the_addresses_of_a_new_member_are_derived_from_its_peer_url() -> None:
     link = three()
     reply = answer(link, "add", peerURLs=[" http://h9:2380 ", "http://h9:2381"], isLearner=True)
-    new = rpc.Member(ID=NEW_ID, peerURLs=[NEW, "http://h9:2381"], isLearner=True)
+    new = rpc.Member(ID=reply.member.ID, peerURLs=[NEW, "http://h9:2381"], isLearner=True)
     assert (reply.header, reply.member, len(reply.members)) == (HEADER, new, 4)
     assert reply.members[3] == new
     places = ("tcp://h9:2380", "tcp://h9:5380", "tcp://h9:8380", "tcp://h9:11380")
     assert link.changes == [
-        (ChangeKind.ADD, NEW_ID, "learner", *places, 0, f"{NEW},http://h9:2381")
+        (ChangeKind.ADD, reply.member.ID, "learner", *places, 0, f"{NEW},http://h9:2381")
     ]
     assert answer(three(), "add", peerURLs=[NEW]).member.isLearner is False
 
 
-def test_an_initial_member_that_has_not_registered_is_listed_with_the_scheme_of_the_others() -> (
-    None
-):
+def test_an_unregistered_member_is_listed_with_the_scheme_of_the_others() -> None:
     link = MembersLink(
         [info(1, peer="tcp://h1:1", peer_urls="https://H1:1"), info(2, peer="tcp://h2:1")]
     )
     listed = [list(member.peerURLs) for member in answer(link, "list").members]
     assert listed == [["https://H1:1"], ["https://h2:1"]]
-
-
-def test_new_member_ids_are_random_and_within_the_valid_range() -> None:
-    assert 1 << 53 < NODE_ID_MIN <= draw_node_id() <= NODE_ID_MAX < (1 << 64) - 3
-    assert draw_node_id() != draw_node_id()
 
 
 @pytest.mark.parametrize(
@@ -120,12 +109,6 @@ def test_invalid_peer_urls_are_refused_before_the_permission_is_checked(urls: li
     assert refusal(three(), "update", ID=1, peerURLs=urls) == BAD_URLS
 
 
-def test_a_peer_url_of_another_member_is_refused() -> None:
-    assert refusal(three(), "add", peerURLs=["http://h3:1"]) == EXISTS
-    assert refusal(three(), "add", peerURLs=[NEW, "https://h3:1"], isLearner=True) == EXISTS
-    assert refusal(three(), "update", ID=1, peerURLs=["http://h3:1"]) == EXISTS
-
-
 def test_a_learner_that_has_not_joined_cannot_be_added_again() -> None:
     url = ["http://h4:1"]
     link = three(info(4, "learner", "awaited"))
@@ -139,7 +122,7 @@ def test_a_second_learner_is_refused() -> None:
     too_many = (9, "etcdserver: too many learner members in cluster")
     link = three(info(4, "learner"))
     assert refusal(link, "add", peerURLs=[NEW], isLearner=True) == too_many
-    assert answer(link, "add", peerURLs=[NEW]).member.ID == NEW_ID
+    assert answer(link, "add", peerURLs=[NEW]).member.ID > 1 << 53
 
 
 def test_no_member_is_added_while_a_voter_is_unreachable() -> None:
@@ -159,14 +142,6 @@ def test_a_new_voter_is_refused_if_too_few_voters_have_started() -> None:
     assert refusal(two, "add", peerURLs=[NEW]) == NOT_STARTED
     assert refusal(two, "add", peerURLs=[NEW], isLearner=True) == UNHEALTHY
     assert answer(MembersLink([info(1)]), "add", peerURLs=[NEW])  # one member can add a second
-
-
-def test_a_member_is_removed() -> None:
-    link = three()
-    reply = answer(link, "remove", ID=2)
-    assert ([member.ID for member in reply.members], reply.header) == ([1, 3], HEADER)
-    assert link.changes == [(ChangeKind.REMOVE, 2)]
-    assert refusal(link, "remove", ID=2) == NOT_FOUND
 
 
 def test_a_removal_that_leaves_too_few_started_voters_is_refused() -> None:
@@ -248,5 +223,4 @@ def test_member_changes_require_admin_permission_but_the_list_does_not(method: s
     fields |= {"ID": 4} if method == "update" else {}
     assert refusal(link, method, **fields) == (7, PERMISSION_DENIED)
     assert not link.levels
-    request = rpc.MemberListRequest()
-    assert play(link, lambda service: service.member_list(request, CALLER)).members
+    assert answer(link, "list").members

@@ -36,15 +36,11 @@ def test_a_new_token_works_at_once_for_local_reads() -> None:
     assert result[2][0][1] == b"v"
 
 
-def test_a_revoked_token_cannot_write_although_the_own_node_still_knows_it() -> None:
+async def test_a_revoked_token_cannot_write_although_the_own_node_still_knows_it() -> None:
     link = LaggingLink()
     Gateway(link)
-
-    async def scenario() -> None:
-        for node in (link, link.own_node):
-            node.apply(ADD)
-        await link.ask(CALLER, range_(b"k"), level=ReadLevel.LOCAL)
-        link.apply(auth(AuthAction.TOKEN_REVOKE, "web", 0))
-        assert await outcome(link.ask(CALLER, put(b"k", b"v"))) == (16, INVALID_TOKEN)
-
-    asyncio.run(scenario())
+    for node in (link, link.own_node):
+        node.apply(ADD)
+    await link.ask(CALLER, range_(b"k"), level=ReadLevel.LOCAL)
+    link.apply(auth(AuthAction.TOKEN_REVOKE, "web", 0))
+    assert await outcome(link.ask(CALLER, put(b"k", b"v"))) == (16, INVALID_TOKEN)

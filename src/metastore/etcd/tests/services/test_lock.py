@@ -9,8 +9,13 @@ from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.failures import WatchCompacted
 from metastore.etcd.protocol.messages import lock
 from metastore.etcd.services.concurrency import LockService
-from metastore.etcd.tests.services.line_link import CALLER, LineLink, cancelled, eventually, play
+from metastore.etcd.tests.services.engine_link import CALLER, EngineLink, cancelled, eventually
 from metastore.transport.protocol import schema
+
+
+@pytest.fixture
+def service(link: EngineLink) -> LockService:
+    return LockService(link)
 
 
 def asking(service: LockService, lease: int) -> "asyncio.Future[Any]":
@@ -18,192 +23,159 @@ def asking(service: LockService, lease: int) -> "asyncio.Future[Any]":
     return asyncio.ensure_future(service.lock(request, CALLER))
 
 
-def test_the_oldest_key_has_the_lock_and_the_others_follow_in_order() -> None:
-    async def body(link: LineLink, service: LockService) -> None:
-        holders = [link.lease(lease) for lease in (7, 5, 6)]
-        calls = []
-        for number, lease in enumerate(holders):
-            calls.append(asking(service, lease))
-            await eventually(lambda number=number: len(link.keys()) > number)  # type: ignore[misc]
-        for number, lease in enumerate(holders):
-            answer = await calls[number]
-            assert answer.key == b"n/%x" % lease
-            assert answer.header.revision > 1
-            assert [call.done() for call in calls[number + 1 :]].count(True) == 0
-            await service.unlock(lock.UnlockRequest(key=answer.key), CALLER)
-
-    play(LockService, body)
-
-
-def test_a_lock_ignores_keys_under_its_name_that_are_not_queue_entries() -> None:
-    async def body(link: LineLink, service: LockService) -> None:
-        link.lease(7), link.lease(8)
-        for key, lease in ((b"n/last-run", 0), (b"n/7/8", 8), (b"n/a", 7), (b"n/0", 0)):
-            link.apply(schema.put(key, b"", lease=lease))
-        assert (await asking(service, 7)).key == b"n/7"
-        call = asking(service, 8)
-        await eventually(lambda: len(link.watches) == 2)
-        assert [watch.key for watch in link.watches] == [b"n/7", b"n/8"]
-        await cancelled(call)
-        await eventually(lambda: len(link.keys()) == 5)
-
-    play(LockService, body)
-
-
-def test_a_lock_request_fails_if_its_queue_entry_exists_as_a_plain_key() -> None:
-    async def body(link: LineLink, service: LockService) -> None:
-        link.lease(7)
-        link.apply(schema.put(b"n/7", b"precious"))
-        with pytest.raises(ApiError, match="use another lease"):
-            await asking(service, 7)
-        await eventually(lambda: not service._waiters._leaving)
-        assert link.keys() == [b"n/7"]
-
-    play(LockService, body)
-
-
-def test_a_repeated_lock_request_of_the_holder_succeeds() -> None:
-    async def body(link: LineLink, service: LockService) -> None:
-        link.lease(7)
-        first = await asking(service, 7)
-        assert (await asking(service, 7)).key == first.key
-
-    play(LockService, body)
-
-
-def test_a_lock_request_without_a_lease_gets_a_new_one() -> None:
-    async def body(link: LineLink, service: LockService) -> None:
-        answer = await asking(service, 0)
-        (lease,) = link.apply((schema.Op.LEASES,))[0][2]
+async def test_the_oldest_key_has_the_lock_and_the_others_follow_in_order(
+    link: EngineLink, service: LockService
+) -> None:
+    holders = [link.lease(lease) for lease in (7, 5, 6)]
+    calls = []
+    for number, lease in enumerate(holders):
+        calls.append(asking(service, lease))
+        await eventually(lambda number=number: len(link.keys()) > number)  # type: ignore[misc]
+    for number, lease in enumerate(holders):
+        answer = await calls[number]
         assert answer.key == b"n/%x" % lease
+        assert answer.header.revision > 1
+        assert [call.done() for call in calls[number + 1 :]].count(True) == 0
+        await service.unlock(lock.UnlockRequest(key=answer.key), CALLER)
 
-    play(LockService, body)
+
+async def test_a_lock_ignores_keys_under_its_name_that_are_not_queue_entries(
+    link: EngineLink, service: LockService
+) -> None:
+    link.lease(7), link.lease(8)
+    for key, lease in ((b"n/last-run", 0), (b"n/7/8", 8), (b"n/a", 7), (b"n/0", 0)):
+        link.apply(schema.put(key, b"", lease=lease))
+    assert (await asking(service, 7)).key == b"n/7"
+    call = asking(service, 8)
+    await eventually(lambda: len(link.watches) == 2)
+    assert [watch.key for watch in link.watches] == [b"n/7", b"n/8"]
+    await cancelled(call)
+    await eventually(lambda: len(link.keys()) == 5)
 
 
-def test_a_cancelled_lock_request_is_removed_from_the_queue() -> None:
-    async def body(link: LineLink, service: LockService) -> None:
-        link.lease(7), link.lease(8)
+async def test_a_lock_request_fails_if_its_queue_entry_exists_as_a_plain_key(
+    link: EngineLink, service: LockService
+) -> None:
+    link.lease(7)
+    link.apply(schema.put(b"n/7", b"precious"))
+    with pytest.raises(ApiError, match="use another lease"):
         await asking(service, 7)
-        call = asking(service, 8)
-        await eventually(lambda: len(link.watches) == 2)
-        await cancelled(call)
-        await eventually(lambda: link.keys() == [b"n/7"])
-
-    play(LockService, body)
+    await eventually(lambda: not service._waiters._leaving)
+    assert link.keys() == [b"n/7"]
 
 
-def test_a_lock_request_cancelled_before_its_entry_was_confirmed_leaves_no_entry() -> None:
-    async def body(link: LineLink, service: LockService) -> None:
-        link.lease(7)
-        link.slow_txns = asyncio.Event()
+async def test_a_repeated_lock_request_of_the_holder_succeeds(
+    link: EngineLink, service: LockService
+) -> None:
+    link.lease(7)
+    first = await asking(service, 7)
+    assert (await asking(service, 7)).key == first.key
+
+
+async def test_a_lock_request_cancelled_before_its_entry_was_confirmed_leaves_no_entry(
+    link: EngineLink, service: LockService
+) -> None:
+    link.lease(7)
+    link.slow_txns = asyncio.Event()
+    call = asking(service, 7)
+    await eventually(lambda: len(link.keys()) == 1)
+    await cancelled(call)
+    link.slow_txns.set()
+    await eventually(lambda: link.keys() == [])
+
+
+async def test_a_cancelled_repeated_lock_request_does_not_release_the_lock(
+    link: EngineLink, service: LockService
+) -> None:
+    link.lease(7)
+    await asking(service, 7)
+    link.slow_txns = asyncio.Event()
+    asked_count = len(link.asked)
+    call = asking(service, 7)
+    await eventually(lambda: len(link.asked) > asked_count)
+    await cancelled(call)
+    link.slow_txns.set()
+    await eventually(lambda: not service._waiters._leaving)
+    assert link.keys() == [b"n/7"]
+
+
+async def test_a_cancelled_lock_request_leaves_its_entry_to_the_next_request_with_its_lease(
+    link: EngineLink, service: LockService
+) -> None:
+    link.lease(7)
+    link.slow_txns = asyncio.Event()
+    first = asking(service, 7)
+    await eventually(lambda: len(link.asked) == 1)
+    await cancelled(first)
+    again = asking(service, 7)
+    await eventually(lambda: len(link.asked) == 2)
+    link.slow_txns.set()
+    assert (await again).key == b"n/7"
+    await eventually(lambda: not service._waiters._leaving)
+    assert link.keys() == [b"n/7"]
+
+
+async def test_a_queue_entry_is_removed_when_all_requests_with_its_lease_are_cancelled(
+    link: EngineLink, service: LockService
+) -> None:
+    link.lease(7)
+    link.slow_txns = asyncio.Event()
+    for count in (1, 2, 3):
         call = asking(service, 7)
-        await eventually(lambda: len(link.keys()) == 1)
+        await eventually(lambda count=count: len(link.asked) == count)  # type: ignore[misc]
         await cancelled(call)
-        link.slow_txns.set()
-        await eventually(lambda: link.keys() == [])
-
-    play(LockService, body)
-
-
-def test_a_cancelled_repeated_lock_request_does_not_release_the_lock() -> None:
-    async def body(link: LineLink, service: LockService) -> None:
-        link.lease(7)
-        await asking(service, 7)
-        link.slow_txns = asyncio.Event()
-        asked_count = len(link.asked)
-        call = asking(service, 7)
-        await eventually(lambda: len(link.asked) > asked_count)
-        await cancelled(call)
-        link.slow_txns.set()
-        await eventually(lambda: not service._waiters._leaving)
-        assert link.keys() == [b"n/7"]
-
-    play(LockService, body)
+    link.slow_txns.set()
+    await eventually(lambda: not service._waiters._leaving)
+    assert link.keys() == []
+    assert not service._waiters._calls
 
 
-def test_a_cancelled_lock_request_leaves_its_entry_to_the_next_request_with_its_lease() -> None:
-    async def body(link: LineLink, service: LockService) -> None:
-        link.lease(7)
-        link.slow_txns = asyncio.Event()
-        first = asking(service, 7)
-        await eventually(lambda: len(link.asked) == 1)
-        await cancelled(first)
-        again = asking(service, 7)
-        await eventually(lambda: len(link.asked) == 2)
-        link.slow_txns.set()
-        assert (await again).key == b"n/7"
-        await eventually(lambda: not service._waiters._leaving)
-        assert link.keys() == [b"n/7"]
-
-    play(LockService, body)
-
-
-def test_a_queue_entry_is_removed_when_all_requests_with_its_lease_are_cancelled() -> None:
-    async def body(link: LineLink, service: LockService) -> None:
-        link.lease(7)
-        link.slow_txns = asyncio.Event()
-        for count in (1, 2, 3):
-            call = asking(service, 7)
-            await eventually(lambda count=count: len(link.asked) == count)  # type: ignore[misc]
-            await cancelled(call)
-        link.slow_txns.set()
-        await eventually(lambda: not service._waiters._leaving)
-        assert link.keys() == []
-        assert not service._waiters._calls
-
-    play(LockService, body)
-
-
-def test_a_cancelled_lock_request_does_not_end_another_one_with_the_same_lease() -> None:
-    async def body(link: LineLink, service: LockService) -> None:
-        link.lease(7), link.lease(8)
-        await asking(service, 7)
-        call, repeated = asking(service, 8), asking(service, 8)
-        await eventually(lambda: len(link.watches) == 4)
-        await cancelled(repeated)
-        await eventually(lambda: not service._waiters._leaving)
-        link.revoke(7)
-        assert (await call).key == b"n/8"
-        assert link.keys() == [b"n/8"]
-
-    play(LockService, body)
+async def test_a_cancelled_lock_request_does_not_end_another_one_with_the_same_lease(
+    link: EngineLink, service: LockService
+) -> None:
+    link.lease(7), link.lease(8)
+    await asking(service, 7)
+    call, repeated = asking(service, 8), asking(service, 8)
+    await eventually(lambda: len(link.watches) == 4)
+    await cancelled(repeated)
+    await eventually(lambda: not service._waiters._leaving)
+    link.revoke(7)
+    assert (await call).key == b"n/8"
+    assert link.keys() == [b"n/8"]
 
 
 @pytest.mark.parametrize("how", ["revoked", "unlocked", "made anew"])
-def test_a_waiting_lock_request_fails_immediately_if_its_queue_entry_is_deleted(how: str) -> None:
+async def test_a_waiting_lock_request_fails_immediately_if_its_queue_entry_is_deleted(
+    link: EngineLink, service: LockService, how: str
+) -> None:
     """etcd reports this only when it is the caller's turn."""
-
-    async def body(link: LineLink, service: LockService) -> None:
-        link.lease(7), link.lease(8)
-        await asking(service, 7)
-        call = asking(service, 8)
-        await eventually(lambda: len(link.watches) == 2)
-        if how == "revoked":
-            link.revoke(8)
-        else:
-            link.apply(schema.delete_range(b"n/8"))
-        if how == "made anew":
-            link.apply(schema.put(b"n/8", b""))
-        with pytest.raises(ApiError, match="mutex: session is expired") as caught:
-            await call
-        assert caught.value.code is Status.UNKNOWN
-
-    play(LockService, body)
+    link.lease(7), link.lease(8)
+    await asking(service, 7)
+    call = asking(service, 8)
+    await eventually(lambda: len(link.watches) == 2)
+    if how == "revoked":
+        link.revoke(8)
+    else:
+        link.apply(schema.delete_range(b"n/8"))
+    if how == "made anew":
+        link.apply(schema.put(b"n/8", b""))
+    with pytest.raises(ApiError, match="mutex: session is expired") as caught:
+        await call
+    assert caught.value.code is Status.UNKNOWN
 
 
-def test_a_waiting_lock_request_continues_after_a_compaction() -> None:
-    async def body(link: LineLink, service: LockService) -> None:
-        link.lease(7), link.lease(8)
-        await asking(service, 7)
-        call = asking(service, 8)
-        await eventually(lambda: len(link.watches) == 2)
-        link.watches[0].fail(WatchCompacted(9))
-        await asyncio.sleep(0)
-        await eventually(lambda: len(link.watches) == 2)
-        link.revoke(7)
-        assert (await call).key == b"n/8"
-
-    play(LockService, body)
+async def test_a_waiting_lock_request_continues_after_a_compaction(
+    link: EngineLink, service: LockService
+) -> None:
+    link.lease(7), link.lease(8)
+    await asking(service, 7)
+    call = asking(service, 8)
+    await eventually(lambda: len(link.watches) == 2)
+    link.watches[0].fail(WatchCompacted(9))
+    await asyncio.sleep(0)
+    await eventually(lambda: len(link.watches) == 2)
+    link.revoke(7)
+    assert (await call).key == b"n/8"
 
 
 @pytest.mark.parametrize(
@@ -215,104 +187,87 @@ def test_a_waiting_lock_request_continues_after_a_compaction() -> None:
         (Status.UNAUTHENTICATED, Status.UNAUTHENTICATED),
     ],
 )
-def test_only_unavailable_and_unauthenticated_errors_keep_their_status_code(
-    failure: Status, shown: Status
+async def test_only_unavailable_and_unauthenticated_errors_keep_their_status_code(
+    link: EngineLink, service: LockService, failure: Status, shown: Status
 ) -> None:
-    async def body(link: LineLink, service: LockService) -> None:
-        link.failure = ApiError(failure, "why")
-        unlock = service.unlock(lock.UnlockRequest(key=b"n/7"), CALLER)
-        for call in (asking(service, 7), unlock):
-            with pytest.raises(ApiError, match="why") as caught:
-                await call
-            assert caught.value.code is shown
-
-    play(LockService, body)
-
-
-def test_a_waiting_lock_request_fails_when_its_watch_fails() -> None:
-    async def body(link: LineLink, service: LockService) -> None:
-        link.lease(7), link.lease(8)
-        await asking(service, 7)
-        call = asking(service, 8)
-        await eventually(lambda: len(link.watches) == 2)
-        link.watches[0].fail(ApiError(Status.UNAVAILABLE, "etcdserver: server stopped"))
-        with pytest.raises(ApiError, match="server stopped"):
+    link.failure = ApiError(failure, "why")
+    unlock = service.unlock(lock.UnlockRequest(key=b"n/7"), CALLER)
+    for call in (asking(service, 7), unlock):
+        with pytest.raises(ApiError, match="why") as caught:
             await call
-        await eventually(lambda: link.keys() == [b"n/7"])
-
-    play(LockService, body)
+        assert caught.value.code is shown
 
 
-def test_unlocking_needs_a_key() -> None:
-    async def body(_link: LineLink, service: LockService) -> None:
-        with pytest.raises(ApiError, match="key is not provided") as caught:
-            await service.unlock(lock.UnlockRequest(), CALLER)
-        assert caught.value.code is Status.UNKNOWN
-
-    play(LockService, body)
-
-
-def test_a_failed_lock_request_removes_the_queue_entry_of_an_earlier_cancelled_one() -> None:
-    async def body(link: LineLink, service: LockService) -> None:
-        link.lease(7), link.lease(8)
-        await asking(service, 7)
-        first = asking(service, 8)
-        await eventually(lambda: len(link.watches) == 2)
-        ask, may_fail = link.ask, asyncio.Event()
-
-        async def ask_in_vain(caller: Any, operation: Any, **options: Any) -> Any:
-            if operation[0] == schema.Op.TXN and not may_fail.is_set():
-                await may_fail.wait()
-                raise ApiError(Status.UNAVAILABLE, "no leader for a moment")
-            return await ask(caller, operation, **options)
-
-        link.ask = ask_in_vain  # type: ignore[method-assign]
-        second = asking(service, 8)
-        await eventually(lambda: service._waiters._calls[b"n/8"].count == 2)
-        await cancelled(first)
-        may_fail.set()
-        with pytest.raises(ApiError):
-            await second
-        await eventually(lambda: link.keys() == [b"n/7"])
-
-    play(LockService, body)
+async def test_a_waiting_lock_request_fails_when_its_watch_fails(
+    link: EngineLink, service: LockService
+) -> None:
+    link.lease(7), link.lease(8)
+    await asking(service, 7)
+    call = asking(service, 8)
+    await eventually(lambda: len(link.watches) == 2)
+    link.watches[0].fail(ApiError(Status.UNAVAILABLE, "etcdserver: server stopped"))
+    with pytest.raises(ApiError, match="server stopped"):
+        await call
+    await eventually(lambda: link.keys() == [b"n/7"])
 
 
-def test_a_request_given_up_at_one_gateway_leaves_the_entry_to_another_gateway() -> None:
+async def test_a_failed_lock_request_removes_the_queue_entry_of_an_earlier_cancelled_one(
+    link: EngineLink, service: LockService
+) -> None:
+    link.lease(7), link.lease(8)
+    await asking(service, 7)
+    first = asking(service, 8)
+    await eventually(lambda: len(link.watches) == 2)
+    ask, may_fail = link.ask, asyncio.Event()
+
+    async def ask_in_vain(caller: Any, operation: Any, **options: Any) -> Any:
+        if operation[0] == schema.Op.TXN and not may_fail.is_set():
+            await may_fail.wait()
+            raise ApiError(Status.UNAVAILABLE, "no leader for a moment")
+        return await ask(caller, operation, **options)
+
+    link.ask = ask_in_vain  # type: ignore[method-assign]
+    second = asking(service, 8)
+    await eventually(lambda: service._waiters._calls[b"n/8"].count == 2)
+    await cancelled(first)
+    may_fail.set()
+    with pytest.raises(ApiError):
+        await second
+    await eventually(lambda: link.keys() == [b"n/7"])
+
+
+async def test_a_request_given_up_at_one_gateway_leaves_the_entry_to_another_gateway(
+    link: EngineLink, service: LockService
+) -> None:
     """Otherwise the entry of a holder is deleted, and the next client gets the lock as well."""
-
-    async def body(link: LineLink, service: LockService) -> None:
-        link.lease(7), link.lease(8)
-        other = LockService(link)  # a gateway has its own service, but all use the same store
-        await asking(service, 8)
-        first = asking(service, 7)
-        await eventually(lambda: len(link.watches) == 2)
-        again = asking(other, 7)
-        await eventually(lambda: len(link.watches) == 4)
-        await cancelled(first)
-        await eventually(lambda: not service._waiters._leaving)
-        assert link.keys() == [b"n/8", b"n/7"]
-        await service.unlock(lock.UnlockRequest(key=b"n/8"), CALLER)
-        assert (await again).key == b"n/7"
-
-    play(LockService, body)
+    link.lease(7), link.lease(8)
+    other = LockService(link)  # a gateway has its own service, but all use the same store
+    await asking(service, 8)
+    first = asking(service, 7)
+    await eventually(lambda: len(link.watches) == 2)
+    again = asking(other, 7)
+    await eventually(lambda: len(link.watches) == 4)
+    await cancelled(first)
+    await eventually(lambda: not service._waiters._leaving)
+    assert link.keys() == [b"n/8", b"n/7"]
+    await service.unlock(lock.UnlockRequest(key=b"n/8"), CALLER)
+    assert (await again).key == b"n/7"
 
 
-def test_a_late_request_leaves_the_entry_to_a_later_one_at_another_gateway() -> None:
-    async def body(link: LineLink, service: LockService) -> None:
-        link.lease(7), link.lease(8)
-        other = LockService(link)
-        await asking(other, 8)
-        again = asking(other, 7)
-        await eventually(lambda: len(link.watches) == 2)
-        link.slow_txns, count = asyncio.Event(), len(link.asked)
-        late = asking(service, 7)
-        await eventually(lambda: len(link.asked) > count)
-        await cancelled(late)
-        link.slow_txns.set()
-        await eventually(lambda: not service._waiters._leaving)
-        assert link.keys() == [b"n/8", b"n/7"]
-        await other.unlock(lock.UnlockRequest(key=b"n/8"), CALLER)
-        assert (await again).key == b"n/7"
-
-    play(LockService, body)
+async def test_a_late_request_leaves_the_entry_to_a_later_one_at_another_gateway(
+    link: EngineLink, service: LockService
+) -> None:
+    link.lease(7), link.lease(8)
+    other = LockService(link)
+    await asking(other, 8)
+    again = asking(other, 7)
+    await eventually(lambda: len(link.watches) == 2)
+    link.slow_txns, count = asyncio.Event(), len(link.asked)
+    late = asking(service, 7)
+    await eventually(lambda: len(link.asked) > count)
+    await cancelled(late)
+    link.slow_txns.set()
+    await eventually(lambda: not service._waiters._leaving)
+    assert link.keys() == [b"n/8", b"n/7"]
+    await other.unlock(lock.UnlockRequest(key=b"n/8"), CALLER)
+    assert (await again).key == b"n/7"

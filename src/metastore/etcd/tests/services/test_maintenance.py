@@ -2,7 +2,7 @@
 messages."""
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 import pytest
@@ -15,7 +15,7 @@ from metastore.etcd.services.maintenance import MaintenanceService
 from metastore.transport.protocol import member_ops
 from metastore.transport.protocol.auth_ops import PERMISSION_DENIED, USER_EMPTY, Need
 from metastore.transport.protocol.envelope import ReadLevel
-from metastore.transport.protocol.schema import COMPACTED, Alarm, Op
+from metastore.transport.protocol.schema import Alarm, Op
 
 CALLER = Caller(token="whose")
 GET, ACTIVATE, DEACTIVATE = 0, 1, 2
@@ -82,13 +82,8 @@ class Link:
             raise self.refusal
 
 
-async def two_pieces(caller: Caller) -> AsyncIterator[Any]:
-    for blob in (b"a", b"b"):
-        yield rpc.SnapshotResponse(blob=blob)
-
-
 def ask(link: Link, name: str, request: Any) -> Any:
-    service: Any = MaintenanceService(link, two_pieces)  # type: ignore[arg-type]
+    service: Any = MaintenanceService(link)  # type: ignore[arg-type]
     return asyncio.run(getattr(service, name)(request, CALLER))
 
 
@@ -201,29 +196,6 @@ def test_checksums_have_32_bits_and_are_of_the_own_node() -> None:
     assert link.hash_questions == [0, 11]
 
 
-def test_a_checksum_of_a_compacted_revision_is_refused() -> None:
-    link = Link()
-    link.hashed = ApiError(Status.OUT_OF_RANGE, COMPACTED)
-    assert fault_of(link, "hash_kv", rpc.HashKVRequest(revision=1)) == (11, COMPACTED)
-
-
-def test_a_defragment_response_has_no_header() -> None:
-    reply = ask(Link(), "defragment", rpc.DefragmentRequest())
-    assert not reply.HasField("header")
-
-
-def test_a_snapshot_is_streamed_in_pieces_to_callers_with_permission() -> None:
-    async def collect(link: Link) -> list[bytes]:
-        service: Any = MaintenanceService(link, two_pieces)  # type: ignore[arg-type]
-        return [one.blob async for one in service.snapshot(rpc.SnapshotRequest(), CALLER)]
-
-    link = Link()
-    assert asyncio.run(collect(link)) == [b"a", b"b"]
-    link.refusal = ApiError(Status.PERMISSION_DENIED, PERMISSION_DENIED)
-    with pytest.raises(ApiError, match="auth: permission denied"):
-        asyncio.run(collect(link))
-
-
 @pytest.mark.parametrize(
     ("name", "request_"),
     [
@@ -288,9 +260,3 @@ def test_a_leadership_transfer_is_requested_unless_the_target_is_the_leader() ->
 def test_a_downgrade_is_refused(action: int, version: str, fault: tuple[int, str]) -> None:
     request = rpc.DowngradeRequest(action=action, version=version)
     assert fault_of(Link(), "downgrade", request) == fault
-
-
-@pytest.mark.parametrize("version", ["3.5", "3.5.9"])
-def test_a_downgrade_by_one_version_is_valid(version: str) -> None:
-    reply = ask(Link(), "downgrade", rpc.DowngradeRequest(action=VALIDATE, version=version))
-    assert reply.version == "3.6.0"

@@ -9,9 +9,14 @@ from metastore.etcd.failures import ResultTooLarge
 from metastore.etcd.protocol.messages import rpc
 from metastore.etcd.services import kv, ranges
 from metastore.etcd.services.kv import KvService
-from metastore.etcd.tests.services.engine_link import CALLER, EngineLink, fill, header, play
+from metastore.etcd.tests.services.engine_link import CALLER, EngineLink, fill, header
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.schema import Op
+
+
+@pytest.fixture
+def service(link: EngineLink) -> KvService:
+    return KvService(link)
 
 
 @pytest.fixture
@@ -26,102 +31,95 @@ def all_keys(**options: Any) -> Any:
 
 
 @pytest.mark.usefixtures("small_pages")
-def test_a_range_of_many_keys_is_read_in_pages_as_of_one_revision() -> None:
-    async def body(link: EngineLink, service: KvService) -> None:
-        fill(link, 50)
-        # A write between the pages: it must not be seen, neither in the keys nor in the header.
-        link.before_ask = [lambda: None, lambda: link.apply(schema.put(b"k049", b"later"))]
-        reply = await service.range(all_keys(), CALLER)
-        assert [kv.key for kv in reply.kvs] == [b"k%03d" % number for number in range(50)]
-        assert (reply.header.revision, reply.count, reply.more) == (51, 50, False)
-        assert reply.kvs[49].value == b"v001"
-        # Counting reads the whole range, so only the first request counts.
-        counts = [not operation[5] & schema.Flag.NO_COUNT for _, operation, _ in link.asked]
-        assert counts == [True] + [False] * (len(counts) - 1)
-        assert len(link.asked) > 2
-
-    play(KvService, body)
+async def test_a_range_of_many_keys_is_read_in_pages_as_of_one_revision(
+    link: EngineLink, service: KvService
+) -> None:
+    fill(link, 50)
+    # A write between the pages: it must not be seen, neither in the keys nor in the header.
+    link.before_ask = [lambda: None, lambda: link.apply(schema.put(b"k049", b"later"))]
+    reply = await service.range(all_keys(), CALLER)
+    assert [kv.key for kv in reply.kvs] == [b"k%03d" % number for number in range(50)]
+    assert (reply.header.revision, reply.count, reply.more) == (51, 50, False)
+    assert reply.kvs[49].value == b"v001"
+    # Counting reads the whole range, so only the first request counts.
+    counts = [not operation[5] & schema.Flag.NO_COUNT for _, operation, _ in link.asked]
+    assert counts == [True] + [False] * (len(counts) - 1)
+    assert len(link.asked) > 2
 
 
 @pytest.mark.usefixtures("small_pages")
 @pytest.mark.parametrize("limit", [1, 6, 7, 8, 20, 49, 50, 51])
-def test_a_limit_applies_to_all_pages_together(limit: int) -> None:
-    async def body(link: EngineLink, service: KvService) -> None:
-        fill(link, 50)
-        reply = await service.range(all_keys(limit=limit), CALLER)
-        assert [kv.key for kv in reply.kvs] == [b"k%03d" % n for n in range(min(limit, 50))]
-        assert (reply.count, reply.more) == (50, limit < 50)
-
-    play(KvService, body)
-
-
-def test_a_page_that_is_too_large_for_a_reply_is_requested_again_with_fewer_keys() -> None:
-    async def body(link: EngineLink, service: KvService) -> None:
-        fill(link, 50)
-        link.answer_keys_max = 3
-        reply = await service.range(all_keys(), CALLER)
-        assert len(reply.kvs) == reply.count == 50
-
-    play(KvService, body)
+async def test_a_limit_applies_to_all_pages_together(
+    link: EngineLink, service: KvService, limit: int
+) -> None:
+    fill(link, 50)
+    reply = await service.range(all_keys(limit=limit), CALLER)
+    assert [kv.key for kv in reply.kvs] == [b"k%03d" % n for n in range(min(limit, 50))]
+    assert (reply.count, reply.more) == (50, limit < 50)
 
 
-def test_a_single_key_that_is_too_large_for_a_reply_raises_an_error() -> None:
-    async def body(link: EngineLink, service: KvService) -> None:
-        fill(link, 2)
-        link.answer_keys_max = 0
-        with pytest.raises(ResultTooLarge):
-            await service.range(all_keys(), CALLER)
+async def test_a_page_that_is_too_large_for_a_reply_is_requested_again_with_fewer_keys(
+    link: EngineLink, service: KvService
+) -> None:
+    fill(link, 50)
+    link.answer_keys_max = 3
+    reply = await service.range(all_keys(), CALLER)
+    assert len(reply.kvs) == reply.count == 50
 
-    play(KvService, body)
+
+async def test_a_single_key_that_is_too_large_for_a_reply_raises_an_error(
+    link: EngineLink, service: KvService
+) -> None:
+    fill(link, 2)
+    link.answer_keys_max = 0
+    with pytest.raises(ResultTooLarge):
+        await service.range(all_keys(), CALLER)
 
 
 @pytest.mark.usefixtures("small_pages")
-def test_a_range_is_read_again_after_a_compaction_between_its_pages() -> None:
-    async def body(link: EngineLink, service: KvService) -> None:
-        fill(link, 50)
+async def test_a_range_is_read_again_after_a_compaction_between_its_pages(
+    link: EngineLink, service: KvService
+) -> None:
+    fill(link, 50)
 
-        def compact() -> None:
-            link.apply(schema.put(b"k000", b"new"))
-            link.apply((Op.COMPACT, 52, True))
-
-        link.before_ask = [lambda: None, lambda: None, compact]
-        reply = await service.range(all_keys(), CALLER)
-        assert [kv.key for kv in reply.kvs] == [b"k%03d" % number for number in range(50)]
-        assert (reply.header.revision, reply.kvs[0].value) == (52, b"new")
-
-    play(KvService, body)
-
-
-@pytest.mark.usefixtures("small_pages")
-def test_a_range_at_a_requested_revision_fails_if_that_revision_is_compacted() -> None:
-    async def body(link: EngineLink, service: KvService) -> None:
-        fill(link, 50)
+    def compact() -> None:
         link.apply(schema.put(b"k000", b"new"))
-        link.before_ask = [lambda: None, lambda: link.apply((Op.COMPACT, 52, True))]
-        with pytest.raises(ApiError) as caught:
-            await service.range(all_keys(revision=51), CALLER)
-        assert caught.value.message == schema.COMPACTED
-        assert len(link.asked) == 2
+        link.apply((Op.COMPACT, 52, True))
 
-    play(KvService, body)
+    link.before_ask = [lambda: None, lambda: None, compact]
+    reply = await service.range(all_keys(), CALLER)
+    assert [kv.key for kv in reply.kvs] == [b"k%03d" % number for number in range(50)]
+    assert (reply.header.revision, reply.kvs[0].value) == (52, b"new")
 
 
 @pytest.mark.usefixtures("small_pages")
-def test_a_range_fails_after_too_many_compactions() -> None:
-    async def body(link: EngineLink, service: KvService) -> None:
-        fill(link, 50)
+async def test_a_range_at_a_requested_revision_fails_if_that_revision_is_compacted(
+    link: EngineLink, service: KvService
+) -> None:
+    fill(link, 50)
+    link.apply(schema.put(b"k000", b"new"))
+    link.before_ask = [lambda: None, lambda: link.apply((Op.COMPACT, 52, True))]
+    with pytest.raises(ApiError) as caught:
+        await service.range(all_keys(revision=51), CALLER)
+    assert caught.value.message == schema.COMPACTED
+    assert len(link.asked) == 2
 
-        def compact() -> None:
-            (result,) = link.apply(schema.put(b"k000", b"new"))
-            link.apply((Op.COMPACT, result[1], True))
 
-        link.before_ask = [compact] * 20
-        with pytest.raises(ApiError) as caught:
-            await service.range(all_keys(), CALLER)
-        assert caught.value.message == schema.COMPACTED
-        assert len(link.asked) == 2 * ranges.ATTEMPTS_MAX
+@pytest.mark.usefixtures("small_pages")
+async def test_a_range_fails_after_too_many_compactions(
+    link: EngineLink, service: KvService
+) -> None:
+    fill(link, 50)
 
-    play(KvService, body)
+    def compact() -> None:
+        (result,) = link.apply(schema.put(b"k000", b"new"))
+        link.apply((Op.COMPACT, result[1], True))
+
+    link.before_ask = [compact] * 20
+    with pytest.raises(ApiError) as caught:
+        await service.range(all_keys(), CALLER)
+    assert caught.value.message == schema.COMPACTED
+    assert len(link.asked) == 2 * ranges.ATTEMPTS_MAX
 
 
 SORTED = [
@@ -134,33 +132,29 @@ SORTED = [
 
 
 @pytest.mark.parametrize("options", SORTED, ids=str)
-def test_sorting_in_the_gateway_returns_the_same_result_as_sorting_in_the_node(
-    options: dict[str, Any],
+async def test_sorting_in_the_gateway_returns_the_same_result_as_sorting_in_the_node(
+    link: EngineLink, service: KvService, options: dict[str, Any]
 ) -> None:
-    async def body(link: EngineLink, service: KvService) -> None:
-        fill(link, 60)
-        by_node = await service.range(all_keys(**options), CALLER)
-        asked_before = len(link.asked)
-        link.answer_keys_max = 5
-        here = await service.range(all_keys(**options), CALLER)
-        assert here == by_node
-        assert len(link.asked) > asked_before + 1
-
-    play(KvService, body)
+    fill(link, 60)
+    by_node = await service.range(all_keys(**options), CALLER)
+    asked_before = len(link.asked)
+    link.answer_keys_max = 5
+    here = await service.range(all_keys(**options), CALLER)
+    assert here == by_node
+    assert len(link.asked) > asked_before + 1
 
 
-def test_a_large_sorted_range_is_read_again_after_a_compaction() -> None:
-    async def body(link: EngineLink, service: KvService) -> None:
-        fill(link, 30)
-        link.answer_keys_max = 5
-        link.before_ask = [
-            *[lambda: None] * 8,
-            lambda: (link.apply(schema.put(b"a", b"")), link.apply((Op.COMPACT, 32, True))),
-        ]
-        reply = await service.range(all_keys(sort_order=2), CALLER)
-        assert [kv.key for kv in reply.kvs] == [b"k%03d" % n for n in reversed(range(30))]
-
-    play(KvService, body)
+async def test_a_large_sorted_range_is_read_again_after_a_compaction(
+    link: EngineLink, service: KvService
+) -> None:
+    fill(link, 30)
+    link.answer_keys_max = 5
+    link.before_ask = [
+        *[lambda: None] * 8,
+        lambda: (link.apply(schema.put(b"a", b"")), link.apply((Op.COMPACT, 32, True))),
+    ]
+    reply = await service.range(all_keys(sort_order=2), CALLER)
+    assert [kv.key for kv in reply.kvs] == [b"k%03d" % n for n in reversed(range(30))]
 
 
 async def stream(service: KvService, request: Any) -> list[Any]:
@@ -176,24 +170,20 @@ def merged(parts: list[Any]) -> Any:
 
 @pytest.mark.usefixtures("small_pages")
 @pytest.mark.parametrize("options", [{}, {"limit": 30}, {"count_only": True}, {"keys_only": True}])
-def test_the_merged_parts_of_a_range_stream_equal_the_range(options: dict[str, Any]) -> None:
-    async def body(link: EngineLink, service: KvService) -> None:
-        fill(link, 50)
-        parts = await stream(service, all_keys(**options))
-        assert merged(parts) == await service.range(all_keys(**options), CALLER)
-        assert (len(parts) == 1) == ("count_only" in options)
-        # Only the last part has a header, so that no client takes the first part for the whole.
-        assert [part.HasField("header") for part in parts] == [*[False] * (len(parts) - 1), True]
-        assert [part.count for part in parts[:-1]] == [0] * (len(parts) - 1)
+async def test_the_merged_parts_of_a_range_stream_equal_the_range(
+    link: EngineLink, service: KvService, options: dict[str, Any]
+) -> None:
+    fill(link, 50)
+    parts = await stream(service, all_keys(**options))
+    assert merged(parts) == await service.range(all_keys(**options), CALLER)
+    assert (len(parts) == 1) == ("count_only" in options)
+    # Only the last part has a header, so that no client takes the first part for the whole.
+    assert [part.HasField("header") for part in parts] == [*[False] * (len(parts) - 1), True]
+    assert [part.count for part in parts[:-1]] == [0] * (len(parts) - 1)
 
-    play(KvService, body)
 
-
-def test_a_stream_of_an_empty_range_has_one_part() -> None:
-    async def body(link: EngineLink, service: KvService) -> None:
-        assert await stream(service, all_keys()) == [rpc.RangeResponse(header=header(1))]
-
-    play(KvService, body)
+async def test_a_stream_of_an_empty_range_has_one_part(service: KvService) -> None:
+    assert await stream(service, all_keys()) == [rpc.RangeResponse(header=header(1))]
 
 
 @pytest.mark.parametrize(
@@ -205,19 +195,17 @@ def test_a_stream_of_an_empty_range_has_one_part() -> None:
         ({"sort_order": 2, "min_mod_revision": 1}, kv.NO_SORTED_STREAM),
     ],
 )
-def test_a_range_stream_refuses_sorting_and_filtering(options: dict[str, int], text: str) -> None:
-    async def body(link: EngineLink, service: KvService) -> None:
-        with pytest.raises(ApiError) as caught:
-            await stream(service, all_keys(**options))
-        assert (caught.value.code, caught.value.message) == (Status.UNIMPLEMENTED, text)
-
-    play(KvService, body)
+async def test_a_range_stream_refuses_sorting_and_filtering(
+    service: KvService, options: dict[str, int], text: str
+) -> None:
+    with pytest.raises(ApiError) as caught:
+        await stream(service, all_keys(**options))
+    assert (caught.value.code, caught.value.message) == (Status.UNIMPLEMENTED, text)
 
 
 @pytest.mark.parametrize("options", [{"sort_order": 1}, {"sort_target": 3}])
-def test_a_range_stream_accepts_a_request_for_key_order(options: dict[str, int]) -> None:
-    async def body(link: EngineLink, service: KvService) -> None:
-        fill(link, 3)
-        assert merged(await stream(service, all_keys(**options))).count == 3
-
-    play(KvService, body)
+async def test_a_range_stream_accepts_a_request_for_key_order(
+    link: EngineLink, service: KvService, options: dict[str, int]
+) -> None:
+    fill(link, 3)
+    assert merged(await stream(service, all_keys(**options))).count == 3

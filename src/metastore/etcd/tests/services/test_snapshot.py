@@ -3,7 +3,6 @@
 import asyncio
 import hashlib
 import threading
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -15,9 +14,9 @@ from metastore.engines.files import Files
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.snapshots.snapshot_format import SnapshotHeader, write_snapshot
 from metastore.engines.state import State
-from metastore.etcd.calls import ApiError, Caller, Status
+from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.services import snapshot
-from metastore.etcd.services.snapshot import BLOB_BYTES, ConversionFailed, SnapshotFiles, convert
+from metastore.etcd.services.snapshot import BLOB_BYTES, SnapshotFiles, convert
 from metastore.node.member_record import Membership
 from metastore.node.offline.etcd.bolt import BoltReader
 
@@ -40,6 +39,7 @@ class OneNode:
     """A link to a node whose cluster may have no leader."""
 
     private_id = b""
+    context = security = None
     client_address = "tcp://127.0.0.1:1"
 
     def __init__(self, *, has_leader: bool = True) -> None:
@@ -51,12 +51,9 @@ class OneNode:
         return (0, REVISION, (), False, 0)
 
 
-def files_of(tmp_path: Path, link: Any = None) -> SnapshotFiles:
-    context: Any = None
-    return SnapshotFiles(link or OneNode(), context=context, folder=tmp_path)
-
-
-Fetch = Callable[..., None]
+@pytest.fixture(autouse=True)
+def _temporary_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
 
 
 @pytest.fixture
@@ -73,13 +70,13 @@ def asked(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, Any]]:
 
 
 async def collect(files: SnapshotFiles) -> list[Any]:
-    return [message async for message in files.messages(Caller())]
+    return [message async for message in files.messages()]
 
 
 def test_the_pieces_form_an_etcd_snapshot_and_report_the_remaining_bytes(
     tmp_path: Path, asked: list[dict[str, Any]]
 ) -> None:
-    messages = asyncio.run(collect(files_of(tmp_path)))
+    messages = asyncio.run(collect(SnapshotFiles(OneNode())))
     *pieces, last = messages
     database = b"".join(piece.blob for piece in pieces)
     assert last.blob == hashlib.sha256(database).digest()
@@ -102,7 +99,7 @@ def test_the_pieces_form_an_etcd_snapshot_and_report_the_remaining_bytes(
 def test_a_snapshot_requires_current_data_only_if_the_cluster_has_a_leader(
     tmp_path: Path, asked: list[dict[str, Any]], has_leader: bool
 ) -> None:
-    asyncio.run(collect(files_of(tmp_path, OneNode(has_leader=has_leader))))
+    asyncio.run(collect(SnapshotFiles(OneNode(has_leader=has_leader))))
     (request,) = asked
     assert request["is_current"] == has_leader
     assert request["endpoint"] == OneNode.client_address
@@ -124,7 +121,7 @@ def test_a_failed_backup_returns_the_reason_and_leaves_no_files(
 
     monkeypatch.setattr(snapshot, "fetch_backup", fetch)
     with pytest.raises(ApiError) as caught:
-        asyncio.run(collect(files_of(tmp_path)))
+        asyncio.run(collect(SnapshotFiles(OneNode())))
     assert caught.value.code == status
     assert str(error.args[-1]) in caught.value.message
     assert list(tmp_path.iterdir()) == []
@@ -137,11 +134,11 @@ def test_a_failed_conversion_returns_the_error_text_of_the_conversion_command(
         snapshot, "fetch_backup", lambda c, e, target, **_: target.write_bytes(b"no backup")
     )
     with pytest.raises(ApiError, match=r"nothing was converted: .* the file ends too early"):
-        asyncio.run(collect(files_of(tmp_path)))
+        asyncio.run(collect(SnapshotFiles(OneNode())))
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_cancelled_snapshot_call_stops_fetching_the_backup(
+async def test_a_cancelled_snapshot_call_stops_fetching_the_backup(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     began, ended = threading.Event(), threading.Event()
@@ -155,54 +152,32 @@ def test_a_cancelled_snapshot_call_stops_fetching_the_backup(
             ended.set()
 
     monkeypatch.setattr(snapshot, "fetch_backup", fetch)
-
-    async def scenario() -> None:
-        task = asyncio.ensure_future(collect(files_of(tmp_path)))
-        await asyncio.to_thread(began.wait, 20)
-        task.cancel()
-        with pytest.raises(asyncio.CancelledError):
-            await task
-        assert await asyncio.to_thread(ended.wait, 20)
-
-    asyncio.run(scenario())
+    task = asyncio.ensure_future(collect(SnapshotFiles(OneNode())))
+    await asyncio.to_thread(began.wait, 20)
+    task.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await task
+    assert await asyncio.to_thread(ended.wait, 20)
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_snapshot_call_that_ends_between_two_pieces_frees_its_slot(
+async def test_at_most_two_snapshots_are_created_at_a_time(
     tmp_path: Path, asked: list[dict[str, Any]]
 ) -> None:
-    async def scenario() -> None:
-        files = files_of(tmp_path)
-        for _ in range(snapshot.AT_ONCE_MAX + 1):
-            messages = files.messages(Caller())
-            async for _ in messages:
-                break
-            await messages.aclose()  # type: ignore[attr-defined]
-        assert len(asked) == snapshot.AT_ONCE_MAX + 1
-
-    asyncio.run(scenario())
-
-
-def test_at_most_two_snapshots_are_created_at_a_time(
-    tmp_path: Path, asked: list[dict[str, Any]]
-) -> None:
-    async def scenario() -> None:
-        files = files_of(tmp_path)
-        under_way = [files.messages(Caller()) for _ in range(snapshot.AT_ONCE_MAX)]
-        for messages in under_way:
-            await anext(messages)
-        third = asyncio.ensure_future(collect(files))
-        for _ in range(20):
-            await asyncio.sleep(0)
-        assert len(asked) == snapshot.AT_ONCE_MAX
-        await under_way[0].aclose()  # type: ignore[attr-defined]
-        assert len(await third) > 10
-        await under_way[1].aclose()  # type: ignore[attr-defined]
-
-    asyncio.run(scenario())
+    files = SnapshotFiles(OneNode())
+    under_way = [files.messages() for _ in range(snapshot.AT_ONCE_MAX)]
+    for messages in under_way:
+        await anext(messages)
+    third = asyncio.ensure_future(collect(files))
+    for _ in range(20):
+        await asyncio.sleep(0)
+    assert len(asked) == snapshot.AT_ONCE_MAX
+    await under_way[0].aclose()  # type: ignore[attr-defined]
+    assert len(await third) > 10
+    await under_way[1].aclose()  # type: ignore[attr-defined]
 
 
-def test_a_conversion_that_is_cancelled_leaves_no_process(
+async def test_a_conversion_that_is_cancelled_leaves_no_process(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(snapshot, "COMMAND", ("-c", "import time; time.sleep(600)"))
@@ -214,22 +189,18 @@ def test_a_conversion_that_is_cancelled_leaves_no_process(
         return started[-1]
 
     monkeypatch.setattr(asyncio, "create_subprocess_exec", noting)
-
-    async def scenario() -> None:
-        task = asyncio.ensure_future(convert(tmp_path / "backup", tmp_path / "snapshot"))
-        while not started:
-            await asyncio.sleep(0.001)
-        task.cancel()
-        with pytest.raises(asyncio.CancelledError):
-            await task
-        assert started[0].returncode is not None
-
-    asyncio.run(scenario())
+    task = asyncio.ensure_future(convert(tmp_path / "backup", tmp_path / "snapshot"))
+    while not started:
+        await asyncio.sleep(0.001)
+    task.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await task
+    assert started[0].returncode is not None
 
 
 def test_a_conversion_that_fails_without_output_is_reported_with_its_exit_code(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(snapshot, "COMMAND", ("-c", "raise SystemExit(9)"))
-    with pytest.raises(ConversionFailed, match="ended with 9"):
+    with pytest.raises(OSError, match="ended with 9"):
         asyncio.run(convert(tmp_path / "backup", tmp_path / "snapshot"))

@@ -6,7 +6,8 @@ calls `next`. A slow reader is therefore a test that does not call `next`.
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import AbstractAsyncContextManager
 from typing import Any
 
 from metastore.client.connections.watch_state import EventBatch
@@ -17,7 +18,6 @@ from metastore.etcd.services.watch.service import WatchService, WatchStream
 from metastore.etcd.services.watch.subscription import WatchResources
 from metastore.transport.protocol.envelope import ReadLevel
 
-PLAY_S = 20.0
 TURNS = 50  # of the event loop; enough to process everything that needs no new input
 
 
@@ -116,25 +116,23 @@ class WatchLink:
         if key in self.denials:
             raise self.denials[key]
 
-    async def ask_as_gateway(self, _operation: Any, *, level: Any) -> Sequence[Any]:
+    async def read_own_revision(self) -> None:
         self.revision = max(self.revision, self.newest)
-        return (0, self.revision)
 
 
-class Reader:
+class Reader(AbstractAsyncContextManager):
     """One stream. `link` contains its watches."""
 
-    def __init__(self, link: WatchLink, service: WatchService) -> None:
-        self.link, self.service = link, service
+    def __init__(self, link: WatchLink, resources: WatchResources) -> None:
+        self.link, self.resources = link, resources
         self._requests: asyncio.Queue[Any] = asyncio.Queue()
-        self.responses = service.watch(self._sent(), Caller())
+        self.responses = WatchService(link, resources).watch(self._sent(), Caller())
         self._next: asyncio.Task[Any] | None = None
 
     @property
     def stream(self) -> WatchStream:
-        """The stream, after it has begun. The service must have no other stream."""
-        (stream,) = self.service._streams
-        return stream
+        """The stream, after it has begun."""
+        return self.responses.ag_frame.f_locals["stream"]
 
     async def _sent(self) -> AsyncIterator[Any]:
         while (request := await self._requests.get()) is not None:
@@ -186,6 +184,10 @@ class Reader:
 
         return asyncio.ensure_future(ask())
 
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+        assert all(watch.is_closed for watch in self.link.watches)
+
     async def close(self) -> None:
         if self._next is not None:
             self._next.cancel()
@@ -196,30 +198,3 @@ class Reader:
 async def turns() -> None:
     for _ in range(TURNS):
         await asyncio.sleep(0)
-
-
-def play(
-    body: Callable[..., Coroutine[Any, Any, Any]],
-    *,
-    readers_count: int = 1,
-    **shared: Any,
-) -> WatchLink:
-    """Runs the test body with several readers of one service. Returns the link after all streams
-    have closed.
-    """
-
-    async def main() -> WatchLink:
-        link: Any = WatchLink()
-        service = WatchService(link, shared=WatchResources(**shared))
-        readers = [Reader(link, service) for _ in range(readers_count)]
-        async with asyncio.timeout(PLAY_S):
-            try:
-                await body(*readers)
-            finally:
-                for reader in readers:
-                    await reader.close()
-        assert service.streams_count == service.watches_count == 0
-        found: WatchLink = link
-        return found
-
-    return asyncio.run(main())

@@ -3,9 +3,6 @@
 The requests are those that a browser would send. The test client sends the header `Host: x`.
 """
 
-import asyncio
-from typing import Any
-
 import pytest
 
 from metastore.etcd.tests.web.web_serving import Served, served
@@ -16,44 +13,30 @@ OWN = "http://x"
 MEMBERS = [{"client_urls": "http://127.0.0.1:2379,https://a.example.com"}, {"client_urls": ""}]
 
 
-def run(body: Any, rules: BrowserRules | None = None) -> None:
-    async def main() -> None:
-        async with served(rules=rules) as one:
-            await body(one)
-
-    asyncio.run(main())
-
-
 @pytest.mark.parametrize(
     "origin", ["http://evil.example", "http://y", "http://x:81", "null", "http://[", ""]
 )
 @pytest.mark.parametrize("content_type", ["application/json", "text/plain"])
-def test_a_page_of_another_origin_cannot_write(origin: str, content_type: str) -> None:
+async def test_a_page_of_another_origin_cannot_write(
+    one: Served, origin: str, content_type: str
+) -> None:
     """A browser sends requests with `text/plain` without asking the server first."""
-
-    async def body(one: Served) -> None:
-        headers = {"Origin": origin, "Content_Type": content_type}
-        answer = await one.ask(PUT, KEY, **headers)
-        assert answer.status == 403
-        assert "other origins" in answer.value["message"]
-        assert (await one.ask(PUT, b"", "OPTIONS", **headers)).status == 403
-        assert one.fakes.seen == []
-
-    run(body)
+    headers = {"Origin": origin, "Content_Type": content_type}
+    answer = await one.ask(PUT, KEY, **headers)
+    assert answer.status == 403
+    assert "other origins" in answer.value["message"]
+    assert (await one.ask(PUT, b"", "OPTIONS", **headers)).status == 403
+    assert one.fakes.seen == []
 
 
-def test_the_own_page_and_clients_without_an_origin_can_write() -> None:
-    async def body(one: Served) -> None:
-        assert (await one.ask(PUT, KEY, Origin=OWN)).status == 200
-        assert (await one.ask(PUT, KEY)).status == 200
-
-    run(body)
+async def test_the_own_page_and_clients_without_an_origin_can_write(one: Served) -> None:
+    assert (await one.ask(PUT, KEY, Origin=OWN)).status == 200
+    assert (await one.ask(PUT, KEY)).status == 200
 
 
-def test_pages_of_the_other_gateways_can_write_after_the_member_list_is_known() -> None:
+async def test_pages_of_the_other_gateways_can_write_after_the_member_list_is_known() -> None:
     rules = BrowserRules()
-
-    async def body(one: Served) -> None:
+    async with served(rules=rules) as one:
         origins = ("http://127.0.0.1:2379", "http://localhost:2379", "https://a.example.com")
         for origin in origins:
             assert (await one.ask(PUT, KEY, Origin=origin)).status == 403
@@ -62,8 +45,6 @@ def test_pages_of_the_other_gateways_can_write_after_the_member_list_is_known() 
             assert (await one.ask(PUT, KEY, Origin=origin)).status == 200
         for origin in ("http://127.0.0.1:2380", "http://a.example.com", "null"):
             assert (await one.ask(PUT, KEY, Origin=origin)).status == 403
-
-    run(body, rules)
 
 
 @pytest.mark.parametrize(
@@ -78,23 +59,20 @@ def test_pages_of_the_other_gateways_can_write_after_the_member_list_is_known() 
         ("localhost.example", False),
     ],
 )
-def test_a_domain_that_points_to_this_machine_cannot_write(host: str, is_accepted: bool) -> None:
+async def test_a_domain_that_points_to_this_machine_cannot_write(
+    one: Served, host: str, is_accepted: bool
+) -> None:
     """The owner of a domain can change its address to 127.0.0.1 while a page is open."""
-
-    async def body(one: Served) -> None:
-        client = await one.connect()
-        head = f"POST {PUT} HTTP/1.1\r\nHost: {host}\r\nOrigin: http://{host}\r\n"
-        client.send(f"{head}Content-Length: {len(KEY)}\r\n\r\n{KEY}".encode())
-        assert ((await client.answer()).status == 200) == is_accepted
-        assert len(one.fakes.seen) == is_accepted
-
-    run(body)
+    client = await one.connect()
+    head = f"POST {PUT} HTTP/1.1\r\nHost: {host}\r\nOrigin: http://{host}\r\n"
+    client.send(f"{head}Content-Length: {len(KEY)}\r\n\r\n{KEY}".encode())
+    assert ((await client.answer()).status == 200) == is_accepted
+    assert len(one.fakes.seen) == is_accepted
 
 
-def test_with_a_secret_only_the_files_of_the_page_are_open() -> None:
+async def test_with_a_secret_only_the_files_of_the_page_are_open() -> None:
     rules = BrowserRules(secret="secret", open_path="/dashboard")
-
-    async def body(one: Served) -> None:
+    async with served(rules=rules) as one:
         for token in ("", "secre", "secret2", "\u00e9"):
             headers = {"Authorization": token} if token else {}
             assert (await one.ask(PUT, KEY, **headers)).status == 401
@@ -103,5 +81,3 @@ def test_with_a_secret_only_the_files_of_the_page_are_open() -> None:
         assert (await one.ask("/dashboard/api/overview", b"{}")).status == 401
         assert (await one.get("/dashboard/")).status == 404  # this server has no page
         assert (await one.ask(PUT, KEY, Authorization="secret")).status == 200
-
-    run(body, rules)

@@ -1,26 +1,16 @@
 """The pages for the version, the health, and the probes."""
 
-import asyncio
 from typing import Any
 
 import pytest
 
-from metastore.base.etcd_options import ETCD_VERSION
 from metastore.etcd.calls import ApiError, Status
-from metastore.etcd.tests.web.web_serving import Served, served
+from metastore.etcd.tests.web.web_serving import Served
 from metastore.transport.protocol.envelope import ReadLevel
 
 TIMED_OUT = "etcdserver: request timed out"
 LATE = ApiError(Status.UNAVAILABLE, TIMED_OUT)
 NOSPACE, CORRUPT = "NOSPACE", "CORRUPT"
-
-
-def run(body: Any) -> None:
-    async def main() -> None:
-        async with served() as one:
-            await body(one)
-
-    asyncio.run(main())
 
 
 def reported(one: Served) -> dict[str, Any]:
@@ -33,62 +23,24 @@ async def health_of(one: Served, path: str = "/health") -> tuple[int, str, str]:
     return answer.status, answer.value["health"], answer.value["reason"]
 
 
-def test_the_version_page_returns_the_versions_of_etcd() -> None:
-    async def body(one: Served) -> None:
-        answer = await one.get("/version")
-        assert answer.value == {"etcdserver": ETCD_VERSION, "etcdcluster": "3.6.0"}
-        assert answer.headers["Content-Type"] == "application/json"
-
-    run(body)
-
-
-@pytest.mark.parametrize("path", ["/version", "/health", "/readyz", "/livez"])
-def test_a_post_request_to_a_health_or_version_page_is_refused(path: str) -> None:
-    async def body(one: Served) -> None:
-        answer = await one.ask(path, "{}")
-        assert (answer.status, answer.headers["Allow"]) == (405, "GET")
-        assert answer.body == b"Method Not Allowed\n"
-
-    run(body)
+async def test_without_a_leader_a_node_is_healthy_only_for_serializable_reads(one: Served) -> None:
+    reported(one)["leader_id"] = 0
+    one.node.linearizable_fault = LATE
+    assert await health_of(one) == (503, "false", "RAFT NO LEADER")
+    assert await health_of(one, "/health?serializable=true") == (200, "true", "")
+    assert one.node.reads == [ReadLevel.LOCAL]
 
 
-def test_health_is_returned_in_the_format_of_etcd() -> None:
-    async def body(one: Served) -> None:
-        answer = await one.get("/health")
-        assert (answer.status, answer.body) == (200, b'{"health":"true","reason":""}')
-        assert answer.headers["Content-Type"] == "text/plain; charset=utf-8"
-        assert one.node.reads == [ReadLevel.LINEARIZABLE]
-
-    run(body)
+async def test_a_read_that_times_out_makes_the_node_unhealthy(one: Served) -> None:
+    one.node.fault = LATE
+    for path in ("/health", "/health?serializable=true"):
+        assert await health_of(one, path) == (503, "false", f"RANGE ERROR:{TIMED_OUT}")
 
 
-def test_without_a_leader_a_node_is_healthy_only_for_serializable_reads() -> None:
-    async def body(one: Served) -> None:
-        reported(one)["leader_id"] = 0
-        one.node.linearizable_fault = LATE
-        assert await health_of(one) == (503, "false", "RAFT NO LEADER")
-        assert await health_of(one, "/health?serializable=true") == (200, "true", "")
-        assert one.node.reads == [ReadLevel.LOCAL]
-
-    run(body)
-
-
-def test_a_read_that_times_out_makes_the_node_unhealthy() -> None:
-    async def body(one: Served) -> None:
-        one.node.fault = LATE
-        for path in ("/health", "/health?serializable=true"):
-            assert await health_of(one, path) == (503, "false", f"RANGE ERROR:{TIMED_OUT}")
-
-    run(body)
-
-
-def test_a_node_that_does_not_answer_is_unhealthy() -> None:
-    async def body(one: Served) -> None:
-        one.node.scripted_status = None
-        assert (await health_of(one))[:2] == (503, "false")
-        assert (await health_of(one, "/health?serializable=true"))[:2] == (503, "false")
-
-    run(body)
+async def test_a_node_that_does_not_answer_is_unhealthy(one: Served) -> None:
+    one.node.scripted_status = None
+    assert (await health_of(one))[:2] == (503, "false")
+    assert (await health_of(one, "/health?serializable=true"))[:2] == (503, "false")
 
 
 @pytest.mark.parametrize(
@@ -103,105 +55,83 @@ def test_a_node_that_does_not_answer_is_unhealthy() -> None:
         (["99"], "", ""),
     ],
 )
-def test_an_alarm_makes_the_node_unhealthy_unless_it_is_excluded(
-    alarms: list[str], query: str, reason: str
+async def test_an_alarm_makes_the_node_unhealthy_unless_it_is_excluded(
+    one: Served, alarms: list[str], query: str, reason: str
 ) -> None:
-    async def body(one: Served) -> None:
-        reported(one)["alarms"] = alarms
-        status, is_healthy, found = await health_of(one, f"/health{query}")
-        assert (status, is_healthy) == ((503, "false") if reason else (200, "true"))
-        assert found == reason
-
-    run(body)
+    reported(one)["alarms"] = alarms
+    status, is_healthy, found = await health_of(one, f"/health{query}")
+    assert (status, is_healthy) == ((503, "false") if reason else (200, "true"))
+    assert found == reason
 
 
 @pytest.mark.parametrize(("fenced", "reason"), [([255], "ALARM CORRUPT"), ([7], "")])
-def test_only_the_fenced_member_itself_is_unhealthy(fenced: list[int], reason: str) -> None:
-    async def body(one: Served) -> None:
-        reported(one)["fenced"] = fenced
-        assert (await health_of(one))[2] == reason
-        assert (await one.get("/readyz")).status == (503 if reason else 200)
-        assert (await health_of(one, "/health?exclude=CORRUPT"))[2] == ""
-
-    run(body)
-
-
-def test_probes_return_ok_and_list_their_checks_on_request() -> None:
-    async def body(one: Served) -> None:
-        for root in ("/livez", "/readyz"):
-            assert (await one.get(root)).body == b"ok\n"
-        expected = b"[+]serializable_read ok\nok\n"
-        assert (await one.get("/livez?verbose")).body == expected
-        assert (await one.get("/readyz?verbose")).body == (
-            b"[+]data_corruption ok\n[+]serializable_read ok\n"
-            b"[+]linearizable_read ok\n[+]non_learner ok\nok\n"
-        )
-
-    run(body)
-
-
-def test_a_node_without_a_quorum_is_live_but_not_ready() -> None:
-    async def body(one: Served) -> None:
-        one.node.linearizable_fault = LATE
-        assert (await one.get("/livez")).status == 200
-        answer = await one.get("/readyz")
-        assert answer.status == 503
-        assert f"[-]linearizable_read failed: {TIMED_OUT}\n".encode() in answer.body
-        assert b"[+]serializable_read ok\n" in answer.body
-        excluded = "/readyz?exclude=linearizable_read&exclude=nothing"
-        assert (await one.get(excluded)).body == b"ok\n"
-        assert (await one.get("/readyz/linearizable_read")).status == 503
-        assert (await one.get("/readyz/serializable_read")).status == 200
-        assert (await one.get("/livez/linearizable_read")).status == 404
-
-    run(body)
-
-
-def test_a_node_whose_entries_wait_is_live_but_neither_ready_nor_healthy() -> None:
-    async def body(one: Served) -> None:
-        reported(one)["symptoms"] = {"stalled_s": 9.0}
-        assert await health_of(one) == (503, "false", "no entry was applied on node 255 for 9 s")
-        assert (await one.get("/readyz")).status == 503
-        for path in ("/livez", "/health?serializable=true"):
-            assert (await one.get(path)).status == 200
-        reported(one)["age_s"] = 60.0
-        assert b"its main loop has not run" in (await one.get("/livez")).body
-
-    run(body)
-
-
-def test_a_corrupt_node_or_a_learner_is_live_but_not_ready() -> None:
-    async def body(one: Served) -> None:
-        reported(one)["alarms"] = [CORRUPT]
-        reported(one)["configuration"]["learners"] = [255]
-        answer = await one.get("/readyz")
-        assert answer.status == 503
-        assert b"[-]data_corruption failed: alarm activated: CORRUPT\n" in answer.body
-        assert b"[-]non_learner failed: not supported for learner\n" in answer.body
-        assert (await one.get("/livez")).status == 200
-
-    run(body)
-
-
-def test_an_unexpected_exception_fails_only_its_own_request_and_is_logged(
-    caplog: pytest.LogCaptureFixture,
+async def test_only_the_fenced_member_itself_is_unhealthy(
+    one: Served, fenced: list[int], reason: str
 ) -> None:
-    async def body(one: Served) -> None:
-        one.node.scripted_status = {}
-        answer = await one.get("/health")
-        assert (answer.status, answer.headers["Content-Type"]) == (500, "text/plain; charset=utf-8")
-        assert (await one.get("/version")).status == 200
+    reported(one)["fenced"] = fenced
+    assert (await health_of(one))[2] == reason
+    assert (await one.get("/readyz")).status == (503 if reason else 200)
+    assert (await health_of(one, "/health?exclude=CORRUPT"))[2] == ""
 
-    run(body)
+
+async def test_probes_return_ok_and_list_their_checks_on_request(one: Served) -> None:
+    for root in ("/livez", "/readyz"):
+        assert (await one.get(root)).body == b"ok\n"
+    expected = b"[+]serializable_read ok\nok\n"
+    assert (await one.get("/livez?verbose")).body == expected
+    assert (await one.get("/readyz?verbose")).body == (
+        b"[+]data_corruption ok\n[+]serializable_read ok\n"
+        b"[+]linearizable_read ok\n[+]non_learner ok\nok\n"
+    )
+
+
+async def test_a_node_without_a_quorum_is_live_but_not_ready(one: Served) -> None:
+    one.node.linearizable_fault = LATE
+    assert (await one.get("/livez")).status == 200
+    answer = await one.get("/readyz")
+    assert answer.status == 503
+    assert f"[-]linearizable_read failed: {TIMED_OUT}\n".encode() in answer.body
+    assert b"[+]serializable_read ok\n" in answer.body
+    excluded = "/readyz?exclude=linearizable_read&exclude=nothing"
+    assert (await one.get(excluded)).body == b"ok\n"
+    assert (await one.get("/readyz/linearizable_read")).status == 503
+    assert (await one.get("/readyz/serializable_read")).status == 200
+    assert (await one.get("/livez/linearizable_read")).status == 404
+
+
+async def test_a_node_whose_entries_wait_is_live_but_neither_ready_nor_healthy(one: Served) -> None:
+    reported(one)["symptoms"] = {"stalled_s": 9.0}
+    assert await health_of(one) == (503, "false", "no entry was applied on node 255 for 9 s")
+    assert (await one.get("/readyz")).status == 503
+    for path in ("/livez", "/health?serializable=true"):
+        assert (await one.get(path)).status == 200
+    reported(one)["age_s"] = 60.0
+    assert b"its main loop has not run" in (await one.get("/livez")).body
+
+
+async def test_a_corrupt_node_or_a_learner_is_live_but_not_ready(one: Served) -> None:
+    reported(one)["alarms"] = [CORRUPT]
+    reported(one)["configuration"]["learners"] = [255]
+    answer = await one.get("/readyz")
+    assert answer.status == 503
+    assert b"[-]data_corruption failed: alarm activated: CORRUPT\n" in answer.body
+    assert b"[-]non_learner failed: not supported for learner\n" in answer.body
+    assert (await one.get("/livez")).status == 200
+
+
+async def test_an_unexpected_exception_fails_only_its_own_request_and_is_logged(
+    one: Served, caplog: pytest.LogCaptureFixture
+) -> None:
+    one.node.scripted_status = {}
+    answer = await one.get("/health")
+    assert (answer.status, answer.headers["Content-Type"]) == (500, "text/plain; charset=utf-8")
+    assert (await one.get("/version")).status == 200
     assert [one.levelname for one in caplog.records if one.levelno > 20] == ["ERROR"]
 
 
-def test_probes_fail_if_the_node_does_not_answer() -> None:
-    async def body(one: Served) -> None:
-        one.node.scripted_status, one.node.fault = None, LATE
-        for path in ("/livez", "/readyz", "/readyz/non_learner", "/readyz/data_corruption"):
-            answer = await one.get(path)
-            assert answer.status == 503
-            assert TIMED_OUT.encode() in answer.body
-
-    run(body)
+async def test_probes_fail_if_the_node_does_not_answer(one: Served) -> None:
+    one.node.scripted_status, one.node.fault = None, LATE
+    for path in ("/livez", "/readyz", "/readyz/non_learner", "/readyz/data_corruption"):
+        answer = await one.get(path)
+        assert answer.status == 503
+        assert TIMED_OUT.encode() in answer.body

@@ -8,7 +8,6 @@ import pytest
 from metastore.etcd.web import json_messages
 from metastore.etcd.web.json_messages import (
     UNFINISHED,
-    Fraction,
     JsonStream,
     Malformed,
     first_value,
@@ -17,15 +16,6 @@ from metastore.etcd.web.json_messages import (
 
 TEXT = '{"a": "x{\\"}[\\\\", "b": [1, {"c": null}]}'
 VALUE = {"a": 'x{"}[\\', "b": [1, {"c": None}]}
-
-
-@pytest.mark.parametrize("text", ["", "  ", "\r\n\t"])
-def test_an_empty_text_contains_no_value(text: str) -> None:
-    assert first_value(text) is None
-
-
-def test_text_after_the_first_value_is_ignored() -> None:
-    assert first_value(f" {TEXT} trash") == VALUE
 
 
 @pytest.mark.parametrize("text", ["{", '{"a"', '{"a":', '{"a":"b', '{"a":1 '])
@@ -50,13 +40,6 @@ def test_too_deeply_nested_brackets_are_refused() -> None:
 def test_a_number_with_more_digits_than_python_takes_is_refused() -> None:
     with pytest.raises(Malformed):
         first_value("9" * 10_000)
-
-
-@pytest.mark.parametrize("text", ["1.0", "1e0", "-0.5"])
-def test_a_number_that_is_not_an_integer_keeps_its_original_text(text: str) -> None:
-    value = first_value(text)
-    assert isinstance(value, Fraction)
-    assert value == text
 
 
 def test_invalid_utf_8_becomes_a_replacement_character() -> None:

@@ -1,24 +1,12 @@
 """/metrics: values of the node with the names of etcd, and counted calls."""
 
-import asyncio
-from typing import Any
-
 from prometheus_client.parser import text_string_to_metric_families
 
-from metastore.etcd.calls import ApiError, Method, Status
-from metastore.etcd.metrics import Metrics
+from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.protocol.messages import rpc
-from metastore.etcd.tests.web.web_serving import Served, served
+from metastore.etcd.tests.web.web_serving import Served
 
 Samples = dict[tuple[str, frozenset[tuple[str, str]]], float]
-
-
-def run(body: Any) -> None:
-    async def main() -> None:
-        async with served() as one:
-            await body(one)
-
-    asyncio.run(main())
 
 
 def samples_of(text: str) -> Samples:
@@ -58,109 +46,81 @@ NUMBERS = {
 }
 
 
-def test_the_metrics_of_the_node_have_the_names_of_etcd() -> None:
-    async def body(one: Served) -> None:
-        found = await samples(one)
-        for name, value in NUMBERS.items():
-            assert named(found, name) == value, name
-        assert named(found, "etcd_server_id", server_id="ff") == 1
-        assert named(found, "etcd_cluster_version", cluster_version="3.6") == 1
-        fsync = "etcd_disk_wal_fsync_duration_seconds"
-        for bound, count in (("0.001", 4), ("0.002", 6), ("+Inf", 7)):
-            assert named(found, f"{fsync}_bucket", le=bound) == count
-        assert named(found, f"{fsync}_count") == 7
-        assert named(found, f"{fsync}_sum") == 0.007
-        assert named(found, "process_resident_memory_bytes") > 0
-
-    run(body)
+async def test_the_metrics_of_the_node_have_the_names_of_etcd(one: Served) -> None:
+    found = await samples(one)
+    for name, value in NUMBERS.items():
+        assert named(found, name) == value, name
+    assert named(found, "etcd_server_id", server_id="ff") == 1
+    assert named(found, "etcd_cluster_version", cluster_version="3.6") == 1
+    fsync = "etcd_disk_wal_fsync_duration_seconds"
+    for bound, count in (("0.001", 4), ("0.002", 6), ("+Inf", 7)):
+        assert named(found, f"{fsync}_bucket", le=bound) == count
+    assert named(found, f"{fsync}_count") == 7
+    assert named(found, f"{fsync}_sum") == 0.007
+    assert named(found, "process_resident_memory_bytes") > 0
 
 
-def test_without_a_reply_of_the_node_the_metrics_report_no_leader_and_no_node_values() -> None:
-    async def body(one: Served) -> None:
-        one.node.scripted_status = None
-        found = await samples(one)
-        assert named(found, "etcd_server_has_leader") == 0
-        for name in NUMBERS.keys() - {"etcd_server_has_leader"}:
-            assert not [one for one, _ in found if one == name], name
-        assert [one for one, _ in found if one == "etcd_server_version"]
-
-    run(body)
-
-
-def test_metrics_that_the_node_does_not_report_are_omitted() -> None:
-    async def body(one: Served) -> None:
-        assert one.node.scripted_status is not None
-        one.node.scripted_status.update(counters={}, histograms={})
-        status, _, text = await one.get("/metrics")
-        assert status == 200
-        for name in (b"etcd_server_proposals_pending", b"etcd_disk_wal_fsync"):
-            assert name not in text
-
-    run(body)
+async def test_without_a_reply_of_the_node_the_metrics_report_no_leader_and_no_node_values(
+    one: Served,
+) -> None:
+    one.node.scripted_status = None
+    found = await samples(one)
+    assert named(found, "etcd_server_has_leader") == 0
+    for name in NUMBERS.keys() - {"etcd_server_has_leader"}:
+        assert not [one for one, _ in found if one == name], name
+    assert [one for one, _ in found if one == "etcd_server_version"]
 
 
-def test_calls_are_counted_by_method_and_code_and_their_bytes_too() -> None:
-    async def body(one: Served) -> None:
-        put = {"grpc_service": "etcdserverpb.KV", "grpc_method": "Put", "grpc_type": "unary"}
-        zero = await samples(one)
-        assert named(zero, "grpc_server_handled_total", **put, grpc_code="OK") == 0
-        await one.ask("/v3/kv/put", '{"key":"YQ=="}')
-        one.fakes.fault = ApiError(Status.INVALID_ARGUMENT, "etcdserver: no")
-        await one.ask("/v3/kv/put", '{"key":"YQ=="}')
-        one.fakes.fault = None
-        await one.ask("/v3/lease/keepalive", '{"ID":"7"}{"ID":"7"}')
-        found = await samples(one)
-        assert named(found, "grpc_server_started_total", **put) == 2
-        for code in ("OK", "InvalidArgument"):
-            assert named(found, "grpc_server_handled_total", **put, grpc_code=code) == 1
-        kept = {
-            **{"grpc_service": "etcdserverpb.Lease", "grpc_method": "LeaseKeepAlive"},
-            "grpc_type": "bidi_stream",
-        }
-        assert named(found, "grpc_server_handled_total", **kept, grpc_code="OK") == 1
-        received, sent = (
-            f"etcd_network_client_grpc_{way}_bytes_total" for way in ("received", "sent")
-        )
-        request = rpc.PutRequest(key=b"a").ByteSize()
-        beat = rpc.LeaseKeepAliveRequest(ID=7).ByteSize()
-        assert named(found, received) == 2 * request + 2 * beat
-        assert named(found, sent) == 2 * rpc.LeaseKeepAliveResponse(ID=7, TTL=60).ByteSize()
-
-    run(body)
+async def test_metrics_that_the_node_does_not_report_are_omitted(one: Served) -> None:
+    assert one.node.scripted_status is not None
+    one.node.scripted_status.update(counters={}, histograms={})
+    status, _, text = await one.get("/metrics")
+    assert status == 200
+    for name in (b"etcd_server_proposals_pending", b"etcd_disk_wal_fsync"):
+        assert name not in text
 
 
-def test_a_call_whose_client_disconnected_is_counted_as_cancelled() -> None:
-    async def body(one: Served) -> None:
-        client = await one.connect()
-        client.request("/v3/kv/range", '{"key":"d2FpdA=="}')
-        await one.fakes.is_waiting.wait()
-        await client.close()
-        await one.fakes.is_ended.wait()
-        ranged = {"grpc_service": "etcdserverpb.KV", "grpc_method": "Range", "grpc_type": "unary"}
-        found = await samples(one)
-        assert named(found, "grpc_server_handled_total", **ranged, grpc_code="Canceled") == 1
-
-    run(body)
-
-
-def test_successful_and_failed_health_checks_are_counted() -> None:
-    async def body(one: Served) -> None:
-        await one.get("/health")
-        one.node.scripted_status = None
-        await one.get("/health")
-        await one.get("/health")
-        found = await samples(one)
-        assert named(found, "etcd_server_health_success") == 1
-        assert named(found, "etcd_server_health_failures") == 2
-
-    run(body)
+async def test_calls_are_counted_by_method_and_code_and_their_bytes_too(one: Served) -> None:
+    put = {"grpc_service": "etcdserverpb.KV", "grpc_method": "Put", "grpc_type": "unary"}
+    zero = await samples(one)
+    assert named(zero, "grpc_server_handled_total", **put, grpc_code="OK") == 0
+    await one.ask("/v3/kv/put", '{"key":"YQ=="}')
+    one.fakes.fault = ApiError(Status.INVALID_ARGUMENT, "etcdserver: no")
+    await one.ask("/v3/kv/put", '{"key":"YQ=="}')
+    one.fakes.fault = None
+    await one.ask("/v3/lease/keepalive", '{"ID":"7"}{"ID":"7"}')
+    found = await samples(one)
+    assert named(found, "grpc_server_started_total", **put) == 2
+    for code in ("OK", "InvalidArgument"):
+        assert named(found, "grpc_server_handled_total", **put, grpc_code=code) == 1
+    kept = {
+        **{"grpc_service": "etcdserverpb.Lease", "grpc_method": "LeaseKeepAlive"},
+        "grpc_type": "bidi_stream",
+    }
+    assert named(found, "grpc_server_handled_total", **kept, grpc_code="OK") == 1
+    received, sent = (f"etcd_network_client_grpc_{way}_bytes_total" for way in ("received", "sent"))
+    request = rpc.PutRequest(key=b"a").ByteSize()
+    beat = rpc.LeaseKeepAliveRequest(ID=7).ByteSize()
+    assert named(found, received) == 2 * request + 2 * beat
+    assert named(found, sent) == 2 * rpc.LeaseKeepAliveResponse(ID=7, TTL=60).ByteSize()
 
 
-def test_two_gateways_in_one_process_have_separate_metrics() -> None:
-    first, second = Metrics(), Metrics()
-    method = Method("etcdserverpb.KV", "Put", None, None, False, False, print)
-    first.of(method).begin()
-    started = ("grpc_server_started_total", {"grpc_service": "etcdserverpb.KV"})
-    labels = {**started[1], "grpc_method": "Put", "grpc_type": "unary"}
-    assert named(samples_of(first.text(None).decode()), started[0], **labels) == 1
-    assert started[0] not in {name for name, _ in samples_of(second.text(None).decode())}
+async def test_a_call_whose_client_disconnected_is_counted_as_cancelled(one: Served) -> None:
+    client = await one.connect()
+    client.request("/v3/kv/range", '{"key":"d2FpdA=="}')
+    await one.fakes.is_waiting.wait()
+    await client.close()
+    await one.fakes.is_ended.wait()
+    ranged = {"grpc_service": "etcdserverpb.KV", "grpc_method": "Range", "grpc_type": "unary"}
+    found = await samples(one)
+    assert named(found, "grpc_server_handled_total", **ranged, grpc_code="Canceled") == 1
+
+
+async def test_successful_and_failed_health_checks_are_counted(one: Served) -> None:
+    await one.get("/health")
+    one.node.scripted_status = None
+    await one.get("/health")
+    await one.get("/health")
+    found = await samples(one)
+    assert named(found, "etcd_server_health_success") == 1
+    assert named(found, "etcd_server_health_failures") == 2

@@ -17,7 +17,6 @@ from metastore.transport.protocol.envelope import ReadLevel
 LIMIT_S = 10.0
 KV, WATCH, LEASE = "etcdserverpb.KV", "etcdserverpb.Watch", "etcdserverpb.Lease"
 MAINTENANCE = "etcdserverpb.Maintenance"
-GREETING = b"SERVED"
 
 
 class Fakes:
@@ -28,7 +27,6 @@ class Fakes:
     def __init__(self) -> None:
         self.seen: list[Any] = []
         self.callers: list[Caller] = []
-        self.reply: Any = None  # reply of a unary call; None: an empty one
         self.fault: Exception | None = None
         self.fault_after = 0  # number of stream replies before the fault
         self.before_reply: Callable[[], None] = lambda: None  # called before each reply of a stream
@@ -39,40 +37,12 @@ class Fakes:
         self.go_on = asyncio.Event()
 
     def methods(self) -> list[Method]:
-        names = ("Range", "Put", "DeleteRange", "Txn")
-        unary = [
-            Method(
-                KV,
-                name,
-                getattr(rpc, f"{name}Request"),
-                getattr(rpc, f"{name}Response"),
-                False,
-                False,
-                self._replying(getattr(rpc, f"{name}Response")),
-            )
-            for name in names
-        ]
         return [
-            *unary,
-            Method(
-                LEASE,
-                "LeaseKeepAlive",
-                rpc.LeaseKeepAliveRequest,
-                rpc.LeaseKeepAliveResponse,
-                True,
-                True,
-                self.keep_alive,
-            ),
-            Method(WATCH, "Watch", rpc.WatchRequest, rpc.WatchResponse, True, True, self.watch),
-            Method(
-                MAINTENANCE,
-                "Snapshot",
-                rpc.SnapshotRequest,
-                rpc.SnapshotResponse,
-                False,
-                True,
-                self.snapshot,
-            ),
+            Method(KV, "Range", rpc.RangeRequest, False, False, self._replying(rpc.RangeResponse)),
+            Method(KV, "Put", rpc.PutRequest, False, False, self._replying(rpc.PutResponse)),
+            Method(LEASE, "LeaseKeepAlive", rpc.LeaseKeepAliveRequest, True, True, self.keep_alive),
+            Method(WATCH, "Watch", rpc.WatchRequest, True, True, self.watch),
+            Method(MAINTENANCE, "Snapshot", rpc.SnapshotRequest, False, True, self.snapshot),
         ]
 
     def _replying(self, reply_class: Any) -> Callable[..., Any]:
@@ -84,7 +54,7 @@ class Fakes:
                 raise self.fault
             if getattr(request, "key", b"") == b"wait":
                 await self.wait()
-            return reply_class() if self.reply is None else self.reply
+            return reply_class()
 
         return reply
 
@@ -307,12 +277,10 @@ class Served:
 async def served(**options: Any) -> AsyncIterator[Served]:
     fakes, node, metrics = Fakes(), ScriptedNode(), Metrics()
     app = WebApp(fakes.methods(), node, metrics, **options)  # type: ignore[arg-type]
-    await app.start()
-    server = await asyncio.get_running_loop().create_server(app.make_protocol, "127.0.0.1", 0)
+    server = await asyncio.get_running_loop().create_server(app._server, "127.0.0.1", 0)
     one = Served(app, fakes, node, server.sockets[0].getsockname()[1])
     try:
-        async with asyncio.timeout(4 * LIMIT_S):
-            yield one
+        yield one
     finally:
         await one.close()
         server.close()

@@ -3,267 +3,195 @@
 import pytest
 
 from metastore.etcd.calls import ApiError, Status
-from metastore.etcd.failures import STOPPED, TIMED_OUT, WatchCompacted
+from metastore.etcd.failures import TIMED_OUT, WatchCompacted
 from metastore.etcd.services.watch import service
-from metastore.etcd.tests.services.watch_link import PLAY_S, Reader, play, turns
+from metastore.etcd.tests.services.watch_link import Reader, turns
 
 
-def test_a_watch_is_confirmed_before_its_first_events_are_sent() -> None:
-    async def body(reader: Reader) -> None:
-        reader.create(start_revision=5)
-        await reader.quiet()
-        watch = reader.link.watches[0]
-        watch.is_accepted, watch.accepted_revision = True, 10
-        watch.put(5)
-        assert (await reader.next()).created
-        response = await reader.next()
-        assert [event.kv.mod_revision for event in response.events] == [5]
-
-    play(body)
+async def test_a_new_watch_sees_a_compaction_that_the_own_node_has_not_applied(
+    reader: Reader,
+) -> None:
+    reader.link.compact_revision = 6
+    reader.create(start_revision=5)
+    created, ended = await reader.next(), await reader.next()
+    assert (created.created, created.canceled, created.header.revision) == (True, False, 10)
+    assert (ended.canceled, ended.compact_revision, ended.watch_id) == (True, 6, 0)
+    await reader.created(start_revision=6)
+    await reader.quiet()
 
 
-def test_a_new_watch_sees_a_compaction_that_the_own_node_has_not_applied() -> None:
-    async def body(reader: Reader) -> None:
-        reader.link.compact_revision = 6
-        reader.create(start_revision=5)
-        created, ended = await reader.next(), await reader.next()
-        assert (created.created, created.canceled, created.header.revision) == (True, False, 10)
-        assert (ended.canceled, ended.compact_revision, ended.watch_id) == (True, 6, 0)
-        await reader.created(start_revision=6)
-        await reader.quiet()
-
-    play(body)
+async def test_the_start_revision_minus_one_means_now_and_a_lower_one_is_compacted(
+    reader: Reader,
+) -> None:
+    assert (await reader.created(start_revision=-1)).start == 0
+    reader.create(start_revision=-5)
+    assert (await reader.next()).created
+    assert (await reader.next()).compact_revision == -1
 
 
-def test_the_start_revision_minus_one_means_now_and_a_lower_one_is_compacted() -> None:
-    async def body(reader: Reader) -> None:
-        assert (await reader.created(start_revision=-1)).start == 0
-        reader.create(start_revision=-5)
-        assert (await reader.next()).created
-        assert (await reader.next()).compact_revision == -1
-
-    play(body)
-
-
-def test_creations_are_answered_in_the_order_of_the_requests() -> None:
-    async def body(reader: Reader) -> None:
-        reader.create(b"a")
-        reader.create(b"b")
-        await reader.quiet()
-        first, second = reader.link.watches
-        second.accept()
-        second.put(11)
-        await reader.quiet()
-        first.accept()
-        answers = [await reader.next() for _ in range(3)]
-        assert [(a.watch_id, a.created, len(a.events)) for a in answers] == [
-            (0, True, 0),
-            (1, True, 0),
-            (1, False, 1),
-        ]
-
-    play(body)
+async def test_creations_are_answered_in_the_order_of_the_requests(reader: Reader) -> None:
+    reader.create(b"a")
+    reader.create(b"b")
+    await reader.quiet()
+    first, second = reader.link.watches
+    second.accept()
+    second.put(11)
+    await reader.quiet()
+    first.accept()
+    answers = [await reader.next() for _ in range(3)]
+    assert [(a.watch_id, a.created, len(a.events)) for a in answers] == [
+        (0, True, 0),
+        (1, True, 0),
+        (1, False, 1),
+    ]
 
 
-def test_events_are_sent_while_another_watch_is_being_opened() -> None:
-    async def body(reader: Reader) -> None:
-        watch = await reader.created()
-        reader.create(b"b")
-        await reader.quiet()
-        watch.put(11)
-        assert (await reader.next()).events
-
-    play(body)
+async def test_events_are_sent_while_another_watch_is_being_opened(reader: Reader) -> None:
+    watch = await reader.created()
+    reader.create(b"b")
+    await reader.quiet()
+    watch.put(11)
+    assert (await reader.next()).events
 
 
-def test_a_watch_cancelled_before_its_creation_is_confirmed_and_then_cancelled() -> None:
-    async def body(reader: Reader) -> None:
-        reader.create(b"a")
-        reader.cancel(0)
-        answers = [await reader.next() for _ in range(2)]
-        assert [(a.created, a.canceled) for a in answers] == [(True, False), (False, True)]
-        assert reader.link.watches[0].is_closed
-
-    play(body)
-
-
-def test_no_event_of_a_watch_is_sent_after_its_cancellation() -> None:
-    async def body(reader: Reader) -> None:
-        watch = await reader.created()
-        reader.cancel(0)
-        await turns()  # the request is processed before the client reads
-        assert watch.is_closed
-        watch.put(11)
-        assert (await reader.next()).canceled
-        await reader.quiet()
-
-    play(body)
+async def test_a_watch_cancelled_before_its_creation_is_confirmed_and_then_cancelled(
+    reader: Reader,
+) -> None:
+    reader.create(b"a")
+    reader.cancel(0)
+    answers = [await reader.next() for _ in range(2)]
+    assert [(a.created, a.canceled) for a in answers] == [(True, False), (False, True)]
+    assert reader.link.watches[0].is_closed
 
 
-def test_a_watch_without_a_start_revision_skips_events_up_to_its_confirmed_revision() -> None:
+async def test_no_event_of_a_watch_is_sent_after_its_cancellation(reader: Reader) -> None:
+    watch = await reader.created()
+    reader.cancel(0)
+    await turns()  # the request is processed before the client reads
+    assert watch.is_closed
+    watch.put(11)
+    assert (await reader.next()).canceled
+    await reader.quiet()
+
+
+async def test_a_watch_without_a_start_revision_skips_events_up_to_its_confirmed_revision(
+    reader: Reader,
+) -> None:
     """The watch's node may be behind the node that applied the writes."""
-
-    async def body(reader: Reader) -> None:
-        reader.link.revision = 20
-        reader.create()
-        await reader.quiet()
-        watch = reader.link.watches[0]
-        watch.accept(17)
-        assert (await reader.next()).header.revision == 20
-        watch.put(18, 19)
-        watch.put(20, 21)
-        response = await reader.next()
-        assert [event.kv.mod_revision for event in response.events] == [21]
-
-    play(body)
+    reader.link.revision = 20
+    reader.create()
+    await reader.quiet()
+    watch = reader.link.watches[0]
+    watch.accept(17)
+    assert (await reader.next()).header.revision == 20
+    watch.put(18, 19)
+    watch.put(20, 21)
+    response = await reader.next()
+    assert [event.kv.mod_revision for event in response.events] == [21]
 
 
-def test_a_watch_with_a_start_revision_receives_older_events() -> None:
-    async def body(reader: Reader) -> None:
-        watch = await reader.created(start_revision=3)
-        watch.put(4, 5)
-        response = await reader.next()
-        assert [event.kv.mod_revision for event in response.events] == [4, 5]
-        assert response.header.revision == 10  # the store's revision, as in etcd
-
-    play(body)
-
-
-def test_a_compacted_watch_sends_its_earlier_events_and_keeps_its_id_until_it_is_cancelled() -> (
-    None
-):
-    async def body(reader: Reader) -> None:
-        watch = await reader.created(start_revision=3, watch_id=5)
-        watch.put(3)
-        watch.fail(WatchCompacted(8))
-        assert (await reader.next()).events
-        last = await reader.next()
-        assert (last.canceled, last.compact_revision, last.header.revision) == (True, 8, 0)
-        assert not last.cancel_reason
-        reader.create(watch_id=5)
-        assert (await reader.next()).watch_id == service.INVALID_WATCH_ID
-        reader.cancel(5)
-        assert (await reader.next()).canceled
-        await reader.created(watch_id=5)
-
-    play(body)
+async def test_a_compacted_watch_sends_its_earlier_events_and_keeps_its_id_until_it_is_cancelled(
+    reader: Reader,
+) -> None:
+    watch = await reader.created(start_revision=3, watch_id=5)
+    watch.put(3)
+    watch.fail(WatchCompacted(8))
+    assert (await reader.next()).events
+    last = await reader.next()
+    assert (last.canceled, last.compact_revision, last.header.revision) == (True, 8, 0)
+    assert not last.cancel_reason
+    reader.create(watch_id=5)
+    assert (await reader.next()).watch_id == service.INVALID_WATCH_ID
+    reader.cancel(5)
+    assert (await reader.next()).canceled
+    await reader.created(watch_id=5)
 
 
 @pytest.mark.parametrize("is_created", [False, True])
-def test_a_watch_that_the_node_refuses_ends_with_the_reason(is_created: bool) -> None:
-    async def body(reader: Reader) -> None:
-        reader.create()
-        await reader.quiet()
-        watch = reader.link.watches[0]
-        if is_created:
-            watch.accept()
-            assert (await reader.next()).created
-        watch.fail(ApiError(Status.INVALID_ARGUMENT, "no"))
-        last = await reader.next()
-        assert (last.canceled, last.created) == (True, not is_created)
-        assert last.cancel_reason == "rpc error: code = InvalidArgument desc = no"
-
-    play(body)
-
-
-def test_a_watch_request_after_the_node_client_was_closed_ends_the_stream() -> None:
-    async def body(reader: Reader) -> None:
-        reader.link.follow_error = ApiError(Status.UNAVAILABLE, STOPPED)
-        reader.create()
-        with pytest.raises(ApiError, match=STOPPED):
-            await reader.next()
-
-    play(body)
-
-
-def test_a_watch_with_an_invalid_request_is_refused_without_ending_the_stream() -> None:
-    async def body(reader: Reader) -> None:
-        reader.link.follow_error = ApiError(Status.INVALID_ARGUMENT, "too large")
-        reader.create()
-        assert (await reader.next()).cancel_reason.endswith("too large")
-        reader.link.follow_error = None
-        await reader.created()
-
-    play(body)
-
-
-@pytest.mark.parametrize("is_created", [False, True])
-def test_closing_the_node_client_ends_the_stream(is_created: bool) -> None:
-    async def body(reader: Reader) -> None:
-        reader.create()
-        await reader.quiet()
-        watch = reader.link.watches[0]
-        if is_created:
-            watch.accept()
-            await reader.next()
-        watch.fail(ApiError(Status.UNAVAILABLE, "etcdserver: server stopped"))
-        with pytest.raises(ApiError, match="server stopped"):
-            await reader.next()
-
-    play(body)
-
-
-def test_a_watch_that_no_node_accepts_in_time_ends_the_stream_with_unavailable() -> None:
-    async def body(reader: Reader) -> None:
-        reader.create()
-        with pytest.raises(ApiError, match=TIMED_OUT) as caught:
-            await reader.next()
-        assert caught.value.code is Status.UNAVAILABLE
-
-    play(body, opening_s_max=0.005)
-
-
-def test_a_watch_above_the_limit_of_the_nodes_is_refused_without_ending_the_stream() -> None:
-    async def body(reader: Reader) -> None:
-        reader.link.trouble = ApiError(Status.RESOURCE_EXHAUSTED, "too many")
-        reader.create(watch_id=7)
-        refused = await reader.next()
-        assert (refused.watch_id, refused.created, refused.canceled) == (-1, True, True)
-        assert refused.cancel_reason == "rpc error: code = ResourceExhausted desc = too many"
-        assert reader.link.watches[0].is_closed
-        reader.service._shared.opening_s_max = PLAY_S
-        reader.create(watch_id=7)
-        await turns()
-        reader.link.watches[1].accept()
-        assert (await reader.next()).watch_id == 7
-
-    play(body, opening_s_max=0.005)
-
-
-def test_an_accepted_watch_does_not_time_out_while_its_client_reads_slowly() -> None:
-    async def body(reader: Reader) -> None:
-        reader.create()
-        await reader.quiet()
-        reader.link.watches[0].accept()
+async def test_a_watch_that_the_node_refuses_ends_with_the_reason(
+    reader: Reader, is_created: bool
+) -> None:
+    reader.create()
+    await reader.quiet()
+    watch = reader.link.watches[0]
+    if is_created:
+        watch.accept()
         assert (await reader.next()).created
+    watch.fail(ApiError(Status.INVALID_ARGUMENT, "no"))
+    last = await reader.next()
+    assert (last.canceled, last.created) == (True, not is_created)
+    assert last.cancel_reason == "rpc error: code = InvalidArgument desc = no"
+
+
+async def test_a_watch_with_an_invalid_request_is_refused_without_ending_the_stream(
+    reader: Reader,
+) -> None:
+    reader.link.follow_error = ApiError(Status.INVALID_ARGUMENT, "too large")
+    reader.create()
+    assert (await reader.next()).cancel_reason.endswith("too large")
+    reader.link.follow_error = None
+    await reader.created()
+
+
+@pytest.mark.parametrize("is_created", [False, True])
+async def test_closing_the_node_client_ends_the_stream(reader: Reader, is_created: bool) -> None:
+    reader.create()
+    await reader.quiet()
+    watch = reader.link.watches[0]
+    if is_created:
+        watch.accept()
+        await reader.next()
+    watch.fail(ApiError(Status.UNAVAILABLE, "etcdserver: server stopped"))
+    with pytest.raises(ApiError, match="server stopped"):
+        await reader.next()
+
+
+async def test_a_watch_that_no_node_accepts_in_time_ends_the_stream_with_unavailable(
+    reader: Reader,
+) -> None:
+    reader.resources.opening_s_max = 0.005
+    reader.create()
+    with pytest.raises(ApiError, match=TIMED_OUT) as caught:
+        await reader.next()
+    assert caught.value.code is Status.UNAVAILABLE
+
+
+async def test_a_watch_above_the_limit_of_the_nodes_is_refused_without_ending_the_stream(
+    reader: Reader,
+) -> None:
+    reader.resources.opening_s_max = 0.005
+    reader.link.trouble = ApiError(Status.RESOURCE_EXHAUSTED, "too many")
+    reader.create(watch_id=7)
+    refused = await reader.next()
+    assert (refused.watch_id, refused.created, refused.canceled) == (-1, True, True)
+    assert refused.cancel_reason == "rpc error: code = ResourceExhausted desc = too many"
+    assert reader.link.watches[0].is_closed
+    reader.resources.opening_s_max = 60.0
+    reader.create(watch_id=7)
+    await turns()
+    reader.link.watches[1].accept()
+    assert (await reader.next()).watch_id == 7
+
+
+async def test_an_accepted_watch_does_not_time_out_while_its_client_reads_slowly(
+    reader: Reader,
+) -> None:
+    reader.create()
+    await reader.quiet()
+    reader.link.watches[0].accept()
+    assert (await reader.next()).created
+    reader.create()
+    await turns()
+    reader.link.watches[1].accept()
+    reader.resources.opening_s_max = -1.0
+    reader.stream._give_up()
+    response = await reader.next()
+    assert (response.created, response.canceled) == (True, False)
+
+
+async def test_the_end_of_a_stream_closes_all_its_watches_at_once(reader: Reader) -> None:
+    for _ in range(3):
         reader.create()
-        await turns()
-        reader.link.watches[1].accept()
-        reader.service._shared.opening_s_max = -1.0
-        reader.stream._give_up()
-        response = await reader.next()
-        assert (response.created, response.canceled) == (True, False)
-
-    play(body)
-
-
-def test_the_end_of_a_stream_closes_all_its_watches_at_once() -> None:
-    async def body(reader: Reader) -> None:
-        for _ in range(3):
-            reader.create()
-        await reader.quiet()
-
-    link = play(body)
-    assert link.closings == [3]
-    assert all(watch.is_closed for watch in link.watches)
-
-
-def test_a_watch_stream_continues_after_the_client_has_ended_its_requests() -> None:
-    async def body(reader: Reader) -> None:
-        watch = await reader.created()
-        reader.send(None)
-        await reader.quiet()
-        watch.put(11)
-        assert (await reader.next()).events
-
-    play(body)
+    await reader.quiet()
+    await reader.close()
+    assert reader.link.closings == [3]

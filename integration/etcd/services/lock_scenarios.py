@@ -13,47 +13,45 @@ from metastore.etcd.protocol.messages import election, lock, rpc
 async def lock_calls(system: System) -> Any:
     async def ask(name: bytes, lease: int, timeout_s: float = 20.0) -> Any:
         request = lock.LockRequest(name=name, lease=lease)
-        return system.plain(await system.call("v3lockpb.Lock/Lock", request, timeout_s))
+        return system.plain(await system.call("Lock", request, timeout_s))
 
     first, second = await system.grant("first"), await system.grant("second")
     answers = [await ask(b"n", first), await ask(b"n", 12345)]
     await ask(b"n", second, 0.5)  # times out and leaves the queue
-    await until_in_line(system, b"n/", 1)
+    await until_queued(system, b"n/", 1)
     line = rpc.RangeRequest(key=b"n/", range_end=b"n0")
-    answers.append(system.plain(await system.call("etcdserverpb.KV/Range", line)))
+    answers.append(system.plain(await system.call("Range", line)))
     waiting = asyncio.ensure_future(ask(b"n", second))
-    await until_in_line(system, b"n/", 2)
+    await until_queued(system, b"n/", 2)
     unlock = lock.UnlockRequest(key=b"n/%x" % first)
-    answers.append(system.plain(await system.call("v3lockpb.Lock/Unlock", unlock)))
+    answers.append(system.plain(await system.call("Unlock", unlock)))
     answers.append(await waiting)
-    answers.append(system.plain(await system.call("v3lockpb.Lock/Unlock", lock.UnlockRequest())))
+    answers.append(system.plain(await system.call("Unlock", lock.UnlockRequest())))
     none = await ask(b"", 0)
     return [*answers, none.keys()]
 
 
-async def until_in_line(system: System, prefix: bytes, count: int) -> None:
+async def until_queued(system: System, prefix: bytes, count: int) -> None:
     request = rpc.RangeRequest(key=prefix, range_end=prefix[:-1] + b"0")
     async with asyncio.timeout(20.0):
-        while (await system.call("etcdserverpb.KV/Range", request)).count != count:
+        while (await system.call("Range", request)).count != count:
             await asyncio.sleep(0.02)
 
 
 async def lost_locks(system: System) -> Any:
     """A client whose lease ends while it waits must not get the lock."""
     first, second = await system.grant("first"), await system.grant("second")
-    held = await system.call("v3lockpb.Lock/Lock", lock.LockRequest(name=b"n", lease=first))
+    held = await system.call("Lock", lock.LockRequest(name=b"n", lease=first))
     request = lock.LockRequest(name=b"n", lease=second)
-    waiting = asyncio.ensure_future(system.call("v3lockpb.Lock/Lock", request))
-    await until_in_line(system, b"n/", 2)
+    waiting = asyncio.ensure_future(system.call("Lock", request))
+    await until_queued(system, b"n/", 2)
     await system.revoke(second)
-    await system.call("v3lockpb.Lock/Unlock", lock.UnlockRequest(key=held.key))
+    await system.call("Unlock", lock.UnlockRequest(key=held.key))
     return system.plain(await waiting)
 
 
 async def elections(system: System) -> Any:
-    async def ask(method: str, request: Any) -> Any:
-        return await system.call(f"v3electionpb.Election/{method}", request)
-
+    ask = system.call
     lease = await system.grant("first")
     answers = [
         await ask("Leader", election.LeaderRequest(name=b"e")),
@@ -81,9 +79,7 @@ async def elections(system: System) -> Any:
 
 
 async def observations(system: System) -> Any:
-    async def ask(method: str, request: Any) -> Any:
-        return await system.call(f"v3electionpb.Election/{method}", request)
-
+    ask = system.call
     first, second = await system.grant("first"), await system.grant("second")
     seen: list[Any] = []
 
@@ -105,7 +101,7 @@ async def observations(system: System) -> Any:
         await until_seen(2)
         request = election.CampaignRequest(name=b"e", lease=second, value=b"3")
         waiting = asyncio.ensure_future(ask("Campaign", request))
-        await until_in_line(system, b"e/", 2)
+        await until_queued(system, b"e/", 2)
         await ask("Resign", election.ResignRequest(leader=won.leader))
         await waiting
         await until_seen(3)
@@ -114,4 +110,4 @@ async def observations(system: System) -> Any:
     return [*seen, system.plain(waiting.result())]
 
 
-LINES = (lock_calls, lost_locks, elections, observations)
+LOCKS = (lock_calls, lost_locks, elections, observations)
