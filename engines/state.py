@@ -146,11 +146,11 @@ class State:
             self.leases.remove_emptied(len(entry.data))
         return replies
 
-    def read(self, request: bytes) -> bytes:
+    def read(self, request: bytes | Sequence[Operation]) -> bytes:
         """Returns the encoded reply to a read-only request, from the current state. The reply is an
         error if the request is malformed, contains a write or contains HASH."""
         try:
-            operations = decode_request(request)
+            operations = decode_request(request) if isinstance(request, bytes) else request
         except MalformedRequest as error:
             return _invalid(str(error))
         if not is_read_only(operations):

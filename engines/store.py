@@ -225,11 +225,14 @@ class Store(ABC):
     def _apply(self, entries: Sequence[LogEntry], applied: list[Applied]) -> Sliced[None]:
         """Applies the entries, and adds their replies to `applied`."""
 
-    def read(self, request: bytes, budget: ResponseBudget | None = None) -> bytes:
+    def read(
+        self, request: bytes | Sequence[Operation], budget: ResponseBudget | None = None
+    ) -> bytes:
         """Returns the reply to a read-only request (schema.is_read_only) from the current state.
 
         HASH gets an error, because a hash takes too long; use `hash_at`. Raises BudgetExceeded if
-        the request reads more than `budget` allows.
+        the request reads more than `budget` allows. A caller that has decoded the request passes
+        its operations.
         """
         self._refuse_if_busy()
         keys = self._state.keys

@@ -1,33 +1,43 @@
 """Encodes and decodes the messages between nodes.
 
-A payload is a msgpack array of messages, and each message is an array [tag, to, term, fields...].
-node/raft defines the messages, and transport/ carries the bytes without decoding them. The data of
-an entry is copied and never encoded again.
+A payload is one kind byte and a msgpack array. With the kind RAFT, the array contains messages of
+node/raft, each as [tag, to, term, fields...]. With any other kind, it contains the fields of one
+notice; see _NOTICES. transport/ carries the bytes without decoding them.
 
 Received bytes can be hostile, so decoding raises MalformedMessage and no other exception. Decoding
 returns only messages that a node may receive from another node. Local messages and storage messages
 are refused, and so are gaps in the entries. If a message type requires a term, a term of 0 is
-refused, because the core would treat the message as local.
+refused, because the core would treat the message as local. Proposals have no encoding, because
+the receiver could not trust their content. Snapshots use their own socket.
 """
 
 from collections.abc import Callable, Mapping, Sequence
 from itertools import pairwise
-from typing import Any
+from typing import Annotated, Any, NamedTuple, TypeAlias
 
 import msgpack
 
+from metastore.base import decoding
 from metastore.base.quick_dataclass import quick_dataclass
+from metastore.engines.snapshots.digests import DIGEST_BYTES
 from metastore.node.member_record import Membership
 from metastore.node.raft import messages as m
-from metastore.node.raft.model import ConfigurationState, Entry, EntryType, RaftFailed, Snapshot
+from metastore.node.raft.model import Entry, EntryType, RaftFailed, Snapshot
+from metastore.transport.limits import CLIENT_FRAMES_MAX
+from metastore.transport.protocol.schema import REQUEST_BYTES_MAX
 
 PAYLOAD_BYTES_MAX = 64 << 20
+PAYLOAD_BYTES_AIM = 2 << 20  # for senders; well below the limit of the transport
+ROWS_MAX = CLIENT_FRAMES_MAX  # forwarded requests or replies in one payload
+INSTANCE_ID_BYTES = 16
+CLIENT_BYTES_MAX = 255  # of a ZeroMQ routing id
+USER_CHARACTERS_MAX = 40  # of a public key in Z85
 MESSAGES_MAX = 1 << 16  # in one payload
 ENTRIES_MAX = 1 << 17  # in one message; this many empty entries have more than 1 MiB
 MEMBERS_MAX = 1024  # in one list of a configuration
 CONTEXT_BYTES_MAX = 4096
 _INTEGER_MAX = (1 << 63) - 1
-_NO_INTEGER = "a field is no whole number from 0 to 2^63-1"
+_NO_INTEGER = "a field is not a whole number from 0 to 2^63-1"
 _ID_MAX = (1 << 64) - 3  # the two higher ids belong to the core's storage threads
 
 
@@ -36,10 +46,99 @@ class MalformedMessage(ValueError):
     error."""
 
 
+_Number: TypeAlias = Annotated[int, range(1, 1 << 63)]
+# Identifies one process of a follower.
+_InstanceId: TypeAlias = Annotated[bytes, range(INSTANCE_ID_BYTES, INSTANCE_ID_BYTES + 1)]
+
+
+class HasBacklog(NamedTuple):
+    """The follower still has many entries to apply; see membership/follower_reports.py."""
+
+
+class HasWatches(NamedTuple):
+    """Clients watch keys on the follower, so it needs each new commit index at once."""
+
+
+class CheckRequest(NamedTuple):
+    """The sender has just started, and requests a comparison of the replicas."""
+
+
+class DigestReport(NamedTuple):
+    """The digest of the sender's state as of the CHECK at (`check_index`, `term`)."""
+
+    format: int
+    check_index: _Number
+    term: _Number
+    value: Annotated[bytes, range(DIGEST_BYTES, DIGEST_BYTES + 1)]
+
+
+class ForwardedRequests(NamedTuple):
+    """Requests with consecutive numbers from `first` on. A notice without requests asks whether
+    all requests before `first` have arrived."""
+
+    instance_id: _InstanceId
+    term: _Number  # in which the receiver leads, according to the follower
+    start: _Number  # all requests from this number on were sent to this leader, in order
+    first: _Number
+    # Rows of (id of the client's connection, its public key or "", encoded request).
+    requests: Annotated[list[Any], range(ROWS_MAX + 1)]
+
+
+class ForwardedReplies(NamedTuple):
+    """Frames for clients. The request ids in the frames are the numbers of the requests."""
+
+    instance_id: _InstanceId
+    frames: Annotated[list[bytes], range(ROWS_MAX + 1)]
+
+
+class RequestsLost(NamedTuple):
+    """The requests from `first` to `last`, both included, were not accepted and never will be."""
+
+    instance_id: _InstanceId
+    first: _Number
+    last: _Number
+
+
+Notice: TypeAlias = (
+    HasBacklog
+    | HasWatches
+    | CheckRequest
+    | DigestReport
+    | ForwardedRequests
+    | ForwardedReplies
+    | RequestsLost
+)
+RAFT = b"\x01"
+_NOTICES: dict[bytes, type[Notice]] = {
+    b"\x02": HasBacklog,
+    b"\x03": HasWatches,
+    b"\x04": CheckRequest,
+    b"\x05": DigestReport,
+    b"\x06": ForwardedRequests,
+    b"\x07": ForwardedReplies,
+    b"\x08": RequestsLost,
+}
+_KINDS = {notice: kind for kind, notice in _NOTICES.items()}
+
+
+def encode_notice(notice: Notice) -> bytes:
+    return _KINDS[type(notice)] + msgpack.packb(notice)  # type: ignore[no-any-return]
+
+
+def decode_notice(data: bytes) -> Notice:
+    """Decodes a payload whose kind is not RAFT. Raises MalformedMessage."""
+    if data[:1] not in _NOTICES:
+        raise MalformedMessage("a payload of an unknown kind")
+    notice: Notice = decoding.checked(_NOTICES[data[:1]], _unpack(data), MalformedMessage)
+    if isinstance(notice, ForwardedRequests):
+        _check_forwarded(notice)
+    return notice
+
+
 def encode_messages(messages: Sequence[m.Message]) -> bytes:
     """Returns one payload for one peer. Raises RaftFailed if a message must not leave the node."""
     rows = [_pack_message(message) for message in messages]
-    return msgpack.packb(rows)  # type: ignore[no-any-return]
+    return RAFT + msgpack.packb(rows)  # type: ignore[no-any-return]
 
 
 def decode_messages(data: bytes, sender: int) -> list[m.Message]:
@@ -47,15 +146,8 @@ def decode_messages(data: bytes, sender: int) -> list[m.Message]:
     invalid.
 
     `sender` is the node id that the transport has verified."""
-    if len(data) > PAYLOAD_BYTES_MAX:
-        raise MalformedMessage(f"{len(data)} bytes, at most {PAYLOAD_BYTES_MAX}")
-    try:
-        # Decode arrays as lists. A tuple uses all the memory for the length in its header, even if
-        # the elements are missing. With nested headers, a few bytes could demand gigabytes.
-        rows = msgpack.unpackb(data, use_list=True, max_array_len=ENTRIES_MAX, max_map_len=0)
-    except Exception as error:
-        raise MalformedMessage(f"not msgpack: {type(error).__name__}: {error}") from None
-    if type(rows) is not list or len(rows) > MESSAGES_MAX:
+    rows = _unpack(data)
+    if data[:1] != RAFT or type(rows) is not list or len(rows) > MESSAGES_MAX:
         raise MalformedMessage(f"a payload is an array of at most {MESSAGES_MAX} messages")
     return [_unpack_message(row, sender) for row in rows]
 
@@ -69,17 +161,29 @@ def unpack_snapshot_facts(facts: Mapping[str, Any], sender: int, to: int) -> m.I
     try:
         packed = _bytes(facts["configuration"])
         state = Membership.decode(packed).configuration
-        lists = (state.voters, state.voters_outgoing, state.learners, state.learners_next)
-        fields = [facts["index"], facts["term"], *map(list, lists), state.auto_leave, packed]
-        row = [_SHAPES[m.InstallSnapshot].tag, to, facts["message_term"], fields]
-    except MalformedMessage:
-        raise
+        snapshot = Snapshot(_integer(facts["index"]), _integer(facts["term"]), state, packed)
+        term = _integer(facts["message_term"])
     except Exception as error:
         raise MalformedMessage(f"snapshot facts: {type(error).__name__}: {error}") from None
-    message = _unpack_message(row, sender)
-    if not isinstance(message, m.InstallSnapshot):
-        raise RaftFailed(f"{message.name} made from the facts of a snapshot")
-    return message
+    for ids in (state.voters, state.voters_outgoing, state.learners, state.learners_next):
+        if any(low >= high for low, high in pairwise(_node_ids(list(ids)))):
+            raise MalformedMessage("a list of members is not ascending")
+    if not snapshot.index or not 0 < snapshot.term <= term:
+        raise MalformedMessage(f"a snapshot at index {snapshot.index} of term {snapshot.term}")
+    if not state.voters:
+        raise MalformedMessage("a snapshot without voters")
+    return m.InstallSnapshot(sender=sender, to=to, term=term, snapshot=snapshot)
+
+
+def _unpack(data: bytes) -> Any:
+    if len(data) > PAYLOAD_BYTES_MAX:
+        raise MalformedMessage(f"{len(data)} bytes, at most {PAYLOAD_BYTES_MAX}")
+    try:
+        # Decode arrays as lists. A tuple uses all the memory for the length in its header, even if
+        # the elements are missing. With nested headers, a few bytes could demand gigabytes.
+        return msgpack.unpackb(memoryview(data)[1:], max_array_len=ENTRIES_MAX, max_map_len=0)
+    except Exception as error:
+        raise MalformedMessage(f"not msgpack: {type(error).__name__}: {error}") from None
 
 
 def _pack_message(message: m.Message) -> list[Any]:
@@ -130,7 +234,7 @@ def _integer(value: Any) -> int:
 
 def _node_id(value: Any) -> int:
     if type(value) is not int or not 1 <= value <= _ID_MAX:
-        raise MalformedMessage("a field is no node id")
+        raise MalformedMessage("a field is not a node id")
     return value
 
 
@@ -152,56 +256,43 @@ def _context(value: Any) -> bytes:
     return value  # type: ignore[no-any-return]
 
 
-def _array(value: Any, count: int) -> list[Any]:
-    if type(value) is not list or len(value) != count:
-        raise MalformedMessage(f"a field is no array of {count}")
-    return value
-
-
 def _pack_entries(entries: Sequence[Entry]) -> list[tuple[int, int, int, bytes]]:
     return [(entry.index, entry.term, entry.type, entry.data) for entry in entries]
 
 
 def _unpack_entries(value: Any) -> tuple[Entry, ...]:
     if type(value) is not list:
-        raise MalformedMessage("entries are no array")
+        raise MalformedMessage("entries are not an array")
     return tuple([_unpack_entry(row) for row in value])
 
 
 def _unpack_entry(row: Any) -> Entry:
-    index, term, kind, data = _array(row, 4)
+    if type(row) is not list or len(row) != 4:
+        raise MalformedMessage("an entry is not an array of four fields")
+    index, term, kind, data = row
     if type(kind) is not int or not 0 <= kind < len(_ENTRY_TYPES):
         raise MalformedMessage("an entry of unknown type")
     return Entry(_integer(term), _integer(index), _ENTRY_TYPES[kind], _bytes(data))
 
 
-def _pack_snapshot(snapshot: Snapshot) -> tuple[Any, ...]:
-    state = snapshot.configuration
-    lists = (state.voters, state.voters_outgoing, state.learners, state.learners_next)
-    return (snapshot.index, snapshot.term, *lists, state.auto_leave, snapshot.data)
-
-
-def _unpack_snapshot(value: Any) -> Snapshot:
-    index, term, *lists, auto_leave, data = _array(value, 8)
-    voters, outgoing, learners, learners_next = map(_ids, lists)
-    state = ConfigurationState(voters, outgoing, learners, learners_next, _flag(auto_leave))
-    return Snapshot(_integer(index), _integer(term), state, _bytes(data))
-
-
-def _order(value: Any) -> tuple[int, ...]:
+def _node_ids(value: Any) -> tuple[int, ...]:
     if type(value) is not list or len(value) > MEMBERS_MAX:
-        raise MalformedMessage(f"a list of members is no array of at most {MEMBERS_MAX}")
+        raise MalformedMessage(f"a list of members is not an array of at most {MEMBERS_MAX}")
     return tuple(map(_node_id, value))
 
 
-def _ids(value: Any) -> tuple[int, ...]:
-    ids = _order(value)
-    if any(low >= high for low, high in pairwise(ids)):
-        raise MalformedMessage("a list of members is not ascending")
-    return ids
-
-
 # --- checks of whole messages
+
+
+def _check_forwarded(notice: ForwardedRequests) -> None:
+    if notice.start > notice.first:
+        raise MalformedMessage("a forwarded request from before its start")
+    for row in notice.requests:
+        if type(row) is not list or list(map(type, row)) != [bytes, str, bytes]:
+            raise MalformedMessage("a forwarded request must be [client, user, request]")
+        client, user, request = map(len, row)
+        if client > CLIENT_BYTES_MAX or user > USER_CHARACTERS_MAX or request > REQUEST_BYTES_MAX:
+            raise MalformedMessage("a field of a forwarded request is too long")
 
 
 def _check_append(message: m.AppendEntries) -> None:
@@ -214,19 +305,6 @@ def _check_append(message: m.AppendEntries) -> None:
         if not term <= entry.term <= message.term or not entry.term:
             raise MalformedMessage(f"entry {index} of term {entry.term} after term {term}")
         term = entry.term
-
-
-def _check_propose(message: m.Propose) -> None:
-    if not message.entries or any(entry.index or entry.term for entry in message.entries):
-        raise MalformedMessage("a proposal is entries without index and term")
-
-
-def _check_snapshot(message: m.InstallSnapshot) -> None:
-    snapshot = message.snapshot
-    if not snapshot.index or not 0 < snapshot.term <= message.term:
-        raise MalformedMessage(f"a snapshot at index {snapshot.index} of term {snapshot.term}")
-    if not snapshot.configuration.voters:
-        raise MalformedMessage("a snapshot without voters")
 
 
 # --- the table of messages; a tag must never be used again for another message type
@@ -253,9 +331,8 @@ _ENTRIES: _Field = ("entries", _pack_entries, _unpack_entries)
 _REJECTED: _Field = ("rejected", None, _flag)
 _FORCED: _Field = ("forced", None, _flag)
 _PROMISE: _Field = ("asks_for_promise", None, _flag)
-_SUCCESSORS: _Field = ("successors", None, _order)
+_SUCCESSORS: _Field = ("successors", None, _node_ids)
 _CONTEXT: _Field = ("context", None, _context)
-_SNAPSHOT: _Field = ("snapshot", _pack_snapshot, _unpack_snapshot)
 # The `sender` of TransferLeadership is the intended new leader. Another node may forward the
 # message.
 _TARGET: _Field = ("sender", None, _node_id)
@@ -271,11 +348,9 @@ _SHAPES: dict[type[m.Message], _Shape] = {
     m.RequestVoteReply: _Shape(6, (_REJECTED,)),
     m.RequestPreVote: _Shape(7, (*_LAST_LOG, _FORCED)),
     m.RequestPreVoteReply: _Shape(8, (_REJECTED,)),
-    m.InstallSnapshot: _Shape(9, (_SNAPSHOT,), _check_snapshot),
-    m.Propose: _Shape(10, (_ENTRIES,), _check_propose, has_term=False),
-    m.ReadIndex: _Shape(11, (_CONTEXT,), has_term=False),
-    m.ReadIndexReply: _Shape(12, (*_integers("read_index"), _CONTEXT)),
-    m.TransferLeadership: _Shape(13, (_TARGET,)),
-    m.TimeoutNow: _Shape(14),
+    m.ReadIndex: _Shape(9, (_CONTEXT,), has_term=False),
+    m.ReadIndexReply: _Shape(10, (*_integers("read_index"), _CONTEXT)),
+    m.TransferLeadership: _Shape(11, (_TARGET,)),
+    m.TimeoutNow: _Shape(12),
 }
 _BY_TAG = {shape.tag: (kind, shape) for kind, shape in _SHAPES.items()}

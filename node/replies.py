@@ -4,30 +4,96 @@ The loop sends the replies at the end of its turn, so each connection gets one m
 contains the node id of the leader, so that the client can send its request there.
 """
 
-import time
+from bisect import bisect_left
 from collections.abc import Callable, Sequence
-from typing import TypeAlias
+from itertools import groupby
+from typing import NamedTuple, Protocol, TypeAlias
 
+from metastore.metrics.histogram import COUNT_BOUNDS, DURATION_BOUNDS_S, Histogram
 from metastore.node.raft.model import NO_NODE
 from metastore.node.raft.node import RaftCore
 from metastore.transport.protocol import envelope
 from metastore.transport.protocol.envelope import ErrorCode
+from metastore.transport.protocol.schema import Op, Operation
 
 Waiter: TypeAlias = tuple[bytes, int]
 """A request that waits for its reply: (id of the client's connection, request id)."""
 ANSWERED: Waiter = (b"", 0)  # takes the place of a request that got its reply early
+# The start of the identity of another node's client. Only libzmq creates ids that begin with a zero
+# byte, and all of those have 5 bytes.
+FORWARDED = b"\0forwarded"
+STOPPING = "this node is stopping"
+SEVERAL = 0  # in place of the code of an operation, for requests with more than one
+_KINDS = {
+    SEVERAL: "batch",
+    Op.PUT: "put",
+    Op.DELETE_RANGE: "delete",
+    Op.RANGE: "range",
+    Op.FILTERED_RANGE: "range",
+    Op.TXN: "txn",
+    Op.EXTENDED_PUT: "put",
+    Op.ADD: "put",
+    Op.CLAIM: "txn",
+    Op.LEASE_GRANT: "lease",
+    Op.SHARED_LEASE_GRANT: "lease",
+    Op.LEASE_REVOKE: "lease",
+    Op.LEASE_KEEP_ALIVE: "lease",
+    Op.LEASE_TIME_TO_LIVE: "lease",
+    Op.LEASES: "lease",
+}
+
+
+class DecodedRequest(NamedTuple):
+    """A request that waits for its reply."""
+
+    waiter: Waiter
+    data: bytes  # the encoded operations, which a write copies into the log
+    operations: Sequence[Operation]
+    code: int  # of the only operation after the headers, or SEVERAL
+    arrival_s: float
+
+
+class RequestTimes:
+    """Measures how long requests take, from their arrival to their reply.
+
+    All requests of a turn have the same time of arrival, `arrival_s`. The loop sets it."""
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self.clock = clock
+        self.arrival_s = 0.0
+        self.by_kind = {kind: Histogram() for kind in (*_KINDS.values(), "other")}
+        self.writes_per_entry = Histogram(COUNT_BOUNDS)
+
+    def add(self, arrivals: Sequence[tuple[int, float]], *, is_entry: bool = False) -> None:
+        """Records that requests get their replies now. Each has a code and a time of arrival.
+        `is_entry` states that they are the writes of one log entry."""
+        now = self.clock()
+        for (code, arrival_s), equal in groupby(arrivals):
+            histogram, count = self.by_kind[_KINDS.get(code, "other")], len(list(equal))
+            histogram.counts[bisect_left(DURATION_BOUNDS_S, now - arrival_s)] += count
+            histogram.total += (now - arrival_s) * count
+        if is_entry:
+            self.writes_per_entry.counts[bisect_left(COUNT_BOUNDS, len(arrivals))] += 1
+            self.writes_per_entry.total += len(arrivals)
+
+
+class ReplySender(Protocol):
+    def reply(self, identity: bytes, frames: Sequence[bytes]) -> object: ...
 
 
 class Replies:
-    """The replies that wait for the end of the turn. `by_client` contains their frames, by
-    connection. `times` measures the requests. Only the loop thread may use this object."""
+    """The replies that wait for the end of the turn. Only the loop thread may use this object.
 
-    def __init__(self, core: RaftCore, clock: Callable[[], float] = time.monotonic) -> None:
+    They leave through `socket`, or through `forwarded` if the client is connected to another node.
+    """
+
+    def __init__(self, core: RaftCore, socket: ReplySender, forwarded: ReplySender) -> None:
         self._core = core
-        from metastore.node.monitoring.request_times import RequestTimes
-
-        self.times = RequestTimes(clock)
+        self._socket = socket
+        self._forwarded = forwarded
         self.by_client: dict[bytes, list[bytes]] = {}
+        # The number of replies that each connection still expects. RequestAdmission counts up.
+        self.expected: dict[bytes, int] = {}
 
     def add(self, identity: bytes, frame: bytes) -> None:
         """Adds an encoded frame for a connection."""
@@ -59,8 +125,11 @@ class Replies:
         where = f"node {leader_id} leads" if leader_id != NO_NODE else "no leader is known"
         self.refuse(waiters, ErrorCode.NOT_LEADER, f"this node does not lead; {where}")
 
-    def flush(self, reply: Callable[[bytes, list[bytes]], object]) -> None:
-        """Passes all frames of each connection to `reply`."""
+    def flush(self) -> None:
+        """Sends one message with all its frames to each connection."""
         for identity, frames in self.by_client.items():
-            reply(identity, frames)
+            if (remaining := self.expected.pop(identity, 0) - len(frames)) > 0:
+                self.expected[identity] = remaining
+            sender = self._forwarded if identity.startswith(FORWARDED) else self._socket
+            sender.reply(identity, frames)
         self.by_client.clear()

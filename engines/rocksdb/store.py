@@ -53,6 +53,7 @@ from metastore.engines.snapshots.background import BackgroundWork, Work
 from metastore.engines.snapshots.digests import hash_reply, reply_or_refusal
 from metastore.engines.snapshots.snapshot_format import SnapshotHeader, WritingStopped
 from metastore.engines.store import Store
+from metastore.transport.protocol.schema import Operation
 
 _DATABASE, _SNAPSHOTS = "database", "snapshots"  # names in the store's directory
 _WRITER, _HASHER = "snapshot-writer", "hasher"
@@ -142,7 +143,9 @@ class RocksStore(Store):
         except Exception as error:
             raise self._failed(error) from error
 
-    def read(self, request: bytes, budget: ResponseBudget | None = None) -> bytes:
+    def read(
+        self, request: bytes | Sequence[Operation], budget: ResponseBudget | None = None
+    ) -> bytes:
         self._refuse_if_failed()
         return super().read(request, budget)
 

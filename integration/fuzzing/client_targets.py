@@ -11,7 +11,7 @@ from fuzzing.targets import Target, each, of_one
 
 from metastore.engines.contract import EntryUnreadable, LogRecord
 from metastore.engines.memory.snapshot_files import empty_state
-from metastore.node.access.token_frames import translate
+from metastore.node.access.admission import translate
 from metastore.transport import handshakes, status_socket
 from metastore.transport.errors import Malformed
 from metastore.transport.limits import ANSWER_FRAME_BYTES_MAX

@@ -9,8 +9,6 @@ from fuzzing.mutation import Parts
 from fuzzing.targets import Target, each, of_one
 
 from metastore.node import codec
-from metastore.node.consistency import reports
-from metastore.node.forwarding import frames
 from metastore.node.member_record import (
     MemberRecord,
     Membership,
@@ -25,10 +23,8 @@ from metastore.node.raft.model import (
     Change,
     ChangeType,
     ConfigurationChange,
-    ConfigurationState,
     Entry,
     EntryType,
-    Snapshot,
     Transition,
 )
 from metastore.transport.errors import Malformed
@@ -54,7 +50,6 @@ RECORDS = tuple(
     for number, role in ((1, "voter"), (2, "voter"), (3, "learner"), (4, "witness"))
 )
 MEMBERSHIP = first_membership(RECORDS, 5)
-_STATE = ConfigurationState((1, 2), (1, 4), (3,), (5,), True)
 _ENTRIES = (
     Entry(3, 11, EntryType.NORMAL, schema.encode_batch([schema.encode_request(((11,),))])),
     Entry(3, 12, EntryType.NORMAL, b""),
@@ -70,7 +65,6 @@ def _message(kind: type[m.Message], term: int = 3, **fields: Any) -> m.Message:
     return kind(sender=SENDER, to=SELF, term=term, **fields)
 
 
-_SNAPSHOT = Snapshot(9, 2, _STATE, MEMBERSHIP.encode())
 _VOTE = {"last_log_index": 9, "last_log_term": 2, "forced": False}
 MESSAGES: tuple[m.Message, ...] = (
     _message(m.AppendEntries, prev_log_index=10, prev_log_term=2, commit_index=9, entries=_ENTRIES),
@@ -80,8 +74,6 @@ MESSAGES: tuple[m.Message, ...] = (
     _message(m.RequestVote, **_VOTE),
     _message(m.RequestVoteReply, rejected=True),
     _message(m.RequestPreVote, **_VOTE),
-    _message(m.InstallSnapshot, snapshot=_SNAPSHOT),
-    _message(m.Propose, 0, entries=(Entry(0, 0, EntryType.NORMAL, b"x"),)),
     _message(m.ReadIndex, 0, context=b"c"),
     _message(m.ReadIndexReply, read_index=4, context=b"c"),
     _message(m.TimeoutNow),
@@ -90,23 +82,12 @@ PAYLOADS = (
     *(codec.encode_messages((message,)) for message in MESSAGES),
     codec.encode_messages(MESSAGES),
 )
-REPORTS = (
-    reports.encode(reports.Report(1, 12, 3, b"\x22" * 16)),
-    reports.encode(reports.Wish()),
-)
-_INSTANCE_ID = frames.instance_id_of(5, 1)
-FORWARDED = (
-    frames.encode(
-        frames.Requests(
-            _INSTANCE_ID,
-            3,
-            1,
-            2,
-            [frames.ForwardedRequest(b"c", "k" * 40, schema.encode_request(((11,),)))],
-        )
-    ),
-    frames.encode(frames.Answers(_INSTANCE_ID, [b"frame"])),
-    frames.encode(frames.Lost(_INSTANCE_ID, 4, 9)),
+NOTICES: tuple[codec.Notice, ...] = (
+    codec.HasBacklog(),
+    codec.DigestReport(1, 12, 3, b"\x22" * 16),
+    codec.ForwardedRequests(bytes(16), 3, 1, 2, [(b"c", "k" * 40, b"request")]),
+    codec.ForwardedReplies(bytes(16), [b"frame"]),
+    codec.RequestsLost(bytes(16), 4, 9),
 )
 HEADERS = tuple(
     encode_header(Header(CLUSTER, SENDER, directory, incarnation, to, bootstrap))
@@ -184,10 +165,6 @@ def _receiver_frame(frame: snapshot_frames.ReceiverFrame) -> Parts:
     return (snapshot_frames.encode_body(kind, *frame),)
 
 
-def _report_frame(reported: reports.Report | reports.Wish) -> Parts:
-    return (reports.encode(reported),)
-
-
 def targets() -> Sequence[Target]:
     one = of_one
     malformed = (Malformed,)
@@ -204,13 +181,12 @@ def targets() -> Sequence[Target]:
             message,
             lambda messages: (codec.encode_messages(messages),),
         ),
-        Target("digest reports", each(*REPORTS), one(reports.decode), message, _report_frame),
         Target(
-            "forwarded requests",
-            each(*FORWARDED),
-            one(frames.decode),
+            "notices",
+            each(*map(codec.encode_notice, NOTICES)),
+            one(codec.decode_notice),
             message,
-            lambda frame: (frames.encode(frame),),
+            lambda frame: (codec.encode_notice(frame),),
         ),
         Target("snapshot facts", each(msgpack.packb(_FACTS)), one(_facts), message),
         Target(

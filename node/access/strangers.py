@@ -12,7 +12,6 @@ from dataclasses import replace
 
 from metastore.node.member_record import Membership
 from metastore.node.membership.enrollment import id_for
-from metastore.node.requests.pending_proposals import is_about_members, may_be_read
 from metastore.transport.protocol import member_ops, schema
 from metastore.transport.protocol.envelope import ClientFrame, Hello, Request
 from metastore.transport.protocol.member_ops import Change, Enrollment, Registration, addresses_in
@@ -36,17 +35,15 @@ def with_own_directory(membership: Membership, node_id: int, directory_id: int) 
 
 
 def admitted_or_refusal(frame: ClientFrame, membership: Membership) -> ClientFrame | str:
-    """Returns the frame that the node carries out, or why it is refused. Raises
-    MalformedRequest."""
+    """Returns the frame that the node carries out, or why it is refused."""
     if isinstance(frame, Hello):  # etcd's peer port also shows the members
         return frame
-    if not (
-        isinstance(frame, Request)
-        and may_be_read(frame.request)
-        and is_about_members(frame.request)
-    ):
+    if not isinstance(frame, Request):
         return ONLY_THE_GATEWAY
-    changes = member_ops.decode_member_request(frame.request).changes
+    try:
+        changes = member_ops.decode_member_request(frame.request).changes
+    except schema.MalformedRequest:
+        return ONLY_THE_GATEWAY
     if len(changes) != 1 or not isinstance(changes[0], Enrollment | Registration):
         return ONLY_THE_GATEWAY
     change = _registration_or_none(changes[0], membership)

@@ -8,18 +8,16 @@ like any other replica.
 """
 
 from collections.abc import Callable, Collection
-from typing import Any, Protocol
+from typing import Any
 
 from metastore.engines.snapshots.digests import DIGEST_FORMAT, UNREADABLE, Digest
 from metastore.engines.store import Store
-from metastore.node.consistency import reports
+from metastore.node.codec import CheckRequest, DigestReport, encode_notice
 from metastore.node.consistency.comparison import Answer, Comparison, replicas_of, with_members
-from metastore.node.consistency.reports import Report, Wish
-from metastore.node.member_record import Membership
-from metastore.node.membership.manager import Presence
+from metastore.node.membership.manager import MembershipManager
 from metastore.node.raft.model import Role
 from metastore.node.raft.node import RaftCore
-from metastore.node.replies import Replies, Waiter
+from metastore.node.replies import STOPPING, Replies, Waiter
 from metastore.node.services.leader_tasks import LeaderProposals
 from metastore.node.settings.schema import Settings
 from metastore.transport.protocol import schema
@@ -30,29 +28,21 @@ PATIENCE_MS = 60_000  # for the answers of the replicas; longer if this node's o
 OWN_TIMES_PATIENCE = 3  # multiple of the own digest's duration that is added to PATIENCE_MS
 WISHES_PAUSE_MS = 10_000  # between a check and the next one that only starting nodes requested
 WAITING_MAX = 100  # clients that can wait for a check
-STOPPING = "this node is stopping"
-
-
-class Members(Protocol):
-    """The attributes of MembershipManager that this module uses."""
-
-    membership: Membership
-    presence: Presence
 
 
 class ConsistencyChecker:
     """Compares the replicas on the leader, and sends digests to the leader on every node.
 
     The caller calls `on_tick` once per tick, and `on_digest` for each digest of this node's store.
-    The caller passes payloads of other nodes (reports.is_report) to `on_peer`, and requests of
-    clients to `request`."""
+    The caller passes notices of other nodes to `on_notice`, and requests of clients to
+    `request`."""
 
     def __init__(
         self,
         settings: Settings,
         core: RaftCore,
         store: Store,
-        members: Members,
+        members: MembershipManager,
         replies: Replies,
         *,
         send: Callable[[int, bytes], object],
@@ -100,7 +90,7 @@ class ConsistencyChecker:
         if self._core.role is not Role.LEADER:
             self._replies.refuse_not_leader([waiter])
         elif len(self._waiters) + len(self._next_waiters) >= WAITING_MAX:
-            text = f"{WAITING_MAX} clients wait for a check already"
+            text = f"{WAITING_MAX} clients are already waiting for a check; try again later"
             self._replies.refuse([waiter], ErrorCode.UNAVAILABLE, text)
         else:
             self._next_waiters.append(waiter)
@@ -142,7 +132,7 @@ class ConsistencyChecker:
         self._computes_digests = True
         self._store.report_digests(self._report)
         if self._requests_at_start:
-            self._send_to_leader(Wish())
+            self._send_to_leader(CheckRequest())
 
     def on_digest(self, digest: Digest) -> None:
         """Sends a digest of this node's own state to the leader."""
@@ -157,30 +147,26 @@ class ConsistencyChecker:
         comparison = self._comparison
         if comparison is not None and comparison.index == applied.index:
             self._own_digest_ticks = self._tick - self._proposed_tick
-        self._send_to_leader(Report(DIGEST_FORMAT, applied.index, applied.term, value))
+        self._send_to_leader(DigestReport(DIGEST_FORMAT, applied.index, applied.term, value))
 
-    def _send_to_leader(self, message: Report | Wish) -> None:
+    def _send_to_leader(self, message: DigestReport | CheckRequest) -> None:
         leader = self._core.leader_id
         if leader == self._core.id:
-            self._on_message(leader, message)
+            self.on_notice(leader, message)
         elif leader:
-            self._send(leader, reports.encode(message))
+            self._send(leader, encode_notice(message))
 
     # Comparing
 
-    def on_peer(self, sender: int, payload: bytes) -> None:
-        """Handles a payload of another node. Raises MalformedMessage."""
-        self._on_message(sender, reports.decode(payload))
-
-    def _on_message(self, sender: int, message: Report | Wish) -> None:
-        if isinstance(message, Wish):
+    def on_notice(self, sender: int, message: DigestReport | CheckRequest) -> None:
+        if isinstance(message, CheckRequest):
             self._is_requested = True
             return
         comparison = self._comparison
         answer = Answer(message.format, message.value)
         if (
             comparison is None
-            or (message.index, message.term) != (comparison.index, comparison.term)
+            or (message.check_index, message.term) != (comparison.index, comparison.term)
             or not comparison.add(sender, answer)
         ):
             self._counts["reports_refused"] += 1

@@ -1,31 +1,23 @@
 """Handles the clients of other nodes on the leader, as if they were connected to the leader.
 
 This module runs on the loop and converts each forwarded request into a message of a client. The
-message then passes the same gate and the same request handler as any other message.
+message then passes the same admission and the same request handler as any other message.
 """
 
 import struct
 from collections.abc import Callable, Sequence
 
 from metastore.base.quick_dataclass import quick_dataclass
-from metastore.node.forwarding import frames
+from metastore.node import codec
 from metastore.node.raft.model import Role
 from metastore.node.raft.node import RaftCore
-from metastore.node.runtime.outbox import PAYLOAD_BYTES_AIM
-from metastore.transport.client_socket import ClientMessage, Delivery
+from metastore.node.replies import FORWARDED
+from metastore.transport.client_socket import ClientMessage
 from metastore.transport.limits import PEER_PAYLOAD_BYTES_MAX
 from metastore.transport.protocol.envelope import ErrorCode, ReadLevel, Request, encode_error
 
-# Only libzmq creates ids that begin with a zero byte, and all of those have 5 bytes. So the longer
-# ids of this module are unique.
-_IDENTITY = struct.Struct(f">10sQ{frames.INSTANCE_ID_BYTES}s")
-_MARK = b"\0forwarded"
+_IDENTITY = struct.Struct(f">10sQ{codec.INSTANCE_ID_BYTES}s")
 FRAME_OVERHEAD_BYTES = 256  # maximum size of a payload without the answer in it
-
-
-def is_forwarded(identity: bytes) -> bool:
-    """Returns whether the identity is that of a client of another node."""
-    return identity.startswith(_MARK)
 
 
 @quick_dataclass(slots=True)
@@ -41,8 +33,8 @@ class _Sender:
 
 
 class ForwardedClients:
-    """The caller calls `accept` for each payload with requests. The function from `replying` stores
-    the answers, and `flush` sends them."""
+    """The caller calls `accept` for each payload with requests. `reply` stores the answers, and
+    `flush` sends them. It is needed only while `has_work`."""
 
     def __init__(self, core: RaftCore, send: Callable[[int, bytes], bool]) -> None:
         """`send(node_id, payload)` sends a payload to a peer."""
@@ -50,8 +42,9 @@ class ForwardedClients:
         self._send = send
         self._senders: dict[int, _Sender] = {}
         self._answers: dict[tuple[int, bytes], list[bytes]] = {}  # by node and instance id
+        self.has_work = False
 
-    def accept(self, node_id: int, requests: frames.Requests) -> list[ClientMessage]:
+    def accept(self, node_id: int, requests: codec.ForwardedRequests) -> list[ClientMessage]:
         """Returns the requests that must be carried out now.
 
         Requests that arrived before are left out. If a request was lost, all later ones are also
@@ -66,19 +59,19 @@ class ForwardedClients:
             sender.last = last
             return [
                 ClientMessage(
-                    _IDENTITY.pack(_MARK, node_id, requests.instance_id) + row.client,
-                    Request(requests.first + position, ReadLevel.LINEARIZABLE, row.request),
-                    row.user,
+                    _IDENTITY.pack(FORWARDED, node_id, requests.instance_id) + client,
+                    Request(requests.first + position, ReadLevel.LINEARIZABLE, request),
+                    user,
                 )
-                for position, row in enumerate(requests.requests)
+                for position, (client, user, request) in enumerate(requests.requests)
             ]
         if last > sender.last:  # otherwise, all numbers are already settled
-            lost = frames.Lost(requests.instance_id, sender.last + 1, last)
+            lost = codec.RequestsLost(requests.instance_id, sender.last + 1, last)
             sender.last, sender.is_open = last, False
-            self._send(node_id, frames.encode(lost))
+            self._send(node_id, codec.encode_notice(lost))
         return []
 
-    def _sender_or_none(self, node_id: int, requests: frames.Requests) -> _Sender | None:
+    def _sender_or_none(self, node_id: int, requests: codec.ForwardedRequests) -> _Sender | None:
         """Returns the state of the sending process. Returns None if an earlier process of this node
         may have accepted the requests already."""
         sender = self._senders.get(node_id)
@@ -92,37 +85,28 @@ class ForwardedClients:
         sender = self._senders[node_id] = _Sender(requests.instance_id)
         return sender
 
-    def replying(
-        self, reply: Callable[[bytes, Sequence[bytes]], Delivery]
-    ) -> Callable[[bytes, Sequence[bytes]], Delivery]:
-        """Returns a function like `reply` that stores the answers to forwarded clients for
-        `flush`."""
-
-        def reply_or_keep(identity: bytes, answers: Sequence[bytes]) -> Delivery:
-            if not is_forwarded(identity):
-                return reply(identity, answers)
-            _, node_id, instance_id = _IDENTITY.unpack_from(identity)
-            self._answers.setdefault((node_id, instance_id), []).extend(answers)
-            return Delivery.SENT
-
-        return reply_or_keep
+    def reply(self, identity: bytes, frames: Sequence[bytes]) -> None:
+        _, node_id, instance_id = _IDENTITY.unpack_from(identity)
+        self._answers.setdefault((node_id, instance_id), []).extend(frames)
+        self.has_work = True
 
     def flush(self) -> None:
         """Sends the stored answers, in as few payloads as possible."""
-        if not self._answers:
-            return
+        self.has_work = False
         kept, self._answers = self._answers, {}
         for (node_id, instance_id), answers in kept.items():
             group: list[bytes] = []
             size_bytes = 0
             for answer in map(_answer_or_error, answers):
-                is_full = size_bytes + len(answer) > PAYLOAD_BYTES_AIM
-                if group and (is_full or len(group) == frames.ROWS_MAX):
-                    self._send(node_id, frames.encode(frames.Answers(instance_id, group)))
+                is_full = size_bytes + len(answer) > codec.PAYLOAD_BYTES_AIM
+                if group and (is_full or len(group) == codec.ROWS_MAX):
+                    self._send(
+                        node_id, codec.encode_notice(codec.ForwardedReplies(instance_id, group))
+                    )
                     group, size_bytes = [], 0
                 group.append(answer)
                 size_bytes += len(answer)
-            self._send(node_id, frames.encode(frames.Answers(instance_id, group)))
+            self._send(node_id, codec.encode_notice(codec.ForwardedReplies(instance_id, group)))
 
 
 def _answer_or_error(answer: bytes) -> bytes:

@@ -6,16 +6,15 @@ Otherwise, the outcome is reported as unknown.
 """
 
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
+from typing import NamedTuple
 
 from metastore.base.quick_dataclass import quick_dataclass
+from metastore.node import codec
 from metastore.node.codec import MalformedMessage
-from metastore.node.forwarding import frames
-from metastore.node.forwarding.frames import ForwardedRequest
 from metastore.node.raft.model import NO_NODE
 from metastore.node.raft.node import RaftCore
 from metastore.node.replies import Replies, Waiter
-from metastore.node.runtime.outbox import PAYLOAD_BYTES_AIM
 from metastore.transport.errors import Malformed
 from metastore.transport.protocol import envelope
 from metastore.transport.protocol.envelope import ErrorCode, Request
@@ -25,12 +24,18 @@ WAITING_BYTES_MAX = 64 << 20  # total size of the requests without an answer
 UNANSWERED_BYTES_MAX = 2 << 20
 HEARTBEATS_MISSED_MAX = 3  # after more missed heartbeats, the leader may be down
 ASK_TICKS = 5  # between two queries whether all requests have arrived
-ANSWER_TICKS_MAX = 50  # same as READ_TIMEOUT_TICKS in pending_reads.py
-FAREWELL_TICKS = 5  # time for the answers of a former leader
+ANSWER_TICKS_MAX = 50  # same as READ_TIMEOUT_TICKS in read_requests.py
+FORMER_LEADER_TICKS = 5  # time for the answers of a former leader
+
+
+class ForwardedRequest(NamedTuple):
+    client: bytes  # id of the client's connection to this node
+    user: str  # the client's public key, or "" without encryption
+    request: bytes
 
 
 @quick_dataclass(slots=True)
-class _PendingRequest:
+class _SentRequest:
     waiter: Waiter
     size_bytes: int
     expires_tick: int
@@ -57,16 +62,14 @@ class Forwarder:
         self._leader_silence_ticks_max = HEARTBEATS_MISSED_MAX * heartbeat_ticks
         self._queue: deque[tuple[Waiter, ForwardedRequest]] = deque()
         self._queued_bytes = 0
-        self._pending: dict[int, _PendingRequest] = {}  # by number, in ascending order
+        self._pending: dict[int, _SentRequest] = {}  # by number, in ascending order
         self._unanswered_bytes = 0
         self._next_number = 1
         self._leader = (NO_NODE, 0)  # id and term of the leader
         self._lost_term = 0  # of a leader that this node has given up, until it follows one again
         self._start = 1  # number of the first request for this leader
         self._tick = self._last_sent_tick = 0
-
-    def __len__(self) -> int:
-        return len(self._queue) + len(self._pending)
+        self.has_work = False  # whether `flush` is needed
 
     def add(self, identity: bytes, request: Request, user: str) -> None:
         """Queues a request for the leader. Refuses it if the leader has sent no heartbeat lately,
@@ -74,7 +77,7 @@ class Forwarder:
         waiter = (identity, request.request_id)
         size_bytes = len(request.request)
         if not self._core.has_heard_leader(self._leader_silence_ticks_max):
-            text = "this node does not lead, and hears no leader now"
+            text = "this node does not lead, and has no contact with a leader"
             self._replies.refuse([waiter], ErrorCode.UNAVAILABLE, text)
         elif self._queued_bytes + self._unanswered_bytes + size_bytes > WAITING_BYTES_MAX:
             text = "too many requests wait for the leader; slow down"
@@ -82,15 +85,17 @@ class Forwarder:
         else:
             self._queue.append((waiter, ForwardedRequest(identity, user, request.request)))
             self._queued_bytes += size_bytes
+            self.has_work = True
 
     def flush(self) -> None:
         """Sends queued requests to the leader, up to the limit for data in transit."""
-        if not (self._queue or self._pending):
+        self.has_work = bool(self._queue or self._pending)
+        if not self.has_work:
             return
         self._follow_leader()
         while self._queue and self._unanswered_bytes < UNANSWERED_BYTES_MAX:
             if not self._send_some():
-                self._refuse_queue("the connection to the leader takes no requests now")
+                self._refuse_queue("the connection to the leader is down or full")
 
     def _follow_leader(self) -> None:
         leader = (self._core.leader_id, self._core.term)
@@ -104,7 +109,7 @@ class Forwarder:
             self._refuse_unanswered(list(self._pending))
         elif leader[0]:
             self._lost_term = 0
-        latest_tick = self._tick + FAREWELL_TICKS
+        latest_tick = self._tick + FORMER_LEADER_TICKS
         for pending in self._pending.values():
             pending.expires_tick = min(pending.expires_tick, latest_tick)
         self._leader, self._start = leader, self._next_number
@@ -117,7 +122,7 @@ class Forwarder:
         size_bytes = 0
         for waiter, request in self._queue:
             size_bytes += len(request.request)
-            if batch and (size_bytes > PAYLOAD_BYTES_AIM or len(batch) == frames.ROWS_MAX):
+            if batch and (size_bytes > codec.PAYLOAD_BYTES_AIM or len(batch) == codec.ROWS_MAX):
                 break
             batch.append((waiter, request))
         if not self._send_requests([request for _, request in batch]):
@@ -129,14 +134,16 @@ class Forwarder:
             size_bytes = len(request.request)
             self._queued_bytes -= size_bytes
             self._unanswered_bytes += size_bytes
-            self._pending[self._next_number] = _PendingRequest(waiter, size_bytes, expires_tick)
+            self._pending[self._next_number] = _SentRequest(waiter, size_bytes, expires_tick)
             self._next_number += 1
         return True
 
-    def _send_requests(self, requests: Sequence[ForwardedRequest]) -> bool:
+    def _send_requests(self, requests: list[ForwardedRequest]) -> bool:
         leader_id, term = self._leader
-        payload = frames.Requests(self._instance_id, term, self._start, self._next_number, requests)
-        return self._send(leader_id, frames.encode(payload))
+        payload = codec.ForwardedRequests(
+            self._instance_id, term, self._start, self._next_number, requests
+        )
+        return self._send(leader_id, codec.encode_notice(payload))
 
     def on_tick(self) -> None:
         """Ends requests that have waited too long. Queries the leader whether requests were lost in
@@ -151,9 +158,9 @@ class Forwarder:
         has_sent = self._start < self._next_number
         if self._pending and has_sent and self._tick - self._last_sent_tick >= ASK_TICKS:
             self._last_sent_tick = self._tick
-            self._send_requests(())
+            self._send_requests([])
 
-    def on_answers(self, answers: frames.Answers) -> None:
+    def on_answers(self, answers: codec.ForwardedReplies) -> None:
         """Sends the leader's answers to the clients. Raises MalformedMessage."""
         if answers.instance_id != self._instance_id:
             return  # for an earlier process of this node
@@ -167,7 +174,7 @@ class Forwarder:
             for identity, request_id in self._pop_waiters([frame.request_id]):
                 self._replies.add(identity, _with_id(frame, request_id))
 
-    def on_lost(self, lost: frames.Lost) -> None:
+    def on_lost(self, lost: codec.RequestsLost) -> None:
         """Refuses the requests that the leader has not accepted."""
         if lost.instance_id != self._instance_id:
             return
@@ -184,7 +191,7 @@ class Forwarder:
         self._replies.refuse(unknown, ErrorCode.OUTCOME_UNKNOWN, reason)
 
     def _refuse_unanswered(self, numbers: Iterable[int]) -> None:
-        text = "the request was forwarded, and no answer of the leader came back"
+        text = "the request was forwarded, but the leader did not reply"
         self._replies.refuse(self._pop_waiters(numbers), ErrorCode.OUTCOME_UNKNOWN, text)
 
     def _refuse_queue(self, reason: str) -> None:

@@ -8,21 +8,17 @@ writes would wait for it.
 A WATCHES report says that clients watch keys on this node, so the node needs each new commit index
 at once. All other nodes get a new commit index together with the next entries or heartbeat. This
 saves almost half of the messages between the nodes.
-
-The reports use the sockets of the peers. No msgpack message begins with their first byte. A node of
-an earlier release counts a report as malformed and continues.
 """
 
 from collections.abc import Callable, Collection
 
 from metastore.engines.store import Store
+from metastore.node.codec import HasBacklog, HasWatches, encode_notice
 from metastore.node.raft.model import NO_NODE, Role
 from metastore.node.raft.node import RaftCore
 
-# The last byte is the version.
-BACKLOG = b"\xc1lag\x01"
-WATCHES = b"\xc1now\x01"
-KINDS = frozenset({BACKLOG, WATCHES})
+BACKLOG = encode_notice(HasBacklog())
+WATCHES = encode_notice(HasWatches())
 BACKLOG_ENTRIES = 1_000  # takes up to a tenth of a second to apply
 
 

@@ -13,10 +13,10 @@ from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.store import Store
 from metastore.health.findings import FREE_BYTES_URGENT
 from metastore.node.membership.manager import MembershipManager
-from metastore.node.monitoring.status_board import SyncLatencies
 from metastore.node.raft.model import NO_NODE, Role
 from metastore.node.raft.node import RaftCore
 from metastore.node.settings.schema import Settings
+from metastore.node.storage.disk import SyncLatencies
 from metastore.transport.protocol.schema import Alarm
 
 PERIOD_S = 60.0

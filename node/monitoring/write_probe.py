@@ -12,7 +12,7 @@ from metastore.node.monitoring.health import STALLED_SYNC_S
 from metastore.node.monitoring.status_board import StatusBoard
 from metastore.node.raft.model import ProposalDropped, Role
 from metastore.node.raft.node import RaftCore
-from metastore.node.runtime.environment import Disk
+from metastore.node.storage.disk import Disk
 
 IDLE_S = 10.0  # without an entry; with the patience of the rules, an alert takes under a minute
 

@@ -1,11 +1,15 @@
 """Serves the reads of clients. A linearizable read first waits for a read index (§6.4).
 
-All reads of one turn share one read index. A read at the level LOCAL needs no read index, and a
-read at the level LEASE needs none while the leader holds its lease.
+A read at the level LOCAL needs no read index, and a read at the level LEASE needs none while the
+leader holds its lease.
+
+While the loop reads, it sends no heartbeats. So the size of a reply and the reading time per turn
+are limited. Otherwise, fifty clients that read all data at once would make the leader lose its
+leadership, and then its successor (etcd#12342). Another thread computes a HASH.
 """
 
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from dataclasses import field
 from typing import Final, NamedTuple
 
@@ -19,13 +23,7 @@ from metastore.engines.reading.response_budget import (
 from metastore.engines.store import Store
 from metastore.node.membership.manager import MembershipManager
 from metastore.node.raft.node import RaftCore
-from metastore.node.replies import Replies
-from metastore.node.requests.pending_proposals import (
-    Request,
-    Waiter,
-    is_about_members,
-    single_operation,
-)
+from metastore.node.replies import DecodedRequest, Replies, RequestTimes, Waiter
 from metastore.node.ticks import Ticks
 from metastore.transport.limits import (
     ANSWER_FRAME_BYTES_MAX,
@@ -36,6 +34,7 @@ from metastore.transport.limits import (
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import AuthAction, Need, auth
 from metastore.transport.protocol.envelope import ErrorCode, ReadLevel
+from metastore.transport.protocol.member_ops import MEMBERS
 
 HASHES_MAX = 4  # computed at the same time; each one reads the whole store
 _HASH = int(schema.Op.HASH)
@@ -44,63 +43,6 @@ _CHECK = auth(AuthAction.CHECK, int(Need.ADMIN), b"", b"")  # a hash depends on 
 # (requested revision, last_applied at the start of the computation). Equal questions have the same
 # reply.
 Question = tuple[int, int]
-
-
-@quick_dataclass(frozen=True, slots=True)
-class Hashed:
-    """A report to the loop with the reply to all HASH requests that have this question."""
-
-    question: Question
-    reply: bytes
-
-
-class TooManyHashes(Exception):
-    """Raised if HASHES_MAX hashes are being computed. The client can safely repeat the request
-    later."""
-
-
-def is_hash(request: bytes) -> bool:
-    """Returns whether HASH is the only operation of the request. A user's header is not counted.
-
-    `may_be_read` must have returned True for the request. The request must be encoded as by
-    schema.encode_request."""
-    return single_operation(request) == _HASH
-
-
-class HashRequests:
-    """Starts the computation of hashes, and stores the waiting requests.
-
-    Only the loop thread may call `start` and `on_done`. `report` is called from another thread."""
-
-    def __init__(self, store: Store, report: Callable[[Hashed], None]) -> None:
-        self._store = store
-        self._report = report
-        self._waiters: dict[Question, list[Waiter]] = {}  # for the hashes in progress
-
-    def start(self, waiter: Waiter, request: bytes) -> bytes | None:
-        """Starts the computation, or waits for an equal one that is in progress. Returns None.
-
-        If the user has no permission, returns the refusal as a reply instead. Raises
-        schema.MalformedRequest if the request is invalid, and TooManyHashes if too many hashes are
-        in progress."""
-        *header, (_, revision) = schema.decode_request(request)
-        if header:
-            reply = self._store.read(schema.encode_request((*header, _CHECK)))
-            if schema.decode_results(reply)[0][0] != schema.Code.OK:
-                return reply
-        question = (revision, self._store.last_applied)
-        if (waiters := self._waiters.get(question)) is not None:
-            waiters.append(waiter)
-            return None
-        if len(self._waiters) >= HASHES_MAX:
-            raise TooManyHashes(f"{HASHES_MAX} hashes are being computed; try again later")
-        self._store.hash_at(revision, lambda reply: self._report(Hashed(question, reply)))
-        self._waiters[question] = [waiter]
-        return None
-
-    def on_done(self, question: Question) -> Sequence[Waiter]:
-        """Removes and returns the requests that wait for this hash."""
-        return self._waiters.pop(question)
 
 
 # After this time, the remaining reads wait for the next turn. The limit is a tenth of a heartbeat
@@ -117,69 +59,6 @@ TOO_MANY: Final = (
 )
 
 
-class StoreReader:
-    """Serves reads from the store.
-
-    `reading_s` is the time in seconds that this turn has spent on reads. The caller must not call
-    `serve` while `is_turn_over` is True, and must call `end_turn` after each turn that has read."""
-
-    def __init__(
-        self,
-        store: Store,
-        replies: Replies,
-        unsent_bytes: Callable[[], int],
-        clock: Callable[[], float],
-        is_held: Callable[[], bool],
-    ) -> None:
-        """`unsent_bytes` returns the size of the large replies that clients have not read yet.
-        `clock` returns seconds. While `is_held` returns True, the caller must serve no read."""
-        self.is_held = is_held
-        self._store = store
-        self._replies = replies
-        self._unsent_bytes = unsent_bytes
-        self._clock = clock
-        self.reading_s = 0.0
-
-    @property
-    def last_applied(self) -> int:
-        return self._store.last_applied
-
-    @property
-    def is_turn_over(self) -> bool:
-        return self.reading_s >= READING_S_PER_TURN
-
-    @property
-    def is_busy(self) -> bool:
-        """Whether all reads must wait, because the store is in the middle of a delete."""
-        return self._store.is_busy
-
-    def end_turn(self) -> None:
-        self.reading_s = 0.0
-
-    def serve(self, request: Request, kept: Kept) -> bool:
-        """Replies with the result, or refuses the read if its result is too large. Returns False if
-        the caller must pass the request again, with the same `kept`, because the read has to count
-        or visit more keys."""
-        began_s = self._clock()
-        is_full = self._unsent_bytes() >= UNSENT_BYTES_MAX
-        bytes_max = LARGE_ANSWER_BYTES if is_full else ANSWER_FRAME_BYTES_MAX
-        budget = ResponseBudget(bytes_max - ENVELOPE_BYTES, ANSWER_KEYS_MAX, kept)
-        is_done = True
-        try:
-            reply = self._store.read(request.data, budget)
-        except ReadUnfinished:
-            is_done = False
-        except BudgetExceeded:
-            if is_full:
-                self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, TOO_MANY)
-            else:
-                self._replies.refuse([request.waiter], ErrorCode.TOO_LARGE, TOO_LARGE)
-        else:
-            self._replies.answer([request.waiter], [reply], self._store.last_applied)
-        self.reading_s += self._clock() - began_s
-        return is_done
-
-
 READ_RETRY_TICKS = 5  # then repeat the request, because a message may have been lost
 READ_TIMEOUT_TICKS = 50  # then refuse the read, because no quorum replied
 READS_BYTES_MAX = 64 << 20  # of all waiting reads, which can wait long without a quorum
@@ -188,17 +67,25 @@ READS_BYTES_MAX = 64 << 20  # of all waiting reads, which can wait long without 
 @quick_dataclass(slots=True)
 class ReadBatch:
     contexts: list[bytes]  # of all requests to the core for this batch
-    requests: list[Request]
+    requests: list[DecodedRequest]
     asked_tick: int
     born_tick: int
     read_index: int | None = None
+
+
+@quick_dataclass(frozen=True, slots=True)
+class Hashed:
+    """A report to the loop with the reply to all HASH requests that have this question."""
+
+    question: Question
+    reply: bytes
 
 
 class LongRead(NamedTuple):
     """A read that takes several turns. `kept` is what the engine has read so far."""
 
     born_tick: int
-    request: Request
+    request: DecodedRequest
     kept: Kept
 
 
@@ -206,16 +93,22 @@ class LongRead(NamedTuple):
 class PendingReads:
     """The waiting reads of one node.
 
+    One read index serves all reads that arrived before the node requested it. At most one request
+    is in progress. Later reads wait for the next one, because an earlier confirmation proves
+    nothing for them.
+
     The loop calls `to_ask` after every turn, and `confirm` for each ReadState of a Ready. `asker`
     is the prefix of every context and is unique to this start of this node. A former leader can
     forward the request of another node to the new leader. The reply then goes to the former leader,
     which must not use the reply for its own reads."""
 
     asker: bytes
-    _waiting: list[tuple[int, Request]] = field(default_factory=list)  # (tick of arrival, read)
+    _waiting: list[tuple[int, DecodedRequest]] = field(
+        default_factory=list
+    )  # (tick of arrival, read)
     _batch: ReadBatch | None = None  # the node has requested its read index
     _confirmed: list[ReadBatch] = field(default_factory=list)
-    _ready: deque[tuple[int, Request]] = field(default_factory=deque)  # can be served now
+    _ready: deque[tuple[int, DecodedRequest]] = field(default_factory=deque)  # can be served now
     # Reads that take several turns. Only the first one is continued, by one slice per turn.
     _long: deque[LongRead] = field(default_factory=deque)
     _sequence: int = 0
@@ -226,21 +119,21 @@ class PendingReads:
         confirmed = sum(len(batch.requests) for batch in self._confirmed)
         return len(self._waiting) + requested + confirmed + len(self._ready) + len(self._long)
 
-    def has_room(self, request: Request) -> bool:
+    def has_room(self, request: DecodedRequest) -> bool:
         """Returns whether the request may wait. If not, the caller must refuse the request."""
         return self.size_bytes + len(request.data) <= READS_BYTES_MAX
 
-    def add(self, request: Request, tick: int) -> None:
+    def add(self, request: DecodedRequest, tick: int) -> None:
         self._waiting.append((tick, request))
         self.size_bytes += len(request.data)
 
-    def add_ready(self, request: Request, tick: int) -> None:
+    def add_ready(self, request: DecodedRequest, tick: int) -> None:
         """Adds a read that needs no confirmation, but must wait until the loop has time to serve
         it."""
         self._ready.append((tick, request))
         self.size_bytes += len(request.data)
 
-    def add_long(self, request: Request, tick: int) -> None:
+    def add_long(self, request: DecodedRequest, tick: int) -> None:
         """Adds a read that takes several turns. Other reads do not wait for this one."""
         self._long.append(LongRead(tick, request, {}))
         self.size_bytes += len(request.data)
@@ -258,7 +151,7 @@ class PendingReads:
     def has_ready(self) -> bool:
         return bool(self._ready)
 
-    def _release(self, requests: list[Request]) -> list[Request]:
+    def _release(self, requests: list[DecodedRequest]) -> list[DecodedRequest]:
         """Returns the removed reads, after subtracting their size."""
         for request in requests:
             self.size_bytes -= len(request.data)
@@ -311,7 +204,7 @@ class PendingReads:
             return True
         return False
 
-    def take_ready(self, last_applied: int) -> Iterator[tuple[int, Request]]:
+    def take_ready(self, last_applied: int) -> Iterator[tuple[int, DecodedRequest]]:
         """Removes and yields the reads whose read index this node has applied, in order of arrival,
         each with the tick of its arrival.
 
@@ -324,13 +217,13 @@ class PendingReads:
             self.size_bytes -= len(request.data)
             yield tick, request
 
-    def take_expired(self, tick: int) -> list[Request]:
+    def take_expired(self, tick: int) -> list[DecodedRequest]:
         """Removes and returns the reads that have waited for READ_TIMEOUT_TICKS.
 
         Either no quorum confirmed the read, or this node never applied the read index, or the loop
         had no time for the read. The second case occurs if this node loses its connections after
         the confirmation."""
-        expired: list[Request] = []
+        expired: list[DecodedRequest] = []
         while self._ready and tick - self._ready[0][0] >= READ_TIMEOUT_TICKS:
             expired.append(self._ready.popleft()[1])
         while self._long and tick - self._long[0].born_tick >= READ_TIMEOUT_TICKS:
@@ -344,7 +237,7 @@ class PendingReads:
             expired.append(self._waiting.pop(0)[1])
         return self._release(expired)
 
-    def take_all(self) -> list[Request]:
+    def take_all(self) -> list[DecodedRequest]:
         reads = [request for _, request in self._ready]
         reads += [read.request for read in self._long]
         reads += [request for batch in self._confirmed for request in batch.requests]
@@ -359,35 +252,47 @@ class PendingReads:
 class ReadRequests:
     """The reads of one node.
 
-    The loop calls `flush` and `serve` once per turn, and `expire` once per tick."""
+    The loop calls `flush` and `serve` in each turn while `has_work`, and `expire` once per tick."""
 
     def __init__(
         self,
         core: RaftCore,
-        reader: StoreReader,
-        hashes: HashRequests,
+        store: Store,
         members: MembershipManager,
         ticks: Ticks,
         replies: Replies,
+        times: RequestTimes,
+        *,
         asker: bytes,
+        unsent_bytes: Callable[[], int],
+        is_held: Callable[[], bool],
+        report: Callable[[Hashed], None],
     ) -> None:
-        """`asker` is described in PendingReads."""
+        """`asker` is described in PendingReads. `unsent_bytes` returns the size of the large
+        replies that clients have not read yet. No read is served while `is_held` returns True.
+        Another thread calls `report`."""
         self._core = core
-        self.reader = reader
-        self._hashes = hashes
+        self._store = store
         self._members = members
         self._ticks = ticks
         self._replies = replies
+        self._times = times
+        self._unsent_bytes = unsent_bytes
+        self._is_held = is_held
+        self._report = report
         self.pending = PendingReads(asker)
-        self.served: list[Request] = []  # in this turn; `serve` measures them together
+        self.has_work = False
+        self._hashing: dict[Question, list[Waiter]] = {}
+        self._served: list[tuple[int, float]] = []  # in this turn; for RequestTimes
+        self._reading_s = 0.0  # in this turn
 
-    def add(self, request: Request, level: int) -> None:
+    def add(self, request: DecodedRequest, level: int) -> None:
         """Serves the read now if this is possible. Otherwise, the read waits."""
+        self.has_work = True
         has_lease = level == ReadLevel.LEASE and self._lease_holds()
         is_free = has_lease or level == ReadLevel.LOCAL
-        reader = self.reader
-        must_wait = self.pending.has_ready or reader.is_turn_over or reader.is_busy
-        if is_free and not (must_wait or reader.is_held()):
+        must_wait = self.pending.has_ready or self._reading_s >= READING_S_PER_TURN
+        if is_free and not (must_wait or self._store.is_busy or self._is_held()):
             self._serve(request, self._ticks.count)
         elif not self.pending.has_room(request):
             text = f"reads of more than {READS_BYTES_MAX} bytes are waiting; slow down"
@@ -401,7 +306,7 @@ class ReadRequests:
         self._core.want_lease()
         index = self._core.lease_index_or_none()
         # The process may have been paused after this turn had counted its ticks.
-        return index is not None and index <= self.reader.last_applied and self._ticks.is_current()
+        return index is not None and index <= self._store.last_applied and self._ticks.is_current()
 
     def flush(self) -> None:
         """Requests a read index if reads are waiting."""
@@ -414,23 +319,23 @@ class ReadRequests:
 
         Returns whether some reads must wait for the next turn. The limit ensures that the ticks
         continue."""
-        if self.reader.is_busy:
+        pending = self.pending
+        if self._store.is_busy:  # in the middle of a delete
             return True
-        if self.reader.is_held():
+        if self._is_held():
             return False  # the report of the disk begins the next turn
-        for tick, request in self.pending.take_ready(self.reader.last_applied):
+        for tick, request in pending.take_ready(self._store.last_applied):
             self._serve(request, tick)
-            if self.reader.is_turn_over:
+            if self._reading_s >= READING_S_PER_TURN:
                 break
-        long = self.pending.long_or_none
-        if long is not None and self.reader.serve(long.request, long.kept):
-            self.served.append(long.request)
-            self.pending.end_long()
-        if self.served:
-            self._replies.times.add_reads(self.served)
-            self.served.clear()
-        self.reader.end_turn()
-        return self.pending.has_ready or self.pending.long_or_none is not None
+        long = pending.long_or_none
+        if long is not None and self._read(long.request, long.kept):
+            pending.end_long()
+        if self._served:
+            self._times.add(self._served)
+        self._served, self._reading_s = [], 0.0
+        self.has_work = pending.size_bytes > 0
+        return pending.has_ready or pending.long_or_none is not None
 
     def expire(self) -> None:
         """Refuses the reads that have waited too long."""
@@ -442,31 +347,58 @@ class ReadRequests:
                 "the read was not served in time: no quorum confirmed it, or others took too long",
             )
 
-    def _serve(self, request: Request, tick: int) -> None:
+    def _serve(self, request: DecodedRequest, tick: int) -> None:
         """`tick` is the tick at which the request arrived."""
-        if is_hash(request.data):
+        if request.code == _HASH:
             self._start_hash(request)
-        elif is_about_members(request.data):
+        elif request.code == MEMBERS:
             members = self._members.list_reply()
-            self._replies.answer([request.waiter], [members], self.reader.last_applied)
-        elif self.reader.serve(request, {}):
-            self.served.append(request)
-        else:
+            self._replies.answer([request.waiter], [members], self._store.last_applied)
+        elif not self._read(request, {}):
             self.pending.add_long(request, tick)
 
-    def _start_hash(self, request: Request) -> None:
+    def _read(self, request: DecodedRequest, kept: Kept) -> bool:
+        """Replies with the result, or refuses the read if its result is too large. Returns False if
+        the read has to visit more keys. The caller must then pass it again with the same `kept`."""
+        began_s = self._times.clock()
+        is_full = self._unsent_bytes() >= UNSENT_BYTES_MAX
+        bytes_max = LARGE_ANSWER_BYTES if is_full else ANSWER_FRAME_BYTES_MAX
+        budget = ResponseBudget(bytes_max - ENVELOPE_BYTES, ANSWER_KEYS_MAX, kept)
         try:
-            refused = self._hashes.start(request.waiter, request.data)
-        except schema.MalformedRequest as error:
-            self._replies.refuse([request.waiter], ErrorCode.INVALID, str(error))
-        except TooManyHashes as error:
-            self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, str(error))
+            reply = self._store.read(request.operations, budget)
+            self._replies.answer([request.waiter], [reply], self._store.last_applied)
+        except ReadUnfinished:
+            return False
+        except BudgetExceeded:
+            if is_full:
+                self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, TOO_MANY)
+            else:
+                self._replies.refuse([request.waiter], ErrorCode.TOO_LARGE, TOO_LARGE)
+        finally:
+            self._reading_s += self._times.clock() - began_s
+        self._served.append((request.code, request.arrival_s))
+        return True
+
+    def _start_hash(self, request: DecodedRequest) -> None:
+        """Starts the computation, or waits for an equal one that is in progress."""
+        *header, (_, revision) = request.operations
+        if header:
+            permission = self._store.read((*header, _CHECK))
+            if schema.decode_results(permission)[0][0] != schema.Code.OK:
+                self._replies.answer([request.waiter], [permission])
+                return
+        question = (revision, self._store.last_applied)
+        if question in self._hashing:
+            self._hashing[question].append(request.waiter)
+        elif len(self._hashing) >= HASHES_MAX:
+            text = f"{HASHES_MAX} hashes are being computed; try again later"
+            self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, text)
         else:
-            if refused is not None:
-                self._replies.answer([request.waiter], [refused])
+            self._store.hash_at(revision, lambda reply: self._report(Hashed(question, reply)))
+            self._hashing[question] = [request.waiter]
 
     def on_hashed(self, hashed: Hashed) -> None:
-        waiters = self._hashes.on_done(hashed.question)
+        waiters = self._hashing.pop(hashed.question)
         self._replies.answer(waiters, [hashed.reply] * len(waiters))
 
     def give_up(self, reason: str) -> None:

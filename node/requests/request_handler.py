@@ -5,30 +5,35 @@ changes the members. If a request is refused, the error code shows whether the c
 repeat the request.
 """
 
-from collections.abc import Sequence
+from typing import Any
 
+from metastore.engines.store import Store
+from metastore.node.access.admission import TokenRequest, decode_operations
 from metastore.node.consistency.checker import ConsistencyChecker
 from metastore.node.membership.address_book import AddressBook
 from metastore.node.membership.manager import MembershipManager
 from metastore.node.raft.model import NO_NODE, Role
 from metastore.node.raft.node import RaftCore
-from metastore.node.replies import Replies
-from metastore.node.requests.pending_proposals import (
-    Request,
-    is_about_members,
-    is_check,
-    is_member_list,
-    is_plain_read,
-    may_be_read,
-    single_operation,
-)
+from metastore.node.replies import SEVERAL, STOPPING, DecodedRequest, Replies, RequestTimes
 from metastore.node.requests.read_requests import ReadRequests
-from metastore.node.requests.write_requests import STOPPING, WriteRequests
+from metastore.node.requests.write_requests import WriteRequests
 from metastore.transport.protocol import envelope, schema
-from metastore.transport.protocol.envelope import ErrorCode, Hello
-from metastore.transport.protocol.envelope import Request as ClientRequest
+from metastore.transport.protocol.auth_ops import USER_HEADERS
+from metastore.transport.protocol.envelope import (
+    BackupRequest,
+    ClientFrame,
+    ErrorCode,
+    Fetch,
+    Hello,
+    Request,
+    encode_error,
+)
+from metastore.transport.protocol.member_ops import CHECK_REPLICAS, MEMBER_OPERATIONS, MEMBERS
+from metastore.transport.protocol.schema import Op
+from metastore.transport.protocol.validation import UnknownOperation
 
 QUESTION_TIMEOUTS = 2  # election timeouts for which a HELLO can wait for a new leader
+_HEADERS = USER_HEADERS | {int(Op.SESSION)}  # name the user or the session of a request
 
 
 class RequestHandler:
@@ -44,6 +49,7 @@ class RequestHandler:
         address_book: AddressBook,
         checker: ConsistencyChecker,
         replies: Replies,
+        times: RequestTimes,
     ) -> None:
         self._core = core
         self.reads = reads
@@ -52,6 +58,7 @@ class RequestHandler:
         self._address_book = address_book
         self._checker = checker
         self._replies = replies
+        self._times = times
         self.is_stopping = False  # whether new writes are refused
         self._tick = 0
         # The HELLO that waits for a new leader, and the tick of its arrival, by connection.
@@ -99,68 +106,45 @@ class RequestHandler:
                 del self._questions[identity]
                 self._welcome(identity, hello)
 
-    def request(self, identity: bytes, frame: ClientRequest) -> None:
-        arrival_s = self._replies.times.arrival_s
-        request = Request(identity, frame.request_id, frame.request, 0.0, arrival_s)
-        if not self._address_book.has_data and not _is_member_change(frame.request):
-            self._replies.refuse_not_leader([request.waiter])  # a read would find no keys
-        elif may_be_read(frame.request):
-            self._read_or_write(request, frame.read_level)
-        else:
-            leads = self._core.raft.role is Role.LEADER
-            operations = self._decoded_or_none(request) if leads else ()
-            if operations is not None:
-                self._write(request, operations)
-
-    def _decoded_or_none(self, request: Request) -> Sequence[schema.Operation] | None:
-        """Returns the operations, or None if the request was malformed and has been refused.
+    def request(self, identity: bytes, frame: Request | TokenRequest) -> None:
+        """Decodes a request, and passes it on.
 
         A malformed request must not reach the log, because replicas stop at entries that they
-        cannot decode. The replicas assume that a later release wrote such an entry
-        (engines/state.py)."""
+        cannot decode. They assume that a later release wrote such an entry (engines/state.py)."""
+        waiter, data = (identity, frame.request_id), frame.request
         try:
-            return schema.decode_request(request.data)
+            operations = (
+                frame.operations if type(frame) is TokenRequest else decode_operations(data)
+            )
         except schema.MalformedRequest as error:
-            self._replies.refuse([request.waiter], ErrorCode.INVALID, str(error))
-            return None
-
-    def _read_or_write(self, request: Request, level: int) -> None:
-        if is_about_members(request.data):
-            if not is_member_list(request.data):
-                self._change_members(request)
-                return
-        elif not is_plain_read(single_operation(request.data)):
-            operations = self._decoded_or_none(request)
-            if operations is None:
-                return
-            if not schema.is_read_only(operations):
-                self._write(request, operations)
-                return
-        self.reads.add(request, level)
-
-    def _write(self, request: Request, operations: Sequence[schema.Operation]) -> None:
-        if self.is_stopping:
-            self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, STOPPING)
+            if isinstance(error, UnknownOperation) and self._core.role is not Role.LEADER:
+                self._replies.refuse_not_leader([waiter])  # the leader may run a later release
+            else:
+                self._replies.refuse([waiter], ErrorCode.INVALID, str(error))
+            return
+        is_single = len(operations) == 1 or operations[-2][0] in _HEADERS
+        code = operations[-1][0] if is_single else SEVERAL
+        request = DecodedRequest(waiter, data, operations, code, self._times.arrival_s)
+        is_member_change = code in MEMBER_OPERATIONS and code != MEMBERS
+        if not self._address_book.has_data and not is_member_change:
+            self._replies.refuse_not_leader([waiter])  # a read would find no keys
+        elif code == MEMBERS or schema.is_read_only(operations):
+            self.reads.add(request, frame.read_level)
+        elif self.is_stopping:
+            self._replies.refuse([waiter], ErrorCode.UNAVAILABLE, STOPPING)
+        elif code == CHECK_REPLICAS:
+            self._checker.request(waiter)
+        elif is_member_change:
+            self._members.request(waiter, data)
         else:
-            self.writes.add(request, operations)
-
-    def _change_members(self, request: Request) -> None:
-        if self.is_stopping:
-            self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, STOPPING)
-        elif is_check(request.data):
-            self._checker.request(request.waiter)
-        else:
-            self._members.request(request.waiter, request.data)
-
-    @property
-    def are_waiting(self) -> bool:
-        """Returns whether `flush` may have something to do."""
-        return bool(self.writes.waiting_bytes or self.reads.pending.size_bytes)
+            self.writes.add(request)
 
     def flush(self) -> None:
         """Proposes the waiting writes, and requests a read index for the waiting reads."""
-        self.writes.flush()
-        self.reads.flush()
+        if self.writes.waiting_bytes:
+            self.writes.flush()
+        if self.reads.has_work:
+            self.reads.flush()
 
     def give_up(self, reason: str) -> None:
         """Refuses all waiting writes and changes of the members. Must be called when leadership is
@@ -169,5 +153,72 @@ class RequestHandler:
         self.writes.give_up(reason, is_stopping=self.is_stopping)
 
 
-def _is_member_change(request: bytes) -> bool:
-    return may_be_read(request) and is_about_members(request) and not is_member_list(request)
+class Fence:
+    """Refuses clients while the replicated state lists this replica as differing from the others.
+
+    Raft continues on a fenced node, because its log is as good as that of any other member, and its
+    vote may be needed. The caller must call `update` after every change of the state."""
+
+    def __init__(
+        self,
+        core: RaftCore,
+        store: Store,
+        directory_id: int,
+        replies: Replies,
+        logger: Any,
+    ) -> None:
+        self._core = core
+        self._store = store
+        self._replies = replies
+        self._log = logger
+        self._own_replica = (core.id, directory_id)
+        self.is_fenced = False
+        self.refused_count = 0
+
+    def update(self) -> bool:
+        """Updates `is_fenced` from the state. Returns whether the value has changed. While the
+        replica is fenced, the node starts no elections."""
+        is_fenced = self._own_replica in self._store.fenced
+        if is_fenced == self.is_fenced:
+            return False
+        self.is_fenced = is_fenced
+        self._core.set_may_lead(not is_fenced)
+        if is_fenced:
+            self._log.error("this replica is fenced", reason=self.reason)
+        else:
+            self._log.warning("fence lifted")
+        return True
+
+    @property
+    def reason(self) -> str:
+        """Returns why this replica is fenced, or "" if it is not fenced."""
+        if not self.is_fenced:
+            return ""
+        node_id = self._own_replica[0]
+        return (
+            f"the data of node {node_id} differ from those of the other replicas; it serves no "
+            "clients until it is started with an empty data_dir"
+        )
+
+    def refuses(self, identity: bytes, frame: ClientFrame | TokenRequest) -> bool:
+        """Returns whether the frame is refused. In this case, the client also gets an error. Call
+        this method only while `is_fenced` is true.
+
+        Requests about the members and for the alarms are allowed. Frames for watches also pass,
+        because the watches are closed separately."""
+        if isinstance(frame, Request | TokenRequest):
+            if _passes(frame.request):
+                return False
+        elif not isinstance(frame, BackupRequest | Fetch):
+            return False
+        self.refused_count += 1
+        self._replies.add(identity, encode_error(frame.request_id, ErrorCode.CORRUPT, self.reason))
+        return True
+
+
+def _passes(request: bytes) -> bool:
+    try:
+        codes = {operation[0] for operation in decode_operations(request)}
+    except schema.MalformedRequest:
+        return False
+    return codes <= {*MEMBER_OPERATIONS, *USER_HEADERS, Op.ALARMS}

@@ -3,18 +3,17 @@
 All writes of one turn become one log entry, or several entries if they exceed ENTRY_BYTES_MAX.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from typing import NamedTuple
 
 from metastore.engines.store import READ_BYTES_MAX, READ_KEYS_MAX, Store
 from metastore.node.membership.manager import MembershipManager
-from metastore.node.monitoring.request_times import HEADERS, SEVERAL, Groups
 from metastore.node.raft.model import Entry, ProposalDropped, Role
 from metastore.node.raft.node import RaftCore
-from metastore.node.replies import Replies
-from metastore.node.requests.pending_proposals import PendingProposals, Request, split_by_size
-from metastore.node.runtime.environment import Disk
+from metastore.node.replies import ANSWERED, STOPPING, DecodedRequest, Replies, RequestTimes, Waiter
 from metastore.node.services.lease_clock import Downtime
 from metastore.node.services.space import Space
+from metastore.node.storage.disk import Disk
 from metastore.transport.protocol import schema, versions
 from metastore.transport.protocol.envelope import ErrorCode
 
@@ -22,16 +21,24 @@ from metastore.transport.protocol.envelope import ErrorCode
 # together.
 APPENDS_IN_FLIGHT_MAX = 2
 WAITING_BYTES_MAX = 64 << 20
+ENTRY_BYTES_MAX = 1 << 20  # an append with one entry stays well below the limit of a peer message
 # Smaller writes continue while the history is too large, so that locks and leases are not affected.
 LARGE_WRITE_BYTES = 1 << 10
 OVERFLOWING = "the history grows faster than it can be compacted; slow down, or raise quota_bytes"
 NO_RESERVE = "the store is full, and so is its reserve for locks; delete keys, or raise quota_bytes"
-NO_PROPOSALS = "the leader takes no proposals right now"
-STOPPING = "this node is stopping"
+NO_PROPOSALS = "the leader cannot accept writes now; try again"
 READS_TOO_MUCH = (
     f"the request writes, and would also read or return more than {READ_KEYS_MAX} keys or "
     f"{READ_BYTES_MAX >> 20} MiB; read in a request of its own, and delete without prev_kv"
 )
+
+
+class Proposal(NamedTuple):
+    """The clients that wait for one log entry, and the term in which it was appended."""
+
+    term: int
+    waiters: list[Waiter]
+    arrivals: Sequence[tuple[int, float]]  # for RequestTimes
 
 
 class WriteRequests:
@@ -44,6 +51,7 @@ class WriteRequests:
         disk: Disk,
         members: MembershipManager,
         replies: Replies,
+        times: RequestTimes,
         space: Space,
         downtime: Downtime,
     ) -> None:
@@ -57,19 +65,20 @@ class WriteRequests:
         self._disk = disk
         self._members = members
         self._replies = replies
-        self.pending = PendingProposals()
-        self._waiting: list[Request] = []
+        self._times = times
+        self.pending: dict[int, Proposal] = {}  # by log index
+        # With the weight of each: its share of the reads that one entry may cause (Store.cost_of).
+        self._waiting: list[tuple[DecodedRequest, float]] = []
         # Writes whose cost and cluster version cannot be checked yet: this leader has not applied
         # all entries of earlier leaders, or the checks have already read much in this turn.
-        self._unchecked: list[tuple[Request, Sequence[schema.Operation]]] = []
+        self._unchecked: list[DecodedRequest] = []
         self._checked_weight = 0.0  # of the writes that were checked since the last proposal
         self.waiting_bytes = 0  # of both lists
-        self._waiting_times: Groups = {}  # of `_waiting`
-        self._times: dict[int, Groups] = {}  # of the proposed writes, by the index of their entry
         self.failed_count = 0  # writes that were proposed without a known success
 
-    def add(self, request: Request, operations: Sequence[schema.Operation]) -> None:
-        """Queues a write. `operations` are the decoded operations of the request."""
+    def add(self, request: DecodedRequest) -> None:
+        """Queues a write, or refuses it."""
+        operations = request.operations
         is_upgrading = self._members.cluster_version < versions.CLUSTER_VERSION_MAX
         if self._raft.role is not Role.LEADER:
             self._replies.refuse_not_leader([request.waiter])
@@ -77,7 +86,7 @@ class WriteRequests:
             text = "too many requests are waiting; slow down"
             self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, text)
         elif self._unchecked or self._checked_weight >= 1.0 or self._is_new_leader:
-            self._unchecked.append((request, operations))
+            self._unchecked.append(request)
             self.waiting_bytes += len(request.data)
         elif len(request.data) > LARGE_WRITE_BYTES and self.is_overflowing():
             self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, OVERFLOWING)
@@ -91,11 +100,8 @@ class WriteRequests:
             if weight > 1.0:
                 self._replies.refuse([request.waiter], ErrorCode.INVALID, READS_TOO_MUCH)
                 return
-            self._waiting.append(request._replace(weight=weight) if weight else request)
+            self._waiting.append((request, weight))
             self._downtime.on_write(operations)
-            has_several = len(operations) > 1 and operations[-2][0] not in HEADERS
-            key = (request.arrival_s, SEVERAL if has_several else operations[-1][0])
-            self._waiting_times[key] = self._waiting_times.get(key, 0) + 1
             self.waiting_bytes += len(request.data)
 
     @property
@@ -130,19 +136,17 @@ class WriteRequests:
         self._checked_weight = 0.0
         if self._unchecked and not self._is_new_leader:
             unchecked, self._unchecked = self._unchecked, []
-            self.waiting_bytes -= sum(len(request.data) for request, _ in unchecked)
-            for request, operations in unchecked:
-                self.add(request, operations)
+            self.waiting_bytes -= sum(len(request.data) for request in unchecked)
+            for request in unchecked:
+                self.add(request)
         if self._waiting:
             waiting, self._waiting = self._waiting, []
-            self.waiting_bytes = sum(len(request.data) for request, _ in self._unchecked)
-            times, self._waiting_times = self._waiting_times, {}
-            for group in split_by_size(waiting):
-                self._propose(group, times)
-                times = {}  # a second entry is rare, and is measured with the first one
+            self.waiting_bytes = sum(len(request.data) for request in self._unchecked)
+            for group in _split_into_entries(waiting):
+                self._propose(group)
             self._downtime.on_proposed()
 
-    def _propose(self, group: Sequence[Request], times: Groups) -> None:
+    def _propose(self, group: Sequence[DecodedRequest]) -> None:
         waiters = [request.waiter for request in group]
         if self._raft.role is not Role.LEADER:
             self._replies.refuse_not_leader(waiters)
@@ -153,44 +157,42 @@ class WriteRequests:
             self.failed_count += len(waiters)
             self._replies.refuse(waiters, ErrorCode.UNAVAILABLE, NO_PROPOSALS)
         else:
-            index = self._raft.log.last_index
-            self.pending.add(index, self._raft.term, waiters)
-            self._times[index] = times
+            arrivals = [(request.code, request.arrival_s) for request in group]
+            self.pending[self._raft.log.last_index] = Proposal(self._raft.term, waiters, arrivals)
 
     def on_applied(self, index: int, term: int, results: Sequence[bytes]) -> None:
         """Replies to the clients whose writes became the entry at `index`, which is now applied.
 
-        If the term of the entry is another one, a later leader has replaced the writes, and the
-        clients are refused."""
-        waiters, is_same_entry = self.pending.take(index, term)
-        if not waiters:
+        If the entry has another term, a later leader has replaced the writes. By State Machine
+        Safety, they can then never be committed, so the clients can repeat them."""
+        proposal = self.pending.pop(index, None)
+        if proposal is None:
             return
-        times = self._times.pop(index, None)
-        if is_same_entry:
-            self._replies.answer(waiters, results)
-            if times:
-                self._replies.times.add_writes(times)
+        if proposal.term == term:
+            self._replies.answer(proposal.waiters, results)
+            self._times.add(proposal.arrivals, is_entry=True)
         else:
-            self.failed_count += len(waiters)
-            self._replies.refuse_not_leader(waiters)
+            self.failed_count += len(proposal.waiters)
+            self._replies.refuse_not_leader(proposal.waiters)
 
     def reply_early(self, entry: Entry, place: int, result: bytes) -> None:
         """Replies to the request at this place of a committed entry that is not applied yet."""
-        if (waiter := self.pending.take_one_or_none(entry.index, entry.term, place)) is not None:
-            self._replies.answer([waiter], [result])
+        proposal = self.pending.get(entry.index)
+        if proposal is not None and proposal.term == entry.term:
+            self._replies.answer([proposal.waiters[place]], [result])
+            proposal.waiters[place] = ANSWERED
 
     def give_up(self, reason: str, *, is_stopping: bool) -> None:
         """Refuses all writes. Must be called when leadership is lost or the node stops.
 
         A write that was already proposed can still be committed, so its client gets
         OUTCOME_UNKNOWN. The other writes will not be applied."""
-        unknown = self.pending.take_all()
+        proposed = [waiter for proposal in self.pending.values() for waiter in proposal.waiters]
+        unknown = [waiter for waiter in proposed if waiter is not ANSWERED]
         self.failed_count += len(unknown)
-        self._times.clear()
-        self._waiting_times.clear()
-        if unknown:
-            self._replies.refuse(unknown, ErrorCode.OUTCOME_UNKNOWN, reason)
-        waiting = [*self._waiting, *(request for request, _ in self._unchecked)]
+        self.pending.clear()
+        self._replies.refuse(unknown, ErrorCode.OUTCOME_UNKNOWN, reason)
+        waiting = [*(request for request, _ in self._waiting), *self._unchecked]
         self._waiting, self._unchecked, self.waiting_bytes = [], [], 0
         waiters = [request.waiter for request in waiting]
         if is_stopping:  # a redirect to this node itself would be useless
@@ -205,3 +207,20 @@ def _may_use_reserve(operations: Sequence[schema.Operation]) -> bool:
         or (operation[0] == schema.Op.TXN and any(map(_may_use_reserve, operation[2:])))
         for operation in operations
     )
+
+
+def _split_into_entries(
+    requests: Sequence[tuple[DecodedRequest, float]],
+) -> Iterator[list[DecodedRequest]]:
+    """Yields the requests in groups of at most ENTRY_BYTES_MAX bytes and a weight of 1. A larger
+    request gets a group of its own."""
+    group: list[DecodedRequest] = []
+    size, total_weight = 0, 0.0
+    for request, weight in requests:
+        if group and (size + len(request.data) > ENTRY_BYTES_MAX or total_weight + weight > 1.0):
+            yield group
+            group, size, total_weight = [], 0, 0.0
+        group.append(request)
+        size += len(request.data)
+        total_weight += weight
+    yield group

@@ -6,10 +6,9 @@ contain all of its work. Appends go to the disk thread, and committed entries go
 other messages go to the peers while the disk thread is still writing.
 """
 
-import math
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from typing import Protocol
 
@@ -18,21 +17,90 @@ from metastore.engines.mvcc import DELETED_AT_ONCE
 from metastore.engines.records import Sliced
 from metastore.engines.store import Store
 from metastore.metrics.histogram import DURATION_BOUNDS_S, Histogram
+from metastore.node.codec import PAYLOAD_BYTES_AIM, encode_messages
 from metastore.node.raft.messages import (
+    AppendEntries,
     InstallSnapshot,
+    Message,
     RequestVote,
     StorageAppend,
     StorageApply,
 )
-from metastore.node.raft.model import Entry, EntryType, HardState, RaftError, RaftFailed, invariant
+from metastore.node.raft.model import (
+    Entry,
+    EntryType,
+    HardState,
+    RaftError,
+    RaftFailed,
+    invariant,
+    total_bytes,
+)
 from metastore.node.raft.node import RaftCore
 from metastore.node.requests.request_handler import RequestHandler
-from metastore.node.runtime.environment import Disk
-from metastore.node.runtime.outbox import Outbox
-from metastore.node.storage.disk import Append, Compact, Durable
+from metastore.node.storage.disk import Append, Compact, Disk, Durable
 from metastore.node.storage.recovery import Recovered
 from metastore.node.storage.snapshots import SnapshotManager
-from metastore.node.storage.witness import without_data
+from metastore.node.storage.witness import for_witness, without_data
+
+
+class PeerSender(Protocol):
+    def send(self, node_id: int, payload: bytes) -> bool: ...
+
+
+class Outbox:
+    """Collects Raft messages by receiver, in `by_peer`.
+
+    `flush` returns the peers that certainly did not get an append. The core then returns to probing
+    these peers."""
+
+    def __init__(self) -> None:
+        self.by_peer: dict[int, list[Message]] = {}
+        self._witnesses: frozenset[int] = frozenset()
+        # Whether a peer waits for a message. Only a commit index without entries can wait.
+        self.is_awaited = False
+
+    def set_witnesses(self, node_ids: Iterable[int]) -> None:
+        """Sets the nodes that get entries without their data from now on."""
+        self._witnesses = frozenset(node_ids)
+
+    def add(self, message: Message) -> None:
+        self.by_peer.setdefault(message.to, []).append(message)
+        if not isinstance(message, AppendEntries) or message.entries:
+            self.is_awaited = True
+
+    def flush(self, peers: PeerSender) -> list[int]:
+        unreachable = []
+        for node_id, messages in self.by_peer.items():
+            if node_id in self._witnesses:
+                messages = for_witness(messages)
+            for group in [messages] if len(messages) == 1 else _payload_groups(messages):
+                if not peers.send(node_id, encode_messages(group)):
+                    # The peer would reject all appends after a gap. The core sends the remaining
+                    # entries again after its next probe.
+                    if any(isinstance(message, AppendEntries) for message in messages):
+                        unreachable.append(node_id)
+                    break
+        self.by_peer.clear()
+        self.is_awaited = False
+        return unreachable
+
+
+def _payload_groups(messages: list[Message]) -> Iterator[list[Message]]:
+    """Yields groups of messages that fit into one peer message. A single append takes at most a
+    third of it."""
+    group: list[Message] = []
+    size = 0
+    for message in messages:
+        if isinstance(message, AppendEntries):
+            own = total_bytes(message.entries)
+            if group and size + own > PAYLOAD_BYTES_AIM:
+                yield group
+                group, size = [], 0
+            size += own
+        group.append(message)
+    if group:
+        yield group
+
 
 # A node that catches up or deletes many keys could spend many seconds on applying entries. The node
 # sends and acknowledges nothing during this time.
@@ -85,7 +153,7 @@ class Applied(Protocol):
 class Effects:
     """Carries out the work of the core.
 
-    The loop calls `carry_out` or `carry_out_some` after each group of inputs, and `on_durable` for
+    The loop calls `carry_out_some` after each group of inputs, and `on_durable` for
     each report of the disk thread."""
 
     def __init__(
@@ -127,15 +195,8 @@ class Effects:
         self._unwritten: HardState | None = None  # with a new commit index, not yet submitted
         self._candidacy: list[RequestVote] = []  # sent once this node's own vote is durable
 
-    def carry_out(self) -> None:
-        """Carries out all work, until the core returns no more."""
-        self._carry_out_ready()
-        while self._unapplied:
-            self._apply_until(math.inf)
-            self._carry_out_ready()
-
     def carry_out_some(self) -> bool:
-        """Does the same as `carry_out`, but applies entries for only about
+        """Carries out the work of the core, but applies entries for only about
         `applying_s_per_turn` seconds.
 
         The limit ensures that a long backlog after a start or a pause does not stop the ticks.

@@ -13,10 +13,10 @@ from metastore.engines.contract import DurableLog
 from metastore.engines.files import Files
 from metastore.node.access.node_keys import NodeSecurity
 from metastore.node.membership.registration_frames import Application
-from metastore.node.monitoring.status_board import StatusBoard, SyncLatencies
+from metastore.node.monitoring.status_board import StatusBoard
 from metastore.node.raft.config import RandomSource
 from metastore.node.settings.schema import Settings
-from metastore.node.storage.disk import Append, Compact, Report
+from metastore.node.storage.disk import Disk, Report
 from metastore.node.storage.identity import Identity
 from metastore.transport.client_socket import ClientMessage, Delivery
 from metastore.transport.peers.contract import PeerCarrier
@@ -40,21 +40,6 @@ class Inbox(Protocol):
 
     def drain(self) -> list[Any]: ...
     def close(self) -> None: ...
-
-
-class Disk(Protocol):
-    """Writes log entries durably and reports when they are on disk; see disk.py."""
-
-    latencies: SyncLatencies
-
-    @property
-    def outstanding(self) -> int: ...
-    def start(self) -> None: ...
-    def submit(self, job: Append | Compact) -> None: ...
-    def close(self, timeout_s: float) -> bool:
-        """Stops the disk thread. Returns False if the thread is still working after `timeout_s`
-        seconds. Then its log is still in use."""
-        ...
 
 
 class Registering(Protocol):
@@ -109,14 +94,6 @@ class SnapshotReceiving(Protocol):
     def set_members(self, directories: Mapping[int, int], removed: Collection[int]) -> None: ...
     def set_bootstrap(self, bootstrap: BootstrapId | None) -> None: ...
     def counters(self) -> dict[str, int]: ...
-    def close(self) -> None: ...
-
-
-class Listening(Protocol):
-    """A socket whose requests are answered without the loop, such as the status socket."""
-
-    address: str
-
     def close(self) -> None: ...
 
 

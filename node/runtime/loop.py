@@ -1,28 +1,26 @@
 """The main loop of a node: one thread that reads the sockets and drives the Raft core.
 
-In each turn, the loop waits for a socket, the inbox or the next tick. The loop then takes the input
-that has arrived, up to a budget, and proposes all writes as one entry. After that, the loop carries
-out the Ready of the core. Each peer usually gets one message, and each client gets one reply
-message. At the end of the turn, the loop sends watch events and publishes the status. No other
-thread uses the core or changes the store.
+Start with `NodeLoop.turn`, whose steps docs/internals/architecture.md describes under the same
+names. No other thread uses the core or changes the store.
 """
 
 import time
 from collections.abc import Callable, Sequence
-from typing import Any, cast
+from typing import cast
 
 from metastore.engines.contract import StorageDamaged
 from metastore.engines.snapshots.digests import Digest
+from metastore.node import codec
+from metastore.node.access.admission import TokenRequest
 from metastore.node.codec import MalformedMessage, decode_messages
-from metastore.node.consistency.reports import is_report
 from metastore.node.exit_codes import ExitCode
-from metastore.node.forwarding import frames
-from metastore.node.membership import follower_reports
 from metastore.node.membership.enrollment import Enrolled
+from metastore.node.membership.follower_reports import BACKLOG, WATCHES
 from metastore.node.membership.registration import Asked, PermanentRefusal
 from metastore.node.membership.registration_frames import Registered
-from metastore.node.raft.messages import HeartbeatReply, InstallSnapshot
+from metastore.node.raft.messages import HeartbeatReply, Message
 from metastore.node.raft.model import RaftError, Role
+from metastore.node.replies import STOPPING
 from metastore.node.requests.backups import Done
 from metastore.node.requests.read_requests import Hashed
 from metastore.node.runtime.node import Node
@@ -38,55 +36,6 @@ from metastore.transport.protocol.envelope import BackupRequest, Fetch, Hello, R
 
 HANDOVER_S = 1.0  # the longest time that a stopping leader waits for its successor
 DISK_CLOSE_S = 0.5
-STOPPING = "the node is stopping"
-
-
-class Shutdown:
-    """The stop of one node. `stop_at` is the latest time for the stop, or None before `begin`.
-
-    `begin` may be called more than once. `is_due` must be called after every turn. `close` must be
-    called at the end, even after an exception."""
-
-    def __init__(self, node: Node, clock: Callable[[], float], logger: Any) -> None:
-        self._node = node
-        self._clock = clock
-        self._log = logger
-        self.stop_at: float | None = None
-
-    def begin(self) -> None:
-        if self.stop_at is not None:
-            return
-        node = self._node
-        self.stop_at = self._clock() + HANDOVER_S
-        node.requests.is_stopping = True
-        self._log.info("node stopping", state=node.core.role.value)
-        if node.core.role is Role.LEADER:
-            successor = node.members.successor_or_none()
-            if successor is not None:
-                self._log.info("handing over the leadership", to=successor)
-                node.core.transfer_leadership(successor)
-
-    def is_due(self) -> bool:
-        if self.stop_at is None:
-            return False
-        node = self._node
-        has_handed_over = node.core.role is not Role.LEADER and not node.core.has_ready()
-        no_successor = node.core.role is Role.LEADER and node.members.successor_or_none() is None
-        is_finished = has_handed_over or (no_successor and not len(node.writes.pending))
-        return is_finished or self._clock() >= self.stop_at
-
-    def close(self) -> None:
-        node = self._node
-        try:
-            node.requests.give_up("the node stopped before the outcome was known")
-            node.checker.give_up()
-            node.forwarder.give_up("the node stopped before the leader answered")
-            node.reads.give_up(STOPPING)
-            node.replies.flush(node.reply)
-            node.forwarded.flush()
-            node.watches.close(STOPPING)
-        finally:
-            node.close(DISK_CLOSE_S)
 
 
 PEER_BUDGET = 256  # payloads taken from peers in one turn
@@ -97,7 +46,6 @@ HEARTBEAT_LATE_TICKS = 0.5  # how long the ticks of a follower wait for a late h
 HEARTBEAT_REPLIES_S = 0.002
 # The longest sleep of an idle node without other members. Waking up costs more than the ticks.
 SLEEP_S_MAX = 2.0
-NOT_MSGPACK = b"\xc1"  # the first byte of payloads that contain no Raft messages
 
 
 class Stop:
@@ -118,7 +66,7 @@ class NodeLoop:
         self._log = node.log
         self._clock = node.environment.boottime_clock
         self._status = StatusPublisher(node)
-        self._shutdown = Shutdown(node, self._clock, node.log)
+        self._stop_at: float | None = None  # the latest time, once a stop is requested
         self.is_stopped = False
         self.sleep_s_max = SLEEP_S_MAX
         self.enrolled: Enrolled | None = None
@@ -128,7 +76,6 @@ class NodeLoop:
         self._had_requests = False  # since the last tick
         self._has_sent_only_heartbeats = False
         self._postponed: list[Saved | Received] = []  # reports that wait for a large delete
-        self._turn_began = 0.0
         self._last_turn_s = 0.0
         # Whether the inbox and the sockets may have input. `run` sets the values after each poll,
         # because a read without input is expensive.
@@ -156,6 +103,7 @@ class NodeLoop:
                 if monitors is not node.sockets.peers.monitors:
                     monitors = node.sockets.peers.monitors
                     poller = Poller((peers, clients, inbox, *monitors))
+                # 1. Wait
                 arrived = poller.wait(0.0 if self.has_more else self.next_turn_s - self._clock())
                 if not monitors.isdisjoint(arrived):
                     node.sockets.peers.check_connections()
@@ -197,73 +145,139 @@ class NodeLoop:
         return node.ticks.next_s + (ticks - 1 + late_ticks) * node.ticks.tick_s
 
     def turn(self) -> None:
-        """Runs one turn. Must be called when input has arrived, at `next_turn_s`, and at once while
-        `has_more`."""
-        self._turn()
-        # A long turn delays every heartbeat, so the status shows the longest one.
-        took_s = self._last_turn_s = self._clock() - self._turn_began
-        if took_s > self.node.health.lag_s_max:
-            self.node.health.lag_s_max = took_s
+        """Runs one turn after step 1, the wait. Must be called when input has arrived, at
+        `next_turn_s`, and at once while `has_more`."""
+        node, began_s = self.node, self._clock()
+        had_input = self._take_inbox()  # 2. Inbox
+        ticks = self._tick(began_s)  # 3. Tick
+        had_input |= self._take_input()  # 4. Input
+        node.requests.flush()  # 5. Propose
+        for _ in range(ticks):
+            node.on_tick()  # 6. Tasks of a tick; a renewal from step 5 prevents an expiry
+        has_more = self._carry_out_ready(ticks)  # 7. Ready
+        has_more |= node.reads.has_work and node.reads.serve()  # 8. Reads
+        has_sent = self._send()  # 9. Send
+        has_more |= node.continue_work(is_idle=not (had_input or has_more))  # 10. Long tasks
+        self._status.on_turn()  # 11. Status
+        self._plan_next_turn(began_s, ticks, had_input, has_sent, has_more)
 
     def end(self) -> None:
-        self._shutdown.close()
-
-    def _turn(self) -> None:
-        # Most turns need only a few of these steps. So each step is called only if it has work.
+        """Replies to all waiting clients, and closes the node."""
         node = self.node
-        self._turn_began = self._clock()
-        items = node.inbox.drain() if self._has_items else ()
+        try:
+            node.requests.give_up("the node stopped before the outcome was known")
+            node.checker.give_up()
+            node.forwarder.give_up("the node stopped before the leader answered")
+            node.reads.give_up(STOPPING)
+            node.replies.flush()
+            node.forwarded.flush()
+            node.watches.close(STOPPING)
+        finally:
+            node.close(DISK_CLOSE_S)
+
+    # The steps of a turn
+
+    def _take_inbox(self) -> bool:
+        """Handles the reports of the other threads. Returns whether there were any."""
+        items = self.node.inbox.drain() if self._has_items else ()
         if self._postponed:
             items, self._postponed = [*self._postponed, *items], []
         for item in items:
             self._on_item(item)
-        # The ticks are counted directly before the messages of the peers. A heartbeat is a promise
-        # to elect no other leader for some ticks. Ticks that were due earlier are not part of them.
-        now = self._clock()
-        ticks = self._tick(now) if now >= node.ticks.next_s else 0
-        input_count = len(items)
-        if self._has_peers:
-            input_count += self._take_peers()
-        self._follow_leader()
-        if self._has_clients:
-            input_count += self._take_clients()
-        if node.admission.held.identities:
-            self._serve_held()
-        if node.requests.are_waiting:
-            node.requests.flush()
-        # This call follows the client requests. So a lease renewal that has already arrived
-        # prevents the expiry.
+        return bool(items)
+
+    def _tick(self, began_s: float) -> int:
+        """Passes the ticks that are due to the core, and returns their number.
+
+        This step must directly precede the messages of the peers. A heartbeat is a promise to elect
+        no other leader for some ticks, and ticks that were due earlier must not count for it."""
+        node, now = self.node, self._clock()
+        if now < node.ticks.next_s:
+            return 0
+        # If the previous turn was short, another thread or the machine itself caused the delay.
+        late_s = max(0.0, began_s - self.next_turn_s)
+        is_follower = node.core.raft.role is not Role.LEADER
+        has_missed_heartbeat = is_follower and node.ticks.next_s < self.next_turn_s <= now
+        node.health.lag_s_max = max(node.health.lag_s_max, late_s)
+        node.health.on_late(late_s, self._last_turn_s)
+        ticks, are_left_out = node.ticks.take(now)
+        if are_left_out:
+            # The core has counted fewer ticks than the other nodes, so its lease may have expired.
+            node.core.end_lease()
+        if has_missed_heartbeat:
+            node.ticks.restart()  # later ticks are then due shortly before a heartbeat
         for _ in range(ticks):
-            node.on_tick()
-        raft = node.core.raft
+            if node.may_campaign:
+                node.core.tick()
+            node.leader_search.on_tick()
+        node.sockets.peers.tick()
+        node.reads.expire()
+        self._status.on_tick()
+        return ticks
+
+    def _take_input(self) -> bool:
+        """Handles the messages of peers, then those of clients. Returns whether there were any."""
+        had_payloads = self._has_peers and self._take_peers()
+        self._follow_leader()
+        messages = self.node.sockets.clients.drain(CLIENT_BUDGET) if self._has_clients else ()
+        if messages:
+            self._serve_clients(messages)
+        if self.node.admission.held.identities:
+            self._serve_held()
+        return had_payloads or bool(messages)
+
+    def _carry_out_ready(self, ticks: int) -> bool:
+        """Carries out the work of the core. Returns whether some is left."""
+        node, raft = self.node, self.node.core.raft
         if ticks and raft.role is Role.LEADER and not raft.heartbeat_elapsed:
             node.round_trips.is_due = True  # this turn sends heartbeats
         has_more = node.effects.carry_out_some()
-        if node.reads.pending.must_ask:
+        if node.reads.has_work and node.reads.pending.must_ask:
             # The last read index has just arrived. Perhaps nothing else wakes this node soon.
             node.reads.flush()
-            has_more = node.effects.carry_out_some() or has_more
+            has_more |= node.effects.carry_out_some()
         if self._last_led_term != (raft.term if raft.role is Role.LEADER else 0):
             self._on_leadership_changed()
-        if node.reads.pending.size_bytes or node.reads.served:
-            has_more = node.reads.serve() or has_more
+        return has_more
+
+    def _send(self) -> bool:
+        """Sends the messages and the replies. Returns whether there were messages for peers."""
+        node = self.node
         has_messages = bool(node.outbox.by_peer)
-        self._send()
-        has_more = node.continue_work(is_idle=not input_count and not has_more) or has_more
+        if node.outbox.is_awaited:  # new entries first, so that the disks of the peers start early
+            node.send_messages()
+        if node.replies.by_client:
+            node.replies.flush()
+        if node.outbox.by_peer:
+            node.send_messages()
+        if node.forwarded.has_work:
+            node.forwarded.flush()
+        if node.forwarder.has_work:
+            node.forwarder.flush()
+        return has_messages
+
+    def _plan_next_turn(
+        self, began_s: float, ticks: int, had_input: bool, has_sent: bool, has_more: bool
+    ) -> None:
+        """Decides whether the loop continues at once, sleeps or stops."""
+        node = self.node
         self.has_more = has_more or bool(node.sockets.peers.closed)  # found while sending
-        if ticks or input_count:  # a socket also wakes the loop after it has sent a message
-            node.ticks.deferred = 0
         if ticks:
-            is_idle = not (self._had_requests or input_count or self.has_more)
-            if is_idle:
-                node.ticks.deferred = self._deferrable_ticks()
-            self._has_sent_only_heartbeats = is_idle and has_messages and raft.role is Role.LEADER
+            is_idle = not (self._had_requests or had_input or self.has_more)
+            is_leader = node.core.raft.role is Role.LEADER
+            node.ticks.deferred = self._deferrable_ticks() if is_idle else 0
+            self._has_sent_only_heartbeats = is_idle and has_sent and is_leader
             self._had_requests = False
-        self._status.on_turn()
+        elif had_input:  # a socket also wakes the loop after it has sent a message
+            node.ticks.deferred = 0
         if node.members.was_removed:
             raise RemovedFromCluster(node.settings.node_id)
-        if self._shutdown.stop_at is not None:
-            self.is_stopped = self._shutdown.is_due()
+        if self._stop_at is not None:
+            self.is_stopped = self._has_handed_over() or self._clock() >= self._stop_at
+        # A long turn delays every heartbeat, so the status shows the longest one.
+        self._last_turn_s = self._clock() - began_s
+        if self._last_turn_s > node.health.lag_s_max:
+            node.health.lag_s_max = self._last_turn_s
 
     def _deferrable_ticks(self) -> int:
         """Returns how many ticks an idle node may put off. Any input still wakes it at once.
@@ -282,42 +296,7 @@ class NodeLoop:
         ticks = min(int(sleep_s / node.ticks.tick_s), ticks_max)
         return max(0, ticks - 1)
 
-    def _send(self) -> None:
-        """Sends the messages to peers and the replies to clients."""
-        node = self.node
-        # New entries are sent before the replies, so that the disks of the peers can start early.
-        if node.replies.by_client and not node.outbox.is_awaited:
-            node.replies.flush(node.reply)
-        if node.outbox.by_peer:
-            node.send_messages()
-        if node.replies.by_client:
-            node.replies.flush(node.reply)
-        node.forwarded.flush()
-        node.forwarder.flush()
-
-    def _tick(self, now: float) -> int:
-        """Passes the ticks that are due at `now` to the core, and returns their number."""
-        node = self.node
-        # If the previous turn was short, another thread or the machine itself caused the delay.
-        late_s = max(0.0, self._turn_began - self.next_turn_s)
-        is_follower = node.core.raft.role is not Role.LEADER
-        has_missed_heartbeat = is_follower and node.ticks.next_s < self.next_turn_s <= now
-        node.health.lag_s_max = max(node.health.lag_s_max, late_s)
-        node.health.on_late(late_s, self._last_turn_s)
-        ticks, are_left_out = node.ticks.take(now)
-        if are_left_out:
-            # The core has counted fewer ticks than the other nodes, so its lease may have expired.
-            node.core.end_lease()
-        if has_missed_heartbeat:
-            node.ticks.restart()  # later ticks are then due shortly before a heartbeat
-        for _ in range(ticks):
-            if not node.lone_voter.is_waiting:
-                node.lost_tail.tick()
-            node.leader_search.on_tick()
-        node.sockets.peers.tick()
-        node.reads.expire()
-        self._status.on_tick()
-        return ticks
+    # The reports of other threads
 
     def _on_item(self, item: object) -> None:
         node = self.node
@@ -327,7 +306,7 @@ class NodeLoop:
             case DiskFailed(error) | Unusable(error):
                 raise error
             case ThreadDied(name, error):
-                self._log.error("thread died", thread=name, error=repr(error))
+                self._log.error("thread failed", thread=name, error=repr(error))
                 raise item.exception()
             case Saved():
                 self._on_saved(item)
@@ -360,11 +339,11 @@ class NodeLoop:
             case Done():
                 node.backups.on_done(item)
             case Stop():
-                self._shutdown.begin()
+                self._begin_stop()
             case DetailsWanted():
                 pass  # the item only ends a long sleep
             case _:
-                raise TypeError(f"nobody handles {item!r}")
+                raise TypeError(f"an unknown item in the inbox: {item!r}")
 
     def _on_saved(self, saved: Saved) -> None:
         node = self.node
@@ -399,7 +378,9 @@ class NodeLoop:
         node.effects.carry_out_some()
         node.snapshots.discard_unused()
 
-    def _take_peers(self) -> int:
+    # Peers and clients
+
+    def _take_peers(self) -> bool:
         node = self.node
         own_id, awaited = node.core.id, node.round_trips.awaited
         payloads = node.sockets.peers.drain(PEER_BUDGET)
@@ -411,8 +392,8 @@ class NodeLoop:
                 continue
             node.members.presence.heard(sender)
             try:
-                if payload.startswith(NOT_MSGPACK):
-                    self._on_other_payload(sender, payload)
+                if not payload.startswith(codec.RAFT):
+                    self._on_notice(sender, codec.decode_notice(payload))
                     continue
                 messages = decode_messages(payload, sender)
             except MalformedMessage as error:
@@ -421,29 +402,33 @@ class NodeLoop:
             for message in messages:
                 if awaited and type(message) is HeartbeatReply:
                     node.round_trips.on_reply(message)
-                if message.to == own_id and not isinstance(message, InstallSnapshot):
+                if message.to == own_id:
                     self._step(message)
                 else:
-                    reason = f"{message.name} that is not for this socket"
-                    node.filter.count_malformed(sender, reason)
+                    node.filter.count_malformed(sender, f"{message.name} for another node")
         if payloads and node.core.raft.role is not Role.LEADER:
             # The process can also be paused after the ticks and before a heartbeat is handled.
             node.ticks.restart_if_due()
-        return len(payloads)
+        return bool(payloads)
 
-    def _on_other_payload(self, sender: int, payload: bytes) -> None:
-        """Handles a payload that contains no Raft messages. Raises MalformedMessage."""
+    def _on_notice(self, sender: int, notice: codec.Notice) -> None:
+        """Raises MalformedMessage."""
         node = self.node
-        if payload in follower_reports.KINDS:
-            node.follower_reports.on_report(sender, payload)
-        elif frames.is_forwarded(payload):
-            self._on_forwarded(sender, frames.decode(payload))
-        elif is_report(payload):
-            node.checker.on_peer(sender, payload)
-        else:
-            raise MalformedMessage("a payload of an unknown kind")
+        match notice:
+            case codec.HasBacklog():
+                node.follower_reports.on_report(sender, BACKLOG)
+            case codec.HasWatches():
+                node.follower_reports.on_report(sender, WATCHES)
+            case codec.CheckRequest() | codec.DigestReport():
+                node.checker.on_notice(sender, notice)
+            case codec.ForwardedRequests():
+                self._serve_clients(node.forwarded.accept(sender, notice))
+            case codec.ForwardedReplies():
+                node.forwarder.on_answers(notice)
+            case codec.RequestsLost():
+                node.forwarder.on_lost(notice)
 
-    def _step(self, message: Any) -> None:
+    def _step(self, message: Message) -> None:
         reason = self.node.filter.why_not(message)
         if reason:
             self._log.debug("message dropped", type=message.name, reason=reason)
@@ -453,34 +438,19 @@ class NodeLoop:
         except RaftError as error:
             self._log.debug("message dropped", type=message.name, reason=str(error))
 
-    def _on_forwarded(self, sender: int, frame: frames.Forwarded) -> None:
-        node = self.node
-        if isinstance(frame, frames.Requests):
-            self._serve_clients(node.forwarded.accept(sender, frame))
-        elif isinstance(frame, frames.Answers):
-            node.forwarder.on_answers(frame)
-        else:
-            node.forwarder.on_lost(frame)
-
-    def _take_clients(self) -> int:
-        messages = self.node.sockets.clients.drain(CLIENT_BUDGET)
-        if messages:
-            self._serve_clients(messages)
-        return len(messages)
-
     def _serve_clients(
         self, messages: Sequence[ClientMessage], is_confirmed: bool | None = None
     ) -> None:
         node = self.node
         self._had_requests = True
-        node.replies.times.arrival_s = node.replies.times.clock()
+        node.times.arrival_s = node.times.clock()
         admit, fence, raft = node.admission.admit, node.fence, node.core.raft
         for message in messages:
             identity, received, key = message
             frame = admit(message, is_confirmed)
             if frame is None or (fence.is_fenced and fence.refuses(identity, frame)):
                 continue
-            if isinstance(frame, Request):
+            if isinstance(frame, (Request, TokenRequest)):
                 if frame.may_be_forwarded and raft.role is not Role.LEADER:
                     # The leader checks the request again, and adds the header of a token itself.
                     node.forwarder.add(identity, cast(Request, received), key)
@@ -531,3 +501,23 @@ class NodeLoop:
             self.node.requests.give_up("the leader changed before the outcome was known")
         self._last_led_term = led_term
         self.node.health.look_at_leader()  # the leadership may last less than a tick
+
+    # The orderly stop
+
+    def _begin_stop(self) -> None:
+        if self._stop_at is not None:
+            return
+        node = self.node
+        self._stop_at = self._clock() + HANDOVER_S
+        node.requests.is_stopping = True
+        self._log.info("node stopping", state=node.core.role.value)
+        if node.core.role is Role.LEADER and (successor := node.members.successor_or_none()):
+            self._log.info("handing over the leadership", to=successor)
+            node.core.transfer_leadership(successor)
+
+    def _has_handed_over(self) -> bool:
+        """Returns whether this node no longer leads, or has neither a successor nor open writes."""
+        node = self.node
+        if node.core.role is not Role.LEADER:
+            return not node.core.has_ready()
+        return node.members.successor_or_none() is None and not node.writes.pending

@@ -9,8 +9,8 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from metastore.node.member_record import Membership
 from metastore.node.membership.address_book import AddressBook
 from metastore.node.raft.node import RaftCore
+from metastore.node.runtime.effects import Outbox
 from metastore.node.runtime.environment import AllSockets
-from metastore.node.runtime.outbox import Outbox
 from metastore.node.storage.snapshots import SnapshotManager
 from metastore.transport.protocol.member_ops import MemberInfo
 

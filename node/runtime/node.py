@@ -4,18 +4,17 @@ loop.py calls the components in the order of a turn. This module contains what c
 them: their construction, the work after a change of the applied state, and their end.
 """
 
+import struct
 from collections.abc import Collection, Sequence
 from typing import Any
 
 from metastore.engines.contract import DurableLog
 from metastore.engines.store import Store
-from metastore.node.access.admission import AdmissionLimits, RequestAdmission
+from metastore.node.access.admission import RequestAdmission
 from metastore.node.access.held_frames import HeldFrames
 from metastore.node.access.node_keys import NodeSecurity
 from metastore.node.access.strangers import with_own_directory
 from metastore.node.consistency.checker import ConsistencyChecker
-from metastore.node.consistency.fence import Fence
-from metastore.node.forwarding import frames
 from metastore.node.forwarding.forwarded import ForwardedClients
 from metastore.node.forwarding.forwarder import Forwarder
 from metastore.node.logs import core_tracer
@@ -32,17 +31,16 @@ from metastore.node.raft.config import RaftConfig
 from metastore.node.raft.messages import InstallSnapshot
 from metastore.node.raft.model import Entry
 from metastore.node.raft.node import RaftCore
-from metastore.node.replies import Replies
+from metastore.node.replies import Replies, RequestTimes
 from metastore.node.requests.backups import Backups
 from metastore.node.requests.early_renewals import EarlyRenewals
-from metastore.node.requests.read_requests import HashRequests, ReadRequests, StoreReader
-from metastore.node.requests.request_handler import RequestHandler
+from metastore.node.requests.read_requests import ReadRequests
+from metastore.node.requests.request_handler import Fence, RequestHandler
 from metastore.node.requests.write_requests import WriteRequests
-from metastore.node.runtime.effects import Effects
+from metastore.node.runtime.effects import Effects, Outbox
 from metastore.node.runtime.environment import Environment
 from metastore.node.runtime.leader_search import LeaderSearch, make_registrar
 from metastore.node.runtime.member_connections import Links, MemberConnections
-from metastore.node.runtime.outbox import Outbox
 from metastore.node.runtime.voting_rules import (
     Failover,
     FormerLease,
@@ -61,7 +59,6 @@ from metastore.node.storage.identity import Identity, NotYetJoined
 from metastore.node.storage.recovery import recover
 from metastore.node.storage.snapshots import SnapshotManager
 from metastore.node.ticks import Ticks
-from metastore.transport.limits import REQUESTS_IN_FLIGHT_MAX
 from metastore.transport.protocol.envelope import ClientBackupFrame, ErrorCode
 from metastore.transport.protocol.member_ops import Role
 
@@ -120,7 +117,9 @@ class Node:
             settings, identity, self.inbox, self.status_board, self.snapshots.prepare, security
         )
         self.outbox = Outbox()
-        self.replies = Replies(self.core, environment.clock)
+        self.forwarded = ForwardedClients(self.core, self.sockets.peers.send)
+        self.replies = Replies(self.core, self.sockets.clients, self.forwarded)
+        self.times = RequestTimes(environment.clock)
         self.round_trips = RoundTrips(environment.clock)
 
         self._make_membership()
@@ -241,7 +240,14 @@ class Node:
         )
         self._downtime = Downtime(core, store, self.environment.stamp)
         self.writes = WriteRequests(
-            core, store, self.disk, self.members, self.replies, self.space, self._downtime
+            core,
+            store,
+            self.disk,
+            self.members,
+            self.replies,
+            self.times,
+            self.space,
+            self._downtime,
         )
         self._renewals = EarlyRenewals(core, store, self.writes.reply_early)
         self.leases = LeaseClock(store, self.environment.clock)
@@ -275,16 +281,17 @@ class Node:
     def _make_request_handling(self, identity: Identity) -> None:
         settings, core, sockets = self.settings, self.core, self.sockets
         asker = b"%x/%d/" % (identity.directory_id, identity.incarnation)
-        clock, is_held = self.environment.clock, self._downtime.is_uncounted
-        reader = StoreReader(self.store, self.replies, sockets.clients.unsent_bytes, clock, is_held)
         self.reads = ReadRequests(
             core,
-            reader,
-            HashRequests(self.store, self.inbox.put),
+            self.store,
             self.members,
             self.ticks,
             self.replies,
-            asker,
+            self.times,
+            asker=asker,
+            unsent_bytes=sockets.clients.unsent_bytes,
+            is_held=self._downtime.is_uncounted,
+            report=self.inbox.put,
         )
         self.readiness = Readiness(
             core, self.store, self.members, asker + b"start/", settings.election_timeout_ticks
@@ -298,6 +305,7 @@ class Node:
             self.address_book,
             self.checker,
             self.replies,
+            self.times,
         )
         self.backups = Backups(
             self.store,
@@ -312,25 +320,19 @@ class Node:
             None if self.security is None else self.security.is_node,
             self.store,
             HeldFrames(core, self.store, asker + b"held/", self._has_data),
-            AdmissionLimits(
-                connections_max=settings.connections_max,
-                requests_in_flight_max=REQUESTS_IN_FLIGHT_MAX,
-                tick_ms=self._ticks_per_check * settings.tick_ms,
-            ),
-            answer=self.replies.add,
+            self.replies,
+            connections_max=settings.connections_max,
+            tick_ms=self._ticks_per_check * settings.tick_ms,
             has_watches=self.watches.has_watches,
             logger=self.log,
         )
         if settings.serves_only_gateway:
             own = (identity.node_id, identity.directory_id)
             self.admission.membership = lambda: with_own_directory(self.members.membership, *own)
-        instance_id = frames.instance_id_of(identity.directory_id, identity.incarnation)
+        instance_id = struct.pack(">QQ", identity.directory_id, identity.incarnation)
         self.forwarder = Forwarder(
             core, instance_id, self.replies, sockets.peers.send, settings.heartbeat_ticks
         )
-        self.forwarded = ForwardedClients(core, sockets.peers.send)
-        # Sends a reply to a connection. The admission counts the reply.
-        self.reply = self.admission.answering(self.forwarded.replying(sockets.clients.reply))
 
     def _make_rules(self, identity: Identity) -> None:
         """Creates the rules that restrict the votes of this node."""
@@ -443,6 +445,11 @@ class Node:
             self.backups.on_frame(identity, frame)
 
     # The loop calls these methods.
+
+    @property
+    def may_campaign(self) -> bool:
+        """Whether the core gets ticks. Without them, a follower starts no election."""
+        return not (self.lone_voter.is_waiting or self.lost_tail.is_missing)
 
     def on_tick(self) -> None:
         """Called once per tick. Components with long limits are called less often, because they

@@ -9,10 +9,9 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from metastore.engines.contract import RaftStatus
-from metastore.health.statuses import PATIENCE_S
+from metastore.health.statuses import PATIENCE_S, Status
 from metastore.metrics.histogram import Histogram
 from metastore.metrics.history import SPAN_S, STEP_S, Sample, Situation
-from metastore.node.monitoring.status_board import Details
 from metastore.node.runtime.node import Node
 
 SITUATIONS_MAX = 500
@@ -48,15 +47,15 @@ class RecentPast:
         self._revision = 0
         self._requests = self._syncs = _Totals(0, 0.0)
 
-    def add(self, raft: RaftStatus, details: Details) -> None:
+    def add(self, raft: RaftStatus, details: Status) -> None:
         uptime_s = self._clock() - self._started_s
-        silent, alarms = tuple(details.silent), tuple(self._node.store.alarms)
-        is_stalled = details.symptoms.stalled_s >= PATIENCE_S
-        facts = (raft.term, raft.leader_id, silent, alarms, is_stalled)
+        silent = tuple(one["node_id"] for one in details["silent"])
+        is_stalled = details["symptoms"].get("stalled_s", 0.0) >= PATIENCE_S
+        facts = (raft.term, raft.leader_id, silent, tuple(self._node.store.alarms), is_stalled)
         if not self._situations or self._situations[-1][1:] != facts:
             self._situations.append(Situation(round(uptime_s, 2), *facts))
-        if details.waits_for:  # changes that a starting node catches up with are not new
-            self._revision = details.revision
+        if details["waits_for"]:  # changes that a starting node catches up with are not new
+            self._revision = self._node.store.revision
         if uptime_s // STEP_S > self._sampled_s // STEP_S:
             self._sample(uptime_s, raft, details)
 
@@ -68,29 +67,30 @@ class RecentPast:
             "situations": list(self._situations.copy()),
         }
 
-    def _sample(self, uptime_s: float, raft: RaftStatus, details: Details) -> None:
+    def _sample(self, uptime_s: float, raft: RaftStatus, details: Status) -> None:
         latencies, passed_s = self._node.disk.latencies, uptime_s - self._sampled_s
-        requests = _Totals.of(self._node.replies.times.by_kind.values())
+        requests = _Totals.of(self._node.times.by_kind.values())
         syncs = _Totals.of([latencies.histogram])
         sync_ms = syncs.mean_ms_since(self._syncs)
         if (running_s := latencies.running_s()) >= latencies.slow_s:  # the sync may never end
             sync_ms = round(1000 * running_s, 2)
+        store, silent = self._node.store, self._situations[-1].silent
         # The match index of a peer is 0 until it has replied to this leader.
         lags = [
-            details.last_index - peer.match_index
-            for peer in details.progress
-            if peer.match_index and peer.node_id not in details.silent
+            peer["lag_entries"]
+            for peer in details["progress"]
+            if peer["match_index"] and peer["node_id"] not in silent
         ]
         self._samples.append(
             Sample(
                 uptime_s=round(uptime_s, 2),
-                changes_per_s=round((details.revision - self._revision) / passed_s, 2),
+                changes_per_s=round((store.revision - self._revision) / passed_s, 2),
                 requests_per_s=round((requests.number - self._requests.number) / passed_s, 2),
                 request_ms=requests.mean_ms_since(self._requests),
                 sync_ms=sync_ms,
                 lag_entries=max(lags, default=0) if raft.leader_id == raft.node_id else None,
-                size_bytes=details.size_bytes,
+                size_bytes=store.size_bytes,
             )
         )
-        self._sampled_s, self._revision = uptime_s, details.revision
+        self._sampled_s, self._revision = uptime_s, store.revision
         self._requests, self._syncs = requests, syncs

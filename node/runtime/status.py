@@ -1,4 +1,4 @@
-"""Decides when the loop publishes its status on the status board.
+"""Collects the status of a node, and decides when the loop publishes it on the status board.
 
 The Raft status is published after each turn that has changed it. The details take a third of the
 time of an idle node. So they are collected at the next tick if somebody has read them or the Raft
@@ -13,7 +13,6 @@ from metastore.engines.contract import RaftStatus
 from metastore.health.statuses import Symptoms
 from metastore.metrics.histogram import Histogram
 from metastore.node.monitoring.health import SLOW_SYNC, STALLED, alarm_name
-from metastore.node.monitoring.status_board import Details, PeerStatus
 from metastore.node.raft.model import Role
 from metastore.node.runtime.node import Node
 from metastore.node.runtime.recent_past import RecentPast
@@ -24,7 +23,7 @@ def histograms_of(node: Node) -> dict[str, Any]:
 
     Each histogram is a map with the `bounds` of its buckets and its `series`. A series is a list:
     the value of its label or "", the counts of the buckets, and the sum of all values."""
-    times, by_peer = node.replies.times, node.round_trips.by_peer
+    times, by_peer = node.times, node.round_trips.by_peer
     return {
         "etcd_disk_wal_fsync_duration_seconds": _encode([("", node.disk.latencies.histogram)]),
         "etcd_disk_backend_commit_duration_seconds": _encode([("", node.effects.applying)]),
@@ -47,60 +46,74 @@ def _encode(histograms: Iterable[tuple[str, Histogram]]) -> dict[str, Any]:
     return {"bounds": bounds, "series": series}
 
 
-def details_of(node: Node) -> Details:
-    raft = node.core.raft
-    progress_by_id = raft.tracker.progress if raft.role is Role.LEADER else {}
-    first_index = node.core.first_index
-    security = node.security
-    # A peer that needs an older entry than this one can only continue with a snapshot.
+def details_of(node: Node) -> dict[str, Any]:
+    """Returns the part of the status that changes more slowly than the Raft state."""
+    core, store, security = node.core, node.store, node.security
+    configuration, progress = core.raft.configuration, _progress(node)
+    # A peer that needs an entry before the log can only continue with a snapshot.
     need_snapshot = {
-        node_id for node_id, peer in progress_by_id.items() if peer.match_index + 1 < first_index
+        one["node_id"] for one in progress if one["match_index"] + 1 < core.first_index
     }
-    own_id = node.settings.node_id
-    configuration = raft.configuration
-    return Details(
-        bootstrap=node.address_book.bootstrap or (),
-        cluster_version=node.members.cluster_version,
-        voters=sorted(configuration.voters),
-        voters_outgoing=sorted(configuration.voters_outgoing),
-        learners=sorted(configuration.learners),
-        alive=sorted(node.members.presence.alive()),
-        silent=node.health.silent(),
-        leaderless_s=0.0 if node.core.hears_leader else node.health.leaderless_s(),
-        progress=[
-            PeerStatus(
-                node_id,
-                progress.match_index,
-                progress.next_index,
-                progress.state.value,
-                progress.recently_active,
-                progress.is_learner,
-                # The match index is 0 until a peer replies, but a restored log begins much later.
-                node.core.last_index - (progress.match_index or first_index - 1),
-            )
-            for node_id, progress in progress_by_id.items()
-            if node_id != own_id
+    return {
+        "waits_for": node.readiness.waits_for(),
+        "bootstrap": list(node.address_book.bootstrap or ()),
+        "cluster_version": node.members.cluster_version,
+        "configuration": {
+            "voters": sorted(configuration.voters),
+            "voters_outgoing": sorted(configuration.voters_outgoing),
+            "learners": sorted(configuration.learners),
+        },
+        "alive": sorted(node.members.presence.alive()),  # senders within an election timeout
+        "silent": [
+            {"node_id": node_id, "silent_s": round(silent_s, 1)}
+            for node_id, silent_s in node.health.silent().items()
         ],
-        first_index=first_index,
-        last_index=node.core.last_index,
-        snapshot_index=node.recovered.mirror.newest.index,
-        log_bytes=node.raft_log.size_bytes(),
-        key_count=node.store.key_count,
-        revision=node.store.revision,
-        compacted_revision=node.store.compacted_revision,
-        size_bytes=node.store.size_bytes,
-        used_bytes=node.space.used_bytes,
-        lease_count=len(node.leases),
-        watch_count=node.watches.count,
-        engine_limits=getattr(node.store, "limits", ()),  # only RocksDB stores have limits
-        sync_latency=node.disk.latencies.summary(),
-        secrets=() if security is None else [s.fingerprint for s in security.file.secrets],
-        fenced=sorted({node_id for node_id, _ in node.store.fenced}),
-        alarms=list(map(alarm_name, node.store.alarms)),
-        symptoms=_symptoms(node, need_snapshot),
-        waits_for=node.readiness.waits_for(),
-        counters=_counters(node),
-    )
+        "leaderless_s": 0.0 if core.hears_leader else round(node.health.leaderless_s(), 1),
+        "progress": progress,
+        "log": {
+            "first_index": core.first_index,
+            "last_index": core.last_index,
+            "snapshot_index": node.recovered.mirror.newest.index,
+            "bytes": node.raft_log.size_bytes(),
+        },
+        "store": {
+            "key_count": store.key_count,
+            "revision": store.revision,
+            "compacted_revision": store.compacted_revision,
+            "size_bytes": store.size_bytes,
+            "used_bytes": node.space.used_bytes,  # the part that counts against the quota
+            "quota_bytes": node.settings.quota_bytes,
+            "leases": len(node.leases),
+            "watches": node.watches.count,
+        },
+        "engine_limits": list(getattr(store, "limits", ())),  # guarantees that RocksDB cannot give
+        "sync_latency_ms": node.disk.latencies.summary(),
+        "secrets": [] if security is None else [one.fingerprint for one in security.file.secrets],
+        "fenced": sorted({node_id for node_id, _ in store.fenced}),
+        "alarms": list(map(alarm_name, store.alarms)),
+        "symptoms": _symptoms(node, need_snapshot).as_dict(),
+        "counters": _counters(node),
+    }
+
+
+def _progress(node: Node) -> list[dict[str, Any]]:
+    """Returns the replication progress of each peer, if this node leads."""
+    core = node.core
+    by_id = core.raft.tracker.progress if core.role is Role.LEADER else {}
+    return [
+        {
+            "node_id": node_id,
+            "match_index": peer.match_index,
+            "next_index": peer.next_index,
+            "state": peer.state.value,
+            "recently_active": peer.recently_active,
+            "is_learner": peer.is_learner,
+            # The match index is 0 until a peer replies, but a restored log begins much later.
+            "lag_entries": core.last_index - (peer.match_index or core.first_index - 1),
+        }
+        for node_id, peer in by_id.items()
+        if node_id != node.settings.node_id
+    ]
 
 
 def _symptoms(node: Node, need_snapshot: Container[int]) -> Symptoms:

@@ -1,7 +1,8 @@
-"""Three reasons for which a node must not vote or start an election yet, although Raft allows it.
+"""The rules about elections and messages that a node adds to those of the Raft core.
 
-message_filter.py checks the first two for each message from a peer. The loop checks the last two
-before it passes a tick to the core.
+FormerLease, LostTail and LoneVoter are three reasons not to vote or campaign yet, although Raft
+allows it. MessageFilter checks the first two for each message from a peer. `Node.may_campaign`
+checks the last two before each tick. Failover starts an election early.
 """
 
 from collections.abc import Callable, Collection
@@ -10,7 +11,6 @@ from typing import Any
 from metastore.node.raft.messages import (
     Heartbeat,
     Message,
-    Propose,
     RequestPreVote,
     RequestVote,
     TimeoutNow,
@@ -81,12 +81,6 @@ class LostTail:
         start an election."""
         return isinstance(message, ELECTIONS) and self.is_missing
 
-    def tick(self) -> None:
-        """Passes one tick to the core, unless entries are missing. A follower's ticks only lead to
-        an election."""
-        if not self.is_missing:
-            self._core.tick()
-
 
 class LoneVoter:
     """Delays the election of a sole voter if its settings name other members. This node first asks
@@ -137,8 +131,9 @@ TERM_LEAP_MAX = 1 << 32  # a cluster never has so many elections while a node is
 
 
 class MessageFilter:
-    """`malformed` contains the number of messages from each peer that no node of this version
-    sends."""
+    """Decides which messages from peers the core may process. The transport has checked the sender.
+
+    `malformed` counts the messages of each peer that no node of this version sends."""
 
     def __init__(
         self, core: RaftCore, former_lease: FormerLease, lost_tail: LostTail, logger: Any
@@ -155,7 +150,7 @@ class MessageFilter:
         if message.term > raft.term + TERM_LEAP_MAX:
             # The core would store this term permanently. The next election would then have no
             # higher term left.
-            self.count_malformed(message.sender, f"term {message.term} is far beyond all others")
+            self.count_malformed(message.sender, f"term {message.term} is implausibly high")
             return "its term is more than 2^32 ahead"
         if not raft.log.last_index and isinstance(message, Heartbeat) and message.commit_index:
             # This node has started with a new disk. The sender is a former leader that has not
@@ -170,10 +165,6 @@ class MessageFilter:
                 return "a leader may still hold a lease from before the restart of this node"
             if self._lost_tail.refuses(message):
                 return "committed entries are missing in the log"
-        elif isinstance(message, Propose):
-            # No node forwards proposals to peers, and the content of this one was not checked.
-            self.count_malformed(message.sender, "a proposal")
-            return "proposals are not forwarded"
         return ""
 
     def count_malformed(self, sender: int, reason: str) -> None:
@@ -190,7 +181,11 @@ FLAPPING_TIMEOUTS = 10  # election timeouts after an end, in which another end p
 
 
 class Failover:
-    """The loop reports closed connections and restarted peers. `clock` returns seconds."""
+    """Decides whether the end of the connection to the leader means that the leader is down.
+
+    When a process ends, the kernel closes its connections at once. But a firewall or a proxy can
+    also close one. So the core only holds a pre-vote, which the other followers ignore while they
+    receive heartbeats (decision 0027). `clock` returns seconds."""
 
     def __init__(
         self, core: RaftCore, former_lease: FormerLease, clock: Callable[[], float]

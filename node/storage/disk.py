@@ -7,15 +7,18 @@ operation fails, the thread reports the error to the loop, which stops the node.
 
 import threading
 import time
+from bisect import bisect_left
+from collections import deque
 from collections.abc import Callable, Sequence
 from queue import Empty, SimpleQueue
-from typing import Literal, TypeAlias
+from typing import Literal, Protocol, TypeAlias
 
 from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.contract import DurableLog, SnapshotMeta
-from metastore.node.monitoring.status_board import SyncLatencies
+from metastore.metrics.histogram import DURATION_BOUNDS_S, Histogram
 from metastore.node.raft.messages import StorageAppend
 
+LATENCIES_KEPT = 1024
 SyncMode: TypeAlias = Literal["always", "interval", "never"]
 
 
@@ -56,6 +59,69 @@ class DiskFailed:
 
 
 Report: TypeAlias = Callable[[Durable | DiskFailed], None]
+
+
+class SyncLatencies:
+    """The durations of the newest syncs. Only one thread measures syncs. Any thread can read the
+    durations."""
+
+    slow_s = 1.0  # operators should see syncs that take at least this long
+
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        self._clock = clock
+        self._samples_ms: deque[float] = deque(maxlen=LATENCIES_KEPT)
+        self._slow: deque[float] = deque(maxlen=LATENCIES_KEPT)
+        self._running_since: float | None = None
+        self.histogram = Histogram()  # of all syncs since the start
+
+    def measure(self, sync: Callable[[], None]) -> None:
+        """Runs `sync` and records its duration. A sync that fails is not recorded."""
+        started = self._running_since = self._clock()
+        sync()
+        self._running_since = None
+        self.add(self._clock() - started)
+
+    def add(self, seconds: float) -> None:
+        self._samples_ms.append(seconds * 1000.0)
+        self.histogram.counts[bisect_left(DURATION_BOUNDS_S, seconds)] += 1
+        self.histogram.total += seconds
+        if seconds >= self.slow_s:
+            self._slow.append(seconds)
+
+    def take_slow(self) -> list[float]:
+        """Returns the duration in seconds of each slow sync since the last call."""
+        return [self._slow.popleft() for _ in range(len(self._slow))]
+
+    def running_s(self) -> float:
+        """Returns for how many seconds the current sync has been running. Returns 0.0 if no sync is
+        running."""
+        since = self._running_since
+        return 0.0 if since is None else self._clock() - since
+
+    def summary(self) -> dict[str, float]:
+        """Returns the number of kept durations, and their percentiles (nearest rank) in ms."""
+        # copy() is a single call into C, so no other thread can append during it.
+        ordered = sorted(self._samples_ms.copy())
+
+        def rank(percent: int) -> float:
+            return round(ordered[-(-len(ordered) * percent // 100) - 1], 3) if ordered else 0.0
+
+        return {"count": len(ordered), "p50": rank(50), "p99": rank(99), "max": rank(100)}
+
+
+class Disk(Protocol):
+    """Writes log entries durably and reports when they are on disk. The simulator has its own."""
+
+    latencies: SyncLatencies
+
+    @property
+    def outstanding(self) -> int: ...
+    def start(self) -> None: ...
+    def submit(self, job: Append | Compact) -> None: ...
+    def close(self, timeout_s: float) -> bool:
+        """Stops the disk thread. Returns False if the thread is still working after `timeout_s`
+        seconds. Then its log is still in use."""
+        ...
 
 
 class DiskWriter:

@@ -7,10 +7,10 @@ from typing import Any
 
 from metastore.engines.contract import SnapshotMeta
 from metastore.engines.snapshots.digests import DIGEST_FORMAT, Digest
+from metastore.node.codec import CheckRequest, DigestReport, decode_notice
 from metastore.node.consistency.checker import ConsistencyChecker
-from metastore.node.consistency.fence import Fence
-from metastore.node.consistency.reports import Report, Wish, decode, encode
 from metastore.node.raft.model import Role
+from metastore.node.requests.request_handler import Fence
 from metastore.node.settings.schema import Settings
 from metastore.node.tests.driven_node import Runtime
 from metastore.transport.protocol import envelope, schema
@@ -34,7 +34,7 @@ class Checked:
     def __init__(self, node: Runtime, settings: Settings, **changed: Any) -> None:
         self.node = node
         self.log = Log()
-        self.reported: list[tuple[int, Report | Wish]] = []  # messages to peers
+        self.reported: list[tuple[int, DigestReport | CheckRequest]] = []  # messages to peers
         self.digests: Queue[Digest] = Queue()
         self.stopping = False
         changed = {"corruption_check_ms": 100 * settings.tick_ms} | changed
@@ -44,7 +44,7 @@ class Checked:
             node.store,
             node.members,
             node.replies,
-            send=lambda to, payload: self.reported.append((to, decode(payload))),
+            send=lambda to, payload: self.reported.append((to, decode_notice(payload))),
             report=self.digests.put,
             logger=self.log,
         )
@@ -86,7 +86,7 @@ class Checked:
         self.checking.on_digest(digest)
         return digest
 
-    def begin(self) -> Report:
+    def begin(self) -> DigestReport:
         """Begins a comparison with this node's own digest. Returns the report that an agreeing peer
         would send.
         """
@@ -94,14 +94,14 @@ class Checked:
         digest = self.own()
         return self.agreeing(digest)
 
-    def agreeing(self, digest: Digest) -> Report:
+    def agreeing(self, digest: Digest) -> DigestReport:
         own = self.checking._comparison
         assert own is not None
         values = [value for node, _, value in own.rows() if node == self.node.core.id]
-        return Report(DIGEST_FORMAT, digest.applied.index, digest.applied.term, values[0])
+        return DigestReport(DIGEST_FORMAT, digest.applied.index, digest.applied.term, values[0])
 
-    def hears(self, sender: int, report: Report | Wish) -> None:
-        self.checking.on_peer(sender, encode(report))
+    def hears(self, sender: int, report: DigestReport | CheckRequest) -> None:
+        self.checking.on_notice(sender, report)
 
     @property
     def fenced(self) -> Sequence[tuple[int, int]]:

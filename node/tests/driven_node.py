@@ -16,9 +16,9 @@ from metastore.engines.files import Files
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.node import logs
+from metastore.node.codec import encode_messages
 from metastore.node.member_record import Membership
 from metastore.node.membership.address_book import to_record
-from metastore.node.monitoring.status_board import SyncLatencies
 from metastore.node.raft.messages import (
     AppendEntriesReply,
     InstallSnapshot,
@@ -28,10 +28,11 @@ from metastore.node.raft.messages import (
     StorageAppend,
 )
 from metastore.node.raft.model import Role
+from metastore.node.runtime.loop import NodeLoop
 from metastore.node.runtime.node import Node
 from metastore.node.settings.schema import Settings
 from metastore.node.settings.values import Member
-from metastore.node.storage.disk import Append, Compact, Durable
+from metastore.node.storage.disk import Append, Compact, Durable, SyncLatencies
 from metastore.node.storage.identity import Identity
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import NodeFrame, ReadLevel
@@ -76,14 +77,19 @@ class Disk:
 
 
 class Sockets:
-    """All sockets of a node, without a connection. `unsent` is the size of the replies that clients
-    have not read, in bytes."""
+    """All sockets of a node, without a connection, and its registrar. The test sets the `payloads`
+    of peers, and the bytes of `unsent` replies."""
 
     address = "tcp://127.0.0.1:1"
+    closed = opened = duplicates = ()
+    foreign_message = None
 
     def __init__(self) -> None:
-        self.peers = self.clients = self.sender = self.receiver = self
+        self.peers = self.clients = self.sender = self.receiver = self.handshakes = self
         self.unsent = 0
+        self.refusals: dict[int, str] = {}
+        self.payloads: list[tuple[int, bytes]] = []
+        self.replied: list[tuple[bytes, Sequence[bytes]]] = []
 
     def unsent_bytes(self) -> int:
         return self.unsent
@@ -91,15 +97,29 @@ class Sockets:
     def with_ports(self, addresses: Sequence[str]) -> Sequence[str]:
         return addresses
 
-    def _ignore(self, *_: object) -> None:
-        pass
+    def drain(self, budget: int) -> list[tuple[int, bytes]]:
+        payloads, self.payloads = self.payloads, []
+        return payloads
 
-    send = reply = set_members = set_bootstrap = _ignore
+    def reply(self, identity: bytes, frames: Sequence[bytes]) -> None:
+        self.replied.append((identity, frames))
+
+    def counters(self) -> dict[str, Any]:
+        return {"connected": ()}
+
+    def _ignore(self, *_: object) -> tuple[()]:
+        return ()
+
+    send = set_members = set_bootstrap = tick = take_restarted = keep_connected = ask = _ignore
+
+
+class Inbox(Queue[Any]):
+    def drain(self) -> list[Any]:
+        return [self.get() for _ in range(self.qsize())]
 
 
 class ManualEnvironment:
-    """Implements the parts of environment.Environment that a Node uses without its loop. The test
-    sets the time, `now_s`."""
+    """An environment.Environment in which the test sets the time, `now_s`."""
 
     def __init__(self) -> None:
         self.chance = random.Random(1)
@@ -115,7 +135,7 @@ class ManualEnvironment:
         return Stamp(1, int(self.now_s * 1000), 0)
 
     def make_inbox(self) -> Queue[Any]:
-        return Queue()
+        return Inbox()
 
     def make_disk(self, raft_log: DurableLog, *_: object) -> Disk:
         return Disk(raft_log, self.clock)
@@ -123,8 +143,7 @@ class ManualEnvironment:
     def bind_sockets(self, *_: object) -> Sockets:
         return Sockets()
 
-    def make_registrar(self, *_: object) -> None:
-        """Returns no registrar, because only the loop uses it."""
+    make_registrar = bind_sockets
 
     def tidy_memory(self) -> None:
         """Does nothing, because a test must not change the garbage collector."""
@@ -173,6 +192,7 @@ class Runtime(Node):
         )
         self.mirror = self.recovered.mirror
         self.ticks.begin()
+        self.loop = NodeLoop(self)
 
     @property
     def membership(self) -> Membership:
@@ -195,11 +215,26 @@ class Runtime(Node):
     def send_snapshot(self, message: InstallSnapshot) -> None:
         self.snapshots_asked.append(message)
 
-    # The steps of the loop
+    # Turns of the real loop
+
+    def receive(self, *messages: Message) -> None:
+        self.sockets.payloads += [(one.sender, encode_messages([one])) for one in messages]
+        self.loop.turn()
+
+    def pass_ticks(self, count: int) -> None:
+        for _ in range(count):
+            self.environment.now_s = self.ticks.next_s
+            self.loop.turn()
+
+    # Single steps of the loop
+
+    def carry_out(self) -> None:
+        while self.effects.carry_out_some():
+            pass
 
     def turn(self) -> None:
         self.requests.flush()
-        self.effects.carry_out()
+        self.carry_out()
         self.reads.serve()
 
     def work(self, count: int = 1 << 30) -> None:
@@ -249,8 +284,9 @@ class Runtime(Node):
 
     def answers(self) -> list[NodeFrame]:
         """Returns the frames to clients since the last call."""
-        frames: list[bytes] = []
-        self.replies.flush(lambda identity, group: frames.extend(group))
+        self.replies.flush()
+        frames = [frame for _, group in self.sockets.replied for frame in group]
+        self.sockets.replied.clear()
         return [envelope.decode_node_frame(frame) for frame in frames]
 
 

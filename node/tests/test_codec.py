@@ -1,6 +1,5 @@
 """The encoding of messages between nodes. Invalid bytes raise only MalformedMessage."""
 
-import contextlib
 from typing import Any
 
 import msgpack
@@ -10,6 +9,7 @@ from hypothesis import strategies as st
 
 from metastore.node import codec
 from metastore.node.codec import MalformedMessage, decode_messages, encode_messages
+from metastore.node.member_record import Membership
 from metastore.node.raft import messages as m
 from metastore.node.raft.model import (
     ConfigurationState,
@@ -17,13 +17,11 @@ from metastore.node.raft.model import (
     EntryType,
     HardState,
     RaftFailed,
-    Snapshot,
 )
 
 SENDER = 7
 ids = st.integers(1, (1 << 64) - 3)
 integers = st.integers(0, (1 << 63) - 1)
-id_lists = st.sets(ids, max_size=4).map(lambda found: tuple(sorted(found)))
 
 
 @st.composite
@@ -45,15 +43,6 @@ def appends(draw: st.DrawFn) -> m.AppendEntries:
     )
 
 
-@st.composite
-def snapshots(draw: st.DrawFn) -> Snapshot:
-    voters = draw(id_lists.filter(bool))
-    state = ConfigurationState(
-        voters, draw(id_lists), draw(id_lists), draw(id_lists), draw(st.booleans())
-    )
-    return Snapshot(draw(st.integers(1, 1 << 40)), 3, state, draw(st.binary()))
-
-
 def with_term(kind: type[m.Message], **fields: st.SearchStrategy[Any]) -> st.SearchStrategy[Any]:
     return st.builds(kind, sender=st.just(SENDER), to=ids, term=st.integers(3, 1 << 40), **fields)
 
@@ -62,11 +51,6 @@ def without_term(kind: type[m.Message], **fields: st.SearchStrategy[Any]) -> st.
     return st.builds(kind, sender=st.just(SENDER), to=ids, term=st.just(0), **fields)
 
 
-proposals = st.lists(
-    st.builds(Entry, st.just(0), st.just(0), st.sampled_from(EntryType), st.binary()),
-    min_size=1,
-    max_size=4,
-).map(tuple)
 votes = {"last_log_index": integers, "last_log_term": integers, "forced": st.booleans()}
 messages = st.one_of(
     appends(),
@@ -83,8 +67,6 @@ messages = st.one_of(
     with_term(m.RequestPreVote, **votes),
     with_term(m.RequestVoteReply, rejected=st.booleans()),
     with_term(m.RequestPreVoteReply, rejected=st.booleans()),
-    with_term(m.InstallSnapshot, snapshot=snapshots()),
-    without_term(m.Propose, entries=proposals),
     without_term(m.ReadIndex, context=st.binary(max_size=64)),
     with_term(m.ReadIndexReply, read_index=integers, context=st.binary(max_size=64)),
     with_term(m.TimeoutNow),
@@ -99,40 +81,7 @@ def test_encoded_messages_decode_to_the_same_messages(sent: list[m.Message]) -> 
 
 def test_every_type_of_message_between_nodes_has_a_unique_tag() -> None:
     tags = [shape.tag for shape in codec._SHAPES.values()]
-    assert len(tags) == len(set(tags)) == 14
-
-
-@given(st.binary(max_size=200))
-def test_arbitrary_bytes_raise_nothing_but_malformed_message(data: bytes) -> None:
-    with contextlib.suppress(MalformedMessage):
-        decode_messages(data, SENDER)
-
-
-@given(st.lists(messages, min_size=1, max_size=3), st.data())
-def test_damaged_messages_raise_nothing_but_malformed_message(
-    sent: list[m.Message], data: st.DataObject
-) -> None:
-    damaged = bytearray(encode_messages(sent))
-    for _ in range(data.draw(st.integers(1, 4))):
-        damaged[data.draw(st.integers(0, len(damaged) - 1))] = data.draw(st.integers(0, 255))
-    with contextlib.suppress(MalformedMessage):
-        decode_messages(bytes(damaged), SENDER)
-
-
-nested = st.recursive(
-    st.one_of(st.none(), st.booleans(), st.integers(-9, 1 << 64 - 1), st.binary(), st.text()),
-    lambda inner: st.lists(inner, max_size=10),
-    max_leaves=20,
-)
-
-
-@pytest.mark.long
-@given(st.integers(0, 15), st.lists(nested, max_size=8))
-def test_well_formed_msgpack_of_any_shape_raises_nothing_but_malformed_message(
-    tag: int, rest: list[Any]
-) -> None:
-    with contextlib.suppress(MalformedMessage):
-        decode_messages(msgpack.packb([[tag, *rest]]), SENDER)
+    assert len(tags) == len(set(tags)) == 12
 
 
 @given(messages, st.integers(1, 200))
@@ -143,6 +92,7 @@ def test_a_truncated_payload_is_malformed(message: m.Message, cut: int) -> None:
 
 
 LOCAL = [
+    m.Propose(to=1),
     m.Campaign(to=1),
     m.SendHeartbeats(to=1),
     m.CheckQuorum(to=1),
@@ -163,13 +113,12 @@ def test_local_and_storage_messages_cannot_be_encoded(message: m.Message) -> Non
 
 
 def row(*fields: Any) -> bytes:
-    return msgpack.packb([list(fields)])  # type: ignore[no-any-return]
+    return codec.RAFT + msgpack.packb([list(fields)])  # type: ignore[no-any-return]
 
 
 ENTRY = [6, 3, 0, b"x"]
-SNAPSHOT = [5, 2, [1], [], [], [], False, b""]
 REFUSED = {
-    "a map": msgpack.packb({}),
+    "a map": codec.RAFT + msgpack.packb({}),
     "an unknown tag": row(99, 1, 3),
     "a tag that is true": row(True, 1, 3, 5, 2, 4, []),
     "a field too few": row(4, 1, 3),
@@ -180,11 +129,10 @@ REFUSED = {
     "a number above 2^63-1": row(4, 1, 3, 1 << 63),
     "a term that is text": row(4, 1, "3", 5),
     "a flag that is a number": row(6, 1, 3, 1),
-    "bytes that are text": row(11, 1, 0, "read"),
-    "a context too long": row(11, 1, 0, bytes(codec.CONTEXT_BYTES_MAX + 1)),
+    "bytes that are text": row(9, 1, 0, "read"),
+    "a context too long": row(9, 1, 0, bytes(codec.CONTEXT_BYTES_MAX + 1)),
     "term 0 of a heartbeat": row(3, 1, 0, 4, 1),
-    "a term in a proposal": row(10, 1, 3, [[0, 0, 0, b"x"]]),
-    "a term in a read": row(11, 1, 3, b"read"),
+    "a term in a read": row(9, 1, 3, b"read"),
     "a gap before the entries": row(1, 1, 3, 4, 2, 4, [ENTRY]),
     "a gap between entries": row(1, 1, 3, 5, 2, 4, [ENTRY, [8, 3, 0, b""]]),
     "entries older than what precedes them": row(1, 1, 5, 5, 4, 4, [ENTRY]),
@@ -194,16 +142,7 @@ REFUSED = {
     "an entry with three fields": row(1, 1, 3, 5, 2, 4, [[6, 3, 0]]),
     "an entry whose data is text": row(1, 1, 3, 5, 2, 4, [[6, 3, 0, "x"]]),
     "entries that are bytes": row(1, 1, 3, 5, 2, 4, b"x"),
-    "a proposal without entries": row(10, 1, 0, []),
-    "a proposal with an index": row(10, 1, 0, [[1, 0, 0, b"x"]]),
-    "a snapshot at index 0": row(9, 1, 3, [0, *SNAPSHOT[1:]]),
-    "a snapshot of term 0": row(9, 1, 3, [5, 0, *SNAPSHOT[2:]]),
-    "a snapshot newer than its message": row(9, 1, 3, [5, 4, *SNAPSHOT[2:]]),
-    "a snapshot without voters": row(9, 1, 3, [5, 2, [], *SNAPSHOT[3:]]),
-    "voters that are not ascending": row(9, 1, 3, [5, 2, [2, 1], *SNAPSHOT[3:]]),
-    "voters that repeat": row(9, 1, 3, [5, 2, [1, 1], *SNAPSHOT[3:]]),
-    "too many voters": row(9, 1, 3, [5, 2, list(range(1, 1026)), *SNAPSHOT[3:]]),
-    "a transfer to nobody": row(13, 1, 3, 0),
+    "a transfer to nobody": row(11, 1, 3, 0),
 }
 
 
@@ -226,7 +165,7 @@ def test_a_payload_above_its_limit_is_refused_before_it_is_decoded(
 def test_more_messages_or_entries_than_the_limits_are_refused(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    data = msgpack.packb([[14, 1, 3]] * 5)
+    data = codec.RAFT + msgpack.packb([[12, 1, 3]] * 5)
     assert len(decode_messages(data, SENDER)) == 5
     monkeypatch.setattr(codec, "MESSAGES_MAX", 4)
     with pytest.raises(MalformedMessage, match="at most 4 messages"):
@@ -238,7 +177,7 @@ def test_more_messages_or_entries_than_the_limits_are_refused(
 
 def test_nested_array_headers_with_huge_lengths_are_malformed() -> None:
     with pytest.raises(MalformedMessage):
-        decode_messages(b"\xdd\x00\x01\xff\xff" * 2000, SENDER)
+        decode_messages(codec.RAFT + b"\xdd\x00\x01\xff\xff" * 2000, SENDER)
 
 
 def test_the_sender_in_a_leadership_transfer_is_the_next_leader() -> None:
@@ -257,3 +196,36 @@ def test_the_data_of_an_entry_is_encoded_unchanged() -> None:
     encoded = encode_messages([m.AppendEntries(to=2, term=3, prev_log_index=5, entries=(entry,))])
     assert data in encoded
     assert len(encoded) < len(data) + 40
+
+
+@pytest.mark.parametrize(
+    ("index", "term", "voters"),
+    [(0, 2, (1,)), (5, 0, (1,)), (5, 4, (1,)), (5, 2, ()), (5, 2, (2, 1))],
+)
+def test_impossible_facts_of_a_snapshot_are_malformed(index: int, term: int, voters: Any) -> None:
+    record = Membership(ConfigurationState(voters), ()).encode()
+    facts = {"message_term": 3, "index": index, "term": term, "configuration": record}
+    with pytest.raises(MalformedMessage):
+        codec.unpack_snapshot_facts(facts, SENDER, 1)
+
+
+def test_the_kind_byte_separates_raft_messages_from_notices() -> None:
+    with pytest.raises(MalformedMessage):
+        decode_messages(codec.encode_notice(codec.HasBacklog()), SENDER)
+    with pytest.raises(MalformedMessage):
+        codec.decode_notice(encode_messages([]))
+
+
+@pytest.mark.parametrize(
+    "notice",
+    [
+        codec.DigestReport(1, 0, 7, bytes(16)),
+        codec.DigestReport(1, 7, 7, bytes(15)),
+        codec.ForwardedRequests(bytes(16), 3, 2, 1, []),
+        codec.ForwardedRequests(bytes(16), 3, 1, 1, [(b"c", b"", b"")]),
+        codec.ForwardedRequests(bytes(16), 3, 1, 1, [(bytes(256), "", b"")]),
+    ],
+)
+def test_notices_with_invalid_fields_are_malformed(notice: codec.Notice) -> None:
+    with pytest.raises(MalformedMessage):
+        codec.decode_notice(codec.encode_notice(notice))

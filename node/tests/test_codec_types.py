@@ -9,32 +9,14 @@ import pytest
 from metastore.node import codec
 from metastore.node.codec import MalformedMessage, decode_messages, unpack_snapshot_facts
 from metastore.node.raft import messages as m
-from metastore.node.raft.model import ConfigurationState, Entry, EntryType, Snapshot
+from metastore.node.raft.model import Entry, EntryType
 
 SENDER, OWN, TERM = 2, 1, 9
-# Fmt: skip.
-VALUES: tuple[Any, ...] = (
-    None,
-    True,
-    -1,
-    0,
-    1,
-    1.5,
-    1 << 63,
-    (1 << 64) - 1,
-    b"",
-    b"x",
-    "",
-    "x",
-    [],
-    [[]],
-    [1],
-    [[1, 2]],
-)
+NUMBERS = (True, -1, 0, 1, 1.5, 1 << 63, (1 << 64) - 1)
+VALUES: tuple[Any, ...] = (None, *NUMBERS, b"", b"x", "", "x", [], [[]], [1], [[1, 2]])
 A_MAP_WITH_A_KEY_TWICE = b"\x82\xa1a\x01\xa1a\x02"
 
 ENTRIES = (Entry(5, 8, EntryType.NORMAL, b"data"), Entry(9, 9, EntryType.NORMAL, b""))
-SNAPSHOT = Snapshot(7, 5, ConfigurationState((1, 2, 3), (), (4,), (), False), b"record")
 MESSAGES: tuple[m.Message, ...] = (
     m.AppendEntries(
         sender=SENDER, to=OWN, term=TERM, prev_log_index=7, prev_log_term=5, entries=ENTRIES
@@ -46,8 +28,6 @@ MESSAGES: tuple[m.Message, ...] = (
     m.RequestVoteReply(sender=SENDER, to=OWN, term=TERM),
     m.RequestPreVote(sender=SENDER, to=OWN, term=TERM, last_log_index=8, last_log_term=5),
     m.RequestPreVoteReply(sender=SENDER, to=OWN, term=TERM),
-    m.InstallSnapshot(sender=SENDER, to=OWN, term=TERM, snapshot=SNAPSHOT),
-    m.Propose(sender=SENDER, to=OWN, entries=(Entry(0, 0, EntryType.NORMAL, b"data"),)),
     m.ReadIndex(sender=SENDER, to=OWN, context=b"c"),
     m.ReadIndexReply(sender=SENDER, to=OWN, term=TERM, read_index=7, context=b"c"),
     m.TransferLeadership(sender=SENDER, to=OWN, term=TERM),
@@ -80,11 +60,11 @@ def test_a_message_with_a_changed_field_is_malformed_or_encodes_to_the_same_byte
     message: m.Message,
 ) -> None:
     data = codec.encode_messages([message])
-    rows = msgpack.unpackb(data)
+    rows = msgpack.unpackb(data[1:])
     refused = 0
     for path in places(rows):
         for value in VALUES:
-            packed = msgpack.packb(replaced(rows, path, value))
+            packed = codec.RAFT + msgpack.packb(replaced(rows, path, value))
             try:
                 decoded = decode_messages(packed, SENDER)
             except MalformedMessage:
@@ -97,10 +77,10 @@ def test_a_message_with_a_changed_field_is_malformed_or_encodes_to_the_same_byte
 
 @pytest.mark.parametrize("message", MESSAGES, ids=lambda message: message.name)
 def test_a_map_anywhere_in_a_message_is_malformed(message: m.Message) -> None:
-    rows = msgpack.unpackb(codec.encode_messages([message]))
+    rows = msgpack.unpackb(codec.encode_messages([message])[1:])
     mark = b"here comes a map"
     for path in places(rows):
-        packed = msgpack.packb(replaced(rows, path, mark))
+        packed = codec.RAFT + msgpack.packb(replaced(rows, path, mark))
         with_map = packed.replace(msgpack.packb(mark), A_MAP_WITH_A_KEY_TWICE)
         assert with_map != packed
         with pytest.raises(MalformedMessage):

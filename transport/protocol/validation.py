@@ -121,6 +121,10 @@ class MalformedRequest(ValueError):
     """The bytes are not a valid request. The message describes what is wrong."""
 
 
+class UnknownOperation(MalformedRequest):
+    """The request contains an operation that only a later release can know."""
+
+
 def check_fields(
     fields: Sequence[Any], shape: Sequence[type], name: str, numbers: range = NUMBERS
 ) -> None:
@@ -297,7 +301,7 @@ def check_operation(operation: Any, depth: int = 0, shapes: Any = SHAPES) -> Non
         return
     shape = shapes.get(operation[0])
     if shape is None:
-        raise MalformedRequest(f"unknown operation {operation[0]}")
+        raise UnknownOperation(f"unknown operation {operation[0]}")
     numbers = IDS if operation[0] in _WITH_IDS else NUMBERS
     check_fields(operation, shape, f"operation {operation[0]}", numbers)
     if operation[0] in _FLAGS_AT and not 0 <= operation[_FLAGS_AT[operation[0]]] < _FLAGS_END:

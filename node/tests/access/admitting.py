@@ -8,8 +8,9 @@ from metastore.engines.contract import LogRecord
 from metastore.engines.memory.store import MemoryStore
 from metastore.node import logs
 from metastore.node.access import admission as gates
-from metastore.node.access.admission import AdmissionLimits, RequestAdmission
+from metastore.node.access.admission import RequestAdmission
 from metastore.node.access.held_frames import HeldFrames
+from metastore.node.replies import Replies
 from metastore.transport.client_socket import ClientMessage
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import AuthAction, auth
@@ -56,14 +57,14 @@ class Admitter:
         raft = SimpleNamespace(config=SimpleNamespace(election_timeout_ticks=ELECTION_TICKS))
         self.core: Any = SimpleNamespace(hears_leader=True, read_index=self.asked.append, raft=raft)
         self.held = HeldFrames(self.core, self.store, b"held/", lambda: self.has_data)
+        self.replies = Replies(self.core, self, self)
         self.admission = RequestAdmission(
             NODE.__eq__ if has_secret else None,
             self.store,
             self.held,
-            AdmissionLimits(
-                connections_max=connections_max, requests_in_flight_max=3, tick_ms=TICK_MS
-            ),
-            answer=self._answer,
+            self.replies,
+            connections_max=connections_max,
+            tick_ms=TICK_MS,
             has_watches=self.watching.__contains__,
             logger=logs.get_logger(),
         )
@@ -72,15 +73,18 @@ class Admitter:
         data = schema.encode_batch([schema.encode_request(operations)])
         self.store.apply([LogRecord(1, self.store.last_applied + 1, 0, data)])
 
-    def _answer(self, identity: bytes, frame: bytes) -> None:
-        decoded = decode_node_frame(frame)
-        assert isinstance(decoded, Error)
-        self.answers.append((identity, decoded))
-        self.admission.ended(identity)
+    def reply(self, identity: bytes, frames: Any) -> None:
+        self.answers += [(identity, decode_node_frame(frame)) for frame in frames if frame]
+
+    def ended(self, identity: bytes, count: int = 1) -> None:
+        """Sends replies that are no errors."""
+        self.replies.by_client[identity] = [b""] * count
+        self.replies.flush()
 
     def admit(self, identity: bytes, frame: ClientFrame, key: str) -> ClientFrame | None:
         admitted = self.admission.admit(ClientMessage(identity, frame, key))
         self.held.flush()
+        self.replies.flush()
         return admitted
 
     def release(self) -> list[int]:
@@ -91,6 +95,7 @@ class Admitter:
         frames = [self.admission.admit(message, is_confirmed) for message in covered]
         frames += map(self.admission.admit, later)
         self.held.flush()
+        self.replies.flush()
         return [frame.request_id for frame in frames if frame is not None]
 
     def comes(self, identity: bytes, frame: ClientFrame = GET, key: str = "") -> Any:
@@ -108,7 +113,7 @@ class Admitter:
         sent."""
         refusal = self.comes(identity, frame, key)
         if refusal is None:
-            self.admission.ended(identity)
+            self.ended(identity)
         return refusal is None
 
     def ticks(self, count: int) -> None:

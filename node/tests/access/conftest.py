@@ -16,3 +16,8 @@ def admitter(tmp_path: Path) -> Admitter:
 def keyed(tmp_path: Path) -> Admitter:
     """The admission of a node with a secret."""
     return Admitter(tmp_path / "keyed", has_secret=True)
+
+
+@pytest.fixture(autouse=True)
+def three_requests_in_flight(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("metastore.node.access.admission.REQUESTS_IN_FLIGHT_MAX", 3)

@@ -44,7 +44,10 @@ def test_only_the_request_of_a_token_gets_a_header(admitter: Admitter, keyed: Ad
     assert admitter.admit(A, PUT, "") is PUT
     assert keyed.admit(A, PUT, NODE) is PUT
     request = schema.encode_request([as_token(JOB), schema.put(b"app/k", b"")])
-    assert keyed.admit(B, PUT, JOB) == PUT._replace(request=request)
+    assert keyed.admit(B, PUT, JOB) == (
+        *PUT._replace(request=request),
+        schema.decode_request(request),
+    )
 
 
 def test_a_malformed_request_of_a_token_is_refused_as_invalid(keyed: Admitter) -> None:

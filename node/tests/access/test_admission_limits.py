@@ -1,6 +1,5 @@
 """The limits of RequestAdmission for connections and for the pending requests of a connection."""
 
-from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
@@ -30,7 +29,6 @@ from metastore.transport.protocol.envelope import (
     Hello,
     ProgressRequest,
     WatchRequest,
-    encode_results_frame,
 )
 
 # Requests in flight
@@ -42,7 +40,7 @@ def test_the_number_of_pending_requests_is_limited_for_each_connection(
 ) -> None:
     assert [admitter.comes(A, frame) for _ in range(5)] == [None, None, None, BUSY, BUSY]
     assert admitter.comes(B, frame) is None
-    admitter.admission.ended(A, 2)
+    admitter.ended(A, 2)
     assert [admitter.comes(A, frame) for _ in range(3)] == [None, None, BUSY]
     assert admitter.refused == {"(anybody)": {"in_flight": 3}}
 
@@ -78,22 +76,9 @@ def test_the_reply_to_a_frame_with_a_foreign_key_does_not_free_a_pending_request
 
 def test_surplus_replies_do_not_raise_the_limit_of_pending_requests(admitter: Admitter) -> None:
     assert admitter.comes(A) is None
-    admitter.admission.ended(A, 9)
-    admitter.admission.ended(B, 9)
+    admitter.ended(A, 9)
+    admitter.ended(B, 9)
     assert [admitter.comes(A) for _ in range(4)] == [None, None, None, BUSY]
-
-
-def test_sent_replies_free_pending_requests(admitter: Admitter) -> None:
-    sent: list[tuple[bytes, int]] = []
-
-    def reply(identity: bytes, frames: Sequence[bytes]) -> bool:
-        sent.append((identity, len(frames)))
-        return True
-
-    assert [admitter.comes(A) for _ in range(3)] == [None] * 3
-    assert admitter.admission.answering(reply)(A, [encode_results_frame(5, b"")] * 2) is True
-    assert sent == [(A, 2)]
-    assert [admitter.comes(A) for _ in range(3)] == [None, None, BUSY]
 
 
 def test_a_refused_frame_gets_an_error_reply_with_its_request_id(admitter: Admitter) -> None:
@@ -132,7 +117,7 @@ def test_a_connection_with_a_pending_request_or_a_watch_is_not_idle(admitter: Ad
     admitter.watching.add(B)
     admitter.ticks(3 * IDLE_TICKS)
     assert admitter.comes(C) == FULL
-    admitter.admission.ended(A)
+    admitter.ended(A)
     admitter.watching.clear()
     admitter.ticks(1)
     assert admitter.connections == 0
@@ -149,7 +134,7 @@ def test_the_connection_limit_does_not_apply_to_nodes_of_the_cluster(keyed: Admi
 def test_each_tick_checks_some_connections_and_all_are_checked_within_the_idle_time(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(gates, "LOOKED_AT", 1)
+    monkeypatch.setattr(gates, "IDLE_CHECKS_MIN", 1)
     admitter = Admitter(tmp_path, connections_max=200)
     for number in range(200):
         assert admitter.is_done(b"%d" % number)
@@ -164,7 +149,7 @@ def test_each_tick_checks_some_connections_and_all_are_checked_within_the_idle_t
 def test_a_connection_in_use_does_not_prevent_the_idle_check_of_others(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(gates, "LOOKED_AT", 1)
+    monkeypatch.setattr(gates, "IDLE_CHECKS_MIN", 1)
     admitter = Admitter(tmp_path)
     assert admitter.is_done(A)
     assert admitter.is_done(B)

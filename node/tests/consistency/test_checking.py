@@ -1,14 +1,12 @@
 """Comparisons of the replicas: when the leader starts one, and what the results cause."""
 
 from collections.abc import Callable
-from dataclasses import replace
 
 import pytest
 
 from metastore.engines.snapshots.digests import UNREADABLE
-from metastore.node.codec import MalformedMessage
+from metastore.node.codec import CheckRequest, DigestReport
 from metastore.node.consistency.checker import PATIENCE_MS, WISHES_PAUSE_MS
-from metastore.node.consistency.reports import Report, Wish
 from metastore.node.raft.messages import AppendEntries, Heartbeat
 from metastore.node.settings.schema import Settings
 from metastore.node.tests.checked import OWN_DIRECTORY, Checked
@@ -24,8 +22,8 @@ def one(leader: Runtime, settings: Settings) -> Checked:
     return Checked(leader, settings)
 
 
-def odd(report: Report) -> Report:
-    return replace(report, value=b"o" * 16)
+def odd(report: DigestReport) -> DigestReport:
+    return report._replace(value=b"o" * 16)
 
 
 def patience(settings: Settings) -> int:
@@ -139,8 +137,8 @@ def test_the_requests_of_several_started_nodes_cause_only_one_replica_check(
     one = Checked(leader, settings, corruption_check_ms=0)
     before = one.node.core.last_index
     one.tick(WISHES_PAUSE_MS // settings.tick_ms - 1)
-    one.hears(3, Wish())
-    one.hears(2, Wish())
+    one.hears(3, CheckRequest())
+    one.hears(2, CheckRequest())
     assert one.node.core.last_index == before, "many starts are no more work than one"
     one.tick(2)
     assert one.node.core.last_index == before + 1
@@ -208,7 +206,7 @@ def test_a_leader_that_differs_from_the_majority_fences_itself(one: Checked) -> 
 
 def test_a_replica_that_cannot_read_its_state_is_fenced_without_a_majority(one: Checked) -> None:
     report = one.begin()
-    one.hears(3, replace(report, value=UNREADABLE))
+    one.hears(3, report._replace(value=UNREADABLE))
     one.tick(2)
     assert one.fenced == ((3, 103),)
 
@@ -216,7 +214,7 @@ def test_a_replica_that_cannot_read_its_state_is_fenced_without_a_majority(one: 
 def test_the_cluster_refuses_writes_if_no_majority_of_the_replicas_agrees(one: Checked) -> None:
     report = one.begin()
     one.hears(2, odd(report))
-    one.hears(3, replace(report, value=b"p" * 16))
+    one.hears(3, report._replace(value=b"p" * 16))
     one.tick(2)
     assert one.node.store.alarms == (Alarm.CORRUPT,)
     assert one.fenced == ()
@@ -248,14 +246,12 @@ def test_a_missing_report_causes_no_fence_and_no_alarm(one: Checked, settings: S
 def test_reports_about_other_checks_or_from_unknown_nodes_are_ignored(one: Checked) -> None:
     report = one.begin()
     one.hears(2, report)
-    one.hears(3, replace(odd(report), index=report.index - 1))
-    one.hears(3, replace(odd(report), term=report.term + 1))
+    one.hears(3, odd(report)._replace(check_index=report.check_index - 1))
+    one.hears(3, odd(report)._replace(term=report.term + 1))
     one.hears(9, odd(report))
     one.tick(2)
     assert one.fenced == ()
     assert one.checking.counters()["reports_refused"] == 3
-    with pytest.raises(MalformedMessage):
-        one.checking.on_peer(3, b"\xc1chk")
 
 
 def test_a_lifted_fence_is_not_set_again_before_the_next_replica_check(one: Checked) -> None:

@@ -1,11 +1,9 @@
 """Clients that request a comparison of the replicas, and clients of a fenced replica."""
 
-from dataclasses import replace
-
 import pytest
 
+from metastore.node.codec import DigestReport
 from metastore.node.consistency.checker import PATIENCE_MS, WAITING_MAX
-from metastore.node.consistency.reports import Report
 from metastore.node.raft.messages import Heartbeat
 from metastore.node.raft.model import Role
 from metastore.node.settings.schema import Settings
@@ -23,8 +21,8 @@ def one(leader: Runtime, settings: Settings) -> Checked:
     return Checked(leader, settings)
 
 
-def odd(report: Report) -> Report:
-    return replace(report, value=b"o" * 16)
+def odd(report: DigestReport) -> DigestReport:
+    return report._replace(value=b"o" * 16)
 
 
 def patience(settings: Settings) -> int:
@@ -67,7 +65,7 @@ def test_a_request_during_a_replica_check_starts_another_check_afterwards(one: C
     for peer in (2, 3):
         one.hears(peer, report)
     one.tick(2)
-    assert one.own().applied.index > report.index
+    assert one.own().applied.index > report.check_index
 
 
 def test_clients_that_wait_for_a_check_are_redirected_when_the_leader_steps_down(
@@ -137,9 +135,9 @@ def test_a_replica_starts_no_elections_while_it_is_fenced(
     assert one.node.core.role is Role.LEADER, "until somebody else leads"
     fence(one, is_on=False)
     assert one.node.core.raft.is_promotable
-    assert [event for event in one.log.events if "fenced" in event[1]] == [
+    assert [event for event in one.log.events if "fence" in event[1]] == [
         ("error", "this replica is fenced"),
-        ("warning", "this replica is fenced no more"),
+        ("warning", "fence lifted"),
     ]
 
 

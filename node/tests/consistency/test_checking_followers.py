@@ -6,9 +6,9 @@ from dataclasses import replace
 import pytest
 
 from metastore.engines.snapshots.digests import UNREADABLE
+from metastore.node.codec import CheckRequest, DigestReport
 from metastore.node.consistency.checker import PATIENCE_MS
 from metastore.node.consistency.comparison import with_members
-from metastore.node.consistency.reports import Report, Wish
 from metastore.node.member_record import Membership
 from metastore.node.raft.messages import AppendEntries, Heartbeat
 from metastore.node.raft.model import Entry, EntryType
@@ -26,8 +26,8 @@ def one(leader: Runtime, settings: Settings) -> Checked:
     return Checked(leader, settings)
 
 
-def odd(report: Report) -> Report:
-    return replace(report, value=b"o" * 16)
+def odd(report: DigestReport) -> DigestReport:
+    return report._replace(value=b"o" * 16)
 
 
 def patience(settings: Settings) -> int:
@@ -78,14 +78,14 @@ def test_a_follower_sends_its_digest_to_the_leader(follower: Checked) -> None:
     index = follow(follower, CHECK)
     follower.own()
     ((to, report),) = follower.reported
-    assert isinstance(report, Report)
-    assert (to, report.index, report.term) == (2, index, 5)
+    assert isinstance(report, DigestReport)
+    assert (to, report.check_index, report.term) == (2, index, 5)
     assert report.value != UNREADABLE
 
 
 def test_a_follower_requests_one_check_after_it_has_caught_up(follower: Checked) -> None:
     follower.tick(5)
-    assert follower.reported == [(2, Wish())]
+    assert follower.reported == [(2, CheckRequest())]
 
 
 def test_a_follower_requests_no_check_by_default(

@@ -5,24 +5,24 @@ from collections.abc import Callable
 
 import pytest
 
+from metastore.node import codec
 from metastore.node.codec import MalformedMessage
-from metastore.node.forwarding import frames
 from metastore.node.forwarding.forwarded import FRAME_OVERHEAD_BYTES, ForwardedClients
 from metastore.node.forwarding.forwarder import (
     ANSWER_TICKS_MAX,
     ASK_TICKS,
-    FAREWELL_TICKS,
+    FORMER_LEADER_TICKS,
     UNANSWERED_BYTES_MAX,
     Forwarder,
 )
 from metastore.node.raft.messages import Heartbeat
 from metastore.node.tests.driven_node import CLIENT, Runtime, errors, put, results
-from metastore.transport.client_socket import ClientMessage, Delivery
+from metastore.transport.client_socket import ClientMessage
 from metastore.transport.limits import PEER_PAYLOAD_BYTES_MAX
 from metastore.transport.protocol import envelope
 from metastore.transport.protocol.envelope import ErrorCode, Request
 
-INSTANCE_ID, OTHER_INSTANCE_ID = frames.instance_id_of(77, 1), frames.instance_id_of(77, 2)
+INSTANCE_ID, OTHER_INSTANCE_ID = b"1" * 16, b"2" * 16
 FOLLOWER, LEADER = 2, 3
 USER = "k" * 40
 
@@ -32,21 +32,21 @@ class Follower:
 
     def __init__(self, node: Runtime) -> None:
         self.node = node
-        self.sent: list[frames.Forwarded] = []
+        self.sent: list[codec.Notice] = []
         self.is_connected = True
         self.forwarder = Forwarder(node.core, INSTANCE_ID, node.replies, self._send, 1)
         self.follow(LEADER)
 
     def _send(self, node_id: int, payload: bytes) -> bool:
         if self.is_connected:
-            self.sent.append(frames.decode(payload))
+            self.sent.append(codec.decode_notice(payload))
         return self.is_connected
 
     def follow(self, leader_id: int) -> None:
         term = self.node.core.term + 1
         self.node.step(Heartbeat(sender=leader_id, to=1, term=term, commit_index=0))
 
-    def ask(self, *request_ids: int, data: bytes = b"") -> frames.Requests:
+    def ask(self, *request_ids: int, data: bytes = b"") -> codec.ForwardedRequests:
         """Forwards these requests in one payload, and returns the payload."""
         for request_id in request_ids:
             request = Request(request_id, 0, data or put(request_id), may_be_forwarded=True)
@@ -54,8 +54,8 @@ class Follower:
         self.forwarder.flush()
         return self.last()
 
-    def last(self) -> frames.Requests:
-        assert isinstance(self.sent[-1], frames.Requests)
+    def last(self) -> codec.ForwardedRequests:
+        assert isinstance(self.sent[-1], codec.ForwardedRequests)
         return self.sent[-1]
 
     def tick(self, count: int) -> None:
@@ -73,12 +73,12 @@ class Leader:
 
     def __init__(self, node: Runtime) -> None:
         self.node = node
-        self.sent: list[frames.Forwarded] = []
+        self.sent: list[codec.Notice] = []
         self.clients = ForwardedClients(node.core, self._send)
 
     def _send(self, node_id: int, payload: bytes) -> bool:
         assert node_id == FOLLOWER
-        self.sent.append(frames.decode(payload))
+        self.sent.append(codec.decode_notice(payload))
         return True
 
     def accept(
@@ -91,13 +91,15 @@ class Leader:
         instance_id: bytes = INSTANCE_ID,
     ) -> list[int]:
         """Sends a payload to the leader. Returns the numbers of the accepted requests."""
-        rows = [frames.ForwardedRequest(CLIENT, USER, put(n)) for n in range(count)]
-        requests = frames.Requests(instance_id, term or self.node.core.term, start, first, rows)
+        rows = [(CLIENT, USER, put(n)) for n in range(count)]
+        requests = codec.ForwardedRequests(
+            instance_id, term or self.node.core.term, start, first, rows
+        )
         return [message.frame.request_id for message in self.clients.accept(FOLLOWER, requests)]
 
     def message(self) -> ClientMessage:
-        row = frames.ForwardedRequest(CLIENT, USER, put(1))
-        requests = frames.Requests(INSTANCE_ID, self.node.core.term, 1, 1, [row])
+        row = (CLIENT, USER, put(1))
+        requests = codec.ForwardedRequests(INSTANCE_ID, self.node.core.term, 1, 1, [row])
         [message] = self.clients.accept(FOLLOWER, requests)
         return message
 
@@ -119,10 +121,10 @@ def test_requests_after_a_lost_one_are_refused_until_the_follower_starts_a_new_s
 ) -> None:
     assert leading.accept(1, 1) == [1]
     assert leading.accept(3, 1) == []
-    assert leading.sent == [frames.Lost(INSTANCE_ID, 2, 3)]
+    assert leading.sent == [codec.RequestsLost(INSTANCE_ID, 2, 3)]
     assert leading.accept(2, 1) == []  # this request was only late, but the follower has refused it
     assert leading.accept(4, 1) == []
-    assert leading.sent[1:] == [frames.Lost(INSTANCE_ID, 4, 4)]
+    assert leading.sent[1:] == [codec.RequestsLost(INSTANCE_ID, 4, 4)]
     assert leading.accept(5, 1, start=5) == [5]
 
 
@@ -147,30 +149,22 @@ def test_a_forwarded_request_contains_the_key_of_its_client(leading: Leader) -> 
 
 
 def test_all_replies_of_a_turn_are_sent_to_the_follower_in_one_payload(leading: Leader) -> None:
-    mine: list[bytes] = []
-
-    def reply(identity: bytes, answers: object) -> Delivery:
-        mine.append(identity)
-        return Delivery.SENT
-
-    replying = leading.clients.replying(reply)
     identity = leading.message().identity
     answers = [envelope.encode_results_frame(number, b"r", 7) for number in (1, 2)]
     for answer in answers:
-        replying(identity, [answer])
-    replying(CLIENT, answers)
+        leading.clients.reply(identity, [answer])
     leading.clients.flush()
-    assert leading.sent == [frames.Answers(INSTANCE_ID, answers)]
-    assert mine == [CLIENT]
+    assert leading.sent == [codec.ForwardedReplies(INSTANCE_ID, answers)]
 
 
 def test_a_reply_too_large_to_forward_ends_with_an_unknown_outcome(leading: Leader) -> None:
     size = PEER_PAYLOAD_BYTES_MAX - FRAME_OVERHEAD_BYTES
-    replying = leading.clients.replying(lambda identity, answers: Delivery.GONE)
-    replying(leading.message().identity, [envelope.encode_results_frame(9, b"x" * size, 7)])
+    leading.clients.reply(
+        leading.message().identity, [envelope.encode_results_frame(9, b"x" * size, 7)]
+    )
     leading.clients.flush()
     [answers] = leading.sent
-    assert isinstance(answers, frames.Answers)
+    assert isinstance(answers, codec.ForwardedReplies)
     error = envelope.decode_node_frame(answers.frames[0])
     assert isinstance(error, envelope.Error)
     assert (error.request_id, error.code) == (9, ErrorCode.OUTCOME_UNKNOWN)
@@ -179,26 +173,28 @@ def test_a_reply_too_large_to_forward_ends_with_an_unknown_outcome(leading: Lead
 def test_a_client_gets_the_leaders_answer_under_its_own_request_id(follower: Follower) -> None:
     first, second = follower.ask(70, 71), follower.ask(72)
     assert (first.start, first.first, second.start, second.first) == (1, 1, 1, 3)
-    assert [row.client for row in first.requests] == [CLIENT] * 2
+    assert [client for client, _, _ in first.requests] == [CLIENT] * 2
     refusal = envelope.encode_error(2, ErrorCode.PERMISSION_DENIED, "no")
     reported = [envelope.encode_results_frame(1, b"r", 7), refusal]
-    follower.forwarder.on_answers(frames.Answers(INSTANCE_ID, reported))
-    follower.forwarder.on_answers(frames.Answers(INSTANCE_ID, reported))
+    follower.forwarder.on_answers(codec.ForwardedReplies(INSTANCE_ID, reported))
+    follower.forwarder.on_answers(codec.ForwardedReplies(INSTANCE_ID, reported))
     assert [frame.request_id for frame in follower.node.answers()] == [70, 71]
 
 
 def test_a_follower_ignores_replies_to_its_previous_process(follower: Follower) -> None:
     follower.ask(70)
-    reported = frames.Answers(OTHER_INSTANCE_ID, [envelope.encode_results_frame(1, b"r", 7)])
+    reported = codec.ForwardedReplies(
+        OTHER_INSTANCE_ID, [envelope.encode_results_frame(1, b"r", 7)]
+    )
     follower.forwarder.on_answers(reported)
-    follower.forwarder.on_lost(frames.Lost(OTHER_INSTANCE_ID, 1, 1))
+    follower.forwarder.on_lost(codec.RequestsLost(OTHER_INSTANCE_ID, 1, 1))
     assert follower.node.answers() == []
 
 
 def test_a_forwarded_request_that_was_lost_is_refused_as_unavailable(follower: Follower) -> None:
     follower.ask(70)
     follower.ask(71)
-    follower.forwarder.on_lost(frames.Lost(INSTANCE_ID, 2, 2))
+    follower.forwarder.on_lost(codec.RequestsLost(INSTANCE_ID, 2, 2))
     [refused] = errors(follower.node)
     assert (refused.request_id, refused.code) == (71, ErrorCode.UNAVAILABLE)
     assert follower.ask(72).start == 3
@@ -222,15 +218,14 @@ def test_a_forwarded_request_without_a_reply_ends_with_an_unknown_outcome(
     follower.tick(1)
     [unknown] = errors(follower.node)
     assert (unknown.request_id, unknown.code) == (70, ErrorCode.OUTCOME_UNKNOWN)
-    assert len(follower.forwarder) == 0
 
 
 def test_replies_of_the_previous_leader_are_accepted_for_a_limited_time(follower: Follower) -> None:
     follower.ask(70, 71)
     follower.follow(2)
     assert follower.ask(72).start == 3
-    follower.tick(FAREWELL_TICKS)
-    reported = frames.Answers(INSTANCE_ID, [envelope.encode_results_frame(1, b"r", 7)])
+    follower.tick(FORMER_LEADER_TICKS)
+    reported = codec.ForwardedReplies(INSTANCE_ID, [envelope.encode_results_frame(1, b"r", 7)])
     follower.forwarder.on_answers(reported)
     assert results(follower.node) == [70]
     follower.tick(1)
@@ -263,7 +258,7 @@ def test_a_follower_limits_the_size_of_unanswered_forwarded_requests(follower: F
     requests = [row for sent in follower.sent for row in sent.requests]  # type: ignore[union-attr]
     assert len(requests) == 4
     reported = [envelope.encode_results_frame(number, b"r", 7) for number in range(1, 5)]
-    follower.forwarder.on_answers(frames.Answers(INSTANCE_ID, reported))
+    follower.forwarder.on_answers(codec.ForwardedReplies(INSTANCE_ID, reported))
     follower.forwarder.flush()
     assert follower.last().first > 4
 
@@ -280,5 +275,5 @@ def test_a_forwarded_reply_of_an_unexpected_type_is_malformed(follower: Follower
     follower.ask(70)
     greeting = envelope.encode_welcome(1, 5, 3, 3, [])
     with pytest.raises(MalformedMessage):
-        follower.forwarder.on_answers(frames.Answers(INSTANCE_ID, [greeting]))
-    assert len(follower.forwarder) == 1
+        follower.forwarder.on_answers(codec.ForwardedReplies(INSTANCE_ID, [greeting]))
+    assert len(follower.forwarder._pending) == 1

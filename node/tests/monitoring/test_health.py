@@ -7,8 +7,8 @@ import pytest
 
 from metastore.health.findings import FREE_BYTES_URGENT
 from metastore.node.monitoring.health import PERIOD_S, SLOW_SYNC, UNSENT_S_MIN, Health
-from metastore.node.monitoring.status_board import SyncLatencies
 from metastore.node.raft.model import ConfigurationState, Role
+from metastore.node.storage.disk import SyncLatencies
 
 
 class Lines(list[str]):

@@ -24,18 +24,11 @@ from metastore.node.monitoring import metrics_server
 from metastore.node.monitoring.metrics_server import MetricsServer
 from metastore.node.monitoring.status_board import StatusBoard
 from metastore.node.settings.schema import Settings
-from metastore.node.tests.monitoring.test_status import DETAILS, LEADING, started
+from metastore.node.tests.monitoring.test_status import DETAILS, LEADING, Clock, started
 from metastore.transport.errors import BindFailed
 
 URL = "http://127.0.0.1:0"
 HEALTHY = {"health": "true", "reason": ""}
-
-
-class Clock:
-    now_s = 100.0
-
-    def __call__(self) -> float:
-        return self.now_s
 
 
 class Board(StatusBoard):
@@ -96,7 +89,7 @@ def test_a_node_without_a_leader_is_healthy_only_for_serializable_reads(
 def test_a_disconnected_learner_has_no_leader_although_it_keeps_its_id(
     server: MetricsServer, board: Board
 ) -> None:
-    board.publish(RaftStatus(3, 4, 1, "follower", 17, 18), replace(DETAILS, leaderless_s=2.0))
+    board.publish(RaftStatus(3, 4, 1, "follower", 17, 18), DETAILS | {"leaderless_s": 2.0})
     assert ask(server, "/health")[0] == 503
     assert "etcd_server_has_leader 0.0" in ask(server, "/metrics")[2].decode().splitlines()
 

@@ -1,51 +1,20 @@
 """The status board. The method `raft_status` returns six fields, `status` returns all details."""
 
-import threading
-import time
-from collections import deque
-from typing import Any
-
 import msgpack
 import pytest
 
 from metastore.engines.contract import RaftNode, RaftStatus
-from metastore.health.statuses import Symptoms
-from metastore.node.monitoring.status_board import (
-    LATENCIES_KEPT,
-    Details,
-    PeerStatus,
-    StatusBoard,
-    SyncLatencies,
-    SyncLatency,
-)
+from metastore.node.monitoring.status_board import STARTING, StatusBoard
 from metastore.node.settings.schema import Settings
+from metastore.node.storage.disk import LATENCIES_KEPT, SyncLatencies
 from metastore.node.storage.identity import Identity
+from metastore.node.tests.driven_node import Runtime, ask, put
 from metastore.transport.protocol.member_ops import MemberInfo
 from metastore.transport.status_socket import UnknownMethod
 
 LEADING = RaftStatus(1, 4, 1, "leader", 17, 18)
-PEER = PeerStatus(2, 16, 18, "StateReplicate", True, lag_entries=2)
-DETAILS = Details(
-    voters=(1, 2),
-    learners=(3,),
-    progress=(PEER,),
-    first_index=5,
-    last_index=18,
-    snapshot_index=4,
-    log_bytes=1000,
-    key_count=7,
-    revision=9,
-    compacted_revision=3,
-    size_bytes=800,
-    used_bytes=700,
-    lease_count=2,
-    watch_count=5,
-    engine_limits=("no promise",),
-    secrets=("s1", "s2"),
-    sync_latency=SyncLatency(1, 2.0, 2.0, 2.0),
-    symptoms=Symptoms(paused_s=1.5),
-    counters={"peers.dropped": 2},
-)
+PEER = {"node_id": 2, "lag_entries": 2}
+DETAILS = {**STARTING, "progress": [PEER], "counters": {"peers.dropped": 2}}
 
 
 def started(incarnation: int) -> Identity:
@@ -124,103 +93,39 @@ def test_the_full_status_shows_for_how_long_the_node_has_done_nothing(settings: 
     assert board.answer("status")["age_s"] == 12.5
 
 
-@pytest.fixture
-def full(settings: Settings) -> dict[str, Any]:
-    board = StatusBoard(settings, started(1))
-    board.publish(LEADING, DETAILS)
-    return board.answer("status")
-
-
-def test_the_full_status_contains_the_raft_status_and_the_details_of_the_node(
-    full: dict[str, Any],
-) -> None:
-    assert LEADING.as_dict().items() <= full.items()
-    assert full["configuration"] == {"voters": [1, 2], "voters_outgoing": [], "learners": [3]}
-    assert full["progress"] == [PEER.as_dict()]
-    assert full["engine_limits"] == ["no promise"]
-    assert full["secrets"] == ["s1", "s2"]
-    assert full["sync_latency_ms"] == {"count": 1, "p50": 2.0, "p99": 2.0, "max": 2.0}
-    assert full["symptoms"] == {"paused_s": 1.5}
-    assert full["counters"] == {"peers.dropped": 2}
-
-
-def test_the_full_status_contains_the_sizes_and_positions_of_the_log_and_the_store(
-    full: dict[str, Any], settings: Settings
-) -> None:
-    assert full["log"] == {
-        "first_index": 5,
-        "last_index": 18,
-        "snapshot_index": 4,
-        "bytes": 1000,
-    }
-    assert full["store"] == {
-        "key_count": 7,
-        "revision": 9,
-        "compacted_revision": 3,
-        "size_bytes": 800,
-        "used_bytes": 700,
-        "quota_bytes": settings.quota_bytes,
-        "leases": 2,
-        "watches": 5,
-    }
-
-
-def test_every_reply_of_the_status_board_can_be_encoded_as_msgpack(settings: Settings) -> None:
-    board = StatusBoard(settings, started(1))
-    board.publish(LEADING, Details(progress=(PeerStatus(2, 1, 2, "StateProbe", False),)))
-    for method in ("raft_status", "status"):
-        answer = board.answer(method)
-        assert msgpack.unpackb(msgpack.packb(answer)) == answer
-
-
-def test_the_details_are_kept_when_only_the_raft_status_is_published(settings: Settings) -> None:
-    board = StatusBoard(settings, started(1))
-    board.publish(LEADING, Details(revision=9))
-    board.publish(RaftStatus(1, 5, 0, "follower", 18, 18))
-    answer = board.answer("status")
-    assert (answer["term"], answer["store"]["revision"]) == (5, 9)
-
-
 def test_an_unknown_method_gets_an_error_that_repeats_little_of_it(settings: Settings) -> None:
     with pytest.raises(UnknownMethod, match="raft_status, status and history") as caught:
         StatusBoard(settings, started(1)).answer("x" * 10_000)
     assert len(str(caught.value)) < 200
 
 
-def test_percentiles_are_by_nearest_rank_in_milliseconds() -> None:
-    samples = deque(n / 1000 for n in range(1, 201))
-    assert SyncLatency.of([1000 * s for s in samples]) == SyncLatency(200, 100.0, 198.0, 200.0)
-    assert SyncLatency.of([5.0]) == SyncLatency(1, 5.0, 5.0, 5.0)
-    assert SyncLatency.of([]) == SyncLatency(0, 0.0, 0.0, 0.0)
-
-
-def test_only_the_newest_sync_times_are_kept() -> None:
-    latencies = SyncLatencies()
-    latencies.add(9.0)
-    for _ in range(LATENCIES_KEPT):
-        latencies.add(0.001)
-    assert latencies.summary() == SyncLatency(LATENCIES_KEPT, 1.0, 1.0, 1.0)
-
-
-def test_a_status_request_waits_for_details_that_are_newer_than_itself(
-    settings: Settings,
+def test_the_status_describes_the_node_and_has_the_same_fields_before_the_start(
+    leader: Runtime,
 ) -> None:
-    now = [100.0]
-    board = StatusBoard(settings, started(1), lambda: now[0])
-    raft = RaftStatus(1, 1, 1, "leader", 1, 1)
-    board.publish(raft, Details(key_count=1))
-    assert board.fresh_answer("status")["store"]["key_count"] == 1
-    now[0] += 0.5
+    starting = leader.status_board.answer("status")
+    ask(leader, 1, put(1))
+    leader.settle()
+    leader.acknowledge()
+    leader.pass_ticks(1)
+    status = msgpack.unpackb(msgpack.packb(leader.status_board.answer("status")))
+    assert status["configuration"] == {"voters": [1, 2, 3], "voters_outgoing": [], "learners": []}
+    assert [peer["lag_entries"] for peer in status["progress"]] == [0, 2]
+    assert (status["store"]["key_count"], status["log"]["last_index"]) == (1, 3)
+    assert starting.keys() == status.keys()
+    for part in ("configuration", "log", "store", "sync_latency_ms"):
+        assert starting[part].keys() == status[part].keys()
 
-    def publish_when_read() -> None:
-        while not board.was_read:
-            time.sleep(0.001)
-        board.publish(raft, Details(key_count=2))
 
-    board.was_read = False
-    loop = threading.Thread(target=publish_when_read)
-    loop.start()
-    assert board.fresh_answer("status")["store"]["key_count"] == 2
-    loop.join()
-    now[0] += 0.5
-    assert board.fresh_answer("status")["store"]["key_count"] == 2  # the loop hangs
+def test_percentiles_are_of_the_newest_syncs_by_nearest_rank_in_milliseconds() -> None:
+    latencies = SyncLatencies()
+    for took_ms in (9000, *range(1, LATENCIES_KEPT + 1)):
+        latencies.add(took_ms / 1000)
+    assert latencies.summary() == {"count": 1024, "p50": 512, "p99": 1014, "max": 1024}
+
+
+def test_a_status_request_waits_for_details_that_are_newer_than_itself(leader: Runtime) -> None:
+    board = leader.status_board
+    leader.pass_ticks(4)
+    assert board.fresh_answer("status")["age_s"] > 0  # the loop hangs
+    board.wake_loop = lambda: leader.pass_ticks(1)
+    assert board.fresh_answer("status")["age_s"] == 0

@@ -8,8 +8,6 @@ import random
 from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
-from types import SimpleNamespace
-from typing import Any
 
 import pytest
 
@@ -17,7 +15,6 @@ from metastore.node.raft.messages import AppendEntries, AppendEntriesReply, Hear
 from metastore.node.raft.model import RaftError, RaftFailed, Role
 from metastore.node.requests.read_requests import READ_TIMEOUT_TICKS, ReadRequests
 from metastore.node.requests.request_handler import RequestHandler
-from metastore.node.runtime.loop import NodeLoop
 from metastore.node.storage.snapshots import Received
 from metastore.node.tests.driven_node import ELECTION_TICKS, Runtime, ask, put
 from metastore.node.tests.driven_node import get as get_request
@@ -44,7 +41,6 @@ class Client:
         self.reported: Counter[int] = Counter()
         self.codes: dict[int, ErrorCode | None] = {}  # None for a success
         self.hints: dict[int, int] = {}
-        self.loop: Any = SimpleNamespace(node=node, _last_led_term=0)
 
     def write(self) -> None:
         self.asked += 1
@@ -55,16 +51,9 @@ class Client:
         ask(self.node, self.asked, get_request(), level)
 
     def turn(self, ticks: int = 0) -> None:
-        """Runs those parts of a turn of the loop that concern waiting requests."""
         node = self.node
-        for _ in range(ticks):
-            node.core.tick()
-            node.ticks.count += 1
-            node.reads.expire()
-        node.turn()
-        led_term = node.core.term if node.core.role is Role.LEADER else 0
-        if led_term != self.loop._last_led_term:
-            NodeLoop._on_leadership_changed(self.loop)
+        node.loop.turn()
+        node.pass_ticks(ticks)
         for answer in node.answers():
             number = answer.request_id
             self.reported[number] += 1
@@ -125,16 +114,6 @@ def test_a_lease_read_is_not_served_once_the_followers_may_have_elected_another_
     assert client.unanswered == [1]
 
 
-def test_twin_without_quorum_checks_an_isolated_leader_leaves_a_write_unanswered(
-    leader: Runtime, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(type(leader.core.raft.tracker), "quorum_active", lambda tracker: True)
-    client = nobody_answers(leader)
-    client.turn(ticks=READ_TIMEOUT_TICKS)
-    assert 1 in client.unanswered
-    assert leader.core.role is Role.LEADER
-
-
 # D4
 
 
@@ -163,7 +142,7 @@ def receive(node: Runtime, folder: Path) -> None:
     assert message is not None
     assert message.snapshot.index > node.core.last_index
     node.core.step(message)
-    node.effects.carry_out()
+    node.carry_out()
     node.snapshots.discard_unused()
 
 
@@ -174,20 +153,6 @@ def test_a_write_whose_entry_a_snapshot_replaced_ends_with_an_unknown_outcome(
     assert client.codes == dict.fromkeys((1, 2, 3), ErrorCode.OUTCOME_UNKNOWN)
     assert client.reported == Counter([1, 2, 3])
     assert len(leader.writes.pending) == 0
-
-
-def give_up_nothing(handler: RequestHandler, reason: str) -> None:
-    """Replaces RequestHandler.give_up and does nothing."""
-
-
-def test_twin_writes_stay_unanswered_if_a_former_leader_does_not_end_them(
-    leader: Runtime, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(RequestHandler, "give_up", give_up_nothing)
-    client = a_snapshot_swallows_what_was_proposed(leader, tmp_path / "snapshot")
-    client.turn(ticks=ENDS_WITHIN_TICKS)
-    assert client.unanswered == [1, 2, 3]
-    assert len(leader.writes.pending) == 3
 
 
 # G2

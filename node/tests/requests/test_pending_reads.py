@@ -4,17 +4,17 @@ from collections.abc import Iterable
 
 import pytest
 
+from metastore.node.replies import DecodedRequest
 from metastore.node.requests import read_requests
-from metastore.node.requests.pending_proposals import Request
 from metastore.node.requests.read_requests import READ_RETRY_TICKS, READ_TIMEOUT_TICKS, PendingReads
 
 
-def read(name: str) -> Request:
-    return Request(name.encode(), 1, b"")
+def read(name: str, data: bytes = b"") -> DecodedRequest:
+    return DecodedRequest((name.encode(), 1), data, (), 0, 0.0)
 
 
-def names(requests: Iterable[Request]) -> list[str]:
-    return [request.identity.decode() for request in requests]
+def names(requests: Iterable[DecodedRequest]) -> list[str]:
+    return [request.waiter[0].decode() for request in requests]
 
 
 def served(reads: PendingReads, last_applied: int) -> list[str]:
@@ -128,10 +128,10 @@ def test_the_total_size_of_waiting_reads_is_limited(
 ) -> None:
     monkeypatch.setattr(read_requests, "READS_BYTES_MAX", 10)
     reads = PendingReads(b"a")
-    large = Request(b"a", 1, b"1234567890")
+    large = read("a", b"1234567890")
     assert reads.has_room(large)
     reads.add(large, 0)
-    assert not reads.has_room(Request(b"a", 2, b"1"))
+    assert not reads.has_room(read("a", b"1"))
     if end == "ready":
         reads.confirm(asked(reads), 5)
         assert list(reads.take_ready(5)) == [(0, large)]
@@ -142,4 +142,4 @@ def test_the_total_size_of_waiting_reads_is_limited(
             asked(reads)
         assert reads.take_expired(READ_TIMEOUT_TICKS) == [large]
     assert reads.has_room(large)
-    assert not reads.has_room(Request(b"a", 2, b"12345678901"))
+    assert not reads.has_room(read("a", b"12345678901"))

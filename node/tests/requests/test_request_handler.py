@@ -8,7 +8,11 @@ from metastore.node.raft.messages import (
     AppendEntries,
 )
 from metastore.node.raft.model import Role
-from metastore.node.requests.write_requests import APPENDS_IN_FLIGHT_MAX, WAITING_BYTES_MAX
+from metastore.node.requests.write_requests import (
+    APPENDS_IN_FLIGHT_MAX,
+    ENTRY_BYTES_MAX,
+    WAITING_BYTES_MAX,
+)
 from metastore.node.settings.schema import Settings
 from metastore.node.tests.driven_node import CLIENT, Runtime, ask, errors, put, results
 from metastore.transport.protocol import envelope, schema
@@ -53,16 +57,6 @@ def test_a_stopping_node_takes_no_new_write(alone: Runtime) -> None:
     assert alone.store.key_count == 0
 
 
-def test_all_writes_of_a_turn_travel_as_one_entry_and_each_is_answered(alone: Runtime) -> None:
-    before = alone.core.last_index
-    for number in range(5):
-        ask(alone, number, put(number))
-    alone.settle()
-    assert alone.core.last_index == before + 1
-    assert results(alone) == [0, 1, 2, 3, 4]
-    assert alone.store.key_count == 5
-
-
 def test_writes_wait_while_the_disk_is_behind_and_then_travel_as_one_entry(
     alone: Runtime,
 ) -> None:
@@ -89,17 +83,10 @@ def test_writes_are_refused_while_too_many_bytes_wait(alone: Runtime) -> None:
     assert (refused.request_id, refused.code) == (count, ErrorCode.UNAVAILABLE)
     ask(alone, count + 1, put(1))
     assert errors(alone) == []
-
-
-def test_proposed_writes_no_longer_count_as_waiting_bytes(alone: Runtime) -> None:
-    large = schema.encode_request([schema.put(b"k", b"x" * (1 << 20))])
-    for number in range(WAITING_BYTES_MAX // len(large)):
-        ask(alone, number, large)
     alone.settle()
-    alone.answers()
-    ask(alone, 100, large)
+    ask(alone, count + 2, large)
     alone.settle()
-    assert results(alone) == [100]
+    assert results(alone)[-1] == count + 2
 
 
 def test_a_proposal_that_the_core_drops_is_refused_as_safe_to_repeat(leader: Runtime) -> None:
@@ -196,3 +183,23 @@ def test_a_hello_with_the_id_of_another_cluster_is_refused(
     alone.requests.hello(CLIENT, Hello(1, settings.cluster_id + 1))
     [refused] = errors(alone)
     assert (refused.request_id, refused.code) == (1, ErrorCode.WRONG_CLUSTER)
+
+
+@pytest.mark.parametrize(("shares", "entries"), [([0.4] * 5, 3), ([0, 1.1, 0], 3), ([0] * 5, 1)])
+def test_the_writes_of_a_turn_share_entries_up_to_the_size_limit(
+    alone: Runtime, shares: list[float], entries: int
+) -> None:
+    before = alone.core.last_index
+    for number, share in enumerate(shares):
+        value = bytes(int(share * ENTRY_BYTES_MAX))
+        ask(alone, number, schema.encode_request([schema.put(b"k", value)]))
+    alone.settle()
+    assert (alone.core.last_index, results(alone)) == (before + entries, [*range(len(shares))])
+
+
+def test_each_client_gets_one_message_with_its_results_and_the_term(alone: Runtime) -> None:
+    alone.replies.answer([(b"a", 1), (b"b", 2), (b"a", 3)], [b"x", b"y", b"z"])
+    alone.replies.flush()
+    assert [(to, len(frames)) for to, frames in alone.sockets.replied] == [(b"a", 2), (b"b", 1)]
+    state = (alone.core.term, alone.core.commit_index)
+    assert alone.answers() == [(1, b"x", *state), (3, b"z", *state), (2, b"y", *state)]

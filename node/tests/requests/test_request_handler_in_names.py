@@ -61,11 +61,12 @@ READS = (
 
 
 @pytest.mark.parametrize("operation", READS, ids=lambda operation: str(operation[0]))
-def test_a_read_with_a_user_name_is_answered_without_a_log_entry(
-    make_runtime: MakeRuntime, operation: Operation
+@pytest.mark.parametrize("header", [(), (as_user("u", 1),)])
+def test_every_kind_of_read_is_answered_without_a_log_entry(
+    make_runtime: MakeRuntime, header: Any, operation: Operation
 ) -> None:
     node = make_runtime(THREE)
-    ask(node, 1, request(as_user("u", 1), operation), ReadLevel.LOCAL)
+    ask(node, 1, request(*header, operation), ReadLevel.LOCAL)
     if operation == HASH:
         node.reads.on_hashed(node.inbox.get(timeout=10))
     [result] = answered(node)
@@ -76,7 +77,7 @@ def test_a_read_with_a_user_name_is_answered_without_a_log_entry(
 @pytest.mark.parametrize(
     "operations",
     [
-        [as_user("u", 1), schema.put(b"k", b"v")],
+        [schema.txn([], [schema.range_(b"k")], [schema.put(b"k", b"v")])],
         [as_user("u", 1), schema.range_(b"k"), schema.put(b"k", b"v")],
         [as_user("u", 1), auth(AuthAction.USER_ADD, "x", b"")],
         [auth(AuthAction.STATUS), auth(AuthAction.USER_ADD, "x", b"")],
@@ -92,13 +93,6 @@ def test_a_request_that_may_write_is_not_served_as_a_read(
     node.turn()
     [error] = errors(node)
     assert error.code == ErrorCode.NOT_LEADER
-
-
-def test_a_linearizable_read_with_a_user_name_waits_for_its_read_index(leader: Runtime) -> None:
-    ask(leader, 1, request(as_user("u", 1), schema.range_(b"k")))
-    leader.settle()
-    assert leader.answers() == []
-    assert len(leader.reads.pending) == 1
 
 
 @pytest.mark.parametrize(("user", "refusal"), [("u", DENIED), ("", NO_NAME)])
@@ -128,12 +122,6 @@ def test_denied_hash_requests_do_not_count_towards_the_limit(guarded: Runtime) -
         denied = request(as_user("u", REVISION), (int(Op.HASH), number))
         ask(guarded, number, denied, ReadLevel.LOCAL)
     assert results(guarded) == list(range(HASHES_MAX + 1))
-
-
-def test_a_malformed_hash_request_with_a_user_name_is_refused(alone: Runtime) -> None:
-    ask(alone, 1, request(as_user("u", 1), (int(Op.HASH), b"x")), ReadLevel.LOCAL)
-    [error] = errors(alone)
-    assert error.code == ErrorCode.INVALID
 
 
 def test_credentials_can_be_read_only_without_a_user_name(guarded: Runtime) -> None:

@@ -13,15 +13,10 @@ from metastore.node.requests.read_requests import HASHES_MAX, READ_TIMEOUT_TICKS
 from metastore.node.tests.driven_node import Runtime, ask, errors, get, put, results
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ErrorCode, ReadLevel
+from metastore.transport.protocol.member_ops import members
 
 MakeRuntime = Callable[..., Runtime]
 THREE = (1, 2, 3)
-
-
-def test_a_local_read_is_served_at_once_by_any_node(make_runtime: MakeRuntime) -> None:
-    node = make_runtime(THREE)
-    ask(node, 1, get(), ReadLevel.LOCAL)
-    assert results(node) == [1]
 
 
 def test_a_linearizable_read_waits_for_a_quorum_that_confirms_the_leader(
@@ -70,29 +65,6 @@ def test_a_request_that_reads_and_writes_is_proposed(alone: Runtime) -> None:
     assert alone.store.key_count == 1
 
 
-def test_several_reads_that_cannot_be_decoded_are_refused_as_invalid(alone: Runtime) -> None:
-    two = schema.encode_request([schema.range_(b"a"), schema.range_(b"b")])
-    ask(alone, 1, two[:-1])
-    [refused] = errors(alone)
-    assert (refused.request_id, refused.code) == (1, ErrorCode.INVALID)
-
-
-def test_a_single_read_that_cannot_be_decoded_gets_an_error_from_the_store(alone: Runtime) -> None:
-    ask(alone, 1, get()[:-1], ReadLevel.LOCAL)
-    [answer] = alone.answers()
-    assert isinstance(answer, envelope.Results)
-    assert schema.decode_results(answer.results)[0][0] == schema.Code.INVALID_ARGUMENT
-
-
-def test_a_read_that_no_quorum_confirms_is_refused_after_a_timeout(leader: Runtime) -> None:
-    ask(leader, 1, get())
-    leader.turn()
-    leader.ticks.count += READ_TIMEOUT_TICKS
-    leader.reads.expire()
-    [refused] = errors(leader)
-    assert (refused.request_id, refused.code) == (1, ErrorCode.UNAVAILABLE)
-
-
 def test_a_confirmed_read_is_refused_after_a_timeout_if_its_index_is_not_applied(
     leader: Runtime,
 ) -> None:
@@ -107,49 +79,13 @@ def test_a_confirmed_read_is_refused_after_a_timeout_if_its_index_is_not_applied
     assert len(leader.reads.pending) == 0
 
 
-# --- which requests are reads
-
-
-READS = (
-    schema.range_(b"k"),
-    schema.filtered_range(schema.range_(b"k")),
-    schema.txn([], [schema.range_(b"k")], [schema.range_(b"j")]),
-    (int(schema.Op.LEASE_TIME_TO_LIVE), 7, True),
-    (int(schema.Op.LEASES),),
-    (int(schema.Op.ALARMS),),
-    (int(schema.Op.HASH), 0),
-)
-
-
-@pytest.mark.parametrize("operation", READS, ids=lambda operation: str(operation[0]))
-def test_every_kind_of_read_is_answered_without_a_log_entry(
+@pytest.mark.parametrize("operation", [(int(schema.Op.HASH), b"x"), (*members(), 1), b"", ()])
+def test_a_follower_refuses_a_malformed_request_as_invalid(
     make_runtime: MakeRuntime, operation: schema.Operation
 ) -> None:
     node = make_runtime(THREE)
     ask(node, 1, schema.encode_request([operation]), ReadLevel.LOCAL)
-    if operation[0] == schema.Op.HASH:
-        node.reads.on_hashed(node.inbox.get(timeout=10))
-    assert results(node) == [1]
-    assert len(node.writes.pending) == 0
-
-
-@pytest.mark.parametrize(
-    "operations",
-    [
-        [schema.txn([], [schema.range_(b"k")], [schema.put(b"k", b"v")])],
-        [schema.range_(b"k"), schema.put(b"k", b"v")],
-        [(int(schema.Op.SESSION), 1, 1, 0), schema.range_(b"k")],
-    ],
-    ids=["a put in one branch", "a put after a range", "a session's header"],
-)
-def test_a_request_that_may_write_is_not_served_as_a_read(
-    make_runtime: MakeRuntime, operations: list[schema.Operation]
-) -> None:
-    node = make_runtime(THREE)
-    ask(node, 1, schema.encode_request(operations), ReadLevel.LOCAL)
-    node.turn()
-    [error] = errors(node)
-    assert error.code == ErrorCode.NOT_LEADER
+    assert [error.code for error in errors(node)] == [ErrorCode.INVALID]
 
 
 # --- hashes
@@ -217,12 +153,6 @@ def test_hashes_of_different_revisions_or_states_are_computed_separately(
     alone.settle()
     ask(alone, 4, hash_request(), ReadLevel.LOCAL)
     assert begun == [0, 1, 0]
-
-
-def test_a_malformed_hash_request_is_refused(alone: Runtime) -> None:
-    ask(alone, 1, schema.encode_request([(int(schema.Op.HASH), b"x")]), ReadLevel.LOCAL)
-    [error] = errors(alone)
-    assert error.code == ErrorCode.INVALID
 
 
 def test_reads_are_refused_while_too_many_bytes_wait(

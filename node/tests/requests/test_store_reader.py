@@ -81,7 +81,7 @@ def test_reads_that_take_long_wait_for_later_turns(slowly: Runtime, level: int) 
     for request_id in (1, 2, 3):
         ask(slowly, request_id, EVERYTHING, level)
     slowly.requests.flush()
-    slowly.effects.carry_out()
+    slowly.carry_out()
     served = []
     while slowly.reads.serve():
         served.append(results(slowly))
@@ -96,9 +96,9 @@ def test_a_count_that_takes_several_turns_delays_no_other_read(
 ) -> None:
     read, interruptions = slowly.store.read, [ReadUnfinished()] * 3
 
-    def count(request: bytes, *arguments: object) -> bytes:
+    def count(request: object, *arguments: object) -> bytes:
         reply = read(request, *arguments)  # type: ignore[arg-type]
-        if request == EVERYTHING and interruptions:
+        if request == schema.decode_request(EVERYTHING) and interruptions:
             raise interruptions.pop()
         return reply
 
@@ -121,11 +121,3 @@ def test_a_read_that_is_not_served_in_time_is_refused(slowly: Runtime) -> None:
     slowly.reads.expire()
     [refused] = errors(slowly)
     assert (refused.request_id, refused.code) == (2, ErrorCode.UNAVAILABLE)
-
-
-def test_a_read_that_waits_for_a_later_turn_counts_as_pending(slowly: Runtime) -> None:
-    for request_id in (1, 2):
-        ask(slowly, request_id, EVERYTHING, ReadLevel.LOCAL)
-    assert len(slowly.reads.pending) == 1
-    assert [request.request_id for request in slowly.reads.pending.take_all()] == [2]
-    assert not slowly.reads.serve()

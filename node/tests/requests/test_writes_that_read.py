@@ -100,7 +100,7 @@ def test_a_new_leader_checks_writes_only_after_it_has_applied_all_older_entries(
     node.settle()
     assert (node.store.key_count, node.core.last_index, node.answers()) == (0, last, [])
     node.core.step(AppendEntriesReply(sender=2, to=1, term=node.core.term, index=last))
-    node.effects.carry_out()
+    node.carry_out()
     assert node.writes.has_more
     node.settle()
     node.settle()

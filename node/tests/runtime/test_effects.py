@@ -25,6 +25,7 @@ from metastore.node.raft.model import (
     RaftFailed,
     Role,
 )
+from metastore.node.requests.write_requests import Proposal
 from metastore.node.runtime import effects
 from metastore.node.storage.disk import Append, Compact
 from metastore.node.storage.recovery import to_meta
@@ -76,7 +77,7 @@ def test_an_entry_that_is_not_the_next_one_stops_the_node(make_runtime: MakeRunt
     node = make_runtime(THREE)
     node.effects._unapplied.append(StorageApply(entries=(normal(3),)))
     with pytest.raises(RaftFailed, match="entry 3 to apply after 1"):
-        node.effects.carry_out()
+        node.carry_out()
 
 
 def test_each_request_gets_its_own_reply(make_runtime: MakeRuntime) -> None:
@@ -98,7 +99,7 @@ def test_a_request_is_refused_if_an_entry_of_another_term_replaced_its_entry(
     make_runtime: MakeRuntime,
 ) -> None:
     node = make_runtime(THREE)
-    node.writes.pending.add(2, 1, [(CLIENT, 9)])
+    node.writes.pending[2] = Proposal(1, [(CLIENT, 9)], [])
     node.step(append([normal(2, put(b"theirs"))], commit=2))
     node.settle()
     [answer] = node.answers()

@@ -10,11 +10,9 @@ import pytest
 
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.node.raft.messages import (
-    AppendEntries,
     Message,
     RequestPreVote,
     RequestVote,
-    RequestVoteReply,
     TimeoutNow,
 )
 from metastore.node.raft.model import Entry, Role
@@ -43,10 +41,6 @@ def after_the_loss(make_runtime: MakeRuntime, voters: Sequence[int] = (1, 2, 3))
     return make_runtime(voters)
 
 
-def tail_of(node: Runtime) -> LostTail:
-    return LostTail(node.core, node.recovered.durable_commit_index)
-
-
 @pytest.fixture
 def node(make_runtime: MakeRuntime) -> Runtime:
     return after_the_loss(make_runtime)
@@ -56,58 +50,34 @@ def node(make_runtime: MakeRuntime) -> Runtime:
 def test_a_node_with_lost_entries_refuses_vote_requests_and_requests_to_lead(
     node: Runtime, message: Message
 ) -> None:
-    assert tail_of(node).refuses(message)  # A4
-
-
-def asked_for_its_vote(node: Runtime) -> list[Message]:
-    """Sends a vote request from a candidate that also lacks the committed entries 3 and 4. Returns
-    the node's replies.
-    """
-    request = RequestVote(sender=2, to=1, term=3, last_log_index=2, last_log_term=2, forced=True)
-    if not tail_of(node).refuses(request):
-        node.step(request)
-        node.settle()
-    return node.sent()
-
-
-def test_a_node_with_lost_entries_does_not_vote_for_a_candidate_that_lacks_them(
-    node: Runtime,
-) -> None:
-    assert asked_for_its_vote(node) == []
-
-
-def test_twin_an_unprotected_node_votes_for_a_candidate_that_lacks_committed_entries(
-    node: Runtime, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(LostTail, "is_missing", False)
-    assert asked_for_its_vote(node) == [RequestVoteReply(sender=1, to=2, term=3)]
-
-
-def test_a_node_with_lost_entries_accepts_entries_from_a_leader(node: Runtime) -> None:
-    assert not tail_of(node).refuses(AppendEntries(sender=2, to=1, term=2))
+    node.receive(message)  # A4
+    node.settle()
+    assert node.sent() == []
+    node.filter._lost_tail = LostTail(node.core, 0)
+    node.receive(message)
+    node.settle()
+    assert node.sent(), "a node with a complete log reacts to the same message"
 
 
 def test_a_node_with_lost_entries_starts_no_election_without_a_leader(node: Runtime) -> None:
-    tail = tail_of(node)
-    for _ in range(5 * ELECTION_TICKS):
-        tail.tick()
+    node.pass_ticks(5 * ELECTION_TICKS)
     assert node.core.role is Role.FOLLOWER
 
 
 def test_a_node_takes_part_in_elections_again_after_it_has_committed_the_lost_entries(
     node: Runtime,
 ) -> None:
-    tail = tail_of(node)
     sent: list[Entry] = [normal(3, put(b"b")), normal(4, put(b"c"))]
-    node.step(append(sent, commit=3, prev=2))
+    node.receive(append(sent, commit=3, prev=2))
     node.settle()
-    assert tail.is_missing, "it has the entries, but nobody has said that they are the right ones"
-    node.step(append([], commit=4, prev=4))
+    assert node.lost_tail.is_missing, (
+        "it has the entries, but nobody has said that they are the right ones"
+    )
+    node.receive(append([], commit=4, prev=4))
     node.settle()
-    assert not tail.is_missing
-    assert not any(tail.refuses(message) for message in ELECTIONS)
-    for _ in range(2 * ELECTION_TICKS):
-        tail.tick()
+    assert not node.lost_tail.is_missing
+    assert not any(node.lost_tail.refuses(message) for message in ELECTIONS)
+    node.pass_ticks(2 * ELECTION_TICKS)
     assert node.core.role is Role.PRE_CANDIDATE
 
 
@@ -122,15 +92,10 @@ def test_the_commit_index_of_lost_entries_is_kept_over_a_restart(
     assert found.durable_commit_index == COMMITTED
 
 
-def test_a_node_with_a_complete_log_refuses_no_election_messages(make_runtime: MakeRuntime) -> None:
-    node = make_runtime((1, 2, 3))
-    assert not any(tail_of(node).refuses(message) for message in ELECTIONS)
-
-
 def test_a_sole_voter_continues_without_its_lost_entries(make_runtime: MakeRuntime) -> None:
     """No other node could send the missing entries."""
     node = after_the_loss(make_runtime, (1,))
-    assert not tail_of(node).is_missing
+    assert not node.lost_tail.is_missing
 
 
 @pytest.mark.parametrize("message", ELECTIONS)

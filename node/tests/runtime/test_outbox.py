@@ -5,8 +5,7 @@ messages that were not sent.
 from metastore.node.codec import decode_messages
 from metastore.node.raft.messages import AppendEntries, Heartbeat, Message, RequestVote
 from metastore.node.raft.model import Entry
-from metastore.node.replies import Replies
-from metastore.node.runtime.outbox import PAYLOAD_BYTES_AIM, Outbox
+from metastore.node.runtime.effects import PAYLOAD_BYTES_AIM, Outbox
 
 ME = 1
 MIB = 1 << 20
@@ -45,16 +44,8 @@ def test_all_messages_of_a_turn_to_one_peer_travel_together_in_order() -> None:
     sent: list[Message] = [heartbeat(2), append(2), heartbeat(3), append(2, 10)]
     for message in sent:
         outbox.add(message)
-    assert outbox.flush(peers) == []
+    assert outbox.flush(peers) == outbox.flush(peers) == []
     assert peers.messages() == [(2, [sent[0], sent[1], sent[3]]), (3, [sent[2]])]
-
-
-def test_flushed_messages_are_not_sent_again() -> None:
-    outbox, peers = Outbox(), Peers()
-    outbox.add(heartbeat(2))
-    outbox.flush(peers)
-    outbox.flush(peers)
-    assert len(peers.sent) == 1
 
 
 def test_large_appends_are_split_into_payloads_up_to_the_target_size() -> None:
@@ -104,13 +95,3 @@ def test_after_a_failed_send_a_peer_receives_no_more_messages_in_the_same_turn()
         outbox.add(append(2, MIB, index))
     assert outbox.flush(peers) == [2]
     assert len(peers.sent) == 2
-
-
-def test_the_replies_of_a_turn_to_one_client_are_one_message_in_order() -> None:
-    replies = Replies(None)  # type: ignore[arg-type]
-    sent: list[tuple[bytes, list[bytes]]] = []
-    for identity, frame in ((b"a", b"1"), (b"b", b"2"), (b"a", b"3")):
-        replies.add(identity, frame)
-    for _ in range(2):
-        replies.flush(lambda identity, frames: sent.append((identity, frames)))
-    assert sent == [(b"a", [b"1", b"3"]), (b"b", [b"2"])]

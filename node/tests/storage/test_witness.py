@@ -13,7 +13,7 @@ from metastore.node.offline.restore import opened_engine
 from metastore.node.raft.messages import AppendEntries, AppendEntriesReply, Heartbeat
 from metastore.node.raft.model import Change, ChangeType, ConfigurationChange, Entry, EntryType
 from metastore.node.runtime import effects
-from metastore.node.runtime.outbox import Outbox
+from metastore.node.runtime.effects import Outbox
 from metastore.node.storage.identity import Identity
 from metastore.node.storage.witness import write_empty_snapshot
 from metastore.node.tests.bootstrap import bootstrapped_by

@@ -94,7 +94,7 @@ def test_the_last_messages_of_a_killed_leader_delay_nothing(play: Play) -> None:
     network = play.cluster.network
     network.delay_s_min = network.delay_s_max = 0.005
     play.leader.real.core.beat()
-    play.leader.real.effects.carry_out()
+    play.leader.real.effects.carry_out_some()
     play.leader.real.send_messages()
     network.delay_s_min, network.delay_s_max = 0.001, 0.003
     play.leader.kill()
