@@ -11,7 +11,7 @@ from fuzzing.targets import Target, each, of_one
 
 from metastore.engines.contract import EntryUnreadable, LogRecord
 from metastore.engines.memory.snapshot_files import empty_state
-from metastore.node.access.admission import translate
+from metastore.node.access.admission import decode_operations, operations_to_allow
 from metastore.transport import handshakes, status_socket
 from metastore.transport.errors import Malformed
 from metastore.transport.limits import ANSWER_FRAME_BYTES_MAX
@@ -166,7 +166,9 @@ def _member_request(request: MemberRequest) -> Parts:
 
 def _permission(parts: Parts) -> Any:
     """Checks whether a token may send a decoded frame."""
-    operations, _ = translate(_TOKEN, envelope.decode_client_frame(b"".join(parts)))
+    frame = envelope.decode_client_frame(b"".join(parts))
+    requested = decode_operations(frame.request) if isinstance(frame, envelope.Request) else ()
+    operations = operations_to_allow(frame, requested)
     state = empty_state().state
     state.apply(LogRecord(3, 1, 0, schema.encode_batch([schema.encode_request([_TOKEN_ADD])])))
     refusal = state.authorizer.refusal_or_none(auth_ops.as_token(_TOKEN), operations)

@@ -17,8 +17,8 @@ METASTORE = (sys.executable, "-m", "metastore.cli.main")
 UNIT_TESTS = (
     "src/metastore/base/tests/test_system.py",
     "src/metastore/etcd/tests/listener/test_leaving.py",
-    "node/tests/runtime/test_wake_queue.py",
-    "node/tests/monitoring/test_logs.py",
+    "node/tests/test_wake_queue.py",
+    "node/tests/test_logs.py",
 )
 
 

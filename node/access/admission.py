@@ -16,8 +16,8 @@ from metastore.base import decoding
 from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.store import Store
 from metastore.node.access import strangers
-from metastore.node.access.held_frames import HeldFrames
 from metastore.node.member_record import Membership
+from metastore.node.raft.node import RaftCore
 from metastore.node.replies import FORWARDED, Replies
 from metastore.transport.client_socket import OWN_GATEWAY, ClientMessage
 from metastore.transport.limits import REQUESTS_IN_FLIGHT_MAX
@@ -41,6 +41,82 @@ from metastore.transport.protocol.member_ops import (
 )
 from metastore.transport.protocol.schema import MalformedRequest, Operation
 from metastore.transport.protocol.validation import check_operations
+
+HELD_BYTES_MAX: Final = 16 << 20
+FRAME_BYTES: Final = 1 << 10  # the memory of a frame without its request or keys, generously
+
+
+class HeldFrames:
+    """The held frames, in the order of their arrival. `identities` are their connections."""
+
+    def __init__(
+        self, core: RaftCore, store: Store, asker: bytes, has_data: Callable[[], bool]
+    ) -> None:
+        """`asker` is unique to this start of this node, and to this user of read indexes.
+        `has_data` returns False on a witness and on a fenced replica."""
+        self._core = core
+        self._store = store
+        self._asker = asker
+        self._has_data = has_data
+        self.identities: set[bytes] = set()
+        self._messages: list[ClientMessage] = []
+        self._size_bytes = 0
+        self._round = 0  # the number of the last request for a read index
+        self._covered = 0  # the number of messages that arrived before this request
+        self._read_index: int | None = None
+        self._ticks_left = 0
+
+    def hold(self, message: ClientMessage) -> bool:
+        """Returns False if there is no room, or if this node cannot confirm its state now."""
+        frame, size_bytes = message.frame, self._size_bytes + FRAME_BYTES
+        if isinstance(frame, Request):
+            size_bytes += len(frame.request)
+        elif isinstance(frame, WatchRequest):
+            size_bytes += len(frame.key) + len(frame.range_end)
+        can_confirm = self._core.hears_leader and self._has_data()
+        if size_bytes > HELD_BYTES_MAX or not can_confirm:
+            return False
+        self._size_bytes = size_bytes
+        self._messages.append(message)
+        self.identities.add(message.identity)
+        return True
+
+    def flush(self) -> None:
+        """Requests one read index for all held frames, unless a request is in progress."""
+        if self._messages and not self._covered:
+            self._round, self._covered, self._read_index = (
+                self._round + 1,
+                len(self._messages),
+                None,
+            )
+            self._ticks_left = self._core.raft.config.election_timeout_ticks
+            self._core.read_index(self._asker + b"%d" % self._round)
+
+    def confirm(self, context: bytes, read_index: int) -> None:
+        if context == self._asker + b"%d" % self._round:
+            self._read_index = read_index
+
+    def on_tick(self) -> None:
+        self._ticks_left -= 1
+
+    @property
+    def _is_confirmed(self) -> bool:
+        index = self._read_index
+        return index is not None and index <= self._store.last_applied
+
+    @property
+    def is_due(self) -> bool:
+        """Whether the state is confirmed, or the time for that is over."""
+        return self._covered > 0 and (self._is_confirmed or self._ticks_left <= 0)
+
+    def take(self) -> tuple[list[ClientMessage], bool, list[ClientMessage]]:
+        """Removes all frames. Returns those that arrived before the request for the read index,
+        whether the state is confirmed for them, and the later ones."""
+        messages, covered = self._messages, self._covered
+        self._messages, self._size_bytes, self._covered = [], 0, 0
+        self.identities.clear()
+        return messages[:covered], self._is_confirmed, messages[covered:]
+
 
 _AS_ROOT = (auth(AuthAction.CHECK, int(Need.ADMIN), b"", b""),)
 
@@ -191,7 +267,7 @@ class RequestAdmission:
             denial = "an earlier request waits"  # the frames of a connection must stay in order
         elif self._store.user_of_token(key) is not None:
             operations = decode_operations(frame.request) if isinstance(frame, Request) else ()
-            if not (denial := self._denial(key, _needed(frame, operations))):
+            if not (denial := self._denial(key, operations_to_allow(frame, operations))):
                 return _with_header(key, frame, operations)
         # The other node has accepted a forwarded key, which can be that of the next secret.
         if is_confirmed and not (denial == UNKNOWN_TOKEN and identity.startswith(FORWARDED)):
@@ -251,7 +327,7 @@ class RequestAdmission:
         counts[reason] = counts.get(reason, 0) + 1
 
 
-def _needed(frame: ClientFrame, operations: Sequence[Operation]) -> Sequence[Operation]:
+def operations_to_allow(frame: ClientFrame, operations: Sequence[Operation]) -> Sequence[Operation]:
     """Returns the operations that a token must be allowed, in order to send this frame."""
     if isinstance(frame, Request):
         code = operations[0][0]

@@ -10,8 +10,7 @@ from typing import Any
 
 from metastore.engines.contract import DurableLog
 from metastore.engines.store import Store
-from metastore.node.access.admission import RequestAdmission
-from metastore.node.access.held_frames import HeldFrames
+from metastore.node.access.admission import HeldFrames, RequestAdmission
 from metastore.node.access.node_keys import NodeSecurity
 from metastore.node.access.strangers import with_own_directory
 from metastore.node.consistency.checker import ConsistencyChecker
@@ -22,11 +21,10 @@ from metastore.node.member_record import MemberRecord
 from metastore.node.membership.address_book import AddressBook, to_record
 from metastore.node.membership.follower_reports import FollowerReports
 from metastore.node.membership.manager import MembershipManager
-from metastore.node.monitoring.health import Health
+from metastore.node.monitoring.health import Health, WriteProbe
 from metastore.node.monitoring.readiness import Readiness
 from metastore.node.monitoring.round_trips import RoundTrips
 from metastore.node.monitoring.status_board import StatusBoard
-from metastore.node.monitoring.write_probe import WriteProbe
 from metastore.node.raft.config import RaftConfig
 from metastore.node.raft.messages import InstallSnapshot
 from metastore.node.raft.model import Entry

@@ -19,7 +19,7 @@ import pytest
 from metastore.base import log_lines
 from metastore.engines.contract import StorageDamaged, StorageFailed
 from metastore.engines.rocksdb.binding import EngineMissing
-from metastore.node import failures, logs, opening, process
+from metastore.node import exit_codes, logs, opening, process
 from metastore.node.exit_codes import ExitCode
 from metastore.node.raft.model import LogLost, RaftFailed
 from metastore.node.settings.schema import SettingsInvalid, parse_cluster_id
@@ -348,9 +348,9 @@ def test_the_running_node_checks_its_data_directory_and_the_free_space() -> None
 
 def test_the_owner_of_a_file_is_named_as_the_cause_only_if_a_file_cannot_be_read() -> None:
     denied = PermissionError(errno.EACCES, os.strerror(errno.EACCES), "identity")
-    assert "chown" in failures.describe(denied)[1]
+    assert "chown" in exit_codes.describe(denied)[1]
     port = BindFailed("tcp://127.0.0.1:80", os.strerror(errno.EACCES))
-    assert "chown" not in failures.describe(port)[1]
+    assert "chown" not in exit_codes.describe(port)[1]
 
 
 def test_a_node_imports_no_large_package_that_it_does_not_need() -> None:

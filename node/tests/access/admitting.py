@@ -7,9 +7,8 @@ from typing import Any
 from metastore.engines.contract import LogRecord
 from metastore.engines.memory.store import MemoryStore
 from metastore.node import logs
-from metastore.node.access import admission as gates
-from metastore.node.access.admission import RequestAdmission
-from metastore.node.access.held_frames import HeldFrames
+from metastore.node.access import admission
+from metastore.node.access.admission import HeldFrames, RequestAdmission
 from metastore.node.replies import Replies
 from metastore.transport.client_socket import ClientMessage
 from metastore.transport.protocol import schema
@@ -26,7 +25,7 @@ NODE, WEB, JOB, STRANGER = (letter * 40 for letter in "abcd")
 A, B, C = b"A", b"B", b"C"
 TICK_MS = 1_000
 ELECTION_TICKS = 10
-IDLE_TICKS = gates.IDLE_MS_MAX // TICK_MS
+IDLE_TICKS = admission.IDLE_MS_MAX // TICK_MS
 GET = Request(5, 0, schema.encode_request([schema.range_(b"app/k")]))
 PUT = Request(6, 0, schema.encode_request([schema.put(b"app/k", b"")]))
 FULL = (

@@ -2,13 +2,15 @@
 
 integration/security/test_every_operation.py tests what each kind of caller may do."""
 
+from pathlib import Path
+
 import pytest
 
-from metastore.node.access import admission as gates
-from metastore.node.access import held_frames
+from metastore.node.access import admission
 from metastore.node.tests.access.admitting import (
     BUSY,
     ELECTION_TICKS,
+    FULL,
     GET,
     IDLE_TICKS,
     JOB,
@@ -27,8 +29,14 @@ from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import UNKNOWN_TOKEN, AuthAction, as_token, auth
 from metastore.transport.protocol.envelope import (
     BackupRequest,
+    Cancel,
+    ClientFrame,
+    Credit,
+    Error,
     ErrorCode,
+    Fetch,
     Hello,
+    ProgressRequest,
     Request,
     WatchRequest,
 )
@@ -109,7 +117,7 @@ def test_a_node_without_a_leader_or_reliable_data_refuses_nothing_finally(
 
 
 def test_the_memory_for_held_frames_is_limited(keyed: Admitter) -> None:
-    large = Request(1, 0, bytes(held_frames.HELD_BYTES_MAX // 2))
+    large = Request(1, 0, bytes(admission.HELD_BYTES_MAX // 2))
     keyed.admit(A, large, STRANGER)
     keyed.admit(B, large, STRANGER)
     assert (keyed.held.identities, codes(keyed)) == ({A}, [UNAVAILABLE])
@@ -126,7 +134,7 @@ def test_a_forwarded_request_with_an_unknown_key_gets_an_error_that_allows_a_ret
 def test_the_id_of_a_connection_cannot_be_taken_over_with_another_key(keyed: Admitter) -> None:
     """Otherwise one client could receive the other's replies, or keep its state alive."""
     assert keyed.is_done(A, GET, WEB)
-    refusal = (DENIED, gates.FOREIGN_KEY)
+    refusal = (DENIED, admission.FOREIGN_KEY)
     assert keyed.comes(A, GET, JOB) == refusal
     assert keyed.comes(A, GET, NODE) == refusal
     assert keyed.is_done(A, GET, WEB)
@@ -147,19 +155,22 @@ def test_refusals_are_logged_once_per_user_and_reason(keyed: Admitter) -> None:
             keyed.comes(B, BackupRequest(1), f"stranger {number}")
     assert [(line["who"], line["reason"], line["why"]) for line in lines] == [
         ("web", "permission", "the user 'web' may not write 'app/k'"),
-        (gates.UNKNOWN, "permission", UNKNOWN_TOKEN),
+        (admission.UNKNOWN, "permission", UNKNOWN_TOKEN),
     ]
-    assert keyed.refused == {"web": {"permission": 6}, gates.UNKNOWN: {"permission": 3}}
+    assert keyed.refused == {"web": {"permission": 6}, admission.UNKNOWN: {"permission": 3}}
 
 
 def test_the_number_of_refusal_counters_is_limited(
     keyed: Admitter, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(gates, "REFUSED_MAX", 1)
+    monkeypatch.setattr(admission, "REFUSED_MAX", 1)
     assert [keyed.comes(A, GET, NODE) for _ in range(4)] == [None, None, None, BUSY]
     for key in (WEB, JOB):
         keyed.comes(B, BackupRequest(1), key)
-    assert keyed.refused == {gates.ADMINISTRATOR: {"in_flight": 1}, gates.OTHERS: {"permission": 2}}
+    assert keyed.refused == {
+        admission.ADMINISTRATOR: {"in_flight": 1},
+        admission.OTHERS: {"permission": 2},
+    }
 
 
 def test_counters_are_a_copy(admitter: Admitter) -> None:
@@ -167,3 +178,131 @@ def test_counters_are_a_copy(admitter: Admitter) -> None:
         admitter.comes(A)
     admitter.refused["(anybody)"]["in_flight"] = 9
     assert admitter.refused == {"(anybody)": {"in_flight": 1}}
+
+
+# Requests in flight
+
+
+@pytest.mark.parametrize("frame", [GET, Hello(1, 0), BackupRequest(1), Fetch(1, 1, 0, 1)])
+def test_the_number_of_pending_requests_is_limited_for_each_connection(
+    admitter: Admitter, frame: ClientFrame
+) -> None:
+    assert [admitter.comes(A, frame) for _ in range(5)] == [None, None, None, BUSY, BUSY]
+    assert admitter.comes(B, frame) is None
+    admitter.ended(A, 2)
+    assert [admitter.comes(A, frame) for _ in range(3)] == [None, None, BUSY]
+    assert admitter.refused == {"(anybody)": {"in_flight": 3}}
+
+
+@pytest.mark.parametrize(
+    "frame", [WatchRequest(1, b"k", b"", 0, 0, 1), Credit(1, 1), Cancel(1), ProgressRequest(1)]
+)
+def test_watch_frames_do_not_count_as_pending_requests(
+    admitter: Admitter, frame: ClientFrame
+) -> None:
+    assert [admitter.comes(A, frame) for _ in range(9)] == [None] * 9
+    assert admitter.comes(A) is None
+
+
+@pytest.mark.parametrize("frame", [PUT, WatchRequest(1, b"other", b"", 0, 0, 1)])
+def test_the_reply_to_a_refused_frame_does_not_free_a_pending_request(
+    keyed: Admitter, frame: ClientFrame
+) -> None:
+    """Otherwise, a client could raise its limit with forbidden requests."""
+    assert [keyed.comes(A, GET, WEB) for _ in range(3)] == [None] * 3
+    for _ in range(3):
+        assert keyed.comes(A, frame, WEB) is not None
+    assert keyed.comes(A, GET, WEB) == BUSY
+
+
+def test_the_reply_to_a_frame_with_a_foreign_key_does_not_free_a_pending_request(
+    keyed: Admitter,
+) -> None:
+    assert [keyed.comes(A, GET, WEB) for _ in range(3)] == [None] * 3
+    assert keyed.comes(A, GET, JOB)[1] == admission.FOREIGN_KEY
+    assert keyed.comes(A, GET, WEB) == BUSY
+
+
+def test_surplus_replies_do_not_raise_the_limit_of_pending_requests(admitter: Admitter) -> None:
+    assert admitter.comes(A) is None
+    admitter.ended(A, 9)
+    admitter.ended(B, 9)
+    assert [admitter.comes(A) for _ in range(4)] == [None, None, None, BUSY]
+
+
+def test_a_refused_frame_gets_an_error_reply_with_its_request_id(admitter: Admitter) -> None:
+    assert [admitter.admit(A, GET, "") for _ in range(4)] == [GET, GET, GET, None]
+    assert admitter.answers == [(A, Error(GET.request_id, BUSY[0], BUSY[1], 0))]
+
+
+# Connections
+
+
+def test_one_connection_too_many_is_refused_until_another_is_idle(admitter: Admitter) -> None:
+    assert admitter.is_done(A)
+    admitter.ticks(IDLE_TICKS // 2)
+    assert admitter.is_done(B)
+    assert admitter.comes(C) == FULL
+    assert admitter.is_done(A)  # this connection is already counted
+    admitter.ticks(IDLE_TICKS)
+    assert admitter.comes(C) == FULL
+    admitter.ticks(1)
+    assert admitter.connections == 0
+    assert admitter.is_done(C)
+    assert admitter.refused == {"(anybody)": {"connections": 2}}
+
+
+def test_every_frame_keeps_its_connection_from_becoming_idle(admitter: Admitter) -> None:
+    assert admitter.is_done(A)
+    for frame in (GET, Credit(1, 1), Hello(1, 0)):
+        admitter.ticks(IDLE_TICKS)
+        assert admitter.is_done(A, frame)
+    assert admitter.connections == 1
+
+
+def test_a_connection_with_a_pending_request_or_a_watch_is_not_idle(admitter: Admitter) -> None:
+    assert admitter.comes(A) is None
+    assert admitter.is_done(B)
+    admitter.watching.add(B)
+    admitter.ticks(3 * IDLE_TICKS)
+    assert admitter.comes(C) == FULL
+    admitter.ended(A)
+    admitter.watching.clear()
+    admitter.ticks(1)
+    assert admitter.connections == 0
+
+
+def test_the_connection_limit_does_not_apply_to_nodes_of_the_cluster(keyed: Admitter) -> None:
+    assert keyed.is_done(A, GET, WEB)
+    assert keyed.is_done(B, GET, JOB)
+    assert keyed.comes(C, Hello(1, 0), JOB) == FULL
+    assert keyed.is_done(b"D", Hello(1, 0), NODE)
+    assert keyed.refused == {"job": {"connections": 1}}
+
+
+def test_each_tick_checks_some_connections_and_all_are_checked_within_the_idle_time(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.setattr(admission, "IDLE_CHECKS_MIN", 1)
+    admitter = Admitter(tmp_path, connections_max=200)
+    for number in range(200):
+        assert admitter.is_done(b"%d" % number)
+    admitter.ticks(IDLE_TICKS)
+    assert admitter.connections == 200
+    admitter.ticks(1)
+    assert 190 < admitter.connections < 200
+    admitter.ticks(IDLE_TICKS)
+    assert admitter.connections == 0
+
+
+def test_a_connection_in_use_does_not_prevent_the_idle_check_of_others(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.setattr(admission, "IDLE_CHECKS_MIN", 1)
+    admitter = Admitter(tmp_path)
+    assert admitter.is_done(A)
+    assert admitter.is_done(B)
+    admitter.watching.add(A)
+    admitter.ticks(IDLE_TICKS + 2)
+    assert admitter.connections == 1
+    assert admitter.is_done(C)

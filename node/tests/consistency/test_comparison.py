@@ -1,11 +1,14 @@
 """Tests which replicas a comparison finds wrong, based on their digests."""
 
+from dataclasses import replace
 from itertools import product
 
 import pytest
 
 from metastore.engines.snapshots.digests import UNREADABLE
-from metastore.node.consistency.comparison import Answer, Comparison, Verdict
+from metastore.node.consistency.comparison import Answer, Comparison, Verdict, replicas_of
+from metastore.node.member_record import MemberRecord, Membership, first_membership
+from metastore.node.raft.model import ConfigurationState
 
 X, Y, Z = (Answer(1, letter * 16) for letter in (b"x", b"y", b"z"))
 LOST = Answer(1, UNREADABLE)
@@ -134,3 +137,26 @@ def test_the_rows_contain_the_verdict_for_every_replica() -> None:
         (4, "differs", Y.value),
     ]
     assert [row[1] for row in compared({1: X}, 3).rows()] == ["undecided", "silent", "silent"]
+
+
+def record(node_id: int, role: str) -> MemberRecord:
+    return MemberRecord(node_id, role, "", "", "", "", directory_id=100 + node_id)
+
+
+def membership() -> Membership:
+    roles = ("voter", "voter", "witness", "learner")
+    return first_membership([record(place, role) for place, role in enumerate(roles, 1)], 1)
+
+
+def test_a_witness_is_not_compared_and_a_learner_does_not_count_as_a_voter() -> None:
+    assert replicas_of(membership()) == ({1: 101, 2: 102, 4: 104}, {1, 2})
+
+
+def test_a_member_outside_the_configuration_is_not_compared() -> None:
+    awaited = replace(membership(), members=(*membership().members, record(5, "voter")))
+    assert 5 not in replicas_of(awaited)[0]
+
+
+def test_voters_of_both_halves_of_a_joint_configuration_count() -> None:
+    joint = ConfigurationState(voters=(1, 3), voters_outgoing=(2, 3), learners=(4,))
+    assert replicas_of(replace(membership(), configuration=joint))[1] == {1, 2}

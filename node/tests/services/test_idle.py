@@ -10,7 +10,7 @@ import pytest
 from metastore.client import ops
 from metastore.metrics.history import STEP_S
 from metastore.node.monitoring import status_board
-from metastore.node.runtime import recent_past
+from metastore.node.runtime import status
 from metastore.node.tests.sole_node import Bench
 from metastore.transport.protocol.envelope import Canceled, WatchRequest
 from metastore.transport.protocol.member_ops import ChangeKind, member_change
@@ -41,7 +41,7 @@ def idle(bench: Bench, seconds: float) -> int:
 def test_a_node_keeps_its_recent_past_and_no_more(
     request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(recent_past, "SPAN_S", 60)
+    monkeypatch.setattr(status, "SPAN_S", 60)
     bench = request.getfixturevalue("bench")
     idle(bench, 100)
     revision = bench.node.store.revision

@@ -28,7 +28,7 @@ exec "$@"
 """
 PROGRAM = """
 import socket, sys
-from metastore.node.failures import describe
+from metastore.node.exit_codes import describe
 from metastore.node.settings.sources import SettingsInvalid, load
 
 socket.sethostname(sys.argv[1])

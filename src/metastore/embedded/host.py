@@ -216,8 +216,7 @@ def _seen_from_here(socket_address: str) -> str:
 
 
 def _failure_of(error: Exception, *, logs: bool) -> files.Message:
-    from metastore.node.exit_codes import ExitCode
-    from metastore.node.failures import describe
+    from metastore.node.exit_codes import ExitCode, describe
     from metastore.node.process import log_failure
 
     if logs:

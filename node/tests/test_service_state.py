@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from metastore.node.service_state import WAITING_S, ServiceState
+from metastore.node.process import WAITING_S, ServiceState
 
 
 class Manager:
