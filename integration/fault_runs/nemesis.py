@@ -15,8 +15,7 @@ from pathlib import Path
 
 from fault_runs.damage import Damage
 from fault_runs.machines import Machines, NodeFailed, heal_all
-from fault_runs.partitions import cut_pairs
-from fault_runs.schedule import Fault, Storm
+from fault_runs.schedule import Fault, Storm, cut_pairs
 from node_processes import eventually
 
 from metastore import Client, MetastoreError

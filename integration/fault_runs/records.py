@@ -1,14 +1,12 @@
-"""The operations of a run's clients and their results, as objects and as lines of files.
+"""The keys of a run, and the files in which its clients record what they saw.
 
-All operations have the same form. An operation writes `writes` if everything in `expected` holds,
-and returns `reads`. Each key belongs to a round, e.g. round 12 uses keys that begin with r/00012/.
-This keeps the history of each key short. Times are seconds of time.monotonic(), which all processes
-of a machine share.
+Each key belongs to a round, e.g. round 12 uses keys that begin with r/00012/. This keeps the
+history of each key short. Times are seconds of time.monotonic(), which all processes share.
 """
 
 import json
-from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+import pickle
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
@@ -16,77 +14,6 @@ PREFIX = "r/"
 END_KEY = PREFIX + "end"  # contains the number of the round whose keys were deleted last
 REGISTERS = ("a", "b", "c", "d")
 PAIR = ("p", "q")  # always written together, with the same value
-SUCCESS, FAILURE, UNKNOWN = "success", "failure", "unknown"
-
-
-@dataclass(frozen=True, slots=True)
-class Version:
-    """The value and versions of a key in a read result."""
-
-    value: str
-    mod_revision: int
-    version: int
-
-
-Seen = Version | None  # None if the key did not exist
-
-
-@dataclass(slots=True, kw_only=True)
-class Operation:
-    """One operation of a client.
-
-    `revision` is the store's revision from the reply, or 0 without a reply. `expected` maps keys to
-    their expected values, or to None for keys that must not exist. `holds` is whether all
-    expectations held, so that the writes were applied.
-    """
-
-    client: str
-    kind: str
-    invoked_s: float
-    returned_s: float = 0.0
-    outcome: str = ""
-    writes: Mapping[str, str] = field(default_factory=dict)
-    expected: Mapping[str, str | None] = field(default_factory=dict)
-    reads: dict[str, Seen] = field(default_factory=dict)
-    revision: int = 0
-    holds: bool = True
-
-    def as_line(self) -> str:
-        reads = {
-            key: seen and [seen.value, seen.mod_revision, seen.version]
-            for key, seen in self.reads.items()
-        }
-        times = [round(self.invoked_s, 6), round(self.returned_s, 6)]
-        head = [self.client, self.kind, *times, self.outcome, self.revision, self.holds]
-        return json.dumps([head, self.writes, self.expected, reads], separators=(",", ":"))
-
-    @classmethod
-    def of_line(cls, line: str) -> "Operation":
-        head, writes, expected, reads = json.loads(line)
-        client, kind, invoked_s, returned_s, outcome, revision, holds = head
-        return cls(
-            client=client,
-            kind=kind,
-            invoked_s=invoked_s,
-            returned_s=returned_s,
-            outcome=outcome,
-            writes=writes,
-            expected=expected,
-            reads={key: Version(*seen) if seen else None for key, seen in reads.items()},
-            revision=revision,
-            holds=holds,
-        )
-
-
-@dataclass(frozen=True, slots=True)
-class Change:
-    """One event of a watch."""
-
-    revision: int
-    kind: str
-    key: str
-    value: str
-    version: int
 
 
 def prefix_of(number: int) -> str:
@@ -103,19 +30,26 @@ def round_folder(history: Path, number: int) -> Path:
     return history / f"round-{number:05}"
 
 
-def write_lines(path: Path, lines: Iterable[str]) -> None:
-    """Writes all lines at once: the file is either complete or does not exist."""
+def save(path: Path, entries: list[Any]) -> None:
+    """Writes all entries at once: the file is either complete or does not exist."""
     path.parent.mkdir(parents=True, exist_ok=True)
-    aside = path.with_name(f".{path.name}")
-    aside.write_text("".join(line + "\n" for line in lines))
+    aside = path.with_name(f"{path.name}.part")
+    aside.write_bytes(pickle.dumps(entries))
     aside.rename(path)
 
 
-def read_lines(path: Path) -> Iterator[Any]:
-    """Yields the decoded JSON of each line."""
-    for line in path.read_text().splitlines():
-        yield json.loads(line)
+def load(*paths: Path) -> list[Any]:
+    """Returns the entries of files that `save` has written."""
+    return [entry for path in sorted(paths) for entry in pickle.loads(path.read_bytes())]
 
 
-def read_operations(path: Path) -> list[Operation]:
-    return [Operation.of_line(line) for line in path.read_text().splitlines()]
+def note(path: Path, line: Iterable[object]) -> None:
+    """Appends a line of JSON."""
+    with path.open("a") as file:
+        file.write(json.dumps([*line]) + "\n")
+
+
+def notes(history: Path, kind: str) -> list[Any]:
+    """Returns the lines of all files with the suffix `kind`."""
+    texts = (path.read_text() for path in sorted(history.glob(f"*.{kind}")))
+    return [json.loads(line) for text in texts for line in text.splitlines()]

@@ -15,8 +15,11 @@ from multiprocessing.connection import Connection
 from multiprocessing.context import SpawnProcess
 from pathlib import Path
 
-from fault_runs.checks import judging
-from fault_runs.checks.ending import (
+from fault_runs import rounds
+from fault_runs.client_process import STOP, STOP_LOAD, WATCHERS_EACH
+from fault_runs.client_process import main as client_main
+from fault_runs.ending import (
+    Report,
     Summaries,
     check_again,
     check_guarded,
@@ -24,16 +27,12 @@ from fault_runs.checks.ending import (
     final_state,
     guarded_count,
 )
-from fault_runs.clients.auditor import Auditor
-from fault_runs.clients.client_process import STOP, STOP_LOAD, WATCHERS_EACH
-from fault_runs.clients.client_process import main as client_main
-from fault_runs.clients.recipe_users import check_recipes
-from fault_runs.clients.workers import Plan
 from fault_runs.machines import Machines
 from fault_runs.monitor import Monitor
 from fault_runs.nemesis import Nemesis
-from fault_runs.report import Report
+from fault_runs.recipe_users import check_recipes
 from fault_runs.schedule import storms
+from fault_runs.workers import Auditor, Plan
 from node_processes import eventually
 
 from metastore import Client
@@ -173,7 +172,7 @@ class _Running:
         self._nemesis = Nemesis(machines, client, pids, self._stopping, self._monitor.replaced)
         self._auditor = Auditor(client, self._history, list(CLIENTS), AUDIT_AGE_S)
         self._judge = _SPAWN.Process(
-            target=judging.judge_as_they_come, args=(self._history, CLIENTS), daemon=True
+            target=rounds.judge_as_they_come, args=(self._history, CLIENTS), daemon=True
         )
 
     def go(self) -> Report:
@@ -194,7 +193,7 @@ class _Running:
         self._show_progress("healed; waiting until all is settled and judged")
         report.problems += self._settle()
         self._monitor.stop()
-        (self._history / judging.OVER).touch()
+        (self._history / rounds.OVER).touch()
         self._judge.join(STOP_S + order.seconds)
         summaries = Summaries(order.folder, CLIENTS)
         report.problems += final_state(self._machines, self._client)
@@ -237,7 +236,7 @@ class _Running:
         return played
 
     def _status_line(self, left_s: float) -> str:
-        judged = judging.verdicts(self._history)
+        judged = rounds.verdicts(self._history)
         found = sum(bool(problems) for problems in judged.values()) + len(self._nemesis.problems)
         counts = self._nemesis.counts
         return (

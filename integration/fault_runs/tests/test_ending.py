@@ -5,9 +5,18 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from fault_runs.checks.ending import check_guarded, check_locks, check_logs
-from fault_runs.monitor import Monitor, check_terms, term_bound
-from fault_runs.report import Report
+from fault_runs.ending import check_guarded, check_logs
+from fault_runs.locks import FencedRegister, Holding, StaleToken, check_holdings, check_locks
+from fault_runs.monitor import (
+    MORE_MAX,
+    SAMPLES_MIN,
+    WARM_UP_SHARE,
+    Monitor,
+    Sample,
+    check_terms,
+    term_bound,
+    trends,
+)
 
 LED = "2026 [info ] new leader   leader={node} leaderless_s=1.2 node_id=1 previous=0 term={term}\n"
 
@@ -89,17 +98,45 @@ def test_missing_and_extra_increments_under_the_lock_are_detected() -> None:
     ]
 
 
-def test_a_reported_register_increment_that_is_missing_in_the_register_is_detected(
-    tmp_path: Path,
-) -> None:
-    (tmp_path / "register.accesses").write_text('["a", 1, "write", 1, true, 0.0]\n')
-    assert not check_locks(tmp_path, {"register increments": 1})
-    assert check_locks(tmp_path, {"register increments": 2})
+@pytest.mark.parametrize(
+    ("holding", "problem"),
+    [
+        (Holding("c", 8, 2.5, 2.6), "another holder"),
+        (Holding("c", 9, 5.0, 6.0), "given twice"),
+        (Holding("c", 6, 5.0, 6.0), "after the token 9"),
+        (Holding("paused since it got the lock", 6, 2.5, 2.5), ""),
+        (Holding("lost before its first check", 10, 0.0, 0.0), ""),
+    ],
+)
+def test_overlapping_holders_and_wrong_tokens_are_detected(holding: Holding, problem: str) -> None:
+    good = [Holding("a", 5, 0.5, 2.0), Holding("b", 7, 2.0, 3.0), Holding("a", 9, 4.0, 4.0)]
+    assert [problem in one for one in check_holdings([*good, holding])] == [True] * bool(problem)
 
 
-def test_a_report_with_findings_contains_the_command_that_repeats_the_run() -> None:
-    report = Report(engine="memory", nodes=3, seed=1, seconds=60.0)
-    assert report.as_text().endswith("passed")
-    report.problems, report.replay, report.check_again = ["lost"], "play it", "check it"
-    assert {"* lost", "play it again:  play it"} <= set(report.as_text().splitlines())
-    assert not report.as_document()["passed"]
+def test_the_register_refuses_old_tokens_and_a_lost_update_is_detected(tmp_path: Path) -> None:
+    register = FencedRegister(tmp_path)
+    assert register.access(1) == register.access(2) == 0
+    with pytest.raises(StaleToken):
+        register.access(1, 7)
+    register.access(2, 1)
+    assert not check_locks(tmp_path, increments=1)
+    assert check_locks(tmp_path, increments=2)
+
+
+@pytest.mark.parametrize("measure", MORE_MAX)
+@pytest.mark.parametrize("share", [0.5, 2.0])
+def test_resource_growth_is_detected_only_after_the_warm_up(measure: str, share: float) -> None:
+    """`share` is the growth in proportion to the allowed growth."""
+    count = SAMPLES_MIN * 8
+    more = MORE_MAX[measure] * share
+
+    def need(number: int) -> float:
+        if number < count * WARM_UP_SHARE:
+            return 0.0
+        return 5000.0 + (more if number > count * 0.6 else 0.0)
+
+    samples = [Sample("node", number, {measure: need(number)}) for number in range(count)]
+    (trend,) = trends(samples)
+    assert bool(trend.problems) == (share > 1)
+    (trend,) = trends(samples[:20])
+    assert not trend.is_judged

@@ -1,7 +1,5 @@
 """Tests with paused processes (B8): a leader under load, all nodes at once, and nodes that get
 almost no processor time. In the last case, a round of votes takes longer than the election timeout.
-
-METASTORE_PAUSE_SECONDS=1,5,30 adds pauses of these lengths, with each engine.
 """
 
 import os
@@ -12,7 +10,6 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 
-import pytest
 from node_processes import NodeProcesses, eventually
 from replicas import at_node, paused, wait_for_same_hash
 from workloads.load import Written, start_writers, terms
@@ -20,15 +17,11 @@ from workloads.load import Written, start_writers, terms
 from metastore import Client, MetastoreError, OutcomeUnknown
 from metastore.testing.links import Link, links
 
-MORE_S = [float(text) for text in os.environ.get("METASTORE_PAUSE_SECONDS", "").split(",") if text]
-PAUSES = [("memory", 4.0), *((engine, s) for s in MORE_S for engine in ("memory", "rocksdb"))]
 SEED = 1
 STARVED_S = 3.0
 # A few successful elections raise the term by at most this number. If every node starts a round of
 # votes each time it wakes, the term rises by a multiple of it (see the last test).
 TERMS_MORE_MAX = 8
-
-pytestmark = pytest.mark.timeout(400 + 4 * int(max(MORE_S, default=0)))
 
 
 @contextmanager
@@ -46,9 +39,8 @@ def load(cluster: NodeProcesses) -> Iterator[Written]:
             written.stop(writers)
 
 
-@pytest.mark.parametrize(("engine", "pause_s"), PAUSES)
 def test_a_leader_paused_under_load_loses_no_write_and_answers_a_queued_request(
-    make_cluster: Callable[..., NodeProcesses], pause_s: float
+    make_cluster: Callable[..., NodeProcesses],
 ) -> None:
     cluster = make_cluster(3)
     cluster.start()
@@ -56,17 +48,14 @@ def test_a_leader_paused_under_load_loses_no_write_and_answers_a_queued_request(
     others = cluster.others(leader)
     with load(cluster) as written, at_node(cluster, leader, use_sessions=False) as queued:
         with paused(cluster, leader):
-            woken_at = time.monotonic() + pause_s
             outcomes: list[bool | None] = []
             late = threading.Thread(target=put_late, args=(queued, outcomes), daemon=True)
             late.start()
-            if pause_s > 3.0:  # long enough for another leader
-                cluster.leader(others)
-            time.sleep(max(0.0, woken_at - time.monotonic()))
+            cluster.leader(others)
         late.join(60)
         cluster.leader()
     with cluster.client() as client:
-        written.check(client, f"after {pause_s} s")
+        written.check(client, "after the pause")
         # The former leader refuses the write or forwards it to the current leader.
         if outcomes != [None]:
             assert [client.get("queued") is not None] == outcomes

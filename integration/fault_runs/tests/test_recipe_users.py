@@ -1,7 +1,7 @@
 """The checks of the recipes find lost and doubled jobs and commands."""
 
 import pytest
-from fault_runs.clients.recipe_users import (
+from fault_runs.recipe_users import (
     ADDED,
     DONE,
     DOUBTFUL,
@@ -10,7 +10,8 @@ from fault_runs.clients.recipe_users import (
     check_jobs,
     check_numbers,
 )
-from fault_runs.records import FAILURE, SUCCESS, UNKNOWN
+
+from metastore.testing.histories.history import Outcome
 
 ONE = [ADDED, "a/1"]
 
@@ -38,13 +39,13 @@ def test_jobs_are_done_once_unless_their_worker_was_in_doubt(
 @pytest.mark.parametrize(
     ("outcome", "applied", "problem"),
     [
-        (SUCCESS, [1, 2], ""),
-        (UNKNOWN, [1], ""),
-        (UNKNOWN, [1, 2], ""),
-        (SUCCESS, [1], "is lost"),
-        (FAILURE, [1, 2], "although it failed"),
-        (SUCCESS, [1, 2, 2], "twice"),
-        (SUCCESS, [2, 1], "differ"),
+        (Outcome.OK, [1, 2], ""),
+        (Outcome.UNKNOWN, [1], ""),
+        (Outcome.UNKNOWN, [1, 2], ""),
+        (Outcome.OK, [1], "is lost"),
+        (Outcome.FAILED, [1, 2], "although it failed"),
+        (Outcome.OK, [1, 2, 2], "twice"),
+        (Outcome.OK, [2, 1], "differ"),
     ],
 )
 def test_commands_are_applied_once_and_in_one_order(
@@ -54,8 +55,8 @@ def test_commands_are_applied_once_and_in_one_order(
     places = [seen.apply(("a", number)) for number in (1, 2)]
     for number in applied:
         last.apply(("a", number))
-    second = [["a", 2], outcome, places[1] if outcome == SUCCESS else None]
-    found = check_commands([[["a", 1], SUCCESS, places[0]], second], last)
+    second = [["a", 2], outcome, places[1] if outcome == Outcome.OK else None]
+    found = check_commands([[["a", 1], Outcome.OK, places[0]], second], last)
     assert len(found) == bool(problem)
     assert all(problem in one for one in found)
 

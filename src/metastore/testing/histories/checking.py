@@ -1,64 +1,78 @@
-"""`check` runs all checkers on a history and returns one verdict.
+"""`check` runs all checkers on a history. The same history always gives the same findings."""
 
-This is the top layer of the histories. A checker does nothing if the history contains no entries
-for it.
-"""
+from bisect import bisect_left, bisect_right
+from collections import defaultdict
+from collections.abc import Iterator
 
-from collections.abc import Callable, Iterator
-
-from metastore.testing.histories.counting import check_counting, counters
-from metastore.testing.histories.history import History
-from metastore.testing.histories.leases import LeaseBounds, check_leases
-from metastore.testing.histories.locks import check_locks
-from metastore.testing.histories.revisions import check_revisions
-from metastore.testing.histories.search.linearizability import STEPS_MAX, check_linearizability
-from metastore.testing.histories.verdict import Verdict
+from metastore.testing.histories.findings import Anomaly, aligned, quoted, row_of
+from metastore.testing.histories.history import (
+    Found,
+    Get,
+    History,
+    Operation,
+    Outcome,
+    Put,
+    done_steps,
+    steps_of,
+)
+from metastore.testing.histories.linearizability import STEPS_MAX, check_linearizability
+from metastore.testing.histories.revisions import check_revisions, known_versions
 from metastore.testing.histories.watching import check_watches
 
 
-def check(
-    history: History,
-    *,
-    steps_max: int = STEPS_MAX,
-    lease_bounds: LeaseBounds | None = None,
-    on_part: Callable[[int, int], None] | None = None,
-) -> Verdict:
-    """Checks whether a correct store could have produced what clients saw:
-
-      - linearizability of all operations (linearizability.py). `steps_max` limits the search steps
-        for each group of keys that transactions join. Beyond the limit, the verdict is undecided,
-        never ok;
-      - revisions of all keys, in reads of every level (revisions.py);
-      - writes that were applied twice or not at all, with counters (counting.py);
-      - watches: complete and in order (watching.py);
-      - locks and their tokens (locks.py);
-      - leases (leases.py), with the deviations that `lease_bounds` allows.
-
-    `on_part` is called with (finished parts, all parts) during the first check, which may take
-    long. The same history always gives the same verdict.
-
-        verdict = check(recorder.history())
-        if not verdict.is_ok:
-            save(history, "failed.history")
-            pytest.fail(str(verdict))
-    """
-    findings = [
+def check(history: History, steps_max: int = STEPS_MAX) -> list[Anomaly]:
+    """Returns the violations, and the parts that `steps_max` search steps could not decide."""
+    return [
+        *check_origins(history),
         *check_revisions(history),
         *check_counting(history),
         *check_watches(history),
-        *check_locks(history),
-        *check_leases(history, lease_bounds),
-        *check_linearizability(history, steps_max=steps_max, on_part=on_part),
+        *check_linearizability(history, steps_max),
     ]
-    findings.sort(key=lambda finding: finding.is_undecided)
-    return Verdict(tuple(findings), tuple(_counts(history)))
 
 
-def _counts(history: History) -> Iterator[tuple[str, int]]:
-    yield "operation", len(history.operations)
-    yield "counter", len(counters(history))
-    yield "watch", len(history.watches)
-    yield "watched change", sum(len(batch) for one in history.watches for _, batch in one.batches)
-    yield "holding", len(history.holdings)
-    yield "access", len(history.accesses)
-    yield "lease", len(history.leases)
+def check_origins(history: History) -> Iterator[Anomaly]:
+    """Checks that each value of a read or an event comes from a write that may have been applied.
+    Unlike the search, this covers local reads and watches."""
+    written = set()
+    for operation in history.operations:
+        if operation.outcome is not Outcome.FAILED:
+            steps = done_steps(operation.call, operation.result)
+            written.update(steps_of(operation.call) if steps is None else steps)
+    seen = {Put(one.key, one.item.value): one for one in known_versions(history) if one.item}
+    for put, version in seen.items():
+        if put not in written:
+            sentence = f"no client has written {quoted(put.value)} of revision {version.revision}"
+            yield Anomaly("origins", f"key {put.key}", sentence)
+
+
+def check_counting(history: History) -> Iterator[Anomaly]:
+    """Checks that every write was applied at most once, even if the search is undecided.
+
+    If only plain puts write a key, its version is their number. It must include all puts that were
+    acknowledged before the read began, and no put that failed or began after the read."""
+    plain: defaultdict[str, list[Operation]] = defaultdict(list)
+    other_keys = set()
+    for operation in history.operations:
+        if isinstance(operation.call, Put | Get):
+            plain[operation.call.key].append(operation)
+        else:
+            other_keys |= {one.key for one in steps_of(operation.call) if not isinstance(one, Get)}
+    for key in sorted(plain.keys() - other_keys):
+        puts = [one for one in plain[key] if isinstance(one.call, Put)]
+        begun = sorted(one.invoked for one in puts if one.outcome is not Outcome.FAILED)
+        done = sorted(one.returned for one in puts if one.outcome is Outcome.OK)
+        for read in plain[key]:
+            count = _version_or_none(read)
+            least = bisect_left(done, read.invoked) if read.is_linearizable else 0
+            most = bisect_right(begun, read.returned)
+            if count is not None and not least <= count <= most:
+                sentence = f"version {count} after {least} acknowledged and {most} possible puts"
+                yield Anomaly("counting", f"key {key}", sentence, aligned([row_of(read)]))
+
+
+def _version_or_none(read: Operation) -> int | None:
+    match read.call, read.result and read.result.answers:
+        case Get(), (Found(item),):
+            return item.version if item else 0
+    return None

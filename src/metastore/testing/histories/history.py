@@ -1,7 +1,7 @@
-"""The record of what clients saw: operations, watches, locks and leases. Entries are only appended.
+"""The record of what clients saw: calls, their results, and the events of watches.
 
-`save` and `load` store a history as lines of JSON (encoding.py), so that the history of a failing
-run can be checked again. This module checks nothing.
+A call is one step (Get, Put, Delete) or a Txn of several steps, as in etcd. A Txn first evaluates
+all comparisons. Then it runs the steps of one branch in order, at one revision.
 """
 
 import math
@@ -10,16 +10,146 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from itertools import zip_longest
 
-from metastore.testing.histories.calls import (
-    Call,
-    Delete,
-    Existed,
-    Found,
-    Result,
-    changes_something,
-    done_steps,
-    steps_of,
-)
+
+def text(key_or_value: bytes) -> str:
+    """Converts bytes to text. Bytes that are not valid UTF-8 become lone surrogates, as in Python's
+    file names."""
+    return key_or_value.decode("utf-8", "surrogateescape")
+
+
+# Calls
+
+
+@dataclass(frozen=True, slots=True)
+class Get:
+    key: str
+
+
+@dataclass(frozen=True, slots=True)
+class Put:
+    key: str
+    value: str
+
+
+@dataclass(frozen=True, slots=True)
+class Delete:
+    key: str
+
+
+Step = Get | Put | Delete
+
+
+class Target(StrEnum):
+    """The property of a key that is compared. For a missing key, all numbers are 0, and every
+    comparison of the value is false (etcd's rule)."""
+
+    VALUE = "value"
+    VERSION = "version"
+    MOD_REVISION = "mod_revision"
+    CREATE_REVISION = "create_revision"
+
+
+class Relation(StrEnum):
+    EQUAL = "="
+    NOT_EQUAL = "!="
+    LESS = "<"
+    GREATER = ">"
+
+
+@dataclass(frozen=True, slots=True)
+class Compare:
+    """Holds if `target` of the key has this `relation` to the operand. The operand is text for the
+    value, and a number otherwise."""
+
+    key: str
+    target: Target
+    relation: Relation
+    operand: str | int
+
+
+@dataclass(frozen=True, slots=True)
+class Txn:
+    """Runs `success` if all comparisons hold, and `failure` otherwise."""
+
+    compares: tuple[Compare, ...] = ()
+    success: tuple[Step, ...] = ()
+    failure: tuple[Step, ...] = ()
+
+
+Call = Step | Txn
+
+
+def steps_of(call: Call) -> tuple[Step, ...]:
+    """Returns the steps of both branches."""
+    return (*call.success, *call.failure) if isinstance(call, Txn) else (call,)
+
+
+def keys_of(call: Call) -> tuple[str, ...]:
+    """Returns all keys that the call reads or changes, in order and without duplicates."""
+    compared = [compare.key for compare in call.compares] if isinstance(call, Txn) else []
+    return tuple(dict.fromkeys([*compared, *(step.key for step in steps_of(call))]))
+
+
+def changes_something(steps: Iterable[Step]) -> bool:
+    return any(not isinstance(step, Get) for step in steps)
+
+
+# Results
+
+
+@dataclass(frozen=True, slots=True)
+class Item:
+    """An existing key, as a result showed it. A number is None if the result did not contain it."""
+
+    value: str
+    mod_revision: int | None = None
+    create_revision: int | None = None
+    version: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Found:
+    """The key before the step. For a Put or Delete, this is the replaced item. `item` is None if
+    the key did not exist."""
+
+    item: Item | None
+
+    @property
+    def value(self) -> str | None:
+        return None if self.item is None else self.item.value
+
+
+@dataclass(frozen=True, slots=True)
+class Existed:
+    """Whether the key existed before the step. This is the count of a deletion."""
+
+    is_true: bool
+
+
+StepResult = Found | Existed | None  # None if the result of this step is unknown
+
+
+@dataclass(frozen=True, slots=True)
+class Result:
+    """The result of a call. `answers` contains one answer for each step that ran, or is empty if
+    there were none. `succeeded` states which branch of a Txn ran. `revision` is the revision of the
+    store right after the operation, as in the header of etcd's responses."""
+
+    answers: tuple[StepResult, ...] = ()
+    succeeded: bool | None = None
+    revision: int | None = None
+
+
+def done_steps(call: Call, result: Result | None) -> tuple[Step, ...] | None:
+    """Returns the steps that ran according to the result. Returns None if the result does not show
+    which branch ran."""
+    if not isinstance(call, Txn):
+        return (call,)
+    if result is None or result.succeeded is None:
+        if call.compares:
+            return None
+        return call.success
+    return call.success if result.succeeded else call.failure
 
 
 class Outcome(StrEnum):
@@ -96,10 +226,8 @@ class Watch:
       changes that were received as one revision.
     - `progress_revision` is the last progress notification: all changes up to it were delivered.
     - `compacted_revision` is set if the watch ended because the next revision was compacted.
-    - `ended` describes any other reported end of the watch.
     - `must_reach` is the revision up to which no change may be missing, because the run waited for
-      it.
-    - `continues` means that the watch continues the previous record of the same watcher."""
+      it."""
 
     watcher: str
     first_key: str = ""
@@ -108,9 +236,7 @@ class Watch:
     batches: list[tuple[float, tuple[Change, ...]]] = field(default_factory=list)
     progress_revision: int = 0
     compacted_revision: int | None = None
-    ended: str | None = None
     must_reach: int = 0
-    continues: bool = False
 
     def covers(self, key: str) -> bool:
         if self.end_key is None:
@@ -124,109 +250,9 @@ class Watch:
         return max(last, self.progress_revision, self.start_revision - 1)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Holding:
-    """One holding of a lock. `asked` is the time of the request, and `acquired` the time of its
-    result. `until` is the last moment at which the holder could rely on the lock. All times are in
-    seconds. `token` is the fencing token, or None."""
-
-    lock: str
-    holder: str
-    asked: float
-    acquired: float
-    until: float
-    token: int | None = None
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Access:
-    """One access to a resource that a lock protects. The accesses of a history are in the order in
-    which the resource received them. `value` is the value that was read or written."""
-
-    resource: str
-    holder: str
-    writes: bool
-    value: str
-    token: int | None = None
-    accepted: bool = True
-
-
 @dataclass(frozen=True, slots=True)
-class Span:
-    """The times of a request and its result. `answered` is infinity if there was no result."""
-
-    asked: float
-    answered: float = math.inf
-
-
-@dataclass(frozen=True, slots=True)
-class Look:
-    """A linearizable read that showed whether the lease existed. A key attached to the lease shows
-    this, too."""
-
-    asked: float
-    answered: float
-    is_there: bool
-
-
-@dataclass(slots=True, kw_only=True)
-class Lease:
-    """The observations of one lease. `renewals` contains the acknowledged renewals, and
-    `maybe_renewals` those with an unknown outcome. `revoked` contains the times of the request to
-    revoke the lease, acknowledged or not."""
-
-    name: str
-    ttl_s: float
-    granted: Span
-    renewals: list[Span] = field(default_factory=list)
-    maybe_renewals: list[Span] = field(default_factory=list)
-    revoked: Span | None = None
-    looks: list[Look] = field(default_factory=list)
-
-
-Entry = Operation | Watch | Holding | Access | Lease
-
-
-@dataclass(slots=True)
 class History:
-    """A whole history. `initial` contains the keys that existed before the history began, with
-    their values. `note` is free text, for example the command that repeats the run."""
+    """All operations and watches on keys that did not exist before."""
 
-    operations: list[Operation] = field(default_factory=list)
+    operations: list[Operation]
     watches: list[Watch] = field(default_factory=list)
-    holdings: list[Holding] = field(default_factory=list)
-    accesses: list[Access] = field(default_factory=list)
-    leases: list[Lease] = field(default_factory=list)
-    initial: dict[str, str] = field(default_factory=dict)
-    note: str = ""
-
-    @classmethod
-    def of(cls, *entries: Entry, note: str = "") -> "History":
-        history = cls(note=note)
-        history.extend(entries)
-        return history
-
-    def extend(self, entries: Iterable[Entry]) -> None:
-        for entry in entries:
-            self.add(entry)
-
-    def add(self, entry: Entry) -> None:
-        match entry:
-            case Operation():
-                self.operations.append(entry)
-            case Watch():
-                self.watches.append(entry)
-            case Holding():
-                self.holdings.append(entry)
-            case Access():
-                self.accesses.append(entry)
-            case Lease():
-                self.leases.append(entry)
-
-    def merge(self, other: "History") -> None:
-        """Adds the entries of another recorder. Both recorders must have observed the same run with
-        the same clock."""
-        for entries in (other.operations, other.watches, other.holdings, other.accesses):
-            self.extend(entries)
-        self.extend(other.leases)
-        self.initial |= other.initial

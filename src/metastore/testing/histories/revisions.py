@@ -12,19 +12,19 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
-from metastore.testing.histories.calls import (
+from metastore.testing.histories.findings import Anomaly, aligned, quoted, row_of
+from metastore.testing.histories.history import (
     Existed,
     Found,
     Get,
-    Increment,
+    History,
     Item,
+    Operation,
+    Outcome,
     Put,
     changes_something,
     done_steps,
 )
-from metastore.testing.histories.formatting import quoted, row_of
-from metastore.testing.histories.history import History, Operation, Outcome
-from metastore.testing.histories.verdict import Finding, aligned
 
 CHECKER = "revisions"
 FINDINGS_MAX = 10  # one defect usually causes many findings
@@ -41,14 +41,14 @@ class Version:
     reported_by: Operation | str
 
 
-def check_revisions(history: History) -> list[Finding]:
+def check_revisions(history: History) -> list[Anomaly]:
     """Returns at most FINDINGS_MAX inconsistencies, or an empty list if all results are
     consistent."""
     findings = [*_check(history)]
     return findings[:FINDINGS_MAX]
 
 
-def _check(history: History) -> Iterator[Finding]:
+def _check(history: History) -> Iterator[Anomaly]:
     done = [o for o in history.operations if o.outcome is Outcome.OK and o.result is not None]
     versions = [*known_versions(history)]
     yield from _check_numbers(versions)
@@ -99,8 +99,6 @@ def _written_versions(operation: Operation) -> Iterator[Version]:
     for step, answer in zip(steps, answers, strict=True):
         if isinstance(step, Put):
             last[step.key] = Item(step.value, result.revision)
-        elif isinstance(step, Increment):
-            last.pop(step.key, None)
         elif not isinstance(step, Get):
             existed = answer == Existed(True) or (isinstance(answer, Found) and answer.item)
             if existed:
@@ -112,7 +110,7 @@ def _written_versions(operation: Operation) -> Iterator[Version]:
 # Checks
 
 
-def _check_numbers(versions: Iterable[Version]) -> Iterator[Finding]:
+def _check_numbers(versions: Iterable[Version]) -> Iterator[Anomaly]:
     """Checks the version numbers. A new key has version 1, and each change adds one."""
     for version in versions:
         item = version.item
@@ -127,7 +125,7 @@ def _check_numbers(versions: Iterable[Version]) -> Iterator[Finding]:
             yield _finding(version.key, sentence, (version.reported_by,))
 
 
-def _check_versions(versions: Iterable[Version]) -> Iterator[Finding]:
+def _check_versions(versions: Iterable[Version]) -> Iterator[Anomaly]:
     """Checks that a key at one revision looks the same to all clients."""
     known: dict[tuple[str, int], Version] = {}
     for version in versions:
@@ -150,7 +148,7 @@ def _agree(one: Item | None, other: Item | None) -> bool:
     return one.value == other.value and numbers_agree
 
 
-def _check_owners(done: Iterable[Operation], versions: Iterable[Version]) -> Iterator[Finding]:
+def _check_owners(done: Iterable[Operation], versions: Iterable[Version]) -> Iterator[Anomaly]:
     """Checks that no two writes share a revision, and that a write changes only its own keys."""
     owners: dict[int, Operation] = {}
     for operation in done:
@@ -174,7 +172,7 @@ def _own_revision(operation: Operation) -> int | None:
     steps = done_steps(operation.call, result) or ()
     if result is None or result.revision is None or not changes_something(steps):
         return None
-    if any(isinstance(step, Put | Increment) for step in steps):
+    if any(isinstance(step, Put) for step in steps):
         return result.revision
     existed = any(
         answer == Existed(True) or (isinstance(answer, Found) and answer.item is not None)
@@ -189,7 +187,7 @@ def _written_keys(operation: Operation) -> set[str]:
     return {step.key for step in steps if not isinstance(step, Get)}
 
 
-def _check_reads(done: Iterable[Operation], versions: Iterable[Version]) -> Iterator[Finding]:
+def _check_reads(done: Iterable[Operation], versions: Iterable[Version]) -> Iterator[Anomaly]:
     """Checks that a read at a revision shows the last write up to this revision."""
     changes: defaultdict[str, dict[int, Version]] = defaultdict(dict)
     for version in versions:
@@ -228,7 +226,7 @@ def _read_items(operation: Operation) -> Iterator[tuple[str, Item]]:
             touched.add(step.key)
 
 
-def _check_real_time(done: Iterable[Operation]) -> Iterator[Finding]:
+def _check_real_time(done: Iterable[Operation]) -> Iterator[Anomaly]:
     """Checks that the revision of the store never decreases, over all keys."""
     reported = [o for o in done if o.is_linearizable and o.result and o.result.revision is not None]
     by_end = sorted(reported, key=lambda operation: operation.returned)
@@ -261,9 +259,9 @@ def _words(version: Version) -> str:
     )
 
 
-def _finding(subject: str, sentence: str, reported_by: Iterable[Operation | str]) -> Finding:
+def _finding(subject: str, sentence: str, reported_by: Iterable[Operation | str]) -> Anomaly:
     rows = [
         ("", f"watcher {one}", "", "", "") if isinstance(one, str) else row_of(one)
         for one in reported_by
     ]
-    return Finding(CHECKER, subject, sentence, aligned(rows))
+    return Anomaly(CHECKER, subject, sentence, aligned(rows))

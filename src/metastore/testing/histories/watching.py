@@ -8,33 +8,28 @@ from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Iterator
 
-from metastore.testing.histories.formatting import quoted
+from metastore.testing.histories.findings import Anomaly, aligned, quoted
 from metastore.testing.histories.history import Change, History, Watch
 from metastore.testing.histories.revisions import Version, known_versions
-from metastore.testing.histories.verdict import Finding, aligned
 
 CHECKER = "watches"
 LINES_MAX = 8
 
 
-def check_watches(history: History) -> list[Finding]:
+def check_watches(history: History) -> list[Anomaly]:
     """Returns the violations: missing, duplicate, incomplete or unordered changes."""
     if not history.watches:
         return []
     versions = sorted(known_versions(history), key=lambda version: version.revision)
-    findings: list[Finding] = []
-    before: dict[str, Watch] = {}
+    findings: list[Anomaly] = []
     for watch in history.watches:
         findings += _check_order(watch)
         findings += _check_complete(watch, versions)
         findings += _check_ending(watch)
-        if watch.continues:
-            findings += _check_join(before.get(watch.watcher), watch)
-        before[watch.watcher] = watch
     return [*findings, *_check_chains(history)]
 
 
-def _check_order(watch: Watch) -> Iterator[Finding]:
+def _check_order(watch: Watch) -> Iterator[Anomaly]:
     """Checks the batches. Each batch must have a single revision, and revisions must increase. All
     changes must belong to the watched keys and must not be older than the start."""
     last = watch.start_revision - 1
@@ -59,11 +54,11 @@ def _check_order(watch: Watch) -> Iterator[Finding]:
         last = max(last, *revisions)
 
 
-def _check_complete(watch: Watch, versions: list[Version]) -> Iterator[Finding]:
+def _check_complete(watch: Watch, versions: list[Version]) -> Iterator[Anomaly]:
     """Checks that the watch received all known changes between its start and the revision that it
     reached."""
     reached = watch.reached()
-    if watch.compacted_revision is None and watch.ended is None and reached < watch.must_reach:
+    if watch.compacted_revision is None and reached < watch.must_reach:
         sentence = f"it is at revision {reached}, and had to come to {watch.must_reach}"
         if _is_owed(watch, versions, reached):
             yield _finding(watch, sentence, ())
@@ -78,7 +73,7 @@ def _check_complete(watch: Watch, versions: list[Version]) -> Iterator[Finding]:
     if missing:
         rows = [_version_row(version) for version in list(missing.values())[:LINES_MAX]]
         sentence = f"{len(missing)} changes up to revision {reached} were not shown"
-        yield Finding(CHECKER, f"watcher {watch.watcher}", sentence, aligned(rows))
+        yield Anomaly(CHECKER, f"watcher {watch.watcher}", sentence, aligned(rows))
 
 
 def _is_owed(watch: Watch, versions: list[Version], reached: int) -> bool:
@@ -90,7 +85,7 @@ def _is_owed(watch: Watch, versions: list[Version], reached: int) -> bool:
     )
 
 
-def _check_ending(watch: Watch) -> Iterator[Finding]:
+def _check_ending(watch: Watch) -> Iterator[Anomaly]:
     """Checks that the watch ended as compacted only if it still needed the compacted revisions."""
     if watch.compacted_revision is not None and watch.compacted_revision <= watch.reached():
         sentence = (
@@ -100,17 +95,7 @@ def _check_ending(watch: Watch) -> Iterator[Finding]:
         yield _finding(watch, sentence, ())
 
 
-def _check_join(before: Watch | None, watch: Watch) -> Iterator[Finding]:
-    if before is None:
-        yield _finding(watch, "it continues a watch that is not in the history", ())
-    elif before.compacted_revision is None and watch.start_revision > before.reached() + 1:
-        sentence = (
-            f"it goes on from {watch.start_revision}, after having reached {before.reached()}"
-        )
-        yield _finding(watch, sentence, ())
-
-
-def _check_chains(history: History) -> Iterator[Finding]:
+def _check_chains(history: History) -> Iterator[Anomaly]:
     """Checks the versions of each key. With each change the version increases by one, or starts
     again after a deletion."""
     for watch in history.watches:
@@ -148,10 +133,10 @@ def _version_row(version: Version) -> tuple[str, ...]:
     return f"revision {version.revision}", version.key, value, f"known from {source}"
 
 
-def _finding(watch: Watch, sentence: str, batch: tuple[Change, ...]) -> Finding:
+def _finding(watch: Watch, sentence: str, batch: tuple[Change, ...]) -> Anomaly:
     rows = [
         (f"revision {c.mod_revision}", c.key, "deleted" if c.value is None else quoted(c.value))
         for c in batch[:LINES_MAX]
     ]
     lines = aligned(rows) if rows else ()
-    return Finding(CHECKER, f"watcher {watch.watcher}", sentence, lines)
+    return Anomaly(CHECKER, f"watcher {watch.watcher}", sentence, lines)

@@ -14,11 +14,11 @@ from metastore.node.settings.checks import complete
 from metastore.node.settings.schema import Settings
 from metastore.node.settings.values import Member
 from metastore.testing.simulator.checkers import StandingCheckers
-from metastore.testing.simulator.client_network import ClientNetwork
 from metastore.testing.simulator.machine.environment import Networks
 from metastore.testing.simulator.machine.node import OpenEngine, SimulatedNode, open_engine
 from metastore.testing.simulator.network import (
     PORTS,
+    ClientNetwork,
     Links,
     NetworkConditions,
     PeerNetwork,

@@ -15,11 +15,10 @@ from metastore.client import ops
 from metastore.node.raft.model import Role
 from metastore.node.settings.values import Member
 from metastore.node.storage.identity import LostData, OtherBootstrap, RemovedFromCluster
-from metastore.testing.simulator.client_network import ClientNetwork
 from metastore.testing.simulator.cluster import SimulatedCluster, member_of
 from metastore.testing.simulator.machine.environment import Networks
 from metastore.testing.simulator.machine.node import SimulatedNode
-from metastore.testing.simulator.network import Links, PeerNetwork, address_of
+from metastore.testing.simulator.network import ClientNetwork, Links, PeerNetwork, address_of
 from metastore.testing.simulator.simulation import Violation
 from metastore.testing.simulator.snapshot_network import SnapshotNetwork
 from metastore.transport.protocol import envelope, schema

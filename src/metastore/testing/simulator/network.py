@@ -1,21 +1,24 @@
-"""The simulated network between nodes: delays, losses, duplicates, cuts, stragglers, resets.
+"""The simulated networks between nodes, and between clients and nodes.
 
-Each node uses the transport of testing/simulator/network.py. Therefore the same
-code as with ZeroMQ decides which messages are admitted, refused and counted. Machines have numbers,
-and their addresses are tcp://10.0.0.MACHINE:PORT. client_network.py carries client messages, and
-snapshot_network.py carries snapshots. All three networks share the cuts.
+Messages between nodes can be delayed, lost or duplicated. The same code as with ZeroMQ decides
+which are admitted. Connections of clients behave like TCP: over a cut link, a message is sent again
+until the link is restored or the connection times out. A paused node keeps its connections.
+
+Machines have numbers, and their addresses are tcp://10.0.0.MACHINE:PORT. The cuts between them also
+apply to snapshot_network.py. Times are in seconds, and probabilities are per message.
 """
 
-import random
 from collections import deque
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cache, partial
 from typing import Any
 
 from metastore.testing.simulator.simulation import Simulation
 from metastore.transport import limits
+from metastore.transport.client_socket import ClientMessage, Delivery
 from metastore.transport.counters import ANYBODY, Counters
+from metastore.transport.errors import Malformed
 from metastore.transport.peers.peer_connection import NOT_CONNECTED, QUEUE_FULL
 from metastore.transport.peers.peer_handshake import (
     MISPLACED,
@@ -27,6 +30,7 @@ from metastore.transport.peers.peer_handshake import (
     sender_of,
 )
 from metastore.transport.peers.peer_transport import UNKNOWN_PEER
+from metastore.transport.protocol.envelope import decode_client_frame, encode_error
 
 
 @dataclass(slots=True)
@@ -53,94 +57,21 @@ class ProcessorConditions:
     drift_max: float = 0.0  # 0.01: the clock is up to one per cent fast or slow
 
 
-class MemoryNetwork:
-    """Connects MemoryPeerTransports by address. Probabilities are per message, from 0.0 to 1.0."""
-
-    def __init__(
-        self,
-        seed: int,
-        *,
-        drop_probability: float = 0.0,
-        duplicate_probability: float = 0.0,
-    ) -> None:
-        self.drop_probability = drop_probability
-        self.duplicate_probability = duplicate_probability
-        self._random = random.Random(seed)
-        self._listening: dict[str, MemoryPeerTransport] = {}
-        self._cut: set[tuple[str, str]] = set()
-        self.lost_count = 0
-
-    def listen(self, address: str, transport: "MemoryPeerTransport") -> None:
-        """Registers the transport that listens at an address, and replaces an earlier one there."""
-        self._listening[address] = transport
-
-    def leave(self, address: str, transport: "MemoryPeerTransport") -> None:
-        if self._listening.get(address) is transport:
-            del self._listening[address]
-
-    def cut(self, source: str, target: str) -> None:
-        """Drops all messages from `source` to `target`. The sender gets no error."""
-        self._cut.add((source, target))
-
-    def partition(self, side: Iterable[str], other: Iterable[str]) -> None:
-        """Cuts the connections in both directions between two sets of addresses."""
-        others = tuple(other)
-        for first in side:
-            for second in others:
-                self._cut |= {(first, second), (second, first)}
-
-    def is_cut(self, source: str, target: str) -> bool:
-        return (source, target) in self._cut
-
-    def heal(self) -> None:
-        self._cut.clear()
-
-    def receiver_or_none(self, address: str) -> "MemoryPeerTransport | None":
-        return self._listening.get(address)
-
-    def carry(
-        self,
-        source: "MemoryPeerTransport",
-        receiver: "MemoryPeerTransport",
-        header: bytes,
-        payload: bytes,
-    ) -> None:
-        """Delivers a message at once. A subclass can override this to add a delay."""
-        receiver.arrive(source, header, payload)
-
-    def copies(self, source: str, target: str) -> int:
-        """Returns how often the next message arrives: 0, 1 or 2 times.
-
-        Always draws two random numbers, so that a cut does not change the fate of later
-        messages."""
-        is_dropped = self._random.random() < self.drop_probability
-        is_doubled = self._random.random() < self.duplicate_probability
-        if is_dropped or self.is_cut(source, target):
-            self.lost_count += 1
-            return 0
-        return 2 if is_doubled else 1
-
-
-class MemoryPeerTransport:
-    """Implements contract.PeerCarrier. `address` is any text that is unique in the network.
+class SimulatedPeers:
+    """Implements contract.PeerCarrier. `on_arrival` wakes the node.
 
     If no node answers at an address, the transport tries the peer's next address after one tick."""
 
     def __init__(
-        self,
-        cluster_id: int,
-        node_id: int,
-        directory_id: int,
-        incarnation: int,
-        address: str,
-        network: MemoryNetwork,
+        self, ids: tuple[int, int, int, int], address: str, network: "PeerNetwork"
     ) -> None:
+        self.on_arrival: Callable[[], None] = lambda: None
         self.address = address
         self._network = network
-        self._header = Header(cluster_id, node_id, directory_id, incarnation)
-        self._verifier = PeerVerifier(cluster_id, node_id, {})
+        self._header = Header(*ids)
+        self._verifier = PeerVerifier(ids[0], ids[1], {})
         self._addresses: dict[int, deque[str]] = {}  # the first address is the one in use
-        self._inbox: deque[tuple[MemoryPeerTransport, bytes, bytes]] = deque()
+        self._inbox: deque[tuple[SimulatedPeers, bytes, bytes]] = deque()
         self._foreign_message: tuple[int, bytes] | None = None
         self._dropped = Counters()
         self._refused = Counters()
@@ -155,6 +86,7 @@ class MemoryPeerTransport:
     def on_reset(self, address: str) -> None:
         """Records that the connection to this address has ended."""
         self.closed.update(peer for peer, known in self._addresses.items() if known[0] == address)
+        self.on_arrival()
 
     def check_connections(self) -> None:
         """Does nothing, because `on_reset` updates `closed` at once."""
@@ -178,9 +110,10 @@ class MemoryPeerTransport:
                 self._network.carry(self, receiver, header, payload)
         return True
 
-    def arrive(self, source: "MemoryPeerTransport", header: bytes, payload: bytes) -> None:
+    def arrive(self, source: "SimulatedPeers", header: bytes, payload: bytes) -> None:
         """Stores a message until the next drain()."""
         self._inbox.append((source, header, payload))
+        self.on_arrival()
 
     def _reason_to_drop(self, address: str, payload: bytes) -> str:
         if len(payload) > limits.PEER_PAYLOAD_BYTES_MAX:
@@ -327,16 +260,12 @@ class Links:
     def is_cut(self, source: int, target: int) -> bool:
         return (source, target) in self._cut
 
-    @property
-    def cuts(self) -> list[tuple[int, int]]:
-        return sorted(self._cut)
 
-
-class PeerNetwork(MemoryNetwork):
+class PeerNetwork:
     """Carries messages between peers. Each message has its own delay."""
 
     def __init__(self, simulation: Simulation, conditions: NetworkConditions, links: Links) -> None:
-        super().__init__(0)
+        self._listening: dict[str, SimulatedPeers] = {}
         self._simulation = simulation
         self._chance = simulation.chance("network")
         self._resets = simulation.chance("resets")
@@ -345,6 +274,17 @@ class PeerNetwork(MemoryNetwork):
         # The latest arrival time, if the order is kept.
         self._arrivals: dict[tuple[str, str], float] = {}
         self.carried_count = 0
+
+    def listen(self, address: str, transport: SimulatedPeers) -> None:
+        """Registers the transport that listens at an address, and replaces an earlier one there."""
+        self._listening[address] = transport
+
+    def leave(self, address: str, transport: SimulatedPeers) -> None:
+        if self._listening.get(address) is transport:
+            del self._listening[address]
+
+    def receiver_or_none(self, address: str) -> "SimulatedPeers | None":
+        return self._listening.get(address)
 
     def is_cut(self, source: str, target: str) -> bool:
         return self._links.is_cut(machine_of(source), machine_of(target))
@@ -355,14 +295,13 @@ class PeerNetwork(MemoryNetwork):
         is_lost = self._chance.random() < self._conditions.loss
         is_doubled = self._chance.random() < self._conditions.duplication
         if is_lost or self._links.is_cut(machine_of(source), machine_of(target)):
-            self.lost_count += 1
             return 0
         return 2 if is_doubled else 1
 
     def carry(
         self,
-        source: MemoryPeerTransport,
-        receiver: MemoryPeerTransport,
+        source: SimulatedPeers,
+        receiver: SimulatedPeers,
         header: bytes,
         payload: bytes,
     ) -> None:
@@ -408,21 +347,229 @@ class PeerNetwork(MemoryNetwork):
         return delay_s
 
 
-class SimulatedPeers(MemoryPeerTransport):
-    """The peer transport of one node process. `on_arrival` wakes the node."""
+AGAIN_S = 0.2  # seconds between two attempts to send over a cut link
+GIVE_UP_S = 8.0  # seconds without a successful attempt until the connection breaks
+UNREAD_MAX = 10_000  # unread messages of a client, after which its node drops further replies to it
 
-    def __init__(self, ids: tuple[int, int, int, int], address: str, network: PeerNetwork) -> None:
-        super().__init__(*ids, address, network)
-        self.on_arrival = _noop
 
-    def arrive(self, source: MemoryPeerTransport, header: bytes, payload: bytes) -> None:
-        super().arrive(source, header, payload)
+class ClientChannel:
+    """The client's end of a connection. `on_change` is called when messages have arrived or the
+    connection has broken."""
+
+    def __init__(self, network: "ClientNetwork", endpoint: str, name: bytes, machine: int) -> None:
+        self.endpoint = endpoint
+        self.is_broken = False
+        self.on_change: Callable[[], None] | None = None
+        self.name = name  # identifies the client at the node
+        self.machine = machine  # the machine on which the client runs
+        self.server: SimulatedClients | None = None  # set when the connection is established
+        self.unread: deque[list[bytes]] = deque()
+        self.arrivals = [0.0, 0.0]  # the latest arrival times, to the node and to the client
+        self.under_way: tuple[deque[Callable[[], None]], deque[Callable[[], None]]]
+        # The messages in flight in both directions, the next one first.
+        self.under_way = (deque(), deque())
+        self._network = network
+
+    def send(self, frames: Sequence[bytes]) -> bool:
+        """Sends frames to the node. Returns False if the connection is broken."""
+        if self.is_broken:
+            return False
+        self._network.to_node(self, list(frames))
+        return True
+
+    def receive(self) -> list[list[bytes]]:
+        messages = list(self.unread)
+        self.unread.clear()
+        return messages
+
+    def close(self) -> None:
+        """Closes the connection. The node removes the connection, too."""
+        if not self.is_broken:
+            self.is_broken = True
+            self._network.leave(self)
+
+    def break_off(self) -> None:
+        """Breaks the connection from the side of the network and notifies the client."""
+        if not self.is_broken:
+            self.is_broken = True
+            if self.on_change is not None:
+                self.on_change()
+
+    def arrive(self, frames: list[bytes]) -> None:
+        if not self.is_broken:
+            self.unread.append(frames)
+            if self.on_change is not None:
+                self.on_change()
+
+
+class SimulatedClients:
+    """The client socket of one node process. Implements environment.Clients."""
+
+    def __init__(self, network: "ClientNetwork", address: str) -> None:
+        self.address = address
+        self.on_arrival: Callable[[], None] = lambda: None
+        self.channels: dict[bytes, ClientChannel] = {}
+        self._network = network
+        self._arrived: deque[tuple[bytes, list[bytes]]] = deque()
+        self._dropped = Counters()
+        self._counts = {"received": 0, "replied": 0}
+        network.listen(self)
+
+    @property
+    def pollable(self) -> None:
+        """There is no socket: the owner must call drain() at every turn."""
+
+    def arrive(self, name: bytes, frames: list[bytes]) -> None:
+        self._arrived.append((name, frames))
         self.on_arrival()
 
-    def on_reset(self, address: str) -> None:
-        super().on_reset(address)
-        self.on_arrival()
+    def drain(self, budget: int) -> list[ClientMessage]:
+        messages: list[ClientMessage] = []
+        while self._arrived and len(messages) < budget:
+            name, frames = self._arrived.popleft()
+            for data in frames:
+                try:
+                    messages.append(ClientMessage(name, decode_client_frame(data)))
+                except Malformed as error:
+                    self._dropped.count(ANYBODY, "malformed")
+                    self.reply(name, [encode_error(error.request_id, error.code, error.reason)])
+        self._counts["received"] += len(messages)
+        return messages
+
+    @property
+    def has_more(self) -> bool:
+        return bool(self._arrived)
+
+    def reply(self, identity: bytes, frames: Sequence[bytes]) -> Delivery:
+        channel = self.channels.get(identity)
+        if channel is None or channel.is_broken:
+            self._dropped.count(ANYBODY, Delivery.GONE.value)
+            return Delivery.GONE
+        if len(channel.unread) >= UNREAD_MAX:
+            self._dropped.count(ANYBODY, Delivery.SLOW.value)
+            return Delivery.SLOW
+        self._counts["replied"] += len(frames)
+        self._network.to_client(channel, list(frames))
+        return Delivery.SENT
+
+    def unsent_bytes(self) -> int:
+        return 0  # simulated replies are never large enough to wait
+
+    def counters(self) -> dict[str, Any]:
+        return {**self._counts, "dropped": self._dropped.as_dict().get(ANYBODY, {})}
+
+    def close(self) -> None:
+        self._network.silence(self)
 
 
-def _noop() -> None:
-    """Does nothing. Used until the node has set `on_arrival`."""
+class ClientNetwork:
+    """The connections of all clients. Clients call `connect`. SimulatedClients register themselves
+    with `listen`."""
+
+    def __init__(self, simulation: Simulation, conditions: NetworkConditions, links: Links) -> None:
+        self._simulation = simulation
+        self._conditions = conditions
+        self._links = links
+        self._chance = simulation.chance("client network")
+        self._listening: dict[str, SimulatedClients] = {}
+        self._connected_count = 0
+
+    def connect(self, client_name: str, endpoint: str, machine: int = OUTSIDE) -> ClientChannel:
+        """Returns a connection that is being established. The connection breaks if no node listens
+        at the endpoint."""
+        self._connected_count += 1
+        name = f"{client_name}/{self._connected_count}".encode()
+        channel = ClientChannel(self, endpoint, name, machine)
+        delay_s, give_up_s = self._delay_s(), self._simulation.now + GIVE_UP_S
+        # No message arrives before the connection is established.
+        channel.arrivals[0] = self._simulation.now + delay_s
+        self._simulation.after(delay_s, lambda: self._establish(channel, give_up_s), "connection")
+        return channel
+
+    def _establish(self, channel: ClientChannel, give_up_s: float) -> None:
+        if self._is_cut(channel, machine_of(channel.endpoint)):
+            if self._simulation.now >= give_up_s:
+                channel.break_off()
+            elif not channel.is_broken:
+                self._simulation.after(
+                    AGAIN_S, lambda: self._establish(channel, give_up_s), "connection again"
+                )
+            return
+        server = self._listening.get(channel.endpoint)
+        if server is None:
+            channel.break_off()
+        elif not channel.is_broken:
+            channel.server = server
+            server.channels[channel.name] = channel
+
+    def _is_cut(self, channel: ClientChannel, node: int) -> bool:
+        links = self._links
+        return links.is_cut(channel.machine, node) or links.is_cut(node, channel.machine)
+
+    def to_node(self, channel: ClientChannel, frames: list[bytes]) -> None:
+        def deliver() -> None:
+            server = channel.server
+            if server is not None and not channel.is_broken:
+                server.arrive(channel.name, frames)
+
+        self._carry(channel, 0, deliver, "request")
+
+    def to_client(self, channel: ClientChannel, frames: list[bytes]) -> None:
+        self._carry(channel, 1, lambda: channel.arrive(frames), "reply")
+
+    def _carry(
+        self, channel: ClientChannel, direction: int, deliver: Callable[[], None], label: str
+    ) -> None:
+        """Calls `deliver` when the message arrives. `direction` is 0 for messages to the node, and
+        1 for messages to the client."""
+        node, now = machine_of(channel.endpoint), self._simulation.now
+        ends = (node, channel.machine) if direction else (channel.machine, node)
+        arrival_s = max(now + self._delay_s(), channel.arrivals[direction])
+        channel.arrivals[direction] = arrival_s
+        give_up_s = now + GIVE_UP_S
+        channel.under_way[direction].append(deliver)
+
+        def attempt() -> None:
+            if channel.is_broken:
+                return
+            if not self._links.is_cut(*ends) and channel.server is not None:
+                # Always deliver the first message of the queue, so that later messages do not
+                # overtake a message that a cut has delayed.
+                channel.under_way[direction].popleft()()
+            elif self._simulation.now >= give_up_s:
+                self._break(channel)
+            else:
+                # Later messages of this connection arrive after this one.
+                next_attempt_s = self._simulation.now + AGAIN_S
+                channel.arrivals[direction] = max(channel.arrivals[direction], next_attempt_s)
+                self._simulation.after(AGAIN_S, attempt, f"{label} again")
+
+        self._simulation.after(arrival_s - now, attempt, f"{label} of {channel.name.decode()}")
+
+    def _delay_s(self) -> float:
+        return self._chance.uniform(self._conditions.delay_s_min, self._conditions.delay_s_max)
+
+    def listen(self, server: SimulatedClients) -> None:
+        self._listening[server.address] = server
+
+    def silence(self, server: SimulatedClients) -> None:
+        """Removes the socket of a process that has ended. Its machine closes all connections."""
+        if self._listening.get(server.address) is server:
+            del self._listening[server.address]
+        for channel in list(server.channels.values()):
+            self._carry_end(channel)
+        server.channels.clear()
+
+    def _carry_end(self, channel: ClientChannel) -> None:
+        node = machine_of(channel.endpoint)
+        delay_s = GIVE_UP_S if self._is_cut(channel, node) else self._delay_s()
+        self._simulation.after(delay_s, channel.break_off, "connection ends")
+
+    def leave(self, channel: ClientChannel) -> None:
+        server = channel.server
+        if server is not None:
+            server.channels.pop(channel.name, None)
+
+    def _break(self, channel: ClientChannel) -> None:
+        self.leave(channel)
+        channel.break_off()

@@ -42,10 +42,6 @@ def check_replicas(cluster: SimulatedCluster) -> None:
             )
 
 
-def check_clients(load: Load) -> None:
-    load.check()
-
-
 START_S_MAX = 60.0  # simulated seconds until a new cluster without faults must have a leader
 FINISH_S_MAX = 60.0  # simulated seconds for clients to receive their last replies
 
@@ -162,7 +158,7 @@ class Run:
             raise Violation(f"{self.load.unfinished()} operations of clients never ended")
         cluster.settle()
         check_replicas(cluster)
-        check_clients(self.load)
+        self.load.check()
 
     def _end_programs(self) -> None:
         self.phase = "minority cut off"

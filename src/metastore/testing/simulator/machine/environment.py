@@ -32,13 +32,14 @@ from metastore.node.storage.disk import Append, Compact, DiskFailed, DiskWriter,
 from metastore.node.storage.disk import Report as DiskReport
 from metastore.node.storage.identity import Identity, IdentityRefused, OtherBootstrap
 from metastore.node.storage.snapshots import Received
-from metastore.testing.simulator.client_network import (
+from metastore.testing.simulator.machine.files import SimulatedFiles
+from metastore.testing.simulator.network import (
     ClientChannel,
     ClientNetwork,
+    PeerNetwork,
     SimulatedClients,
+    SimulatedPeers,
 )
-from metastore.testing.simulator.machine.files import SimulatedFiles
-from metastore.testing.simulator.network import PeerNetwork, SimulatedPeers
 from metastore.testing.simulator.simulation import SimulatedProcess
 from metastore.testing.simulator.snapshot_network import (
     FileSpace,

@@ -28,9 +28,9 @@ from metastore.client.recipes.lock import AsyncLock, AsyncSemaphore
 from metastore.client.recipes.registry import AsyncRegistration, AsyncRegistry
 from metastore.client.recipes.work_queue import AsyncQueue
 from metastore.client.results import TimeToLive, decode_only
-from metastore.testing.simulator.client_network import ClientChannel
 from metastore.testing.simulator.clients.agent import Agent
 from metastore.testing.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.network import ClientChannel
 from metastore.testing.simulator.recipes.ledger import Attempt, Commands, Ledger
 from metastore.testing.simulator.recipes.steps import SimulatedLoop, SimulatedSteps
 from metastore.testing.simulator.simulation import Violation

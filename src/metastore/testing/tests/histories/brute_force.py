@@ -8,7 +8,7 @@ import copy
 import itertools
 from collections.abc import Iterator, Sequence
 
-from metastore.testing.histories import Existed, Found, Number, Operation, Outcome, Result
+from metastore.testing.histories.history import Existed, Found, Operation, Outcome, Result
 from metastore.testing.tests.histories.sequential_store import SequentialStore
 
 
@@ -91,6 +91,6 @@ def _is_as_reported(done: object, answer: object) -> bool:
                 (item.version, reported.version),
             ]
             return all(known == message or message is None for known, message in pairs)
-        case ((Existed() | Number()), _):
+        case Existed(), _:
             return done == answer
     return False

@@ -1,6 +1,6 @@
 """A store that executes one operation at a time, and random valid histories drawn from it.
 
-This code is independent of metastore.testing.histories.search.model, so that the tests can compare
+This code is independent of metastore.testing.histories.model, so that the tests can compare
 the two. This store knows every number exactly, while the model has only bounds for some.
 """
 
@@ -8,25 +8,25 @@ import random
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from metastore.testing.histories import (
-    Answer,
+from metastore.testing.histories.history import (
     Call,
     Compare,
     Delete,
     Existed,
     Found,
     Get,
-    Increment,
     Item,
-    Number,
     Operation,
     Outcome,
     Put,
     Relation,
     Result,
     Step,
+    StepResult,
     Target,
     Txn,
+)
+from metastore.testing.tests.histories.short_histories import (
     compare_and_set,
 )
 
@@ -52,7 +52,7 @@ class SequentialStore:
             succeeded, steps = None, (call,)
         before = dict(self.keys)
         answers = tuple(self._step(step, own) for step in steps)
-        wrote = any(isinstance(step, Put | Increment) for step in steps)
+        wrote = any(isinstance(step, Put) for step in steps)
         if wrote or before.keys() != self.keys.keys():
             self.revision = own
         return Result(answers, succeeded, self.revision)
@@ -75,7 +75,7 @@ class SequentialStore:
             Relation.GREATER: known > compare.operand,
         }[compare.relation]
 
-    def _step(self, step: Step, own: int) -> Answer:
+    def _step(self, step: Step, own: int) -> StepResult:
         there = self.keys.get(step.key)
         match step:
             case Get():
@@ -86,10 +86,6 @@ class SequentialStore:
             case Put(key, value):
                 self._put(key, value, own)
                 return None
-            case Increment(key, by):
-                number = int(there[0] if there else "0") + by
-                self._put(key, str(number), own)
-                return Number(number)
 
     def _put(self, key: str, value: str, own: int) -> None:
         there = self.keys.get(key)
@@ -113,7 +109,6 @@ class Shape:
     values: int = 0
     unknown: float = 0.1
     failed: float = 0.05
-    increments: bool = False
     joins: bool = False
 
 
@@ -160,20 +155,17 @@ def drawn_call(chance: random.Random, shape: Shape, store: SequentialStore, numb
     value = str(chance.randrange(shape.values)) if shape.values else f"v{number}"
     kinds = ["get"] * 4 + ["put"] * 4 + ["delete", "swap", "swap", "create"]
     kinds += ["version"] if shape.reported != "values" else []
-    kinds += ["increment"] * 4 if shape.increments else []
     kinds += ["move", "read all"] * 2 if shape.joins else []
     there = store.keys.get(key)
     match chance.choice(kinds):
         case "get":
             return Get(key)
         case "put":
-            return Put(key, "7" if shape.increments else value)
+            return Put(key, value)
         case "delete":
             return Delete(key)
-        case "increment":
-            return Increment(key, chance.randint(1, 3))
         case "create":
-            return compare_and_set(key, None, "7" if shape.increments else value)
+            return compare_and_set(key, None, value)
         case "move":
             compare = Compare(key, Target.VERSION, Relation.GREATER, 0)
             others = tuple(Put(other, value) for other in shape.keys if other != key)
@@ -184,11 +176,11 @@ def drawn_call(chance: random.Random, shape: Shape, store: SequentialStore, numb
             operand = there[3] if there else 0
             relation = chance.choice([Relation.EQUAL, Relation.LESS, Relation.NOT_EQUAL])
             compare = Compare(key, Target.VERSION, relation, operand)
-            return Txn((compare,), (Put(key, "8" if shape.increments else value),), (Get(key),))
+            return Txn((compare,), (Put(key, value),), (Get(key),))
         case _:
             expected = there[0] if there and chance.random() < 0.8 else "nothing"
             compare = Compare(key, Target.VALUE, Relation.EQUAL, expected)
-            return Txn((compare,), (Put(key, "9" if shape.increments else value),), (Get(key),))
+            return Txn((compare,), (Put(key, value),), (Get(key),))
 
 
 def reported(result: Result, what: str) -> Result:

@@ -2,18 +2,23 @@
 
 import math
 
-from metastore.testing.histories import (
+from metastore.testing.histories.checking import check
+from metastore.testing.histories.history import (
     Call,
+    Compare,
+    Found,
     Get,
     History,
+    Item,
     Operation,
     Outcome,
     Put,
+    Relation,
     Result,
-    Verdict,
-    check,
+    Target,
+    Txn,
+    Watch,
 )
-from metastore.testing.histories.calls import found
 
 
 def ok(
@@ -45,9 +50,43 @@ def put(client: str, invoked: float, returned: float, value: str) -> Operation:
     return ok(client, invoked, returned, Put("x", value))
 
 
-def verdict_of(*operations: Operation) -> Verdict:
-    return check(History.of(*operations))
-
-
 def is_good(*operations: Operation) -> bool:
-    return verdict_of(*operations).is_ok
+    return not check(history_of(*operations))
+
+
+def compare_and_set(key: str, expected: str | None, value: str) -> Txn:
+    """Returns a Txn that puts `value` if the key has the expected value. If `expected` is None, the
+    key must not exist."""
+    if expected is None:
+        compare = Compare(key, Target.VERSION, Relation.EQUAL, 0)
+    else:
+        compare = Compare(key, Target.VALUE, Relation.EQUAL, expected)
+    return Txn((compare,), (Put(key, value),))
+
+
+def compare_revision_and_set(key: str, mod_revision: int, value: str) -> Txn:
+    """Returns a Txn that puts `value` if the key was last changed at this revision. If the revision
+    is 0, the key must not exist."""
+    compare = Compare(key, Target.MOD_REVISION, Relation.EQUAL, mod_revision)
+    return Txn((compare,), (Put(key, value),))
+
+
+def found(
+    value: str | None,
+    *,
+    mod_revision: int | None = None,
+    create_revision: int | None = None,
+    version: int | None = None,
+    revision: int | None = None,
+) -> Result:
+    """Returns the result of a Get. `value` is None if the key does not exist. `revision` is the
+    revision in the header."""
+    item = None
+    if value is not None:
+        item = Item(value, mod_revision, create_revision, version)
+    return Result((Found(item),), revision=revision)
+
+
+def history_of(*entries: Operation | Watch) -> History:
+    watches = [one for one in entries if isinstance(one, Watch)]
+    return History([one for one in entries if isinstance(one, Operation)], watches)

@@ -10,12 +10,20 @@ from dataclasses import replace
 
 import pytest
 
-from metastore.testing.histories import Found, Item, Operation, Outcome, Result, Txn, check
-from metastore.testing.histories.calls import done_steps
-from metastore.testing.histories.history import History
-from metastore.testing.histories.search.linearizability import check_linearizability
+from metastore.testing.histories.checking import check
+from metastore.testing.histories.history import (
+    Found,
+    Item,
+    Operation,
+    Outcome,
+    Result,
+    Txn,
+    done_steps,
+)
+from metastore.testing.histories.linearizability import check_linearizability
 from metastore.testing.tests.histories.brute_force import has_an_order
 from metastore.testing.tests.histories.sequential_store import Shape, drawn_history, reported
+from metastore.testing.tests.histories.short_histories import history_of
 
 COUNT = int(os.environ.get("METASTORE_HISTORIES", "150"))
 SMALL = {"count": 5, "unknown": 0.25, "failed": 0.1, "window": 2.0}
@@ -23,7 +31,6 @@ SHAPES = {
     "values": Shape(reported="values", **SMALL),
     "few values": Shape(reported="values", values=2, **SMALL),
     "versions": Shape(reported="versions", values=2, **SMALL),
-    "increments": Shape(reported="values", increments=True, **SMALL),
     "two keys": Shape(reported="values", keys=("x", "y"), joins=True, **SMALL),
     "two keys with versions": Shape(reported="versions", keys=("x", "y"), joins=True, **SMALL),
     "revisions": Shape(reported="revisions", values=3, **SMALL),
@@ -85,7 +92,7 @@ def test_the_search_agrees_with_a_check_of_every_possible_order(name: str) -> No
         for _ in range(chance.randrange(3)):
             operations = spoilt(operations, chance)
         expected = has_an_order(operations)
-        findings = check(History.of(*operations)).findings
+        findings = check(history_of(*operations))
         where = f"draw {number} of {name}:\n" + "\n".join(map(str, [*operations, *findings]))
         assert not any(finding.is_undecided for finding in findings), where
         if expected:
@@ -106,9 +113,9 @@ def test_a_valid_history_is_still_valid_without_its_revisions() -> None:
     for number in range(COUNT // 3):
         chance = random.Random(f"less {number}")
         operations = spoilt(drawn_history(chance, SHAPES["revisions"]), chance)
-        if not check_linearizability(History.of(*operations)):
+        if not any(check_linearizability(history_of(*operations))):
             fewer = [
                 one if one.result is None else replace(one, result=reported(one.result, "values"))
                 for one in operations
             ]
-            assert not check_linearizability(History.of(*fewer)), f"draw {number}"
+            assert not any(check_linearizability(history_of(*fewer))), f"draw {number}"

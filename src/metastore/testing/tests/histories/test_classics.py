@@ -1,34 +1,33 @@
 """Short histories that are known to be valid, and similar ones that are known to be invalid."""
 
-from metastore.testing.histories import (
+from dataclasses import replace
+
+from metastore.testing.histories.checking import check, check_counting
+from metastore.testing.histories.history import (
     Compare,
     Delete,
     Existed,
     Found,
     Get,
-    History,
-    Increment,
     Item,
-    Number,
     Operation,
     Put,
     Relation,
     Result,
     Target,
     Txn,
-    check,
-    compare_and_set,
-    compare_revision_and_set,
-    found,
 )
 from metastore.testing.tests.histories.short_histories import (
+    compare_and_set,
+    compare_revision_and_set,
     failed,
+    found,
+    history_of,
     is_good,
     ok,
     put,
     read,
     unknown,
-    verdict_of,
 )
 
 HELD, NOT_HELD = Result((), True), Result((), False)
@@ -62,11 +61,6 @@ def test_a_read_must_not_return_an_older_value_than_an_earlier_read() -> None:
 
 def test_a_lost_write_is_a_violation() -> None:
     assert not is_good(put("a", 0, 1, "1"), put("b", 2, 3, "2"), read("b", 4, 5, "1"))
-
-
-def test_a_value_that_was_never_written_is_a_violation() -> None:
-    verdict = verdict_of(put("a", 0, 1, "1"), read("b", 2, 3, "0"))
-    assert "nobody can have written" in str(verdict)
 
 
 def test_a_read_of_a_value_that_is_written_later_is_a_violation() -> None:
@@ -143,23 +137,6 @@ def test_only_one_of_two_compare_and_set_operations_on_the_same_revision_succeed
     assert not is_good(first, ok("c", 3, 4, compare_revision_and_set("x", 4, "3"), HELD))
 
 
-def test_a_lost_increment_is_a_violation() -> None:
-    """Both clients read 0 and added one."""
-    assert not is_good(
-        put("a", 0, 1, "0"),
-        ok("b", 2, 5, Increment("x"), Result((Number(1),))),
-        ok("c", 2, 5, Increment("x"), Result((Number(1),))),
-    )
-
-
-def test_increments_add_up() -> None:
-    one = ok("b", 2, 5, Increment("x"), Result((Number(1),)))
-    assert is_good(one, ok("c", 2, 5, Increment("x", 2), Result((Number(3),))))
-    assert is_good(one, unknown("c", 2, Increment("x", 2)), read("d", 6, 7, "3"))
-    assert is_good(one, unknown("c", 2, Increment("x", 2)), read("d", 6, 7, "1"))
-    assert not is_good(one, unknown("c", 2, Increment("x", 2)), read("d", 6, 7, "5"))
-
-
 def both(x: str | None, y: str | None) -> Result:
     return Result(tuple(Found(None if v is None else Item(v)) for v in (x, y)))
 
@@ -203,17 +180,6 @@ def test_transactions_that_contradict_each_other_over_two_keys_are_a_violation()
     assert not is_good(*writes, *reads)
 
 
-def test_a_read_may_return_an_initial_value_of_the_history() -> None:
-    history = History.of(read("b", 0, 1, "old"))
-    assert not check(history).is_ok
-    history.initial["x"] = "old"
-    assert check(history).is_ok
-    history.add(ok("b", 2, 3, Get("x"), found("old", mod_revision=4, version=2)))
-    assert check(history).is_ok
-    history.add(ok("b", 4, 5, Get("x"), found("old", mod_revision=5, version=2)))
-    assert not check(history).is_ok
-
-
 def test_the_version_of_a_key_must_match_the_number_of_writes() -> None:
     def seen(at: float, value: str, version: int) -> Operation:
         return ok("b", at, at + 0.5, Get("x"), found(value, version=version))
@@ -244,3 +210,31 @@ def test_a_local_read_may_return_an_old_value_but_not_a_wrong_value() -> None:
 def test_operations_that_end_and_begin_at_the_same_moment_are_concurrent() -> None:
     assert is_good(put("a", 0, 1, "1"), read("b", 1, 2, None))
     assert not is_good(put("a", 0, 1, "1"), read("b", 1.001, 2, None))
+
+
+def test_a_value_that_was_never_written_is_a_violation_at_every_read_level() -> None:
+    assert not is_good(put("a", 0, 1, "1"), read("b", 2, 3, "2"))
+    local = replace(ok("b", 2, 3, Get("x"), found("2", mod_revision=7)), is_linearizable=False)
+    assert is_good(unknown("a", 0, Put("x", "2")), local)
+    assert not is_good(unknown("a", 0, Put("y", "2")), local)
+    assert not is_good(failed("a", 0, 1, Put("x", "2")), local)
+
+
+def test_a_violation_that_only_the_search_detects_names_the_read() -> None:
+    """Both values were written twice, so no pair of operations is contradictory."""
+    twice = [put("a", 0, 1, "1"), put("a", 2, 3, "2"), put("a", 4, 5, "1"), put("a", 6, 7, "2")]
+    (finding,) = check(history_of(*twice, read("b", 8, 9, "1")))
+    assert "b  get x" in str(finding)
+
+
+def test_a_version_lies_between_the_acknowledged_and_the_possible_puts() -> None:
+    def versions(*writes: Operation, is_linearizable: bool = True) -> list[int]:
+        reads = [ok("r", 10, 11, Get("x"), found("" if n else None, version=n)) for n in range(7)]
+        reads = [replace(one, is_linearizable=is_linearizable) for one in reads]
+        return [n for n in range(7) if not any(check_counting(history_of(*writes, reads[n])))]
+
+    puts = [put("a", 0, 1, ""), put("b", 0, 1, ""), put("c", 10.5, 12, ""), put("d", 20, 21, "")]
+    puts += [unknown("e", 0, Put("x", "")), failed("f", 0, 1, Put("x", ""))]
+    assert versions(*puts) == [2, 3, 4]
+    assert versions(*puts, is_linearizable=False) == [0, 1, 2, 3, 4]
+    assert 0 in versions(*puts, ok("g", 2, 3, Delete("x")))

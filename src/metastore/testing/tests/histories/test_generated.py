@@ -9,12 +9,11 @@ from dataclasses import replace
 
 import pytest
 
-from metastore.testing.histories import Found, Get, History, Operation, check
-from metastore.testing.histories.search.contradictions import contradiction_or_none
-from metastore.testing.histories.search.linearizability import decide
-from metastore.testing.histories.search.order_search import Search
-from metastore.testing.histories.search.partitioning import parts_of
-from metastore.testing.histories.search.problem import problem_of
+from metastore.testing.histories.checking import check
+from metastore.testing.histories.history import Found, Get, History, Operation
+from metastore.testing.histories.linearizability import contradiction_or_none
+from metastore.testing.histories.order_search import Search
+from metastore.testing.histories.problem import parts_of, problem_of
 from metastore.testing.tests.histories.sequential_store import Shape, drawn_history
 
 # (shape, maximum of steps for each operation)
@@ -26,7 +25,6 @@ SHAPES = {
     "half of it unknown": (Shape(count=1500, window=5, reported="values", unknown=0.5), 100),
     "versions": (Shape(count=300, window=6, reported="versions"), 100),
     "few values": (Shape(count=300, window=4, reported="values", values=4), 100),
-    "increments": (Shape(count=300, window=4, reported="values", increments=True), 100),
 }
 
 
@@ -37,12 +35,12 @@ def drawn(name: str) -> list[Operation]:
 @pytest.mark.long
 @pytest.mark.parametrize("name", SHAPES)
 def test_a_long_valid_history_passes_in_few_steps(name: str) -> None:
-    operations = drawn(name)
-    (part,) = parts_of(operations)
-    decision = decide(part, {}, {})
-    assert decision.is_linearizable
-    assert decision.steps < SHAPES[name][1] * len(operations), decision.steps
-    assert check(History.of(*operations)).is_ok
+    history = History(drawn(name))
+    assert not check(history, SHAPES[name][1] * len(history.operations))
+
+
+def test_a_search_without_enough_steps_is_undecided() -> None:
+    assert [one.is_undecided for one in check(History(drawn("few values")), 5)] == [True]
 
 
 @pytest.mark.parametrize("name", ["revisions", "revisions, many at once", "values"])
@@ -51,9 +49,7 @@ def test_one_stale_read_in_a_long_history_is_detected(name: str) -> None:
     reads = [n for n, one in enumerate(operations) if _shows_something(one)]
     late, early = reads[-5], reads[len(reads) // 2]
     operations[late] = replace(operations[late], result=operations[early].result)
-    verdict = check(History.of(*operations), steps_max=20_000)
-    assert verdict.violations
-    assert all(len(finding.lines) < 10 for finding in verdict.violations)
+    assert any(not one.is_undecided for one in check(History(operations), 20_000))
 
 
 def _shows_something(operation: Operation) -> bool:
@@ -77,8 +73,8 @@ def test_the_search_confirms_every_violation_that_the_quick_check_detects() -> N
             first, second = chance.sample(reads, 2)
             operations[first] = replace(operations[first], result=operations[second].result)
         for part in parts_of(operations):
-            problem = problem_of(part, {}, {})
-            if contradiction_or_none(problem, {}):
+            problem = problem_of(part, {})
+            if contradiction_or_none(problem):
                 count += 1
-                assert Search(problem, {}, 100_000).run().is_linearizable is False, number
+                assert Search(problem, 100_000).run().is_linearizable is False, number
     assert count > 10

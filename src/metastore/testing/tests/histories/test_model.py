@@ -4,28 +4,25 @@ operation.
 
 import pytest
 
-from metastore.testing.histories import (
-    Answer,
+from metastore.testing.histories.history import (
     Call,
     Compare,
     Delete,
     Existed,
     Found,
     Get,
-    Increment,
     Item,
-    Number,
     Put,
     Relation,
     Result,
+    StepResult,
     Target,
     Txn,
 )
-from metastore.testing.histories.search.model import (
+from metastore.testing.histories.model import (
     KeyState,
     State,
     action_of,
-    first_state,
     outcomes,
 )
 
@@ -37,7 +34,7 @@ def after(
     call: Call,
     state: State = EMPTY,
     *,
-    reported: Answer = None,
+    reported: StepResult = None,
     revision: int | None = None,
     held: bool | None = None,
 ) -> list[State]:
@@ -90,12 +87,6 @@ def test_the_result_of_a_deletion_must_match_the_existence_of_the_key() -> None:
     assert after(Delete("x"), there, reported=Existed(True)) == [(6, (None, None))]
     assert not after(Delete("x"), there, reported=Existed(False))
     assert not after(Delete("x"), reported=Existed(True))
-
-
-def test_an_increment_starts_at_zero_or_at_the_stored_number() -> None:
-    assert after(Increment("x", 3), reported=Number(3), revision=6) == [x_is("3", 6, 6, 1, at=6)]
-    assert after(Increment("x"), x_is("-4", 5, 5, 1), reported=Number(-3))
-    assert not after(Increment("x"), x_is("4", 5, 5, 1), reported=Number(4))
 
 
 @pytest.mark.parametrize(
@@ -181,7 +172,7 @@ def test_a_transaction_cannot_read_a_value_of_a_later_revision() -> None:
 
 def test_without_revisions_the_state_contains_only_values() -> None:
     action = action_of(Put("x", "1"), SLOTS, None, counts=False)
-    first = first_state(("x", "y"), {"y": "old"})
+    first = (0, (None, KeyState("old", -1, -1, -1)))
     assert outcomes(action, first) == [
         (0, (KeyState("1", -1, -1, -1), KeyState("old", -1, -1, -1)))
     ]

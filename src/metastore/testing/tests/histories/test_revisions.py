@@ -1,21 +1,23 @@
 """The check of revisions over all keys detects replies that cannot come from a single store."""
 
-from metastore.testing.histories import (
+from metastore.testing.histories.history import (
     Change,
     Delete,
     Existed,
     Get,
-    History,
     Operation,
     Outcome,
     Put,
     Result,
     Txn,
     Watch,
-    found,
 )
 from metastore.testing.histories.revisions import FINDINGS_MAX, check_revisions
-from metastore.testing.tests.histories.short_histories import ok
+from metastore.testing.tests.histories.short_histories import (
+    found,
+    history_of,
+    ok,
+)
 
 
 def put(at: float, key: str, value: str, revision: int) -> Operation:
@@ -27,7 +29,7 @@ def get(at: float, key: str, value: str | None, revision: int, mod: int | None =
 
 
 def sentences(*operations: Operation) -> list[str]:
-    return [finding.sentence for finding in check_revisions(History.of(*operations))]
+    return [finding.sentence for finding in check_revisions(history_of(*operations))]
 
 
 def test_replies_with_consistent_revisions_are_valid() -> None:
@@ -116,7 +118,7 @@ def test_a_version_that_contradicts_the_revisions_of_its_key_is_a_violation() ->
 def test_a_difference_between_a_watch_event_and_a_reply_is_a_violation() -> None:
     change = Change(key="x", value="2", mod_revision=2)
     watch = Watch(watcher="w", batches=[(1.0, (change,))])
-    findings = check_revisions(History.of(put(0, "x", "1", 2), watch))
+    findings = check_revisions(history_of(put(0, "x", "1", 2), watch))
     assert "watcher w" in "\n".join(findings[0].lines)
 
 

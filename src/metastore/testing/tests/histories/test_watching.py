@@ -2,9 +2,10 @@
 
 from dataclasses import replace
 
-from metastore.testing.histories import Change, History, Operation, Put, Result, Watch, check
+from metastore.testing.histories.checking import check
+from metastore.testing.histories.history import Change, Operation, Put, Result, Watch
 from metastore.testing.histories.watching import check_watches
-from metastore.testing.tests.histories.short_histories import ok
+from metastore.testing.tests.histories.short_histories import history_of, ok
 
 
 def put(key: str, value: str, revision: int) -> Operation:
@@ -34,7 +35,7 @@ def watch(*changes: Change, **fields: object) -> Watch:
 
 
 def sentences(*watches: Watch) -> list[str]:
-    history = History.of(*WRITES, *watches)
+    history = history_of(*WRITES, *watches)
     return [finding.sentence for finding in check_watches(history)]
 
 
@@ -42,7 +43,7 @@ def test_a_complete_watch_is_valid() -> None:
     assert not sentences(watch(*ALL))
     assert not sentences(watch(*ALL, must_reach=4))
     assert not sentences(watch())
-    assert check(History.of(*WRITES, watch(*ALL))).is_ok
+    assert not check(history_of(*WRITES, watch(*ALL)))
 
 
 def test_a_missing_watch_event_is_detected() -> None:
@@ -90,20 +91,7 @@ def test_an_event_that_only_another_watch_received_is_detected_as_missing() -> N
 
 def test_a_watch_that_reported_its_end_needs_no_further_events() -> None:
     assert not sentences(watch(*ALL[:2], compacted_revision=5, must_reach=4))
-    assert not sentences(watch(*ALL[:2], ended="closed", must_reach=4))
     assert sentences(watch(*ALL, compacted_revision=4))
-
-
-def test_a_continued_watch_must_start_after_its_last_revision() -> None:
-    first = watch(*ALL[:2])
-    assert not sentences(first, watch(ALL[2], start_revision=4, continues=True))
-    assert sentences(first, watch(start_revision=5, continues=True)) == [
-        "it goes on from 5, after having reached 3"
-    ]
-    lost = replace(first, compacted_revision=5)
-    assert not sentences(lost, watch(start_revision=5, continues=True))
-    assert sentences(watch(start_revision=5, continues=True))
-    assert not sentences(first, watch(start_revision=5))
 
 
 def test_watch_events_with_inconsistent_versions_are_detected() -> None:
@@ -120,7 +108,7 @@ def test_a_watch_event_proves_that_a_write_with_an_unknown_outcome_was_applied()
     unknown = Operation(client="u", call=Put("x", "5"), invoked=0)
     later = ok("a", 7, 8, Put("x", "6"), Result(revision=6))
     seen = watch(*ALL, change("x", 5, 3, 2), change("x", 6, 4, 2))
-    history = History.of(*WRITES, unknown, later, seen)
-    assert check(history).is_ok
-    again = History.of(*WRITES, unknown, later, watch(*ALL, change("x", 6, 3, 2)), seen)
-    assert not check(again).is_ok
+    history = history_of(*WRITES, unknown, later, seen)
+    assert not check(history)
+    again = history_of(*WRITES, unknown, later, watch(*ALL, change("x", 6, 3, 2)), seen)
+    assert check(again)

@@ -9,8 +9,13 @@ from typing import Any
 
 from metastore.engines.contract import LogRecord
 from metastore.engines.memory.store import MemoryStore
-from metastore.testing.simulator.client_network import ClientNetwork, SimulatedClients
-from metastore.testing.simulator.network import Links, NetworkConditions, address_of
+from metastore.testing.simulator.network import (
+    ClientNetwork,
+    Links,
+    NetworkConditions,
+    SimulatedClients,
+    address_of,
+)
 from metastore.testing.simulator.simulation import Event, Simulation
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ErrorCode, MemberAddresses, ReadLevel

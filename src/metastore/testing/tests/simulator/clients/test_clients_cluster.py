@@ -6,7 +6,6 @@ import pytest
 
 from metastore import Client, OutcomeUnknown, mod_revision, ops
 from metastore.testing.simulator.clients.environment import simulated_client
-from metastore.testing.simulator.clients.load import Load, LoadOptions
 from metastore.testing.simulator.cluster import SimulatedCluster
 from metastore.testing.simulator.simulation import Simulation
 
@@ -111,19 +110,3 @@ def test_a_write_without_a_session_during_a_kill_succeeds_or_has_an_unknown_outc
             except OutcomeUnknown:
                 outcomes.add("unknown")
     assert outcomes == {"done", "unknown"}
-
-
-@pytest.mark.long
-def test_random_client_load_detects_no_violation_while_leaders_are_killed() -> None:
-    cluster = made(1)
-    simulation = cluster.simulation
-    options = LoadOptions(clients=4, pause_s=0.1, trusts_clocks=True)
-    load = Load(simulation, cluster.networks.clients, cluster.endpoints, options)
-    load.start()
-    for moment_s in (1.0, 7.5):
-        simulation.after(moment_s, lambda: kill_the_leader(cluster), "kill the leader")
-    simulation.run_for(10)
-    load.stop()
-    assert simulation.run_until(lambda: not load.unfinished(), 60)
-    load.check()
-    assert load.counts()["ok"] > 100

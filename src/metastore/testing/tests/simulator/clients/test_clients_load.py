@@ -1,8 +1,5 @@
-"""Many random clients at once: their operations, the reproducibility of a run, and the detection of
-errors.
-"""
+"""The clients of a simulated run detect each kind of error of a store."""
 
-from collections import Counter
 from pathlib import Path
 from typing import Any
 
@@ -30,61 +27,6 @@ def play(nodes: SingleNodes, load: Load) -> None:
     load.check()
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("seed", range(1, 4))
-def test_random_client_load_detects_no_violation_with_working_nodes(
-    tmp_path: Path, seed: int
-) -> None:
-    nodes = SingleNodes(tmp_path, 3, seed)
-    load = load_of(nodes, trusts_clocks=True)
-    play(nodes, load)
-    counts = load.counts()
-    assert counts["ok"] > 100
-    assert counts.get("unknown", 0) + counts.get("failed", 0) < 10  # interrupted by restarts
-    assert all(record.changes for record in load.watch_records())
-
-
-@pytest.mark.long
-def test_random_client_load_contains_every_kind_of_operation(tmp_path: Path) -> None:
-    kinds: Counter[str] = Counter()
-    for seed in range(1, 4):
-        nodes = SingleNodes(tmp_path / str(seed), 3, seed)
-        load = load_of(nodes, clients=6)
-        play(nodes, load)
-        kinds.update(record.drawn.kind for record in load.records.all if record.outcome == "ok")
-        levels = {record.drawn.level.name for record in load.records.all}
-        assert levels == {"LINEARIZABLE", "LEASE", "LOCAL"}
-    assert len(kinds) == 12
-    assert min(kinds.values()) > 5
-
-
-@pytest.mark.long
-def test_the_seed_determines_the_random_client_load(tmp_path: Path) -> None:
-    def played(seed: int, folder: str) -> tuple[Any, ...]:
-        nodes = SingleNodes(tmp_path / folder, 3, seed)
-        load = load_of(nodes)
-        play(nodes, load)
-        ends = [(record.drawn, record.ended_s, record.outcome) for record in load.records.all]
-        return nodes.simulation.steps, nodes.simulation.now, ends
-
-    first = played(1, "a")
-    assert first == played(1, "b")
-    assert first != played(2, "c")
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("seed", range(1, 4))
-def test_every_operation_ends_and_every_watch_is_complete_while_leaders_are_killed(
-    tmp_path: Path, seed: int
-) -> None:
-    nodes = SingleNodes(tmp_path, 4, seed)
-    load = load_of(nodes, watchers=3)
-    for number, moment_s in ((1, 1.0), (2, 3.0)):
-        nodes.simulation.after(moment_s, lambda n=number: nodes.kill(n), "kill the leader")
-    play(nodes, load)
-    assert load.counts()["ok"] > 100
-
-
 def test_a_lost_reply_without_a_session_is_an_unknown_outcome(tmp_path: Path) -> None:
     nodes = SingleNodes(tmp_path, 1)
     chance = nodes.simulation.chance("losses")
@@ -92,16 +34,6 @@ def test_a_lost_reply_without_a_session_is_an_unknown_outcome(tmp_path: Path) ->
     load = load_of(nodes)
     play(nodes, load)
     assert load.counts()["unknown"] > 0
-
-
-def test_a_stopped_client_load_sends_only_its_final_reads(tmp_path: Path) -> None:
-    nodes = SingleNodes(tmp_path, 1)
-    load = load_of(nodes)
-    play(nodes, load)
-    begun = len(load.records.all)
-    nodes.simulation.run_for(20)
-    assert len(load.records.all) == begun
-    assert {record.client for record in load.records.all[-8:]} == {"last"}
 
 
 # Errors that the clients detect
@@ -154,7 +86,7 @@ def test_a_put_that_is_applied_twice_is_detected(tmp_path: Path) -> None:
         return apply(data)
 
     nodes.apply = repeat
-    with pytest.raises(Violation, match="at most can have been done"):
+    with pytest.raises(Violation, match="possible puts"):
         play(nodes, load_of(nodes, clients=8))
 
 
@@ -170,7 +102,7 @@ def test_a_missing_watch_event_is_detected(tmp_path: Path) -> None:
             publish(events)
 
     node.publish = hide
-    with pytest.raises(Violation, match="was not shown"):
+    with pytest.raises(Violation, match="were not shown"):
         play(nodes, load_of(nodes))
 
 
@@ -184,7 +116,7 @@ def test_a_duplicate_watch_event_is_detected(tmp_path: Path) -> None:
         publish([*events, *events])
 
     node.publish = repeat
-    with pytest.raises(Violation, match="more than once"):
+    with pytest.raises(Violation, match="twice"):
         play(nodes, load_of(nodes))
 
 

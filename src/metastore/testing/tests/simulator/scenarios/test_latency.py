@@ -5,9 +5,8 @@ from collections.abc import Callable
 
 import pytest
 
-from metastore.testing.simulator.client_network import ClientChannel
 from metastore.testing.simulator.cluster import SimulatedCluster
-from metastore.testing.simulator.network import address_of
+from metastore.testing.simulator.network import ClientChannel, address_of
 from metastore.testing.simulator.simulation import Simulation
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import (

@@ -7,7 +7,7 @@ import pytest
 from metastore.health.verdict import judge_node
 from metastore.testing.simulator.clients.load import Load, LoadOptions
 from metastore.testing.simulator.cluster import SimulatedCluster
-from metastore.testing.simulator.run import check_clients, check_replicas
+from metastore.testing.simulator.run import check_replicas
 from metastore.testing.simulator.simulation import Simulation
 
 SEEDS = [*range(1, 7), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(7, 101))]
@@ -82,7 +82,7 @@ def test_no_acknowledged_write_is_lost_while_a_majority_keeps_its_disks(seed: in
     assert bootstraps(cluster) == first
     assert cluster.checkers.emptied
     check_replicas(cluster)
-    check_clients(load)
+    load.check()
 
 
 @pytest.mark.parametrize("seed", SEEDS)

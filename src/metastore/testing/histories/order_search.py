@@ -18,14 +18,148 @@ only.
 """
 
 import math
-from collections import deque
-from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
-from typing import TypeAlias
+from bisect import bisect_right
+from collections import defaultdict, deque
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import NamedTuple, TypeAlias
 
-from metastore.testing.histories.search.model import State, first_state, outcomes
-from metastore.testing.histories.search.problem import Problem, Task
-from metastore.testing.histories.search.pruning import Foresight, Place, Window
+from metastore.testing.histories.history import Item
+from metastore.testing.histories.model import KeyState, State, outcomes
+from metastore.testing.histories.problem import SearchProblem, Task
+
+
+class SearchState(NamedTuple):
+    """The operations that were placed, and the state after them. All tasks before `low` are placed,
+    and task `low` + n for each bit n of `bits`. `taken` contains the number of placed tasks of each
+    group of optional tasks."""
+
+    low: int
+    bits: int
+    taken: tuple[int, ...]
+    state: State
+
+
+class Window(NamedTuple):
+    """The tasks that can be placed next. `pending` contains the remaining tasks that were invoked
+    before any remaining task returned, in the order of invocation. `must` is the remaining task
+    that returned first, or -1 if none is left. All tasks from `end` on were invoked later."""
+
+    pending: list[int]
+    must: int
+    end: int
+
+
+@dataclass(slots=True)
+class _Reported:
+    """The known facts about one key. `items` contains what clients were shown, by the sorted
+    `revisions`. `writes` contains the revisions of certain writes."""
+
+    revisions: list[int] = field(default_factory=list)
+    items: list[Item] = field(default_factory=list)
+    writes: list[int] = field(default_factory=list)
+
+    def cannot_follow(self, entry: KeyState | None, at: int) -> bool:
+        """Returns whether the key cannot reach the next item that was shown. Between two revisions
+        there are at most as many writes as revisions, and at least the known writes."""
+        place = bisect_right(self.revisions, at)
+        if place == len(self.revisions):
+            return False
+        item = self.items[place]
+        create, version = item.create_revision, item.version
+        if create is None or version is None or create > at:
+            return False  # the key is deleted in between
+        if entry is None or (entry.create >= 0 and entry.create != create):
+            return True
+        if entry.version < 0 or entry.create < 0:
+            return False
+        revision = self.revisions[place]
+        surely = bisect_right(self.writes, revision) - bisect_right(self.writes, at)
+        return not surely <= version - entry.version <= revision - at
+
+
+class Pruning:
+    """The rules for one problem."""
+
+    def __init__(self, problem: SearchProblem) -> None:
+        self._problem = problem
+        self._tasks = problem.tasks
+        # The lowest revision in the results of all tasks from this number on.
+        self._least_after = [math.inf] * (len(self._tasks) + 1)
+        for number in reversed(range(len(self._tasks))):
+            reported = self._tasks[number].action.revision
+            least = self._least_after[number + 1]
+            self._least_after[number] = least if reported is None else min(least, reported)
+        self._reported = _reported_by_slot(problem)
+
+    def others_come_before(self, number: int, window: Window) -> bool:
+        """Returns whether another pending task must write this key between this task and the last
+        read of its value. Then this task cannot be placed now."""
+        held = self._problem.held_until.get(number)
+        if held is None:
+            return False
+        for other in window.pending:
+            if other != number:
+                task = self._tasks[other]
+                if any(key in task.writes and task.returned < held[key] for key in held):
+                    return True
+        return False
+
+    def is_dead_end(self, state: State, window: Window) -> bool:
+        """Returns whether no order can be completed from this state. This is the case if a
+        remaining task has a revision that has passed, or an item that cannot occur any more."""
+        at, entries = state
+        if self._least_after[window.end] < at:
+            return True
+        if any(reported.cannot_follow(entries[slot], at) for slot, reported in self._reported):
+            return True
+        for number in window.pending:
+            task = self._tasks[number]
+            reported = task.action.revision
+            if reported is not None and reported < at + bool(task.writes):
+                return True
+        return False
+
+    def hides_something(self, task: Task, state: State, after: SearchState) -> bool:
+        for key, slot in task.may_change:
+            before, now = state[1][slot], after.state[1][slot]
+            value = None if before is None else before.value
+            if value != (None if now is None else now.value):
+                readers = self._problem.readers.get((key, value))
+                if readers is not None and _some_are_left(readers, after):
+                    return True
+        return False
+
+
+def _reported_by_slot(problem: SearchProblem) -> list[tuple[int, _Reported]]:
+    """Returns the known facts for each key of which a client was shown a revision."""
+    items: defaultdict[int, dict[int, Item]] = defaultdict(dict)
+    writes: defaultdict[int, list[int]] = defaultdict(list)
+    for task in problem.tasks:
+        action = task.action
+        for key in task.writes:
+            if action.revision is not None:
+                writes[action.slots[key]].append(action.revision)
+        shown = [(action.slots[key], item) for (key, _), item in task.shown_items()]
+        for slot, item in (*shown, *action.leaves):
+            if item.mod_revision is not None:
+                items[slot].setdefault(item.mod_revision, item)
+    reported = []
+    for slot, of_slot in items.items():
+        revisions = sorted(of_slot)
+        in_order = [of_slot[revision] for revision in revisions]
+        reported.append((slot, _Reported(revisions, in_order, sorted(writes[slot]))))
+    return reported
+
+
+def _some_are_left(readers: list[int], place: SearchState) -> bool:
+    for number in reversed(readers):
+        if number < place.low:
+            return False
+        if not place.bits >> (number - place.low) & 1:
+            return True
+    return False
+
 
 Chain: TypeAlias = "tuple[Task, Chain] | None"  # the placed operations, the last one first
 
@@ -35,14 +169,14 @@ class Node:
     """A state of the search. `is_tried` is set after the operation that must come next was tried.
     Then the search tries operations that may come before it."""
 
-    place: Place
+    place: SearchState
     chain: Chain
     window: Window
     is_tried: bool = False
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class SearchResult:
     """The result of the search. `is_linearizable` is None if the search is undecided. `longest` is
     the longest order that was found, and `state` is the state after it. `stuck` contains the
     operations that had to come next, beginning with the one that returned first."""
@@ -57,20 +191,20 @@ class Answer:
 class Search:
     """The search for one problem. Call `run` only once."""
 
-    def __init__(self, problem: Problem, initial: Mapping[str, str], steps_max: int) -> None:
+    def __init__(self, problem: SearchProblem, steps_max: int) -> None:
         self._problem = problem
         self._tasks = problem.tasks
         self._optional = problem.optional
         self._steps_max = steps_max
         self._steps = 0
-        self._seen: set[Place] = set()
-        self._first = first_state(problem.part.keys, initial)
+        self._seen: set[SearchState] = set()
+        self._first: State = (0, (None,) * len(problem.part.keys))
         self._best: Node | None = None
         self._best_count = -1
-        self._foresight = Foresight(problem)
+        self._pruning = Pruning(problem)
 
-    def run(self) -> Answer:
-        start = Place(0, 0, (0,) * len(self._optional), self._first)
+    def run(self) -> SearchResult:
+        start = SearchState(0, 0, (0,) * len(self._optional), self._first)
         stack = [deque([self._settled(start, None)])]
         while stack:
             queue = stack[-1]
@@ -123,14 +257,14 @@ class Search:
 
     def _place(self, node: Node, number: int) -> Iterator[Node]:
         task, place = self._tasks[number], node.place
-        if not _is_shown(task, place.state) or self._foresight.others_come_before(
+        if not _is_shown(task, place.state) or self._pruning.others_come_before(
             number, node.window
         ):
             return
         low, bits = _with_bit(place.low, place.bits, number)
         self._steps += 1
         for state in outcomes(task.action, place.state):
-            yield from self._entered(node, task, Place(low, bits, place.taken, state))
+            yield from self._entered(node, task, SearchState(low, bits, place.taken, state))
 
     def _place_optional(self, node: Node, group: int, task: Task) -> Iterator[Node]:
         place = node.place
@@ -138,19 +272,21 @@ class Search:
         self._steps += 1
         for state in outcomes(task.action, place.state):
             if state != place.state:  # an operation without an effect does not need to happen
-                yield from self._entered(node, task, Place(place.low, place.bits, taken, state))
+                yield from self._entered(
+                    node, task, SearchState(place.low, place.bits, taken, state)
+                )
 
-    def _entered(self, node: Node, task: Task, after: Place) -> Iterator[Node]:
-        if self._foresight.hides_something(task, node.place.state, after):
+    def _entered(self, node: Node, task: Task, after: SearchState) -> Iterator[Node]:
+        if self._pruning.hides_something(task, node.place.state, after):
             return
         settled = self._settled(after, (task, node.chain))
         if settled.place in self._seen:
             return
-        if not self._foresight.is_hopeless(settled.place.state, settled.window):
+        if not self._pruning.is_dead_end(settled.place.state, settled.window):
             self._seen.add(settled.place)
             yield settled
 
-    def _settled(self, place: Place, chain: Chain) -> Node:
+    def _settled(self, place: SearchState, chain: Chain) -> Node:
         """Returns the node after all reads that fit the current state were placed."""
         while True:
             window = self._window(place)
@@ -170,7 +306,7 @@ class Search:
 
     # What is left
 
-    def _window(self, place: Place) -> Window:
+    def _window(self, place: SearchState) -> Window:
         number, bits = place.low, place.bits
         first, must = math.inf, -1
         pending: list[int] = []
@@ -195,21 +331,21 @@ class Search:
             self._best, self._best_count = node, count
         return count == len(self._tasks)
 
-    def _answer(self, is_linearizable: bool | None) -> Answer:
+    def _answer(self, is_linearizable: bool | None) -> SearchResult:
         best = self._best
         if best is None:
-            return Answer(is_linearizable, self._steps, (), self._first, ())
+            return SearchResult(is_linearizable, self._steps, (), self._first, ())
         placed = []
         chain = best.chain
         while chain is not None:
             placed.append(chain[0])
             chain = chain[1]
         if is_linearizable:
-            return Answer(True, self._steps, tuple(reversed(placed)), best.place.state, ())
+            return SearchResult(True, self._steps, tuple(reversed(placed)), best.place.state, ())
         must = best.window.must
         order = sorted(best.window.pending, key=lambda number: (number != must, number))
         stuck = tuple(self._tasks[number] for number in order)
-        return Answer(
+        return SearchResult(
             is_linearizable, self._steps, tuple(reversed(placed)), best.place.state, stuck
         )
 

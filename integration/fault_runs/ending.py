@@ -8,27 +8,98 @@ import json
 import re
 import shlex
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import asdict, dataclass, field
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-from fault_runs.checks import judging
-from fault_runs.checks.growth import trends
-from fault_runs.checks.locks import Holding, check_lock
-from fault_runs.clients.auditor import Auditor
-from fault_runs.clients.fenced_register import accesses
-from fault_runs.clients.holders import GUARDED, LEASES
+from fault_runs import rounds
+from fault_runs.locks import check_locks
 from fault_runs.machines import Machines
-from fault_runs.monitor import Monitor, check_terms
+from fault_runs.monitor import Monitor, Trend, check_terms, trends
 from fault_runs.nemesis import Nemesis
-from fault_runs.records import SUCCESS, read_lines, read_operations
-from fault_runs.report import Report
+from fault_runs.recipe_users import GUARDED, LEASES
+from fault_runs.records import load
+from fault_runs.workers import Auditor
 from node_processes import eventually
 from replicas import wait_for_same_hash
 
 from metastore import Client, MetastoreError, prefix_range
+from metastore.testing.histories.history import Outcome
+
+PROBLEMS_SHOWN = 10
+
+
+@dataclass(kw_only=True)
+class Report:
+    """The results of a run. `operations` has counts by kind and outcome. Times are in seconds."""
+
+    engine: str
+    nodes: int
+    seed: int
+    seconds: float
+    storms: int = 0
+    faults: Mapping[str, int] = field(default_factory=dict)
+    skipped: Mapping[str, str] = field(default_factory=dict)
+    operations: Mapping[str, Mapping[str, int]] = field(default_factory=dict)
+    counts: Mapping[str, int] = field(default_factory=dict)
+    rounds: int = 0
+    rounds_judged: int = 0
+    longest_unavailable_s: float = 0.0
+    longest_request_s: float = 0.0
+    terms: int = 0
+    elections: int = 0
+    trends: Sequence[Trend] = ()
+    problems: list[str] = field(default_factory=list)
+    replay: str = ""
+    check_again: str = ""
+
+    def as_document(self) -> dict[str, Any]:
+        document = {name: value for name, value in vars(self).items() if name != "trends"}
+        document["trends"] = [asdict(trend) for trend in self.trends]
+        document["passed"] = not self.problems
+        return document
+
+    def as_text(self) -> str:
+        total = dict.fromkeys(("ok", "failed", "unknown"), 0)
+        for outcomes in self.operations.values():
+            for outcome, count in outcomes.items():
+                total[outcome] = total.get(outcome, 0) + count
+        lines = [
+            f"{self.nodes} nodes, engine {self.engine}, {self.seconds:.0f} s, seed {self.seed}",
+            "",
+            f"faults      {_listed(self.faults)}",
+            f"operations  {_listed(total)}; the longest took {self.longest_request_s:.1f} s",
+            f"also        {_listed(self.counts)}",
+            f"elections   {self.elections}, up to term {self.terms}",
+            f"no write    for at most {self.longest_unavailable_s:.1f} s",
+            f"rounds      {self.rounds_judged} of {self.rounds} judged",
+        ]
+        lines += [f"not played  {kind}: {why}" for kind, why in self.skipped.items()]
+        lines += ["", *map(_trend_line, self.trends), ""]
+        if not self.problems:
+            return "\n".join([*lines, "passed"])
+        shown = self.problems[:PROBLEMS_SHOWN]
+        lines += [f"FAILED: {len(self.problems)} findings", *(f"* {one}" for one in shown)]
+        return "\n".join(
+            [*lines, f"play it again:  {self.replay}", f"check it again: {self.check_again}"]
+        )
+
+
+def _listed(counts: Mapping[str, int]) -> str:
+    return ", ".join(f"{count:,} {name}" for name, count in counts.items()) or "none"
+
+
+def _trend_line(trend: Trend) -> str:
+    reported = [
+        f"{growth.early:.0f} to {growth.late:.0f} {measure} (most {growth.most:.0f})"
+        for measure, growth in trend.growths.items()
+    ]
+    what = "" if trend.is_judged else "; too few samples to judge"
+    return f"{trend.name:<10}  {', '.join(reported)}{what}"
+
 
 LEASES_END_S = 60.0
 BAD_WORDS = re.compile(r"Traceback|invariant|InvariantViolated|CORRUPT")
@@ -69,22 +140,6 @@ def check_guarded(found: int, counts: Mapping[str, int]) -> list[str]:
     return [f"the number under the lock is {found}: {done} increments done, {unknown} unknown"]
 
 
-def check_locks(history: Path, counts: Mapping[str, int]) -> list[str]:
-    noted = accesses(history / "register.accesses")
-    done = counts.get("register increments", 0)
-    written = sum(one.accepted and one.kind == "write" for one in noted)
-    problems = check_lock("register", _holdings(history), noted)
-    if written != done:
-        problems.append(f"the register was incremented {written} times, and {done} were reported")
-    return problems
-
-
-def _holdings(history: Path) -> list[Holding]:
-    return [
-        Holding(*line) for path in sorted(history.glob("*.holdings")) for line in read_lines(path)
-    ]
-
-
 def check_logs(machines: Machines) -> Iterator[str]:
     for node_id in machines.node_ids:
         for number, line in enumerate(machines.log(node_id).splitlines(), 1):
@@ -95,10 +150,10 @@ def check_logs(machines: Machines) -> Iterator[str]:
 def longest_unavailable(history: Path) -> float:
     """Returns the longest time in seconds between two successful writes of any clients."""
     times = sorted(
-        operation.returned_s
+        operation.returned
         for path in history.glob("round-*/*.operations")
-        for operation in read_operations(path)
-        if operation.writes and operation.outcome == SUCCESS
+        for operation in load(path)
+        if operation.outcome is Outcome.OK and not operation.changes_nothing
     )
     return max((late - early for early, late in pairwise(times)), default=0.0)
 
@@ -137,7 +192,7 @@ def fill_in(
 ) -> None:
     """Copies all findings and counts into the report."""
     history = folder / "history"
-    verdicts = judging.verdicts(history)
+    verdicts = rounds.verdicts(history)
     report.rounds = len(list(history.glob("round-*")))
     report.rounds_judged = len(verdicts)
     report.faults = dict(nemesis.counts)
@@ -152,16 +207,12 @@ def fill_in(
     report.trends = trends(monitor.samples)
     report.problems += [*nemesis.problems, *monitor.problems, *auditor.problems, *found]
     report.problems += [*summaries.problems, *check_logs(machines)]
-    report.problems += check_locks(history, summaries.counts)
+    report.problems += check_locks(history, summaries.counts["register increments"])
     report.problems += [problem for trend in report.trends for problem in trend.problems]
     for name, problems in verdicts.items():
         report.problems += [f"{name}: {problem}" for problem in problems]
     if report.rounds_judged != report.rounds:
         report.problems.append("not every round was judged")
-    write_stories(folder, nemesis)
-
-
-def write_stories(folder: Path, nemesis: Nemesis) -> None:
     lines = [f"{at_s:.3f} {what}\n" for at_s, what in nemesis.story]
     (folder / "faults.txt").write_text("".join(lines))
 

@@ -1,33 +1,59 @@
-"""Describes operations and states in readable text. The checkers use this module for their
-findings.
-"""
+"""The findings of the checkers, and operations as readable text."""
 
 import math
 from collections.abc import Sequence
+from dataclasses import dataclass
 
-from metastore.testing.histories.calls import (
-    Answer,
+from metastore.testing.histories.history import (
     Call,
     Delete,
     Existed,
     Found,
     Get,
-    Increment,
     Item,
-    Number,
+    Operation,
+    Outcome,
     Put,
     Step,
+    StepResult,
     Txn,
     done_steps,
 )
-from metastore.testing.histories.history import Operation, Outcome
-from metastore.testing.histories.search.model import Action, KeyState, State, outcomes
+
+
+@dataclass(frozen=True, slots=True)
+class Anomaly:
+    """A violation, or an undecided question if `is_undecided` is set. A violation is something that
+    a correct store could not have produced. A question is undecided if the allowed steps were not
+    enough. `subject` names the keys or the watcher. `lines` contains the
+    events as aligned text."""
+
+    checker: str
+    subject: str
+    sentence: str
+    lines: tuple[str, ...] = ()
+    is_undecided: bool = False
+
+    def __str__(self) -> str:
+        kind = "undecided" if self.is_undecided else "VIOLATION"
+        head = f"{kind}: {self.checker}, {self.subject}: {self.sentence}"
+        return "\n".join((head, *(f"    {line}" for line in self.lines)))
+
+
+def aligned(rows: Sequence[Sequence[str]]) -> tuple[str, ...]:
+    """Returns rows of cells as lines. Each column is as wide as its widest cell."""
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    return tuple(
+        "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip()
+        for row in rows
+    )
+
 
 TEXT_MAX = 40  # the maximum length of a value in the text; the history contains the whole value
 
 
 def row_of(operation: Operation, remark: str = "") -> tuple[str, ...]:
-    """Returns the cells for verdict.aligned: the times, the client, the call, the result and a
+    """Returns the cells for `aligned`: the times, the client, the call, the result and a
     remark."""
     returned = "never" if math.isinf(operation.returned) else f"{operation.returned:.6f}"
     times = f"{operation.invoked:.6f} .. {returned}"
@@ -64,8 +90,6 @@ def _step_words(step: Step) -> str:
             return f"put {key} {quoted(value)}"
         case Delete(key):
             return f"delete {key}"
-        case Increment(key, by):
-            return f"add {by} to {key}"
 
 
 def result_words(operation: Operation) -> str:
@@ -86,7 +110,7 @@ def result_words(operation: Operation) -> str:
     return ", ".join(parts) or "ok"
 
 
-def _answer_words(step: Step, answer: Answer) -> str:
+def _answer_words(step: Step, answer: StepResult) -> str:
     was = "was" if isinstance(step, Put | Delete) else "is"
     match answer:
         case Found(None):
@@ -94,38 +118,12 @@ def _answer_words(step: Step, answer: Answer) -> str:
         case Found(Item() as item):
             numbers = [("mod", item.mod_revision), ("create", item.create_revision)]
             numbers.append(("version", item.version))
-            return f"{step.key} {was} {quoted(item.value)}{_numbers_words(numbers)}"
+            return f"{step.key} {was} {quoted(item.value)}{numbers_words(numbers)}"
         case Existed(is_true):
             return "deleted 1" if is_true else "deleted 0"
-        case Number(value):
-            return f"made it {value}"
     return ""
 
 
-def _numbers_words(numbers: Sequence[tuple[str, int | None]]) -> str:
+def numbers_words(numbers: Sequence[tuple[str, int | None]]) -> str:
     words = [f"{name} {number}" for name, number in numbers if number is not None]
     return f" ({', '.join(words)})" if words else ""
-
-
-# States
-
-
-def entry_words(key: str, entry: KeyState | None) -> str:
-    if entry is None:
-        return f"{key} is absent"
-    known = [("mod", entry.mod), ("create", entry.create), ("version", entry.version)]
-    numbers = [(name, number if number > 0 else None) for name, number in known]
-    value = "a value that nobody was shown" if "\0" in entry.value else quoted(entry.value)
-    return f"{key} is {value}{_numbers_words(numbers)}"
-
-
-def why_not(action: Action, state: State) -> str:
-    """Returns why the action cannot be next in this state, or "" if it can."""
-    if outcomes(action, state):
-        return ""
-    at, entries = state
-    if action.revision is not None and action.revision < at:
-        return f"its revision has passed: the store is at {at} or later"
-    keys = [key for key in action.slots if key in call_words(action.call)]
-    there = "; ".join(entry_words(key, entries[action.slots[key]]) for key in keys)
-    return f"does not fit: {there}" if there else "does not fit"

@@ -16,21 +16,18 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple, TypeAlias
 
-from metastore.testing.histories.calls import (
-    Answer,
+from metastore.testing.histories.history import (
     Call,
     Compare,
-    Delete,
     Existed,
     Found,
     Get,
-    Increment,
     Item,
-    Number,
     Put,
     Relation,
     Result,
     Step,
+    StepResult,
     Target,
     Txn,
 )
@@ -61,7 +58,7 @@ class Action:
     call: Call
     slots: Mapping[str, int]
     succeeded: bool | None = None
-    answers: tuple[Answer, ...] = ()
+    answers: tuple[StepResult, ...] = ()
     revision: int | None = None
     counts: bool = True
     leaves: tuple[tuple[int, Item], ...] = ()
@@ -76,12 +73,6 @@ def action_of(
     if isinstance(call, Txn) and not call.compares:
         succeeded = True
     return Action(call, slots, succeeded, result.answers, result.revision, counts)
-
-
-def first_state(keys: Sequence[str], initial: Mapping[str, str]) -> State:
-    """Returns the initial state. Only the values of existing keys are known, not their numbers."""
-    known = [KeyState(initial[key], -1, -1, -1) if key in initial else None for key in keys]
-    return 0, tuple(known)
 
 
 def outcomes(action: Action, state: State) -> list[State]:
@@ -187,16 +178,17 @@ def _run(action: Action, steps: Sequence[Step], at: int, entries: Entries) -> St
         answer = action.answers[place] if action.answers else None
         slot = action.slots[step.key]
         entry = entries[slot]
-        if answer is not None and not isinstance(answer, Number):
+        if answer is not None:
             fits, entry = _matched(answer, entry, reported)
             if not fits:
                 return None
             if entry is not None and entry.mod > at and not wrote:
                 at = entry.mod  # the store has at least this revision
         own = reported if reported is not None else -(at + 1)
-        after = entry if isinstance(step, Get) else _written(step, entry, own)
-        if isinstance(answer, Number) and (after is None or after.value != str(answer.value)):
-            return None
+        if isinstance(step, Put):
+            after: KeyState | None = _put(entry, step.value, own)
+        else:
+            after = entry if isinstance(step, Get) else None
         wrote = wrote or after is not entry
         if after is not entries[slot]:
             if after is not None and not action.counts:
@@ -224,31 +216,11 @@ def _ended(action: Action, at: int, wrote: bool, entries: Entries) -> State | No
     return action.revision, entries
 
 
-def _written(step: Step, entry: KeyState | None, own: int) -> KeyState | None:
-    match step:
-        case Put(_, value):
-            return _put(entry, value, own)
-        case Delete():
-            return None
-        case Increment(_, by):
-            return _put(entry, _sum(entry, by), own)
-    return entry
-
-
 def _put(entry: KeyState | None, value: str, own: int) -> KeyState:
     if entry is None:
         return KeyState(value, own, own, 1)
     version = entry.version + 1 if entry.version > 0 else entry.version - 1
     return KeyState(value, own, entry.create, version)
-
-
-def _sum(entry: KeyState | None, by: int) -> str:
-    if entry is None:
-        return str(by)
-    try:
-        return str(int(entry.value) + by)
-    except ValueError:
-        return entry.value  # a value that is not a number stays unchanged
 
 
 def _matched(

@@ -12,12 +12,16 @@ from collections.abc import Callable
 from multiprocessing.connection import Connection
 from pathlib import Path
 
-from fault_runs.clients.holders import Leases, LockHolder
-from fault_runs.clients.recipe_users import JobWorker, MachineUser, Member, NumberTaker, Planner
-from fault_runs.clients.registers import Counter, Registers
-from fault_runs.clients.round_log import RoundLog
-from fault_runs.clients.watchers import Watcher
-from fault_runs.clients.workers import Plan, Shared, Worker
+from fault_runs.recipe_users import (
+    JobWorker,
+    Leases,
+    LockHolder,
+    MachineUser,
+    Member,
+    NumberTaker,
+    Planner,
+)
+from fault_runs.workers import Plan, PutCounter, Registers, RoundLog, Shared, Watcher, Worker
 
 from metastore import Client
 
@@ -25,7 +29,7 @@ KINDS: tuple[tuple[str, type[Worker]], ...] = (
     ("a", Registers),
     ("b", Registers),
     ("c", Registers),
-    ("count", Counter),
+    ("count", PutCounter),
     ("lease", Leases),
     ("lock", LockHolder),
     ("planner", Planner),

@@ -1,9 +1,8 @@
-"""Workers that use the recipes: an election, a queue, a counter, a registry and a state machine.
+"""Workers that use the recipes, from leases and locks to state machines.
 
 Each worker records what it did. `check_recipes` reads the records at the end.
 """
 
-import json
 import time
 import zlib
 from collections import Counter, defaultdict
@@ -12,12 +11,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from fault_runs.checks.locks import Holding, check_lock
-from fault_runs.clients.workers import Worker
-from fault_runs.records import FAILURE, SUCCESS, UNKNOWN, read_lines
+from fault_runs.locks import FencedRegister, Holding, StaleToken, check_holdings
+from fault_runs.records import note, notes
+from fault_runs.workers import Worker
 
-from metastore import Client, Leadership
+from metastore import Client, Leadership, Lease, Lock, create_revision, ops
 from metastore.client.errors import (
+    ClientMisused,
     LeaseLost,
     MachineStopped,
     MetastoreError,
@@ -26,6 +26,7 @@ from metastore.client.errors import (
     Unavailable,
 )
 from metastore.client.machines import follower
+from metastore.testing.histories.history import Outcome
 
 PLANNER, JOBS, MACHINE = "planner", "jobs", "machine"
 NUMBERS, REGISTRY = "numbers", "registry"
@@ -67,7 +68,7 @@ class Planner(Worker):
                     return
         finally:
             holding = [self.name, leadership.fencing_token, surely_from, surely_to]
-            _note(self._path, [*holding[:3], max(surely_from, surely_to)])
+            note(self._path, [*holding[:3], max(surely_from, surely_to)])
 
 
 class JobWorker(Worker):
@@ -77,7 +78,6 @@ class JobWorker(Worker):
         super().__init__(*args)
         self._path = self.shared.plan.history / f"{self.name}.jobs"
         self._queue = self.client.queue(JOBS, ttl_s=TTL_S, max_attempts=ATTEMPTS_MAX)
-        self._count = 0
 
     def step(self) -> None:
         try:
@@ -94,7 +94,7 @@ class JobWorker(Worker):
         self._count += 1
         name = f"{self.name}/{self._count}"
         self._queue.put(name)
-        _note(self._path, [ADDED, name])
+        note(self._path, [ADDED, name])
 
     def _do(self) -> None:
         job = self._queue.take(timeout_s=1)
@@ -113,7 +113,7 @@ class JobWorker(Worker):
             raise
         finally:
             if outcome:
-                _note(self._path, [outcome, job.text])
+                note(self._path, [outcome, job.text])
 
 
 class NumberTaker(Worker):
@@ -127,7 +127,7 @@ class NumberTaker(Worker):
         except OutcomeUnknown:
             number = 0
         self.shared.counts["numbers" if number else "numbers unknown"] += 1
-        _note(self.shared.plan.history / f"{self.name}.numbers", [number])
+        note(self.shared.plan.history / f"{self.name}.numbers", [number])
 
 
 class Member(Worker):
@@ -136,7 +136,6 @@ class Member(Worker):
 
     def __init__(self, *args: Any) -> None:
         super().__init__(*args)
-        self._count = 0
         self._registration = self.client.registry(REGISTRY).register(self.name, "0", ttl_s=TTL_S)
         self._mirror = self.client.registry(REGISTRY).mirror()
 
@@ -192,13 +191,12 @@ class MachineUser(Worker):
         follower.SAVE_COMMANDS = 50  # so that faults also meet the saving of states
         self._path = self.shared.plan.history / f"{self.name}.commands"
         self._replica = self.client.state_machine(MACHINE, Tally())
-        self._count = 0
 
     def step(self) -> None:
         if self.chance.random() < 0.02:
             self._replica.close()
             self._replica = self.client.state_machine(MACHINE, Tally())
-        command, outcome, place = None, SUCCESS, None
+        command, outcome, place = None, Outcome.OK, None
         try:
             if self.chance.random() < 0.6:
                 self._count += 1
@@ -207,32 +205,27 @@ class MachineUser(Worker):
             else:
                 place = self._replica.read(lambda machine: machine.place)
         except Unavailable:
-            outcome = FAILURE
+            outcome = Outcome.FAILED
         except OutcomeUnknown as error:
             if isinstance(error.__cause__, MachineStopped):
                 raise
-            outcome = UNKNOWN
+            outcome = Outcome.UNKNOWN
         self.shared.counts[f"machine {'commands' if command else 'reads'}: {outcome}"] += 1
-        _note(self._path, [command, outcome, place])
-
-
-def _note(path: Path, line: Sequence[object]) -> None:
-    with path.open("a") as file:
-        file.write(json.dumps(line) + "\n")
+        note(self._path, [command, outcome, place])
 
 
 def check_recipes(history: Path, client: Client) -> list[str]:
     """Returns the problems that the records of all workers show. The load must have ended."""
-    leaderships = [Holding(*line) for line in _lines(history, "leaderships")]
+    leaderships = [Holding(*line) for line in notes(history, "leaderships")]
     left = client.range(f"{JOBS}/jobs/", prefix=True).items
     dead = client.queue(JOBS).dead_jobs()
     with client.state_machine(MACHINE, Tally()) as replica:
         tally = replica.read(lambda machine: machine)
     return [
-        *check_commands(_lines(history, "commands"), tally),
-        *check_lock(PLANNER, leaderships),
-        *check_jobs(_lines(history, "jobs"), {job.text for job in (*left, *dead)}),
-        *check_numbers([n for (n,) in _lines(history, "numbers")], client.counter(NUMBERS).value()),
+        *check_commands(notes(history, "commands"), tally),
+        *check_holdings(leaderships),
+        *check_jobs(notes(history, "jobs"), {job.text for job in (*left, *dead)}),
+        *check_numbers([n for (n,) in notes(history, "numbers")], client.counter(NUMBERS).value()),
     ]
 
 
@@ -267,9 +260,9 @@ def check_commands(lines: Iterable[Sequence[Any]], last: Tally) -> list[str]:
     problems = []
     checksums = defaultdict(set, {last.place[0]: {last.place[1]}})
     for command, outcome, place in lines:
-        if command and outcome != UNKNOWN:
+        if command and outcome != Outcome.UNKNOWN:
             is_applied = bool(last.applied.get(command[0], 0) >> command[1] & 1)
-            if is_applied != (outcome == SUCCESS):
+            if is_applied != (outcome == Outcome.OK):
                 what = "was applied although it failed" if is_applied else "is lost"
                 problems.append(f"the command {command} {what}")
         if place:
@@ -280,5 +273,134 @@ def check_commands(lines: Iterable[Sequence[Any]], last: Tally) -> list[str]:
     return problems + [f"the replicas differ after {count} commands" for count in differing[:1]]
 
 
-def _lines(history: Path, kind: str) -> list[Any]:
-    return [line for path in sorted(history.glob(f"*.{kind}")) for line in read_lines(path)]
+LEASES = "l/"
+GUARDED = "g/number"
+LOCK = "guard"
+ACCESSES_MAX = 4
+
+
+class Leases(Worker):
+    """Grants a lease and attaches a key to it. Checks that the key exists while the lease is valid.
+    Then revokes the lease or lets it expire.
+    """
+
+    def step(self) -> None:
+        key = LEASES + self.unique()
+        keeps = self.chance.random() < 0.7
+        try:
+            lease = self.client.lease(self.chance.randint(3, 6), keep_alive=keeps, timeout_s=3)
+        except MetastoreError as error:
+            self._count_error("grant", error)
+            return
+        try:
+            self.client.put(key, "here", lease=lease, timeout_s=3)
+            self._look_at(lease, key)
+        except MetastoreError as error:
+            self._count_error("put", error)
+        finally:
+            self._end(lease)
+
+    def _look_at(self, lease: Lease, key: str) -> None:
+        until = time.monotonic() + self.chance.uniform(0.5, 8.0)
+        while time.monotonic() < until and lease.is_alive and not self.shared.stopping.is_set():
+            try:
+                found = self.client.get(key, timeout_s=2)
+            except MetastoreError:
+                continue
+            self.shared.counts["lease looks"] += 1
+            # The lease is checked after the reply. If it is still valid, the key must have existed
+            # until now.
+            if found is None and lease.is_alive:
+                left = f"{lease.remaining():.3f} s"
+                self.shared.problems.append(f"{key} was gone while its lease had {left} left")
+            self.shared.stopping.wait(0.2)
+
+    def _end(self, lease: Lease) -> None:
+        self.shared.counts["leases"] += 1
+        if self.chance.random() < 0.5 and not self.shared.stopping.is_set():
+            lease.stop_keep_alive()
+            return
+        try:
+            lease.revoke(timeout_s=2)
+        except MetastoreError as error:
+            self._count_error("revoke", error)
+
+    def _count_error(self, what: str, error: MetastoreError) -> None:
+        self.shared.counts[f"lease {what}: {type(error).__name__}"] += 1
+
+
+class LockHolder(Worker):
+    """Acquires the lock and increments two numbers while holding it.
+
+    One number is in the fenced register. The other is a key in the store, which is written only
+    while the lock's own key exists.
+    """
+
+    def __init__(self, *args: Any) -> None:
+        super().__init__(*args)
+        self._register = FencedRegister(self.shared.plan.history)
+        self._holdings = self.shared.plan.history / f"{self.name}.holdings"
+
+    def step(self) -> None:
+        lock = self.client.lock(LOCK, ttl_s=TTL_S)
+        try:
+            if not lock.acquire(timeout_s=3):
+                return
+            self.shared.counts["locks acquired"] += 1
+            self._work(lock)
+            lock.release()
+        except LeaseLost:
+            self.shared.counts["locks lost"] += 1
+        except StaleToken:
+            self.shared.counts["locks fenced off"] += 1
+        except MetastoreError as error:
+            self.shared.counts[f"lock: {type(error).__name__}"] += 1
+        finally:
+            self._let_go(lock)
+
+    def _let_go(self, lock: Lock) -> None:
+        try:
+            lock.release()
+        except ClientMisused:
+            return  # the lock was not acquired, or is already released
+        except MetastoreError as error:
+            self.shared.counts[f"unlock: {type(error).__name__}"] += 1
+
+    def _work(self, lock: Lock) -> None:
+        """Increments the numbers and records the time in which this worker certainly held the lock
+        alone. This is the time between its first and its last successful check of the lease.
+        """
+        token, surely_from, surely_to = lock.fencing_token, 0.0, 0.0
+        try:
+            for _ in range(self.chance.randint(1, ACCESSES_MAX)):
+                before = time.monotonic()
+                lock.check()
+                surely_from = surely_from or time.monotonic()
+                surely_to = before
+                self._increment(token)
+                self._increment_in_store(lock, token)
+        finally:
+            note(self._holdings, [self.name, token, surely_from, max(surely_from, surely_to)])
+
+    def _increment(self, token: int) -> None:
+        found = self._register.access(token)
+        self.shared.stopping.wait(self.chance.uniform(0, 0.2))
+        self._register.access(token, found + 1)
+        self.shared.counts["register increments"] += 1
+
+    def _increment_in_store(self, lock: Lock, token: int) -> None:
+        """Reads and writes the number in two requests. Only the lock prevents other updates between
+        them.
+        """
+        found = self.client.get(GUARDED, timeout_s=2)
+        number = int(found.value) if found is not None else 0
+        held = create_revision(lock.key) == token
+        try:
+            done = self.client.txn(held, [ops.put(GUARDED, str(number + 1))], timeout_s=2)
+        except OutcomeUnknown:
+            self.shared.counts["guarded unknown"] += 1
+            # The write may still be applied later, so this token must not write again.
+            raise
+        if not done.succeeded:
+            raise StaleToken(f"{token}: its key is gone")
+        self.shared.counts["guarded increments"] += 1
