@@ -65,7 +65,7 @@ def test_an_empty_list_of_events_ends_the_fragments_of_a_revision() -> None:
     for revision, events in ((3, [put(b"b", 4)]), (4, [])):
         data = envelope.encode_event_list(events)
         stream.on_events(envelope.Events(1, revision, data, bool(events)), events)
-    assert stream.take()[0] == watch_state.Batch(4, [put(b"b", 4)])
+    assert stream.take()[0] == watch_state.EventBatch(4, [put(b"b", 4)])
 
 
 def test_a_progress_report_between_fragments_does_not_skip_their_events() -> None:
@@ -177,6 +177,6 @@ def test_a_watch_resumes_on_a_new_connection_after_malformed_events(cluster: Any
 def test_a_restarted_watch_begins_at_the_first_unread_revision() -> None:
     stream = watch_state.WatchState(b"a", b"", 3, 0)
     assert stream.anew().next_revision == 3
-    stream._batches.append(watch_state.Batch(6, (((b"a", b"1", 5, 5, 1, 0), None),)))
+    stream._batches.append(watch_state.EventBatch(6, (((b"a", b"1", 5, 5, 1, 0), None),)))
     stream.next_revision = 7
     assert stream.anew().next_revision == 5
