@@ -6,14 +6,15 @@
     raft/                      the Raft core, which only computes and never waits
     requests/                  the reads and writes of clients; forwarding/ sends them to the leader
     services/                  watches, leases, and the tasks of a leader
-    membership/                the member list and its changes
+    membership/                the changes of the member list
     storage/                   the data directory: identity, recovery and snapshots
     consistency/               compares the replicas
     access/, settings/         keys and permissions; the settings
     monitoring/                status and log messages
     offline/                   tools for the data directory of a stopped node
 
-codec.py encodes the messages between nodes. etcd_gateway.py runs the gateway of the node.
-failures.py maps each failure to a code in exit_codes.py. logs.py has the logger, and
-gc_tuning.py the garbage collector.
+Several of these folders share codec.py (the messages between nodes), replies.py (the replies to
+clients), member_record.py (the member list), ticks.py (the time) and wake_queue.py (the inbox of
+the loop). etcd_gateway.py runs the gateway of the node. exit_codes.py maps each failure to a code.
+logs.py has the logger, and gc_tuning.py the garbage collector.
 """

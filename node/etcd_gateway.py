@@ -92,7 +92,7 @@ def environment_of(settings: Settings, private_id: bytes = b"") -> Mapping[str, 
     }
 
 
-class Gateway:
+class GatewayProcess:
     """A context manager that keeps the command running. One thread waits for the process and starts
     it again."""
 
@@ -123,7 +123,7 @@ class Gateway:
         process = self._process
         return process.pid if process is not None and process.poll() is None else 0
 
-    def __enter__(self) -> "Gateway":
+    def __enter__(self) -> "GatewayProcess":
         self._thread.start()
         return self
 

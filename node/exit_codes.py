@@ -1,8 +1,7 @@
 """The exit codes of a node, one for each class of failure. The supervisor of the node reads them.
 
-process.py maps failures to exit codes, and the loop returns an exit code. A supervisor may restart
-the node after NETWORK, DISK_FULL, DESCRIPTORS and INTERNAL. After any other failure, an operator
-must act first.
+A supervisor may restart the node after NETWORK, DISK_FULL, DESCRIPTORS and INTERNAL. After any
+other failure, an operator must act first.
 """
 
 import errno

@@ -6,14 +6,15 @@ process.py runs the node that this module has opened.
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing
 from importlib.util import find_spec
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, cast
 
 from metastore import __version__
 from metastore.engines.contract import DurableLog
 from metastore.engines.store import Store
 from metastore.node import gc_tuning, logs
 from metastore.node.access.node_keys import NodeSecurity, read_security
-from metastore.node.etcd_gateway import Gateway, check_installed, command_of, environment_of
+from metastore.node.etcd_gateway import GatewayProcess, check_installed, command_of, environment_of
+from metastore.node.logs import Logger
 from metastore.node.member_record import MemberRecord
 from metastore.node.membership.enrollment import alone_or_none
 from metastore.node.settings.checks import with_node_id
@@ -34,7 +35,7 @@ INSTALL_HINT = "pip install metastore-raft[rocksdb]"
 
 def check_start(settings: Settings) -> NodeSecurity | None:
     """Checks everything that can be checked before the first start creates a data directory.
-    Returns the keys of the node. Raises the errors that failures.py describes."""
+    Returns the keys of the node. Raises the errors that exit_codes.py describes."""
     check_engine(settings)
     check_installed(settings)
     security = read_security(settings)
@@ -73,7 +74,7 @@ def check_engine(settings: Settings) -> None:
 
 
 def _engine_missing(settings: Settings, reason: str) -> SettingsInvalid:
-    expected = f"memory, or what it needs installed ({reason}; {INSTALL_HINT})"
+    expected = f"memory, or an engine whose library is installed ({reason}; {INSTALL_HINT})"
     return SettingsInvalid("settings", "engine", settings.engine, expected)
 
 
@@ -178,7 +179,7 @@ def _metrics_tls_or_none(settings: Settings) -> "Tls | None":
     return Tls(TlsFiles(cert_file=cert_file, key_file=key_file))
 
 
-def make_metrics_server(settings: Settings, loop: "NodeLoop", logger: Any) -> "MetricsServer":
+def make_metrics_server(settings: Settings, loop: "NodeLoop", logger: Logger) -> "MetricsServer":
     """Returns the server for the metrics of the node, a context manager. Raises BindFailed."""
     # Most nodes serve no metrics, and asyncio takes some megabytes.
     from metastore.node.monitoring.metrics_server import MetricsServer
@@ -190,13 +191,13 @@ def make_metrics_server(settings: Settings, loop: "NodeLoop", logger: Any) -> "M
 def make_gateway(
     settings: Settings,
     loop: "NodeLoop",
-    logger: Any,
+    logger: Logger,
     on_ready: Callable[[], None] = lambda: None,
-) -> Gateway:
+) -> GatewayProcess:
     """Returns the etcd gateway of the node, a context manager that keeps it running."""
     command = command_of(settings, loop.node.sockets.with_ports(settings.binds))
     private_id = cast("Sockets", loop.node.sockets).clients.private_id
-    gateway = Gateway(
+    gateway = GatewayProcess(
         command,
         logger,
         environment=environment_of(settings, private_id),
@@ -206,7 +207,7 @@ def make_gateway(
     return gateway
 
 
-def log_start(settings: Settings, directory: DataDirectory, logger: Any) -> None:
+def log_start(settings: Settings, directory: DataDirectory, logger: Logger) -> None:
     if directory.identity.incarnation == 1:
         logger.info("data directory created", path=str(settings.data_dir))
     logger.info(

@@ -31,8 +31,10 @@ WAITING_S = 10.0  # between two requests for more time while the node is not rea
 
 
 class ServiceState:
-    """Reports a node as ready when it has caught up with its cluster; see readiness.py. If the node
-    has an etcd gateway, the gateway must also be ready."""
+    """Reports the state of a node to its service manager, usually systemd.
+
+    A node is ready when it has caught up (readiness.py) and its etcd gateway, if any, serves. The
+    loop itself sends the watchdog messages, so they stop if it hangs."""
 
     def __init__(
         self,
@@ -97,7 +99,6 @@ def _describe(leader_id: int) -> str:
 
 if TYPE_CHECKING:
     from metastore.node.runtime.loop import NodeLoop
-    from metastore.node.runtime.node import Node
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -134,7 +135,7 @@ def run_node(
     on_open: Callable[["NodeLoop"], None] = lambda loop: None,
 ) -> ExitCode:
     """Runs the node until SIGTERM or SIGINT. Calls `on_open` when the sockets listen, and again if
-    the node is opened a second time. Raises the errors that failures.py describes."""
+    the node is opened a second time. Raises the errors that exit_codes.py describes."""
     with suppress(OSError, ValueError):  # standard error may be unusable
         faulthandler.enable()
     service = ServiceState(ServiceManager(variables), has_gateway=bool(settings.etcd))
@@ -159,14 +160,12 @@ def run_node(
                 if not number:
                     opening.log_start(own_settings, directory, logger)
                 on_open(loop)
-                code = loop.run(partial(_on_turn, service, opening.directory_check(directory)))
-        logger.info("node stopped", code=code.name.lower())
-    return code
+                loop.run(partial(_on_turn, service, opening.directory_check(directory)))
+        logger.info("node stopped")
+    return ExitCode.OK
 
 
-def _on_turn(
-    service: ServiceState, check_directory: Callable[["Node"], None], node: "Node"
-) -> None:
+def _on_turn(service: ServiceState, check_directory: Callable[[Node], None], node: Node) -> None:
     service.on_turn(node)
     check_directory(node)
 

@@ -24,9 +24,6 @@ class Ticks:
         # Further ticks that may wait for one turn. Only for an idle node without other members.
         self.deferred = 0
 
-    def begin(self) -> None:
-        self.next_s = self._clock() + self.tick_s
-
     def is_current(self) -> bool:
         """Returns whether no tick is due."""
         return self._clock() < self.next_s

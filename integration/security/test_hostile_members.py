@@ -19,7 +19,7 @@ from metastore.node.settings.values import parse_cluster_id
 from metastore.transport.peers.peer_transport import PeerTransport
 
 HUGE = 1 << 40
-BEARABLE = 1 << 31  # a term below message_filter.TERM_LEAP_MAX
+BEARABLE = 1 << 31  # a term below voting_rules.TERM_LEAP_MAX
 
 
 @contextmanager

@@ -16,6 +16,7 @@ from metastore.base import decoding
 from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.store import Store
 from metastore.node.access import strangers
+from metastore.node.logs import Logger
 from metastore.node.member_record import Membership
 from metastore.node.raft.node import RaftCore
 from metastore.node.replies import FORWARDED, Replies
@@ -44,10 +45,36 @@ from metastore.transport.protocol.validation import check_operations
 
 HELD_BYTES_MAX: Final = 16 << 20
 FRAME_BYTES: Final = 1 << 10  # the memory of a frame without its request or keys, generously
+_AS_ROOT = (auth(AuthAction.CHECK, int(Need.ADMIN), b"", b""),)
+IDLE_MS_MAX: Final = 60_000  # a connection without frames for this long is no longer counted
+IDLE_CHECKS_MIN: Final = 256  # minimum number of connections that one tick checks for idleness
+REFUSED_MAX: Final = 256  # users with their own counters; the rest count as OTHERS
+ANYBODY: Final = "(anybody)"  # without a secret, clients have no names
+ADMINISTRATOR: Final = "(administrator)"
+UNKNOWN: Final = "(unknown token)"
+OTHERS: Final = "(others)"
+FOREIGN_KEY: Final = "another key already uses the id of this connection"
+UNCONFIRMED: Final = "this node cannot confirm that its users and tokens are current; try again"
+# The reason of a refusal, as a short word for the counters, and the code of its error.
+_CODES = {
+    "permission": ErrorCode.PERMISSION_DENIED,
+    "key": ErrorCode.PERMISSION_DENIED,
+    "malformed": ErrorCode.INVALID,
+    "unconfirmed": ErrorCode.UNAVAILABLE,
+    "connections": ErrorCode.UNAVAILABLE,
+    "in_flight": ErrorCode.UNAVAILABLE,
+}
+# The watch service answers these frames directly. All other frames get exactly one answer through
+# the replies of the loop.
+_WATCH_FRAMES = frozenset((WatchRequest, Credit, Cancel, ProgressRequest))
 
 
 class HeldFrames:
-    """The held frames, in the order of their arrival. `identities` are their connections."""
+    """Holds back frames that this node's state does not allow, until the state is confirmed.
+
+    A node that lags may lack a new token or permission. So it requests a read index (§6.4), and
+    decides again when it has applied this index. Allowed frames never wait, so a node that is cut
+    off continues to serve local reads. `identities` are the connections of the held frames."""
 
     def __init__(
         self, core: RaftCore, store: Store, asker: bytes, has_data: Callable[[], bool]
@@ -118,34 +145,6 @@ class HeldFrames:
         return messages[:covered], self._is_confirmed, messages[covered:]
 
 
-_AS_ROOT = (auth(AuthAction.CHECK, int(Need.ADMIN), b"", b""),)
-
-
-IDLE_MS_MAX: Final = 60_000  # a connection without frames for this long is no longer counted
-IDLE_CHECKS_MIN: Final = 256  # minimum number of connections that one tick checks for idleness
-REFUSED_MAX: Final = 256  # users with their own counters; the rest count as OTHERS
-ANYBODY: Final = "(anybody)"  # without a secret, clients have no names
-ADMINISTRATOR: Final = "(administrator)"
-UNKNOWN: Final = "(unknown token)"
-OTHERS: Final = "(others)"
-
-FOREIGN_KEY: Final = "another key already uses the id of this connection"
-UNCONFIRMED: Final = "this node cannot confirm that its users and tokens are current; try again"
-
-# The reason of a refusal, as a short word for the counters, and the code of its error.
-_CODES = {
-    "permission": ErrorCode.PERMISSION_DENIED,
-    "key": ErrorCode.PERMISSION_DENIED,
-    "malformed": ErrorCode.INVALID,
-    "unconfirmed": ErrorCode.UNAVAILABLE,
-    "connections": ErrorCode.UNAVAILABLE,
-    "in_flight": ErrorCode.UNAVAILABLE,
-}
-# The watch service answers these frames directly. All other frames get exactly one answer through
-# the replies of the loop.
-_WATCH_FRAMES = frozenset((WatchRequest, Credit, Cancel, ProgressRequest))
-
-
 class TokenRequest(NamedTuple):
     """An allowed request of a token, with its header. The check has already decoded it."""
 
@@ -197,7 +196,7 @@ class RequestAdmission:
         connections_max: int,
         tick_ms: int,
         has_watches: Callable[[bytes], bool],
-        logger: Any,
+        logger: Logger,
     ) -> None:
         """`is_node(key)` returns whether a key comes from the secret. Without a secret, all clients
         may do everything. `tick_ms` is the time between two calls of `tick`.

@@ -32,7 +32,7 @@ NOT_A_NODE = "its key does not come from the secret of this cluster"
 
 
 class KeyedSockets(Protocol):
-    """The sockets of a node; see runtime/sockets.py."""
+    """The sockets of a node; see runtime/system_environment.py."""
 
     def set_secrets(self, secrets: Sequence[Secret], replaced: Secret | None) -> None: ...
     def has_peer_with(self, secret: Secret) -> bool: ...
@@ -105,8 +105,9 @@ def read_security(settings: Settings) -> NodeSecurity | None:
 
 
 class HandshakeAuthenticator:
-    """Provides the key configuration of the node's sockets. `died` is called if one of the threads
-    fails."""
+    """Checks the keys of new connections. Without `security`, it only limits their number.
+
+    `died` is called if one of its threads fails."""
 
     def __init__(
         self,

@@ -1,10 +1,7 @@
 """Compares the replicas, and fences a replica whose data differ from the majority.
 
     checker     starts comparisons and handles the results, on the loop
-    reports     the messages to the leader: digests, and requests for a comparison
     comparison  decides which digest is right, without side effects
-    replicas    determines which members store data
-    fence       refuses the clients of a fenced node
 
 The leader proposes a CHECK from time to time. Every node with data computes a digest of its state
 as of this entry, in the background, and sends the digest to the leader. The leader compares the

@@ -8,12 +8,17 @@ like any other replica.
 """
 
 from collections.abc import Callable, Collection
-from typing import Any
 
 from metastore.engines.snapshots.digests import DIGEST_FORMAT, UNREADABLE, Digest
 from metastore.engines.store import Store
 from metastore.node.codec import CheckRequest, DigestReport, encode_notice
-from metastore.node.consistency.comparison import Answer, Comparison, replicas_of, with_members
+from metastore.node.consistency.comparison import (
+    ReplicaComparison,
+    ReplicaDigest,
+    replicas_of,
+    with_members,
+)
+from metastore.node.logs import Logger
 from metastore.node.membership.manager import MembershipManager
 from metastore.node.raft.model import Role
 from metastore.node.raft.node import RaftCore
@@ -24,9 +29,9 @@ from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ErrorCode
 from metastore.transport.protocol.schema import Alarm, Code, Op, Operation
 
-PATIENCE_MS = 60_000  # for the answers of the replicas; longer if this node's own digest takes long
-OWN_TIMES_PATIENCE = 3  # multiple of the own digest's duration that is added to PATIENCE_MS
-WISHES_PAUSE_MS = 10_000  # between a check and the next one that only starting nodes requested
+TIMEOUT_MS = 60_000  # for the answers of the replicas; longer if this node's own digest takes long
+OWN_DURATIONS = 3  # multiple of the own digest's duration that is added to TIMEOUT_MS
+REQUESTED_PAUSE_MS = 10_000  # between a check and the next one that only starting nodes requested
 WAITING_MAX = 100  # clients that can wait for a check
 
 
@@ -47,7 +52,7 @@ class ConsistencyChecker:
         *,
         send: Callable[[int, bytes], object],
         report: Callable[[Digest], None],
-        logger: Any,
+        logger: Logger,
     ) -> None:
         """`send` sends a payload to a peer. `report` adds a digest to the loop's inbox, from any
         thread."""
@@ -60,14 +65,14 @@ class ConsistencyChecker:
         self._log = logger
         tick_ms = settings.tick_ms
         self._interval_ticks = -(-settings.corruption_check_ms // tick_ms)
-        self._patience_ticks = max(1, PATIENCE_MS // tick_ms)
-        self._wishes_pause_ticks = WISHES_PAUSE_MS // tick_ms
+        self._timeout_ticks = max(1, TIMEOUT_MS // tick_ms)
+        self._requested_pause_ticks = REQUESTED_PAUSE_MS // tick_ms
         self._requests_at_start = settings.corruption_check_at_start
         self._computes_digests = False
         self._tick = 0
         self._last_digest_tick = 0
         self._proposed_tick = 0  # tick of the last CHECK that this node proposed
-        self._comparison: Comparison | None = None  # the newest one; only on the leader
+        self._comparison: ReplicaComparison | None = None  # the newest one; only on the leader
         self._is_settled = True  # whether this comparison needs no more answers
         self._own_digest_ticks: int | None = None  # duration of this node's own digest
         self._is_requested = False
@@ -79,7 +84,13 @@ class ConsistencyChecker:
         self._fenced_once: set[int] = set()
         self._must_raise_alarm = False
         self._proposals = LeaderProposals(core, store)
-        self._counts = {"digests": 0, "compared": 0, "odd": 0, "split": 0, "reports_refused": 0}
+        self._counts = {
+            "digests": 0,
+            "compared": 0,
+            "divergent": 0,
+            "split": 0,
+            "reports_refused": 0,
+        }
 
     def counters(self) -> dict[str, int]:
         return dict(self._counts)
@@ -163,7 +174,7 @@ class ConsistencyChecker:
             self._is_requested = True
             return
         comparison = self._comparison
-        answer = Answer(message.format, message.value)
+        answer = ReplicaDigest(message.format, message.value)
         if (
             comparison is None
             or (message.check_index, message.term) != (comparison.index, comparison.term)
@@ -183,7 +194,7 @@ class ConsistencyChecker:
         elapsed_ticks = self._tick - max(self._last_digest_tick, self._proposed_tick)
         if len(replicas_of(self._members.membership)[0]) < 2:
             return False  # there is no other replica
-        if self._is_requested and elapsed_ticks >= self._wishes_pause_ticks:
+        if self._is_requested and elapsed_ticks >= self._requested_pause_ticks:
             return True
         return 0 < self._interval_ticks <= elapsed_ticks
 
@@ -192,7 +203,7 @@ class ConsistencyChecker:
             return
         core = self._core
         replicas, voters = replicas_of(self._members.membership)
-        self._comparison = Comparison(core.last_index, core.term, replicas, voters)
+        self._comparison = ReplicaComparison(core.last_index, core.term, replicas, voters)
         self._is_settled, self._is_requested = False, False
         self._proposed_tick, self._own_digest_ticks = self._tick, None
         self._fenced_once = set()
@@ -205,12 +216,12 @@ class ConsistencyChecker:
         comparison = self._comparison
         if comparison is None:
             return
-        for node_id in comparison.odd():
-            self._on_odd_replica(comparison, node_id)
+        for node_id in comparison.divergent():
+            self._on_divergent_replica(comparison, node_id)
         if self._is_settled:
             return
-        is_over = comparison.is_complete or self._is_patience_over()
-        if comparison.is_split and (is_over or comparison.is_hopeless):
+        is_over = comparison.is_complete or self._has_timed_out()
+        if comparison.is_split and (is_over or comparison.has_no_majority):
             self._on_split(comparison)
             is_over = True
         if self._waiters and (is_over or comparison.has_all(self._members.presence.alive())):
@@ -218,22 +229,22 @@ class ConsistencyChecker:
             self._replies.answer(waiters, [_reply(self._core.id, comparison)] * len(waiters))
         self._is_settled = is_over
 
-    def _is_patience_over(self) -> bool:
-        patience_ticks = self._patience_ticks + OWN_TIMES_PATIENCE * (self._own_digest_ticks or 0)
-        return self._tick - self._proposed_tick >= patience_ticks
+    def _has_timed_out(self) -> bool:
+        timeout_ticks = self._timeout_ticks + OWN_DURATIONS * (self._own_digest_ticks or 0)
+        return self._tick - self._proposed_tick >= timeout_ticks
 
-    def _on_odd_replica(self, comparison: Comparison, node_id: int) -> None:
+    def _on_divergent_replica(self, comparison: ReplicaComparison, node_id: int) -> None:
         member = self._members.membership.get(node_id)
         if node_id in self._fenced_once or member is None or not member.directory_id:
             return  # already handled, removed in the meantime, or not registered yet
         self._fenced_once.add(node_id)
         if comparison.replicas[node_id] not in (0, member.directory_id):
             return  # replaced in the meantime
-        self._counts["odd"] += 1
+        self._counts["divergent"] += 1
         self._to_fence[node_id] = member.directory_id
         self._log.error("replica differs", node=node_id, index=comparison.index)
 
-    def _on_split(self, comparison: Comparison) -> None:
+    def _on_split(self, comparison: ReplicaComparison) -> None:
         self._counts["split"] += 1
         self._must_raise_alarm = True
         digests = {f"node_{node}": value.hex() for node, _, value in comparison.rows()}
@@ -270,6 +281,6 @@ class ConsistencyChecker:
         return outdated
 
 
-def _reply(leader_id: int, comparison: Comparison) -> bytes:
+def _reply(leader_id: int, comparison: ReplicaComparison) -> bytes:
     rows = comparison.rows()
     return schema.encode_results([(int(Code.OK), leader_id, comparison.index, rows)])

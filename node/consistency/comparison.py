@@ -19,7 +19,7 @@ from metastore.node.member_record import Membership, RecordDamaged
 from metastore.transport.protocol.member_ops import Role
 
 
-class Verdict(StrEnum):
+class Agreement(StrEnum):
     AGREES = "agrees"
     DIFFERS = "differs"
     SILENT = "silent"  # has not answered
@@ -28,7 +28,7 @@ class Verdict(StrEnum):
 
 
 @quick_dataclass(frozen=True, slots=True)
-class Answer:
+class ReplicaDigest:
     """The digest that one replica sent."""
 
     format: int
@@ -39,7 +39,7 @@ class Answer:
         return self.value != UNREADABLE
 
 
-class Comparison:
+class ReplicaComparison:
     """Compares the states as of one log entry, the CHECK at (`index`, `term`). `replicas` contains
     the data directory of each member with data. `voters` contains the ids of the voters."""
 
@@ -50,9 +50,9 @@ class Comparison:
         self.term = term
         self.replicas = dict(replicas)
         self._voters = frozenset(voters) & frozenset(replicas)
-        self._answers: dict[int, Answer] = {}
+        self._answers: dict[int, ReplicaDigest] = {}
 
-    def add(self, node_id: int, answer: Answer) -> bool:
+    def add(self, node_id: int, answer: ReplicaDigest) -> bool:
         """Adds an answer. Returns False if the node is not one of the replicas or has already
         answered."""
         if node_id not in self.replicas or node_id in self._answers:
@@ -68,7 +68,7 @@ class Comparison:
     def is_complete(self) -> bool:
         return self.has_all(self.replicas)
 
-    def right_or_none(self) -> Answer | None:
+    def right_or_none(self) -> ReplicaDigest | None:
         """Returns the answer that more than half of the voters sent, or None if there is none."""
         counted = Counter(
             self._answers[node_id] for node_id in sorted(self._voters & self._answers.keys())
@@ -78,9 +78,9 @@ class Comparison:
                 return answer
         return None
 
-    def odd(self) -> list[int]:
+    def divergent(self) -> list[int]:
         """Returns the node ids of the replicas that are certainly wrong, in ascending order."""
-        return [node for node in sorted(self._answers) if self.verdict(node) is Verdict.DIFFERS]
+        return [node for node in sorted(self._answers) if self.verdict(node) is Agreement.DIFFERS]
 
     @property
     def is_split(self) -> bool:
@@ -91,28 +91,28 @@ class Comparison:
         return any(len(values) > 1 for values in self._values_by_format().values())
 
     @property
-    def is_hopeless(self) -> bool:
+    def has_no_majority(self) -> bool:
         """Returns whether voters differ and the missing answers cannot produce a majority."""
         missing = len(self._voters - self._answers.keys())
         values = self._values_by_format().values()
         best = max((max(counted.values()) for counted in values), default=0)
         return self.is_split and (best + missing) * 2 <= len(self._voters)
 
-    def verdict(self, node_id: int) -> Verdict:
+    def verdict(self, node_id: int) -> Agreement:
         answer, right = self._answers.get(node_id), self.right_or_none()
         if answer is None:
-            return Verdict.SILENT
+            return Agreement.SILENT
         if not answer.is_readable:
-            return Verdict.DIFFERS
+            return Agreement.DIFFERS
         if right is None:
-            return Verdict.UNDECIDED
+            return Agreement.UNDECIDED
         if answer.format != right.format:
-            return Verdict.OTHER_FORMAT
-        return Verdict.AGREES if answer == right else Verdict.DIFFERS
+            return Agreement.OTHER_FORMAT
+        return Agreement.AGREES if answer == right else Agreement.DIFFERS
 
     def rows(self) -> list[tuple[int, str, bytes]]:
         """Returns (node id, verdict, digest) of every replica, in ascending order."""
-        no_answer = Answer(0, b"")
+        no_answer = ReplicaDigest(0, b"")
         return [
             (node_id, self.verdict(node_id).value, self._answers.get(node_id, no_answer).value)
             for node_id in sorted(self.replicas)

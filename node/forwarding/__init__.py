@@ -1,7 +1,6 @@
 """Forwards requests of clients that cannot reach the leader, and returns the replies.
 
     forwarder  on a follower: sends requests to the leader, and replies to the clients
-    frames     the payloads between the two nodes, over the connection of the peers
     forwarded  on the leader: handles clients of other nodes as if they were connected here
 
 The leader receives the public key of each forwarded client. So the leader also checks the client's

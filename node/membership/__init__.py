@@ -1,15 +1,13 @@
 """The members of the cluster: the replicated member list, and everything that changes it.
 
-    member_record         the member list, and how log entries change it
     manager               maintains the list, and handles requests on the leader
     planning              plans a change; drafts.py describes and checks it
     promotion             chooses learners to promote, and the next leader
     leadership_transfer   transfers the leadership
     follower_reports      reports which nodes must not lead yet, and which have watches
-    address_book          the addresses of all members; member_connections.py connects to them
+    address_book          the addresses of all members
     enrollment            gives a node without data its place, in a new cluster or in one that runs
     registration          registers this node with the leader, in its own thread
-    leader_search         starts the registration and the first election; registers again
 
 registration.py uses registration_frames.py. The member list is stored only in the replicated log
 and its snapshots. The settings define the members only at the first start of a cluster.

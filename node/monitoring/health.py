@@ -1,6 +1,6 @@
 """Monitors a node and its cluster, and logs each change in one line.
 
-The node calls this module twice per second. status_details.py publishes the observations, and
+The node calls this module twice per second. runtime/status.py publishes the observations, and
 health/ judges them. Elections do not depend on this module.
 """
 
@@ -13,6 +13,7 @@ from typing import Any
 from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.store import Store
 from metastore.health.findings import FREE_BYTES_URGENT
+from metastore.node.logs import Logger
 from metastore.node.membership.manager import MembershipManager
 from metastore.node.monitoring.status_board import StatusBoard
 from metastore.node.raft.model import NO_NODE, ProposalDropped, Role
@@ -22,6 +23,16 @@ from metastore.node.storage.disk import Disk, SyncLatencies
 from metastore.transport.protocol.schema import Alarm
 
 PERIOD_S = 60.0
+# Without a leader, each voter starts an election at least once in two election timeouts, and then
+# sends messages to the other voters.
+SILENT_TIMEOUTS_WITHOUT_LEADER = 3
+LEADERLESS_TIMEOUTS = 5  # enough for an election if a majority of the voters runs
+SLOW_SYNC = "slow sync"
+STALLED_SYNC_S = 5.0
+STALLED = "node stalled"
+UNSENT_MIN = 2  # failed transfers in a row; a single one is repeated at once, often with success
+UNSENT_S_MIN = 5.0  # seconds since the first of them; a new member may still be starting
+IDLE_S = 10.0  # without an entry; with the patience of the rules, an alert takes under a minute
 
 
 @quick_dataclass(slots=True)
@@ -41,10 +52,13 @@ class _Event:
 
 
 class Repeats:
-    """Logs and counts events. The caller calls `note` for each occurrence and `on_tick` once per
+    """Logs the first occurrence of an event at once, and later ones at most once per minute. Each
+    line has the fields of the longest occurrence.
+
+    The caller calls `note` for each occurrence and `on_tick` once per
     tick. `clock` returns seconds."""
 
-    def __init__(self, logger: Any, clock: Callable[[], float]) -> None:
+    def __init__(self, logger: Logger, clock: Callable[[], float]) -> None:
         self._log = logger
         self._clock = clock
         self._events: dict[tuple[str, int], _Event] = {}
@@ -91,18 +105,7 @@ class Repeats:
             event.lost_s, event.lost_before_s = 0.0, event.lost_s
 
 
-# Without a leader, each voter starts an election at least once in two election timeouts, and then
-# sends messages to the other voters.
-SILENT_TIMEOUTS_WITHOUT_LEADER = 3
-LEADERLESS_TIMEOUTS = 5  # enough for an election if a majority of the voters runs
-SLOW_SYNC = "slow sync"
-STALLED_SYNC_S = 5.0
-STALLED = "node stalled"
-UNSENT_MIN = 2  # failed transfers in a row; a single one is repeated at once, often with success
-UNSENT_S_MIN = 5.0  # seconds since the first of them; a new member may still be starting
-
-
-class Health:
+class HealthMonitor:
     """Logs changes of the leader, the members, the store and the disk.
 
     The node calls `on_tick` twice per second. `look_at_leader` is also called at each tick of the
@@ -117,7 +120,7 @@ class Health:
         latencies: SyncLatencies,
         settings: Settings,
         clock: Callable[[], float],
-        logger: Any,
+        logger: Logger,
     ) -> None:
         """`clock` returns seconds and also counts the time in which the machine is suspended."""
         self._core = core
@@ -362,11 +365,13 @@ def alarm_name(alarm: int) -> str:
     return Alarm(alarm).name if alarm in tuple(Alarm) else str(alarm)
 
 
-IDLE_S = 10.0  # without an entry; with the patience of the rules, an alert takes under a minute
-
-
 class WriteProbe:
-    """The node calls `on_check` regularly. The probe adds up the times between these calls, so a
+    """Measures for how long entries have waited, and gives an idle leader an entry to wait for.
+
+    Heartbeats do not touch the disks, so an idle cluster would not notice that they hang. The entry
+    is empty and changes no revision.
+
+    The node calls `on_check` regularly. The probe adds up the times between these calls, so a
     pause of the whole process does not count."""
 
     def __init__(self, core: RaftCore, store: Store, disk: Disk, board: StatusBoard) -> None:

@@ -14,12 +14,13 @@ from contextlib import AsyncExitStack, ExitStack
 from functools import partial
 from http import HTTPStatus
 from socket import socket
-from typing import Any, NamedTuple
+from typing import NamedTuple
 from urllib.parse import parse_qs, urlsplit
 
 from metastore.base.tls import Tls
 from metastore.health.verdict import why_not_alive, why_unhealthy
 from metastore.metrics.node_metrics import CONTENT_TYPE, of_status, to_text
+from metastore.node.logs import Logger
 from metastore.node.monitoring.status_board import StatusBoard
 from metastore.transport.addresses import Address, listen, parse_listen_url
 
@@ -40,7 +41,7 @@ class MetricsServer:
     """A context manager that serves the URLs. The constructor listens on them."""
 
     def __init__(
-        self, urls: Sequence[str], tls: Tls | None, board: StatusBoard, logger: Any
+        self, urls: Sequence[str], tls: Tls | None, board: StatusBoard, logger: Logger
     ) -> None:
         """`tls` is needed for https. Raises BindFailed."""
         self._board = board

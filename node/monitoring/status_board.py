@@ -85,7 +85,7 @@ class StatusBoard:
         self._has_new_details = threading.Event()
         self._members: list[dict[str, Any]] = []
         self.histograms: Callable[[], dict[str, Any]] = dict  # see runtime/status.py
-        self.history: Callable[[], dict[str, Any]] = dict  # see runtime/recent_past.py
+        self.history: Callable[[], dict[str, Any]] = dict  # see runtime/status.py
         self.wake_loop: Callable[[], None] = lambda: None
         # Strangers can read the status, and the ids prove who is a member (access/strangers.py).
         self._hides_directories = settings.serves_only_gateway

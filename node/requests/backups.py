@@ -1,8 +1,8 @@
 """Backups of a running node: a client fetches a snapshot of the applied state piece by piece.
 
 The loop thread only makes decisions. The store makes the snapshot. Other threads write, hash and
-read the file, and report their results as `Done` through the inbox. The node keeps the file of a
-backup open, so the file stays complete even if the store deletes it.
+read the file, and report their results as `BackupStepDone` through the inbox. The node keeps the
+file of a backup open, so the file stays complete even if the store deletes it.
 """
 
 import hashlib
@@ -42,7 +42,7 @@ class _Stopped(Exception):
 
 
 @quick_dataclass(frozen=True, slots=True)
-class Exported:
+class BackupFile:
     """An open, complete snapshot file and the description of its content."""
 
     descriptor: int
@@ -53,11 +53,11 @@ class Exported:
 
 
 @quick_dataclass(frozen=True, slots=True)
-class Done:
+class BackupStepDone:
     """A report to the loop that a thread has finished a piece of work for the backup `name`."""
 
     name: Name
-    outcome: Exported | bytes | Exception
+    outcome: BackupFile | bytes | Exception
     request_id: int  # of the request that started the work
 
 
@@ -70,7 +70,7 @@ class _Backup:
 
     index_min: int
     is_waiting: bool = True
-    exported: Exported | None = None
+    exported: BackupFile | None = None
     idle_ticks: int = 0
     reading: set[int] = field(default_factory=set)  # request ids of the pieces
     is_dropped: bool = False
@@ -88,7 +88,7 @@ class Backups:
         store: Store,
         save_now: Callable[[], SnapshotMeta | None],
         answer: Callable[[bytes, bytes], None],
-        report: Callable[[Done], None],
+        report: Callable[[BackupStepDone], None],
         *,
         tick_ms: int,
     ) -> None:
@@ -124,10 +124,10 @@ class Backups:
             else:
                 self._maybe_export(name, backup)
 
-    def on_done(self, done: Done) -> None:
+    def on_done(self, done: BackupStepDone) -> None:
         backup = self._backups.get(done.name)
         outcome = done.outcome
-        if isinstance(outcome, Exported):
+        if isinstance(outcome, BackupFile):
             if backup is None:
                 os.close(outcome.descriptor)
                 return
@@ -163,9 +163,11 @@ class Backups:
     def _begin(self, name: Name) -> None:
         identity, request_id = name
         if name in self._backups:
-            self._refuse(identity, request_id, ErrorCode.INVALID, "this backup is under way")
+            self._refuse(
+                identity, request_id, ErrorCode.INVALID, "this backup is already in progress"
+            )
         elif len(self._backups) >= BACKUPS_MAX:
-            text = f"{BACKUPS_MAX} backups of this node are under way; try again later"
+            text = f"{BACKUPS_MAX} backups of this node are in progress; try again later"
             self._refuse(identity, request_id, ErrorCode.UNAVAILABLE, text)
         else:
             self._backups[name] = backup = _Backup(self._store.last_applied)
@@ -181,7 +183,7 @@ class Backups:
             work = partial(self._export, meta)
             self._start(name, name[1], work)
 
-    def _export(self, meta: SnapshotMeta) -> Exported:
+    def _export(self, meta: SnapshotMeta) -> BackupFile:
         """Writes the snapshot file if necessary, opens the file and computes its hash.
 
         Runs on a thread of its own, because the work can take long.
@@ -200,17 +202,17 @@ class Backups:
         except BaseException:
             os.close(descriptor)
             raise
-        return Exported(descriptor, size_bytes, revision, meta.index, digest.digest())
+        return BackupFile(descriptor, size_bytes, revision, meta.index, digest.digest())
 
     def _fetch(self, identity: bytes, fetch: Fetch) -> None:
         name = (identity, fetch.backup_id)
         backup = self._backups.get(name)
         if backup is None or backup.exported is None or backup.is_dropped:
-            text = f"there is no backup {fetch.backup_id} of this connection, or no more"
+            text = f"there is no backup {fetch.backup_id} of this connection; start a new one"
             self._refuse(identity, fetch.request_id, ErrorCode.INVALID, text)
             return
         if len(backup.reading) >= PIECES_MAX or fetch.request_id in backup.reading:
-            text = f"{PIECES_MAX} pieces at once are enough"
+            text = f"{PIECES_MAX} pieces are already being read; wait for a reply"
             self._refuse(identity, fetch.request_id, ErrorCode.UNAVAILABLE, text)
             return
         backup.idle_ticks = 0
@@ -224,15 +226,15 @@ class Backups:
         work = partial(os.pread, backup.exported.descriptor, fetch.length, fetch.at)
         self._start(name, fetch.request_id, work)
 
-    def _start(self, name: Name, request_id: int, work: Callable[[], Exported | bytes]) -> None:
-        def outcome() -> Exported | bytes | Exception:
+    def _start(self, name: Name, request_id: int, work: Callable[[], BackupFile | bytes]) -> None:
+        def outcome() -> BackupFile | bytes | Exception:
             try:
                 return work()
             except Exception as error:
                 return error
 
-        def report(result: Exported | bytes | Exception) -> None:
-            self._report(Done(name, result, request_id))
+        def report(result: BackupFile | bytes | Exception) -> None:
+            self._report(BackupStepDone(name, result, request_id))
 
         self._work.start("backup", outcome, report)
 

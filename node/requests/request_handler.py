@@ -5,11 +5,10 @@ changes the members. If a request is refused, the error code shows whether the c
 repeat the request.
 """
 
-from typing import Any
-
 from metastore.engines.store import Store
 from metastore.node.access.admission import TokenRequest, decode_operations
 from metastore.node.consistency.checker import ConsistencyChecker
+from metastore.node.logs import Logger
 from metastore.node.membership.address_book import AddressBook
 from metastore.node.membership.manager import MembershipManager
 from metastore.node.raft.model import NO_NODE, Role
@@ -49,6 +48,7 @@ class RequestHandler:
         address_book: AddressBook,
         checker: ConsistencyChecker,
         replies: Replies,
+        *,
         times: RequestTimes,
     ) -> None:
         self._core = core
@@ -165,7 +165,7 @@ class Fence:
         store: Store,
         directory_id: int,
         replies: Replies,
-        logger: Any,
+        logger: Logger,
     ) -> None:
         self._core = core
         self._store = store

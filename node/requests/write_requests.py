@@ -51,6 +51,7 @@ class WriteRequests:
         disk: Disk,
         members: MembershipManager,
         replies: Replies,
+        *,
         times: RequestTimes,
         space: Space,
         downtime: Downtime,

@@ -42,6 +42,14 @@ from metastore.node.storage.recovery import Recovered
 from metastore.node.storage.snapshots import SnapshotManager
 from metastore.node.storage.witness import for_witness, without_data
 
+# A node that catches up or deletes many keys could spend many seconds on applying entries. The node
+# sends and acknowledges nothing during this time.
+APPLYING_S_PER_TURN = 0.02
+# The clock is checked after each group of entries. A group grows up to this size while groups are
+# applied within QUICK_S.
+APPLIED_AT_ONCE = 64
+QUICK_S = 0.002
+
 
 class PeerSender(Protocol):
     def send(self, node_id: int, payload: bytes) -> bool: ...
@@ -102,16 +110,7 @@ def _payload_groups(messages: list[Message]) -> Iterator[list[Message]]:
         yield group
 
 
-# A node that catches up or deletes many keys could spend many seconds on applying entries. The node
-# sends and acknowledges nothing during this time.
-APPLYING_S_PER_TURN = 0.02
-# The clock is checked after each group of entries. A group grows up to this size while groups are
-# applied within QUICK_S.
-APPLIED_AT_ONCE = 64
-QUICK_S = 0.002
-
-
-class Applied(Protocol):
+class EffectListener(Protocol):
     """The parts of the node that depend on the applied state; see node.py."""
 
     @property
@@ -164,7 +163,7 @@ class Effects:
         disk: Disk,
         outbox: Outbox,
         snapshots: SnapshotManager,
-        node: Applied,
+        node: EffectListener,
         clock: Callable[[], float],
     ) -> None:
         """`clock` returns seconds."""

@@ -16,7 +16,7 @@ from metastore.node.membership.registration_frames import Application
 from metastore.node.monitoring.status_board import StatusBoard
 from metastore.node.raft.config import RandomSource
 from metastore.node.settings.schema import Settings
-from metastore.node.storage.disk import Disk, Report
+from metastore.node.storage.disk import Disk, DiskReporter
 from metastore.node.storage.identity import Identity
 from metastore.transport.client_socket import ClientMessage, Delivery
 from metastore.transport.peers.contract import PeerCarrier
@@ -98,14 +98,14 @@ class SnapshotReceiving(Protocol):
 
 
 class HandshakeCounters(Protocol):
-    """Counts refused connections; see handshakes.py."""
+    """Counts refused connections; see node_keys.py."""
 
     def counters(self) -> dict[str, Any]: ...
     def close(self) -> None: ...
 
 
 class AllSockets(Protocol):
-    """All sockets of a node. Either all of them are bound, or none; see sockets.py."""
+    """All sockets of a node. Either all of them are bound, or none."""
 
     @property
     def peers(self) -> PeerCarrier: ...
@@ -141,7 +141,7 @@ class Environment(Protocol):
         ...
 
     def make_inbox(self) -> Inbox: ...
-    def make_disk(self, raft_log: DurableLog, report: Report, settings: Settings) -> Disk: ...
+    def make_disk(self, raft_log: DurableLog, report: DiskReporter, settings: Settings) -> Disk: ...
     def bind_sockets(
         self,
         settings: Settings,

@@ -13,7 +13,6 @@ from metastore.engines.snapshots.digests import Digest
 from metastore.node import codec
 from metastore.node.access.admission import TokenRequest
 from metastore.node.codec import MalformedMessage, decode_messages
-from metastore.node.exit_codes import ExitCode
 from metastore.node.membership.enrollment import Enrolled
 from metastore.node.membership.follower_reports import BACKLOG, WATCHES
 from metastore.node.membership.registration import Asked, PermanentRefusal
@@ -21,7 +20,7 @@ from metastore.node.membership.registration_frames import Registered
 from metastore.node.raft.messages import HeartbeatReply, Message
 from metastore.node.raft.model import RaftError, Role
 from metastore.node.replies import STOPPING
-from metastore.node.requests.backups import Done
+from metastore.node.requests.backups import BackupStepDone
 from metastore.node.requests.read_requests import Hashed
 from metastore.node.runtime.node import Node
 from metastore.node.runtime.status import DetailsWanted, StatusPublisher
@@ -85,9 +84,8 @@ class NodeLoop:
         """Requests a stop. Any thread and any signal handler may call this method."""
         self.node.inbox.put(Stop())
 
-    def run(self, on_turn: Callable[[Node], None] = lambda node: None) -> ExitCode:
-        """Runs until the node is stopped, then returns ExitCode.OK. Calls `on_turn` after each
-        turn.
+    def run(self, on_turn: Callable[[Node], None] = lambda node: None) -> None:
+        """Runs until the node is stopped. Calls `on_turn` after each turn.
 
         If the disk failed or an invariant is broken, closes the node and raises the exception."""
         node = self.node
@@ -114,7 +112,6 @@ class NodeLoop:
                 if self._has_sent_only_heartbeats:
                     self._has_sent_only_heartbeats = False
                     time.sleep(HEARTBEAT_REPLIES_S)
-            return ExitCode.OK
         finally:
             self.end()
 
@@ -127,7 +124,7 @@ class NodeLoop:
         self._status.publish()
         node.registrar.ask(node.address_book.bootstrap)
         node.lone_voter.begin()
-        node.ticks.begin()
+        node.ticks.restart()
 
     @property
     def next_turn_s(self) -> float:
@@ -336,7 +333,7 @@ class NodeLoop:
                 node.checker.on_digest(item)
             case Hashed():
                 node.reads.on_hashed(item)
-            case Done():
+            case BackupStepDone():
                 node.backups.on_done(item)
             case Stop():
                 self._begin_stop()

@@ -14,6 +14,8 @@ from metastore.node.runtime.environment import AllSockets
 from metastore.node.storage.snapshots import SnapshotManager
 from metastore.transport.protocol.member_ops import MemberInfo
 
+PAUSE_S = 2.0  # between two looks while all links work, so that an idle node stays cheap
+
 
 class MemberConnections:
     """Passes the current members to the sockets, the core and the status.
@@ -75,11 +77,13 @@ class MemberConnections:
         self._sockets.receiver.set_members(directories, removed)
 
 
-PAUSE_S = 2.0  # between two looks while all links work, so that an idle node stays cheap
-
-
 class Links:
-    """The node calls `on_check` regularly. `unreached_peers` and `unreached_snapshots` contain the
+    """Measures for how long this node has had no connection to the ports of other members.
+
+    Two followers exchange no messages, and snapshots are rare. So a blocked link would otherwise be
+    noticed only when it is needed, after the failure of a node.
+
+    The node calls `on_check` regularly. `unreached_peers` and `unreached_snapshots` contain the
     seconds without a connection by node id."""
 
     def __init__(self, address_book: AddressBook, sockets: AllSockets) -> None:

@@ -6,7 +6,6 @@ them: their construction, the work after a change of the applied state, and thei
 
 import struct
 from collections.abc import Collection, Sequence
-from typing import Any
 
 from metastore.engines.contract import DurableLog
 from metastore.engines.store import Store
@@ -16,12 +15,12 @@ from metastore.node.access.strangers import with_own_directory
 from metastore.node.consistency.checker import ConsistencyChecker
 from metastore.node.forwarding.forwarded import ForwardedClients
 from metastore.node.forwarding.forwarder import Forwarder
-from metastore.node.logs import core_tracer
+from metastore.node.logs import Logger, core_tracer
 from metastore.node.member_record import MemberRecord
 from metastore.node.membership.address_book import AddressBook, to_record
 from metastore.node.membership.follower_reports import FollowerReports
 from metastore.node.membership.manager import MembershipManager
-from metastore.node.monitoring.health import Health, WriteProbe
+from metastore.node.monitoring.health import HealthMonitor, WriteProbe
 from metastore.node.monitoring.readiness import Readiness
 from metastore.node.monitoring.round_trips import RoundTrips
 from metastore.node.monitoring.status_board import StatusBoard
@@ -84,7 +83,7 @@ class Node:
         store: Store,
         raft_log: DurableLog,
         security: NodeSecurity | None,
-        logger: Any,
+        logger: Logger,
         environment: Environment,
         initial_members: Sequence[MemberRecord] = (),
     ) -> None:
@@ -118,7 +117,6 @@ class Node:
         self.forwarded = ForwardedClients(self.core, self.sockets.peers.send)
         self.replies = Replies(self.core, self.sockets.clients, self.forwarded)
         self.times = RequestTimes(environment.clock)
-        self.round_trips = RoundTrips(environment.clock)
 
         self._make_membership()
         self._make_state_services(identity)
@@ -243,9 +241,9 @@ class Node:
             self.disk,
             self.members,
             self.replies,
-            self.times,
-            self.space,
-            self._downtime,
+            times=self.times,
+            space=self.space,
+            downtime=self._downtime,
         )
         self._renewals = EarlyRenewals(core, store, self.writes.reply_early)
         self.leases = LeaseClock(store, self.environment.clock)
@@ -303,7 +301,7 @@ class Node:
             self.address_book,
             self.checker,
             self.replies,
-            self.times,
+            times=self.times,
         )
         self.backups = Backups(
             self.store,
@@ -347,7 +345,7 @@ class Node:
     def _make_monitoring(self, identity: Identity) -> None:
         """Creates the components that monitor this node and register it with the cluster."""
         settings = self.settings
-        self.health = Health(
+        self.health = HealthMonitor(
             self.core,
             self.members,
             self.store,
@@ -358,6 +356,7 @@ class Node:
         )
         self.health.without_address = self.address_book.without_address
         self.probe = WriteProbe(self.core, self.store, self.disk, self.status_board)
+        self.round_trips = RoundTrips(self.environment.clock)
         self.links = Links(self.address_book, self.sockets)
         parts = (self.members, self.address_book, self.sockets, self.environment)
         self.registrar = make_registrar(settings, identity, *parts, self.inbox, self.security)
@@ -390,7 +389,8 @@ class Node:
         self._downtime.on_applied(has_leases=bool(self.leases))
         if self.watches.table.count:
             self._publish()
-        self.update_fence()
+        if self.fence.update():
+            self._update_watches()
 
     def on_paused(self) -> None:
         self.leases.stop()
@@ -404,7 +404,8 @@ class Node:
         self.leader_tasks.on_installed()
         self._update_watches()
         self._publish()
-        self.update_fence()
+        if self.fence.update():
+            self._update_watches()
 
     def _publish(self) -> None:
         """Sends the new events, but first ends the watches that have lost their permission."""
@@ -427,10 +428,6 @@ class Node:
     def send_snapshot(self, message: InstallSnapshot) -> None:
         address = self.address_book.snapshot_address_or_none(message.to)
         self.snapshots.send(message, address, self.sockets.sender)
-
-    def update_fence(self) -> None:
-        if self.fence.update():
-            self._update_watches()
 
     def _update_watches(self) -> None:
         """Ends all watches if this node has no data, or wrong data."""

@@ -19,6 +19,7 @@ from metastore.node.raft.model import Role
 from metastore.node.runtime.node import Node
 
 SITUATIONS_MAX = 500
+UNREAD_MS = 1_000  # between two collections while nobody reads the details
 
 
 class _Totals(NamedTuple):
@@ -38,7 +39,9 @@ class _Totals(NamedTuple):
 
 
 class RecentPast:
-    """The loop calls `add` with each set of details. Any thread can call `as_dict`."""
+    """Keeps the last hour of a node for the dashboard. It never wakes an idle node.
+
+    The loop calls `add` with each set of details. Any thread can call `as_dict`."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -259,9 +262,6 @@ def _flatten(name: str, value: object, into: dict[str, int]) -> None:
             _flatten(f"{name}.{key}", inner, into)
     elif isinstance(value, int):
         into[name] = value
-
-
-UNREAD_MS = 1_000  # between two collections while nobody reads the details
 
 
 class DetailsWanted:

@@ -1,6 +1,6 @@
 """The real environment of a node: clocks, random numbers, ZeroMQ and threads of the machine.
 
-process.py creates this environment for node.py. environment.py describes the methods.
+opening.py creates this environment for node.py. environment.py describes the methods.
 """
 
 import contextlib
@@ -27,7 +27,7 @@ from metastore.node.monitoring.status_board import StatusBoard
 from metastore.node.raft.config import RandomSource
 from metastore.node.runtime.environment import Inbox, Prepare
 from metastore.node.settings.schema import Settings
-from metastore.node.storage.disk import DiskThread, Report
+from metastore.node.storage.disk import DiskReporter, DiskThread
 from metastore.node.storage.identity import Identity
 from metastore.node.storage.snapshots import Received
 from metastore.node.wake_queue import WakeQueue
@@ -44,6 +44,8 @@ from metastore.transport.peers.peer_transport import PeerTransport
 from metastore.transport.protocol.schema import Stamp
 from metastore.transport.snapshots.snapshot_receiver import SnapshotReceiver, SnapshotSender
 from metastore.transport.status_socket import StatusServer, anybody
+
+RECEIVED_FOLDER = "received"  # below the data directory; for snapshots that are being received
 
 
 @quick_dataclass(frozen=True, slots=True)
@@ -62,11 +64,10 @@ class ThreadDied:
         return RuntimeError(f"the thread {self.name!r} ended with {self.error!r}")
 
 
-RECEIVED_FOLDER = "received"  # below the data directory; for snapshots that are being received
-
-
 @quick_dataclass(frozen=True, slots=True)
 class Sockets:
+    """The loop owns `peers` and `clients`. The other sockets have their own threads."""
+
     peers: PeerTransport
     clients: ClientSocket
     status_server: StatusServer
@@ -225,7 +226,9 @@ class SystemEnvironment:
     def make_inbox(self) -> WakeQueue[Any]:
         return WakeQueue()
 
-    def make_disk(self, raft_log: DurableLog, report: Report, settings: Settings) -> DiskThread:
+    def make_disk(
+        self, raft_log: DurableLog, report: DiskReporter, settings: Settings
+    ) -> DiskThread:
         return DiskThread(
             raft_log,
             report,

@@ -6,8 +6,8 @@ checks the last two before each tick. Failover starts an election early.
 """
 
 from collections.abc import Callable, Collection
-from typing import Any
 
+from metastore.node.logs import Logger
 from metastore.node.raft.messages import (
     Heartbeat,
     Message,
@@ -21,6 +21,10 @@ from metastore.node.storage.identity import IdentityRefused
 from metastore.node.ticks import Ticks
 
 ELECTIONS = (RequestVote, RequestPreVote, TimeoutNow)
+TERM_LEAP_MAX = 1 << 32  # a cluster never has so many elections while a node is absent
+# The last messages of the leader use another connection, and can arrive after the end of this one.
+LAST_MESSAGES_S = 0.05
+FLAPPING_TIMEOUTS = 10  # election timeouts after an end, in which another end proves nothing
 
 
 class FormerLease:
@@ -127,16 +131,13 @@ class LoneVoter:
             self.begin()
 
 
-TERM_LEAP_MAX = 1 << 32  # a cluster never has so many elections while a node is absent
-
-
 class MessageFilter:
     """Decides which messages from peers the core may process. The transport has checked the sender.
 
     `malformed` counts the messages of each peer that no node of this version sends."""
 
     def __init__(
-        self, core: RaftCore, former_lease: FormerLease, lost_tail: LostTail, logger: Any
+        self, core: RaftCore, former_lease: FormerLease, lost_tail: LostTail, logger: Logger
     ) -> None:
         self._core = core
         self._former_lease = former_lease
@@ -173,11 +174,6 @@ class MessageFilter:
         if sender not in self.malformed:
             self._log.warning("message refused", sender=sender, reason=reason)
         self.malformed[sender] = self.malformed.get(sender, 0) + 1
-
-
-# The last messages of the leader use another connection, and can arrive after the end of this one.
-LAST_MESSAGES_S = 0.05
-FLAPPING_TIMEOUTS = 10  # election timeouts after an end, in which another end proves nothing
 
 
 class Failover:

@@ -1,11 +1,8 @@
 """The services that use the applied state: watches, leases, and the tasks of a leader.
 
 watch_service      serves the watches of this node's clients
-watch_connections  records which clients have room for more events
 staleness          detects that this node no longer gets the changes of its cluster
 lease_clock        measures the remaining time of each lease
-downtime           counts the time in which a sole voter was stopped against the leases
-leader_proposals   proposes entries that no client requested
 space              decides when the history is compacted, and when the store is full
 leader_tasks       proposes lease expiry, the quota alarm and compaction
 """

@@ -1,7 +1,7 @@
 """Proposes what a leader does without a client: lease expiry, the quota alarm and compaction.
 
-On every node, this module also deletes compacted revisions physically. Read lease_clock.py,
-space.py and leader_proposals.py first. If another leader was elected in the meantime, the store
+On every node, this module also deletes compacted revisions physically. Read lease_clock.py and
+space.py first. If another leader was elected in the meantime, the store
 refuses the entry.
 """
 
@@ -15,9 +15,16 @@ from metastore.node.services.space import Space
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.schema import Alarm, Op, Operation
 
+EXPIRATIONS_MAX = 512  # leases in one entry
+CHECKPOINTS_MAX = 512
+COMPACT_SLICE_CHANGES = 500  # takes a few milliseconds
+IDLE_SLICES_MAX = 20  # per tick; avoids a busy loop if a store reports more work but cannot do it
+
 
 class LeaderProposals:
-    """Call `propose` only while `may_propose` returns True."""
+    """Proposes entries of the leader itself. Only one is in progress, so none is proposed twice.
+
+    Call `propose` only while `may_propose` returns True."""
 
     def __init__(self, core: RaftCore, store: Store) -> None:
         self._core = core
@@ -50,12 +57,6 @@ class LeaderProposals:
             return False
         self._under_way = (self._core.last_index, term)
         return True
-
-
-EXPIRATIONS_MAX = 512  # leases in one entry
-CHECKPOINTS_MAX = 512
-COMPACT_SLICE_CHANGES = 500  # takes a few milliseconds
-IDLE_SLICES_MAX = 20  # per tick; avoids a busy loop if a store reports more work but cannot do it
 
 
 class LeaderTasks:

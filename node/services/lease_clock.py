@@ -1,7 +1,7 @@
 """Measures the remaining time of each lease with this node's own clock. The store has no clock.
 
 The store reports the changes of leases when entries are applied. leader_tasks.py proposes the
-entries that follow from the time. This module makes no decisions and proposes nothing.
+entries that follow from the time.
 
 Every node runs this clock, so a new leader has the remaining time of each lease. A deadline is
 measured from the moment when this node applied the grant or the renewal. This moment is never
@@ -28,6 +28,8 @@ CHECKPOINT_TTL_MIN_S = 10  # a lease with less remaining time is not worth a log
 CHECKPOINT_SHARE = 0.9  # only if less than this share of the replicated time remains
 LEASES_EXAMINED_MAX = 5_000  # in one call of `checkpoints`
 _QUEUE_SLACK = 1_024
+_LEASE_STARTS = frozenset(map(int, (Op.LEASE_GRANT, Op.SHARED_LEASE_GRANT, Op.LEASE_KEEP_ALIVE)))
+_AS, _EXTENDED_PUT, _TXN = int(Op.AS), int(Op.EXTENDED_PUT), int(Op.TXN)
 
 
 @quick_dataclass(slots=True)
@@ -178,12 +180,12 @@ class LeaseClock:
         heapify(self._queue)
 
 
-_LEASE_STARTS = frozenset(map(int, (Op.LEASE_GRANT, Op.SHARED_LEASE_GRANT, Op.LEASE_KEEP_ALIVE)))
-_AS, _EXTENDED_PUT, _TXN = int(Op.AS), int(Op.EXTENDED_PUT), int(Op.TXN)
-
-
 class Downtime:
-    """Proposes the two operations. Does nothing in a cluster with several voters."""
+    """Counts the time in which a sole voter was stopped against the leases (decision 0009).
+
+    After each entry that grants or renews a lease, the node proposes a LEASE_STAMP with the
+    readings of its clocks. Both entries reach the disk with the same sync. At its start, the node
+    proposes a LEASE_RESUME. The store compares the readings, and ends or shortens the leases."""
 
     def __init__(self, core: RaftCore, store: Store, stamp: Callable[[], Stamp]) -> None:
         self._core = core

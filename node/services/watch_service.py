@@ -1,7 +1,7 @@
 """Serves the watches of this node's clients.
 
 The loop passes requests of clients to this module and calls it in every turn.
-engines/watches.py decides which events each watch gets. watch_connections.py records
+engines/watches.py decides which events each watch gets. WatchClients records
 which clients have room for more frames. Each client gets events as fast as it can take them.
 
 Every frame with events costs one credit. A watch falls behind if it has no credit or its client has
@@ -42,6 +42,16 @@ SEND_FRAMES_MAX: Final = 1_024  # frames with events, in one publish or one flus
 SEND_BYTES_MAX: Final = 16 << 20
 
 Reply: TypeAlias = Callable[[bytes, Sequence[bytes]], Delivery]
+WATCHES_MAX: Final = 40_000
+WATCHES_PER_CLIENT_MAX: Final = 20_000  # a gateway is one client for all its etcd clients
+RANGE_BYTES_MAX: Final = 64 << 20  # total size of the keys and range ends of all watches
+CREDIT_MAX: Final = 1_024  # maximum credit of one watch
+FLUSH_EVENTS_MAX: Final = 1_024  # events read from the history in one flush
+SLICE_EVENTS_MAX: Final = 512
+EMPTY_RANGE = "mvcc: watcher range is empty"
+TOO_MANY = "metastore: too many watches"
+DUPLICATE_ID = "another watch of this connection already has this id"
+Frame: TypeAlias = WatchRequest | Credit | Cancel | ProgressRequest
 
 
 class WatchClient:
@@ -85,8 +95,11 @@ class OwnedWatch:
 class WatchClients:
     """All clients with watches, by connection identity.
 
-    `on_gone` is called after a client was removed. A client is removed if it has disconnected, or
-    if it sends requests but does not read the answers."""
+    If the socket refuses frames for a client, it has no room until the next tick tries again.
+    Meanwhile, only small answers (WATCHED, CANCELED) are stored for it.
+
+    `on_removed` is called if a client has disconnected, or if it
+    sends requests but does not read the answers."""
 
     def __init__(self, reply: Reply, on_removed: Callable[[WatchClient], None]) -> None:
         self._reply = reply
@@ -144,7 +157,7 @@ class WatchClients:
             self._on_removed(client)
 
 
-class Room:
+class SendBudget:
     """The number of frames and bytes that the current call may still send."""
 
     __slots__ = ("bytes", "frames")
@@ -157,12 +170,12 @@ class Room:
         return self.frames > 0 and self.bytes > 0
 
 
-class Sending:
+class WatchFrames:
     """The next frames of one watch, limited by its credit and the remaining room."""
 
     __slots__ = ("end", "frames", "owned", "start")
 
-    def __init__(self, pending: PendingEvents, room: Room) -> None:
+    def __init__(self, pending: PendingEvents, room: SendBudget) -> None:
         self.owned: OwnedWatch = pending.watch.owner
         self.start: Position = pending.start
         self.end: Position = pending.end  # position of the watch after these frames
@@ -180,20 +193,6 @@ class Sending:
             room.frames -= 1
             room.bytes -= len(frame)
             position = piece.end
-
-
-WATCHES_MAX: Final = 40_000
-WATCHES_PER_CLIENT_MAX: Final = 20_000  # a gateway is one client for all its etcd clients
-RANGE_BYTES_MAX: Final = 64 << 20  # total size of the keys and range ends of all watches
-CREDIT_MAX: Final = 1_024  # maximum credit of one watch
-FLUSH_EVENTS_MAX: Final = 1_024  # events read from the history in one flush
-SLICE_EVENTS_MAX: Final = 512
-
-EMPTY_RANGE = "mvcc: watcher range is empty"
-TOO_MANY = "metastore: too many watches"
-DUPLICATE_ID = "the id is that of another watch of this connection"
-
-Frame: TypeAlias = WatchRequest | Credit | Cancel | ProgressRequest
 
 
 class WatchService:
@@ -307,13 +306,13 @@ class WatchService:
             return
         events, unreported = self._store.take_events()
         if events or self._store.revision != self.table.published:
-            self._send(self.table.publish(events, self._store.revision, unreported), Room())
+            self._send(self.table.publish(events, self._store.revision, unreported), SendBudget())
 
     def flush(self) -> bool:
         """Sends events to watches that are behind, up to a limit. Called once per turn. Returns
         whether there is more to send at once."""
         self.publish()
-        room = Room()
+        room = SendBudget()
         events_left = FLUSH_EVENTS_MAX
         ready = self.table.ready
         while ready and room and events_left > 0:
@@ -329,12 +328,12 @@ class WatchService:
             self._send(pending, room)
         return bool(ready)
 
-    def _send(self, all_pending: Sequence[PendingEvents], room: Room) -> None:
+    def _send(self, all_pending: Sequence[PendingEvents], room: SendBudget) -> None:
         """Sends one message per client. A watch that gets only a part of its events stays
         behind."""
-        by_client: dict[WatchClient, list[Sending]] = {}
+        by_client: dict[WatchClient, list[WatchFrames]] = {}
         for pending in all_pending:
-            sending = Sending(pending, room)
+            sending = WatchFrames(pending, room)
             if sending.frames:
                 by_client.setdefault(sending.owned.client, []).append(sending)
             else:

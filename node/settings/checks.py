@@ -174,7 +174,7 @@ def _check_binds(settings: Settings, origins: Origins) -> None:
 
 def _check_reachable(settings: Settings, origins: Origins) -> None:
     """Rejects addresses that other nodes cannot connect to: wildcards and port 0. If a node forms a
-    cluster alone, it may use port 0 and sends the chosen port to the cluster (sockets.py)."""
+    cluster alone, it may use port 0 and sends the chosen port to the cluster."""
     is_alone = len(settings.members) == 1 and not settings.join
 
     def is_reachable(member: Member) -> bool:

@@ -58,7 +58,7 @@ class DiskFailed:
     error: BaseException
 
 
-Report: TypeAlias = Callable[[Durable | DiskFailed], None]
+DiskReporter: TypeAlias = Callable[[Durable | DiskFailed], None]
 
 
 class SyncLatencies:
@@ -213,7 +213,7 @@ class DiskThread:
     def __init__(
         self,
         log: DurableLog,
-        report: Report,
+        report: DiskReporter,
         *,
         sync: SyncMode = "always",
         sync_interval_s: float = 0.1,

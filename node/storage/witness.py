@@ -1,6 +1,6 @@
 """Removes the data from the entries and snapshots that a witness receives.
 
-outbox.py, effects.py and snapshots.py use this module. A witness votes and stores the terms and
+effects.py and snapshots.py use this module. A witness votes and stores the terms and
 indexes of the log. If two nodes with data have agreed on an entry, the loss of one of them
 therefore cannot lose the entry. A witness never leads, so no node receives entries from it.
 """

@@ -191,7 +191,7 @@ class Runtime(Node):
             settings, identity, store, raft_log, None, logger, environment, initial_members
         )
         self.mirror = self.recovered.mirror
-        self.ticks.begin()
+        self.ticks.restart()
         self.loop = NodeLoop(self)
 
     @property

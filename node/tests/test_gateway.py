@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from metastore.node import etcd_gateway as supervised
-from metastore.node.etcd_gateway import Gateway
+from metastore.node.etcd_gateway import GatewayProcess
 
 UNTIL_STDIN_ENDS = "import sys; sys.stdin.read(); open(sys.argv[1], 'a').write('ended ')"
 
@@ -37,7 +37,7 @@ def eventually(condition: Callable[[], Any]) -> Any:
 
 def test_a_gateway_runs_until_the_node_stops_and_then_exits_normally(tmp_path: Path) -> None:
     logger, mark = Lines(), tmp_path / "mark"
-    with Gateway([sys.executable, "-c", UNTIL_STDIN_ENDS, str(mark)], logger) as gateway:
+    with GatewayProcess([sys.executable, "-c", UNTIL_STDIN_ENDS, str(mark)], logger) as gateway:
         assert eventually(lambda: gateway.pid)
     assert mark.read_text() == "ended "
     assert gateway.pid == 0
@@ -47,7 +47,7 @@ def test_a_gateway_runs_until_the_node_stops_and_then_exits_normally(tmp_path: P
 def test_the_node_is_notified_when_the_gateway_is_ready() -> None:
     serves = "import os, sys; os.write(int(sys.argv[-1]), b'1'); sys.stdin.read()"
     ready = threading.Event()
-    with Gateway([sys.executable, "-c", serves], Lines(), on_ready=ready.set):
+    with GatewayProcess([sys.executable, "-c", serves], Lines(), on_ready=ready.set):
         assert ready.wait(20)
 
 
@@ -57,7 +57,7 @@ def test_a_killed_gateway_is_restarted_and_logged(
     monkeypatch.setattr(supervised, "PAUSE_S_MIN", 0.01)
     logger = Lines()
     command = [sys.executable, "-c", UNTIL_STDIN_ENDS, str(tmp_path / "mark")]
-    with Gateway(command, logger) as gateway:
+    with GatewayProcess(command, logger) as gateway:
         first = eventually(lambda: gateway.pid)
         os.kill(first, 9)
         assert eventually(lambda: gateway.pid not in (0, first))
@@ -79,7 +79,7 @@ os.write(int(sys.argv[-1]), b"1")
 sys.stdin.read()
 """
     mark = tmp_path / "mark"
-    with Gateway([sys.executable, "-c", serves, str(mark)], Lines()) as gateway:
+    with GatewayProcess([sys.executable, "-c", serves, str(mark)], Lines()) as gateway:
         assert "(exit code 2)" in eventually(lambda: gateway.problem)
         mark.touch()
         assert eventually(lambda: not gateway.problem)
@@ -91,7 +91,7 @@ def test_the_pause_between_failed_gateway_starts_doubles_up_to_a_limit(
     monkeypatch.setattr(supervised, "PAUSE_S_MIN", 0.001)
     monkeypatch.setattr(supervised, "PAUSE_S_MAX", 0.004)
     logger = Lines()
-    with Gateway(["/no/such/program"], logger):
+    with GatewayProcess(["/no/such/program"], logger):
         eventually(lambda: len(logger.lines) >= 5)
     assert [fields["started_again_in_s"] for _, fields in logger.lines[:5]] == [
         0.001,
@@ -115,7 +115,7 @@ def test_a_gateway_start_that_failed_without_free_descriptors_is_repeated(
 
     monkeypatch.setattr(os, "pipe", fail_once)
     logger = Lines()
-    with Gateway([sys.executable, "-c", "import sys; sys.stdin.read()"], logger) as gateway:
+    with GatewayProcess([sys.executable, "-c", "import sys; sys.stdin.read()"], logger) as gateway:
         assert eventually(lambda: gateway.pid)
     ((_, fields),) = logger.lines
     assert fields["how"] == "it could not be started: [Errno 24] Too many open files"
@@ -126,7 +126,7 @@ def test_a_gateway_that_has_run_for_long_is_restarted_after_the_shortest_pause(
 ) -> None:
     monkeypatch.setattr(supervised, "PAUSE_S_MIN", 0.001)
     logger, times = Lines(), iter(range(0, 100_000, 100))
-    with Gateway([sys.executable, "-c", ""], logger, clock=lambda: next(times)):
+    with GatewayProcess([sys.executable, "-c", ""], logger, clock=lambda: next(times)):
         eventually(lambda: len(logger.lines) >= 3)
     assert {fields["started_again_in_s"] for _, fields in logger.lines[:3]} == {0.001}
 
@@ -134,7 +134,7 @@ def test_a_gateway_that_has_run_for_long_is_restarted_after_the_shortest_pause(
 def test_a_gateway_that_does_not_stop_is_killed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(supervised, "STOP_S", 0.05)
     logger = Lines()
-    with Gateway([sys.executable, "-c", "import time; time.sleep(600)"], logger) as gateway:
+    with GatewayProcess([sys.executable, "-c", "import time; time.sleep(600)"], logger) as gateway:
         pid = eventually(lambda: gateway.pid)
     assert "was killed" in logger.lines[0][0]
     with pytest.raises(ProcessLookupError):
@@ -148,7 +148,7 @@ def test_a_gateway_that_hangs_is_reported_and_then_restarted(
     monkeypatch.setattr(supervised, "SILENT_STEPS_MAX", 1_000_000)
     hangs = "import os, sys; os.write(int(sys.argv[-1]), b'1'); sys.stdin.read()"
     logger = Lines()
-    with Gateway([sys.executable, "-c", hangs], logger) as gateway:
+    with GatewayProcess([sys.executable, "-c", hangs], logger) as gateway:
         eventually(lambda: gateway.problem.startswith("hangs"))
         first = gateway.pid
         monkeypatch.setattr(supervised, "SILENT_STEPS_MAX", 10)

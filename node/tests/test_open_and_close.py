@@ -14,7 +14,6 @@ from metastore.engines.memory.store import MemoryStore
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.node import logs
 from metastore.node.access.node_keys import read_security
-from metastore.node.exit_codes import ExitCode
 from metastore.node.raft.model import Role
 from metastore.node.runtime.loop import NodeLoop
 from metastore.node.runtime.node import Node
@@ -68,7 +67,7 @@ def run_until_it_asks_for_votes(settings: Settings, monkeypatch: pytest.MonkeyPa
                 loop.request_stop()
 
         patched.setattr(loop._status, "on_tick", stop_when_it_asks)
-        assert loop.run() is ExitCode.OK
+        loop.run()
 
 
 def open_descriptors() -> set[tuple[str, int]]:

@@ -6,7 +6,7 @@ import pytest
 
 from metastore.engines.snapshots.digests import UNREADABLE
 from metastore.node.codec import CheckRequest, DigestReport
-from metastore.node.consistency.checker import PATIENCE_MS, WISHES_PAUSE_MS
+from metastore.node.consistency.checker import REQUESTED_PAUSE_MS, TIMEOUT_MS
 from metastore.node.raft.messages import AppendEntries, Heartbeat
 from metastore.node.settings.schema import Settings
 from metastore.node.tests.checked import OWN_DIRECTORY, Checked
@@ -22,12 +22,12 @@ def one(leader: Runtime, settings: Settings) -> Checked:
     return Checked(leader, settings)
 
 
-def odd(report: DigestReport) -> DigestReport:
+def divergent(report: DigestReport) -> DigestReport:
     return report._replace(value=b"o" * 16)
 
 
-def patience(settings: Settings) -> int:
-    return PATIENCE_MS // settings.tick_ms + 1
+def timeout_ticks(settings: Settings) -> int:
+    return TIMEOUT_MS // settings.tick_ms + 1
 
 
 # When a check starts
@@ -136,7 +136,7 @@ def test_the_requests_of_several_started_nodes_cause_only_one_replica_check(
 ) -> None:
     one = Checked(leader, settings, corruption_check_ms=0)
     before = one.node.core.last_index
-    one.tick(WISHES_PAUSE_MS // settings.tick_ms - 1)
+    one.tick(REQUESTED_PAUSE_MS // settings.tick_ms - 1)
     one.hears(3, CheckRequest())
     one.hears(2, CheckRequest())
     assert one.node.core.last_index == before, "many starts are no more work than one"
@@ -145,7 +145,7 @@ def test_the_requests_of_several_started_nodes_cause_only_one_replica_check(
     report = one.agreeing(one.own())
     for peer in (2, 3):
         one.hears(peer, report)
-    one.tick(3 * WISHES_PAUSE_MS // settings.tick_ms)
+    one.tick(3 * REQUESTED_PAUSE_MS // settings.tick_ms)
     assert one.node.core.last_index == before + 1
 
 
@@ -158,13 +158,13 @@ def test_identical_replicas_cause_no_fence_and_no_alarm(one: Checked) -> None:
         one.hears(peer, report)
     one.tick(5)
     assert (one.fenced, one.node.store.alarms) == ((), ())
-    assert one.checking.counters()["odd"] == 0
+    assert one.checking.counters()["divergent"] == 0
 
 
 def test_a_replica_that_differs_from_the_majority_is_fenced(one: Checked) -> None:
     report = one.begin()
     one.hears(2, report)
-    one.hears(3, odd(report))
+    one.hears(3, divergent(report))
     one.tick(2)
     assert one.fenced == ((3, 103),)
     assert ("error", "replica differs") in one.log.events
@@ -173,7 +173,7 @@ def test_a_replica_that_differs_from_the_majority_is_fenced(one: Checked) -> Non
 
 def test_a_differing_replica_is_fenced_as_soon_as_a_majority_agrees(one: Checked) -> None:
     report = one.begin()
-    one.hears(3, odd(report))
+    one.hears(3, divergent(report))
     one.tick(3)
     assert one.fenced == ()
     one.hears(2, report)
@@ -189,8 +189,8 @@ def test_a_differing_replica_is_fenced_even_if_it_reports_after_the_timeout(
     one.tick()
     report = one.agreeing(one.own())
     one.hears(2, report)
-    one.tick(patience(settings))
-    one.hears(3, odd(report))
+    one.tick(timeout_ticks(settings))
+    one.hears(3, divergent(report))
     one.tick(2)
     assert one.fenced == ((3, 103),)
 
@@ -198,7 +198,7 @@ def test_a_differing_replica_is_fenced_even_if_it_reports_after_the_timeout(
 def test_a_leader_that_differs_from_the_majority_fences_itself(one: Checked) -> None:
     report = one.begin()
     for peer in (2, 3):
-        one.hears(peer, odd(report))
+        one.hears(peer, divergent(report))
     one.tick(2)
     assert one.fenced == ((1, OWN_DIRECTORY),)
     assert one.fence.is_fenced
@@ -213,7 +213,7 @@ def test_a_replica_that_cannot_read_its_state_is_fenced_without_a_majority(one: 
 
 def test_the_cluster_refuses_writes_if_no_majority_of_the_replicas_agrees(one: Checked) -> None:
     report = one.begin()
-    one.hears(2, odd(report))
+    one.hears(2, divergent(report))
     one.hears(3, report._replace(value=b"p" * 16))
     one.tick(2)
     assert one.node.store.alarms == (Alarm.CORRUPT,)
@@ -229,8 +229,8 @@ def test_the_corrupt_alarm_waits_for_the_report_of_the_third_replica_until_a_tim
     one: Checked, settings: Settings
 ) -> None:
     report = one.begin()
-    one.hears(2, odd(report))
-    one.tick(patience(settings) - 3)
+    one.hears(2, divergent(report))
+    one.tick(timeout_ticks(settings) - 3)
     assert one.node.store.alarms == ()
     one.tick(5)
     assert one.node.store.alarms == (Alarm.CORRUPT,)
@@ -239,16 +239,16 @@ def test_the_corrupt_alarm_waits_for_the_report_of_the_third_replica_until_a_tim
 def test_a_missing_report_causes_no_fence_and_no_alarm(one: Checked, settings: Settings) -> None:
     report = one.begin()
     one.hears(2, report)
-    one.tick(patience(settings) + 5)
+    one.tick(timeout_ticks(settings) + 5)
     assert (one.node.store.alarms, one.fenced) == ((), ())
 
 
 def test_reports_about_other_checks_or_from_unknown_nodes_are_ignored(one: Checked) -> None:
     report = one.begin()
     one.hears(2, report)
-    one.hears(3, odd(report)._replace(check_index=report.check_index - 1))
-    one.hears(3, odd(report)._replace(term=report.term + 1))
-    one.hears(9, odd(report))
+    one.hears(3, divergent(report)._replace(check_index=report.check_index - 1))
+    one.hears(3, divergent(report)._replace(term=report.term + 1))
+    one.hears(9, divergent(report))
     one.tick(2)
     assert one.fenced == ()
     assert one.checking.counters()["reports_refused"] == 3
@@ -257,7 +257,7 @@ def test_reports_about_other_checks_or_from_unknown_nodes_are_ignored(one: Check
 def test_a_lifted_fence_is_not_set_again_before_the_next_replica_check(one: Checked) -> None:
     report = one.begin()
     one.hears(2, report)
-    one.hears(3, odd(report))
+    one.hears(3, divergent(report))
     one.tick(2)
     ask(one.node, 7, schema.encode_request([(int(Op.UNFENCE), 3)]))
     one.settle()
@@ -265,7 +265,7 @@ def test_a_lifted_fence_is_not_set_again_before_the_next_replica_check(one: Chec
     assert one.fenced == ()
     again = one.begin()
     one.hears(2, again)
-    one.hears(3, odd(again))
+    one.hears(3, divergent(again))
     one.tick(2)
     assert one.fenced == ((3, 103),)
 
@@ -274,7 +274,7 @@ def test_a_replica_that_was_replaced_during_the_check_is_not_fenced(one: Checked
     report = one.begin()
     one.register(n3=777)
     one.hears(2, report)
-    one.hears(3, odd(report))
+    one.hears(3, divergent(report))
     one.tick(3)
     assert one.fenced == ()
 
@@ -284,7 +284,7 @@ def test_the_fence_of_a_replica_is_removed_after_its_data_directory_was_replaced
 ) -> None:
     report = one.begin()
     one.hears(2, report)
-    one.hears(3, odd(report))
+    one.hears(3, divergent(report))
     one.tick(2)
     one.register(n3=0)
     one.tick(2)

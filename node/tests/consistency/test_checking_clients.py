@@ -3,7 +3,7 @@
 import pytest
 
 from metastore.node.codec import DigestReport
-from metastore.node.consistency.checker import PATIENCE_MS, WAITING_MAX
+from metastore.node.consistency.checker import TIMEOUT_MS, WAITING_MAX
 from metastore.node.raft.messages import Heartbeat
 from metastore.node.raft.model import Role
 from metastore.node.settings.schema import Settings
@@ -21,12 +21,12 @@ def one(leader: Runtime, settings: Settings) -> Checked:
     return Checked(leader, settings)
 
 
-def odd(report: DigestReport) -> DigestReport:
+def divergent(report: DigestReport) -> DigestReport:
     return report._replace(value=b"o" * 16)
 
 
-def patience(settings: Settings) -> int:
-    return PATIENCE_MS // settings.tick_ms + 1
+def timeout_ticks(settings: Settings) -> int:
+    return TIMEOUT_MS // settings.tick_ms + 1
 
 
 # Clients that request a check
@@ -38,7 +38,7 @@ def test_a_client_that_requests_a_check_receives_the_result_of_every_replica(one
     one.tick()
     report = one.agreeing(one.own())
     one.hears(2, report)
-    one.hears(3, odd(report))
+    one.hears(3, divergent(report))
     one.tick()
     assert one.rows() == [(1, "agrees"), (2, "agrees"), (3, "differs")]
 

@@ -7,7 +7,7 @@ import pytest
 
 from metastore.engines.snapshots.digests import UNREADABLE
 from metastore.node.codec import CheckRequest, DigestReport
-from metastore.node.consistency.checker import PATIENCE_MS
+from metastore.node.consistency.checker import TIMEOUT_MS
 from metastore.node.consistency.comparison import with_members
 from metastore.node.member_record import Membership
 from metastore.node.raft.messages import AppendEntries, Heartbeat
@@ -26,12 +26,12 @@ def one(leader: Runtime, settings: Settings) -> Checked:
     return Checked(leader, settings)
 
 
-def odd(report: DigestReport) -> DigestReport:
+def divergent(report: DigestReport) -> DigestReport:
     return report._replace(value=b"o" * 16)
 
 
-def patience(settings: Settings) -> int:
-    return PATIENCE_MS // settings.tick_ms + 1
+def timeout_ticks(settings: Settings) -> int:
+    return TIMEOUT_MS // settings.tick_ms + 1
 
 
 # Actions of a follower

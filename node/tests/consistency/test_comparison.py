@@ -6,27 +6,34 @@ from itertools import product
 import pytest
 
 from metastore.engines.snapshots.digests import UNREADABLE
-from metastore.node.consistency.comparison import Answer, Comparison, Verdict, replicas_of
+from metastore.node.consistency.comparison import (
+    Agreement,
+    ReplicaComparison,
+    ReplicaDigest,
+    replicas_of,
+)
 from metastore.node.member_record import MemberRecord, Membership, first_membership
 from metastore.node.raft.model import ConfigurationState
 
-X, Y, Z = (Answer(1, letter * 16) for letter in (b"x", b"y", b"z"))
-LOST = Answer(1, UNREADABLE)
-NEWER = Answer(2, b"x" * 16)
+X, Y, Z = (ReplicaDigest(1, letter * 16) for letter in (b"x", b"y", b"z"))
+LOST = ReplicaDigest(1, UNREADABLE)
+NEWER = ReplicaDigest(2, b"x" * 16)
 
 
-def compared(answers: dict[int, Answer], voters: int, learners: int = 0) -> Comparison:
+def compared(
+    answers: dict[int, ReplicaDigest], voters: int, learners: int = 0
+) -> ReplicaComparison:
     """Returns a comparison with these answers. Voters have the first ids, followed by learners."""
     everybody = range(1, voters + learners + 1)
     replicas = {node_id: 100 + node_id for node_id in everybody}
-    comparison = Comparison(9, 3, replicas, list(everybody)[:voters])
+    comparison = ReplicaComparison(9, 3, replicas, list(everybody)[:voters])
     for node_id, answer in answers.items():
         assert comparison.add(node_id, answer)
     return comparison
 
 
 @pytest.mark.parametrize(
-    ("answers", "voters", "odd"),
+    ("answers", "voters", "divergent"),
     [
         ({1: X, 2: X, 3: X}, 3, []),
         ({1: X, 2: X, 3: Y}, 3, [3]),
@@ -41,13 +48,13 @@ def compared(answers: dict[int, Answer], voters: int, learners: int = 0) -> Comp
     ],
 )
 def test_a_replica_that_differs_from_a_majority_of_the_voters_is_wrong(
-    answers: dict[int, Answer], voters: int, odd: list[int]
+    answers: dict[int, ReplicaDigest], voters: int, divergent: list[int]
 ) -> None:
-    assert compared(answers, voters).odd() == odd
+    assert compared(answers, voters).divergent() == divergent
 
 
 @pytest.mark.parametrize(
-    ("answers", "voters", "is_split", "is_hopeless"),
+    ("answers", "voters", "is_split", "has_no_majority"),
     [
         ({1: X, 2: X, 3: Y}, 3, False, False),
         ({1: X, 2: Y}, 3, True, False),
@@ -63,10 +70,10 @@ def test_a_replica_that_differs_from_a_majority_of_the_voters_is_wrong(
     ],
 )
 def test_a_comparison_detects_a_split_and_whether_a_majority_is_still_possible(
-    answers: dict[int, Answer], voters: int, is_split: bool, is_hopeless: bool
+    answers: dict[int, ReplicaDigest], voters: int, is_split: bool, has_no_majority: bool
 ) -> None:
     comparison = compared(answers, voters)
-    assert (comparison.is_split, comparison.is_hopeless) == (is_split, is_hopeless)
+    assert (comparison.is_split, comparison.has_no_majority) == (is_split, has_no_majority)
 
 
 def test_with_readable_digests_only_a_minority_of_the_voters_can_be_wrong() -> None:
@@ -76,10 +83,10 @@ def test_with_readable_digests_only_a_minority_of_the_voters_can_be_wrong() -> N
                 place: message for place, message in enumerate(answers, 1) if message is not None
             }
             comparison = compared(given, voters)
-            assert len(comparison.odd()) * 2 < voters or not comparison.odd()
-            assert not (comparison.odd() and comparison.is_split)
-            assert comparison.is_split or not comparison.is_hopeless
-            if comparison.is_hopeless:
+            assert len(comparison.divergent()) * 2 < voters or not comparison.divergent()
+            assert not (comparison.divergent() and comparison.is_split)
+            assert comparison.is_split or not comparison.has_no_majority
+            if comparison.has_no_majority:
                 rest = {place: X for place in range(1, voters + 1) if place not in given}
                 for place, message in rest.items():
                     comparison.add(place, message)
@@ -87,30 +94,30 @@ def test_with_readable_digests_only_a_minority_of_the_voters_can_be_wrong() -> N
 
 
 def test_a_learner_is_compared_but_does_not_count_for_the_majority() -> None:
-    assert compared({1: X, 2: X, 4: Y}, 3, learners=1).odd() == [4]
+    assert compared({1: X, 2: X, 4: Y}, 3, learners=1).divergent() == [4]
     assert compared({1: X, 4: X, 5: X}, 3, learners=2).right_or_none() is None
     assert not compared({1: X, 4: Y}, 3, learners=1).is_split
 
 
 def test_a_replica_with_an_unreadable_state_is_always_wrong() -> None:
-    assert compared({1: LOST}, 3).odd() == [1]
-    assert compared({1: LOST, 2: LOST, 3: X}, 3).odd() == [1, 2]
+    assert compared({1: LOST}, 3).divergent() == [1]
+    assert compared({1: LOST, 2: LOST, 3: X}, 3).divergent() == [1, 2]
     assert compared({1: LOST, 2: LOST, 3: LOST}, 3).right_or_none() is None
 
 
 def test_digests_of_another_format_are_not_compared() -> None:
     comparison = compared({1: X, 2: X, 3: NEWER}, 3)
-    assert comparison.odd() == []
-    assert comparison.verdict(3) is Verdict.OTHER_FORMAT
+    assert comparison.divergent() == []
+    assert comparison.verdict(3) is Agreement.OTHER_FORMAT
     half = compared({1: X, 2: NEWER}, 2)
-    assert half.odd() == []
+    assert half.divergent() == []
     assert not half.is_split
 
 
 def test_only_the_first_digest_of_a_replica_counts() -> None:
     comparison = compared({1: X, 2: X, 3: Y}, 3)
     assert not comparison.add(3, X)
-    assert comparison.odd() == [3]
+    assert comparison.divergent() == [3]
 
 
 def test_answers_of_unknown_nodes_are_ignored() -> None:

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from metastore.health.findings import FREE_BYTES_URGENT
-from metastore.node.monitoring.health import PERIOD_S, SLOW_SYNC, UNSENT_S_MIN, Health
+from metastore.node.monitoring.health import PERIOD_S, SLOW_SYNC, UNSENT_S_MIN, HealthMonitor
 from metastore.node.raft.model import ConfigurationState, Role
 from metastore.node.storage.disk import SyncLatencies
 
@@ -48,7 +48,7 @@ class Observed:
         self.store = SimpleNamespace(alarms=(), size_bytes=10, revision=9, compacted_revision=-1)
         self.latencies = SyncLatencies(lambda: self.now)
         self.lines = Lines()
-        self.health = Health(
+        self.health = HealthMonitor(
             self.core,  # type: ignore[arg-type]
             SimpleNamespace(  # type: ignore[arg-type]
                 membership=self.membership,

@@ -15,7 +15,13 @@ from metastore.engines.memory.store import MemoryStore
 from metastore.engines.rocksdb.store import RocksStore
 from metastore.engines.store import Store
 from metastore.node.offline.restore import check_backup
-from metastore.node.requests.backups import BACKUPS_MAX, IDLE_MS_MAX, PIECES_MAX, Backups, Done
+from metastore.node.requests.backups import (
+    BACKUPS_MAX,
+    IDLE_MS_MAX,
+    PIECES_MAX,
+    Backups,
+    BackupStepDone,
+)
 from metastore.node.storage.recovery import BOOTSTRAP_INDEX, BOOTSTRAP_TERM
 from metastore.node.tests.data_directories import CONTENTS, LAST_INDEX, REVISION, entries, quiet
 from metastore.transport.protocol.envelope import BackupRequest, Fetch
@@ -29,7 +35,7 @@ class Node:
 
     def __init__(self, store: Store) -> None:
         self.store = store
-        self.inbox: Queue[Done | Exception | None] = Queue()
+        self.inbox: Queue[BackupStepDone | Exception | None] = Queue()
         self.answers: list[tuple[bytes, list[Any]]] = []
         self.backups = Backups(store, self.save_now, self.answer, self.inbox.put, tick_ms=TICK_MS)
         self.is_saving = False
@@ -50,7 +56,7 @@ class Node:
 
     def take(self) -> None:
         item = self.inbox.get(timeout=30)
-        if isinstance(item, Done):
+        if isinstance(item, BackupStepDone):
             self.backups.on_done(item)
         else:
             self.is_saving = False
@@ -166,7 +172,7 @@ def test_simultaneous_backups_beyond_the_limit_are_refused(node: Node) -> None:
     node.ask(99, b"another")
     frame = node.answer_to(99, b"another")
     assert (frame[1], frame[3]) == (9, "unavailable")
-    assert f"{BACKUPS_MAX} backups of this node are under way" in frame[4]
+    assert f"{BACKUPS_MAX} backups of this node are in progress" in frame[4]
 
 
 @pytest.mark.linux  # open_files
@@ -246,6 +252,6 @@ def test_closing_the_backups_closes_all_their_files(node: Node) -> None:
     node.backups.close()
     while not node.inbox.empty():
         item = node.inbox.get()
-        if isinstance(item, Done):
+        if isinstance(item, BackupStepDone):
             node.backups.on_done(item)
     assert open_files() == 0

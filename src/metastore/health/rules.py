@@ -166,7 +166,7 @@ def member_missing(cluster: Statuses) -> Findings:
         if n in cluster.running:
             if n in cluster.foreign or not cluster.leader:
                 continue  # other rules report the cause
-            text, advice = f"the leader does not hear node {n}{since}", _NETWORK
+            text, advice = f"the leader gets no messages from node {n}{since}", _NETWORK
         elif cluster.state_of(n) == "awaited":
             text = f"node {n} has not joined yet"
             advice = "start it, or remove it; if it runs, its log names the reason"
@@ -177,11 +177,13 @@ def member_missing(cluster: Statuses) -> Findings:
         elif n in cluster.silent_s:
             text = f"node {n} is missing{since}"
             advice = (
-                "start it, also if its disk is lost; if it stops by itself, follow the advice in "
+                "start it, also if its disk is lost; if it exits, follow the advice in "
                 "the last line of its log; if it runs, check its network and whether it hangs"
             )
         elif error["code"] == "no_answer" and n in cluster.leader.get("alive", ()):
-            advice += "; the leader has just heard it, so ask again, or with a longer --timeout"
+            advice += (
+                "; the leader still receives its messages, so ask again, or with a longer --timeout"
+            )
         yield Finding(WARNING, text, advice, (n,))
 
 

@@ -122,7 +122,7 @@ class Statuses:
         ]
 
     def _other_bootstraps(self) -> dict[int, int]:
-        """Returns the nodes whose log comes from another bootstrap (bootstrap) than the logs of
+        """Returns the nodes whose log comes from another bootstrap than the logs of
         most nodes. Each value is the lowest id of a node with the common bootstrap."""
         bootstraps = {
             n: BootstrapId(*one["bootstrap"])

@@ -138,7 +138,7 @@ OF_NODES = (
     Description(
         "metastore_loop_lag_seconds_max",
         "gauge",
-        "Longest time since the start in which the node served nobody.",
+        "Longest time since the start in which the node served no requests.",
     ),
     Description("metastore_log_bytes", "gauge", "Size of the log on disk."),
     Description(

@@ -82,7 +82,7 @@ def test_the_verdict_needs_only_the_six_basic_status_fields() -> None:
         (
             {"n1": {"silent": [{"node_id": 3, "silent_s": 4.0}]}},
             Health.DEGRADED,
-            "the leader does not hear node 3 since 2026-01-02 03:04:01 UTC (4 s)",
+            "the leader gets no messages from node 3 since 2026-01-02 03:04:01 UTC (4 s)",
         ),
         (
             {"n3": NO_ANSWER, "n1": {"members": [{"node_id": 3, "state": "awaited"}]}},
@@ -290,7 +290,7 @@ def test_the_advice_for_a_missing_node_is_to_start_it() -> None:
     silent = {"silent": [{"node_id": 3, "silent_s": 66.0}]}
     (missing,) = judge(cluster(n1=silent, n3=NO_ANSWER), NOW).findings
     assert missing.advice == (
-        "start it, also if its disk is lost; if it stops by itself, follow the advice in the last "
+        "start it, also if its disk is lost; if it exits, follow the advice in the last "
         "line of its log; if it runs, check its network and whether it hangs"
     )
 

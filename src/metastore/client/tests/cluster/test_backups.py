@@ -160,7 +160,7 @@ def test_a_backup_request_is_repeated_if_the_node_is_busy_with_other_backups(
 ) -> None:
     def refuse_once(request: BackupRequest) -> bytes:
         node.on_backup = node.make
-        text = "2 backups of this node are under way"
+        text = "2 backups of this node are in progress"
         return envelope.encode_error(request.request_id, ErrorCode.UNAVAILABLE, text)
 
     node.on_backup = refuse_once

@@ -28,8 +28,14 @@ from metastore.node.raft.messages import StorageAppend
 from metastore.node.runtime.environment import Inbox, Prepare
 from metastore.node.runtime.system_environment import RECEIVED_FOLDER
 from metastore.node.settings.schema import Settings
-from metastore.node.storage.disk import Append, Compact, DiskFailed, DiskWriter, Durable
-from metastore.node.storage.disk import Report as DiskReport
+from metastore.node.storage.disk import (
+    Append,
+    Compact,
+    DiskFailed,
+    DiskReporter,
+    DiskWriter,
+    Durable,
+)
 from metastore.node.storage.identity import Identity, IdentityRefused, OtherBootstrap
 from metastore.node.storage.snapshots import Received
 from metastore.testing.simulator.machine.files import SimulatedFiles
@@ -242,7 +248,7 @@ class SimulatedDiskThread:
     def __init__(
         self,
         raft_log: DurableLog,
-        report: DiskReport,
+        report: DiskReporter,
         settings: Settings,
         disk: Disk,
         process: SimulatedProcess,
@@ -382,7 +388,7 @@ class SimulatedEnvironment:
         return SimulatedInbox(self._on_arrival)
 
     def make_disk(
-        self, raft_log: DurableLog, report: DiskReport, settings: Settings
+        self, raft_log: DurableLog, report: DiskReporter, settings: Settings
     ) -> SimulatedDiskThread:
         return SimulatedDiskThread(
             raft_log,
