@@ -1,12 +1,16 @@
 """A node that cannot start logs the reason in one line and exits with the matching code (H6)."""
 
+import shutil
 from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 from hardware.lost_power import log_files
 from node_processes import BOTH_ENGINES, NodeProcesses, last_line
 
 from metastore.node.exit_codes import ExitCode
+from metastore.transport.addresses import address_for_client, parse_listen_address
+from metastore.transport.encryption.secret import create_secret_file
 
 pytestmark = BOTH_ENGINES
 
@@ -68,3 +72,65 @@ def test_an_invalid_setting_is_refused_with_its_name_and_value(
     line = last_line(command, ExitCode.CONFIGURATION)
     assert "election" in line
     assert "soon" in line
+
+
+@pytest.fixture
+def command(make_cluster: Callable[..., NodeProcesses]) -> list[str]:
+    """Returns the command of a node that would start without an error."""
+    return make_cluster(1).command(1)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", ["peer", "client", "status", "snapshot"])
+def test_a_node_does_not_start_if_a_bind_address_belongs_to_another_machine(
+    command: list[str], name: str
+) -> None:
+    """Uses `insecure`, so that only the operating system can refuse the address."""
+    binds = parse_listen_address("127.0.0.1:0")._replace(**{name: "tcp://192.0.2.1:7001"})
+    command[command.index("--listen") + 1] = str(binds)
+    line = last_line([*command, "--insecure"], ExitCode.NETWORK)
+    assert "cannot listen on tcp://192.0.2.1:7001" in line
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("address", ["7001", "a:1+2", "tcp://127.0.0.1:99999", "tcp://:"])
+def test_an_invalid_bind_address_is_refused_with_the_name_of_the_setting(
+    command: list[str], address: str
+) -> None:
+    command[command.index("--listen") + 1] = address
+    line = last_line(command, ExitCode.CONFIGURATION)
+    assert "listen = " in line
+    assert repr(address) in line
+
+
+def test_listening_on_all_interfaces_without_keys_is_refused(command: list[str]) -> None:
+    command[command.index("--listen") + 1] = "0.0.0.0"
+    line = last_line(command, ExitCode.CONFIGURATION)
+    assert "listen = " in line
+    assert "secret_file" in line
+
+
+def test_a_node_with_another_cluster_id_is_refused_by_the_contacted_members(
+    make_cluster: Callable[..., NodeProcesses],
+) -> None:
+    cluster = make_cluster(3)
+    cluster.start(1, 2)
+    command = cluster.command(3)
+    command[command.index("--cluster-id") + 1] = "another"
+    line = last_line(command, ExitCode.CONFIGURATION)
+    assert "cluster" in line
+    assert address_for_client(cluster.address(1, "client")) in line
+    shutil.rmtree(cluster.data_dir(3))
+    cluster.start(3)
+    cluster.leader()
+
+
+def test_an_invalid_secret_file_is_refused_before_the_data_directory_is_created(
+    make_cluster: Callable[..., NodeProcesses], tmp_path: Path
+) -> None:
+    create_secret_file(tmp_path / "secret")
+    (tmp_path / "secret").chmod(0o644)
+    cluster = make_cluster(1)
+    command = [*cluster.command(1), "--secret-file", str(tmp_path / "secret")]
+    assert f"chmod 600 {tmp_path}/secret" in last_line(command, ExitCode.CONFIGURATION)
+    assert not cluster.data_dir(1).exists()

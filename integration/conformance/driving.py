@@ -1,6 +1,6 @@
 """The commands that process Ready, run storage threads and deliver messages, once or until idle.
 
-This is one of three modules with commands. interaction.py contains the table of all commands. A
+This is one of two modules with commands. interaction.py contains the table of all commands. A
 core receives input only from these steps and from the directives of a file.
 """
 
@@ -8,9 +8,15 @@ import dataclasses
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 
-from conformance.addressing import CommandFailed, find_node, find_nodes, level_named
 from conformance.datadriven import Directive
-from conformance.environment import Environment, Node
+from conformance.environment import (
+    CommandFailed,
+    Environment,
+    Node,
+    find_node,
+    find_nodes,
+    level_named,
+)
 from conformance.text import describe_message, describe_ready
 
 from metastore.node.raft.messages import Message, StorageAppend, StorageApply

@@ -1,17 +1,20 @@
 """Formats entries, messages, snapshots and Ready as the conformance files show them.
 
-This module only derives text from the message classes. The sender and the receiver of a message are
+Also parses changes in their notation, `v1 l2 r3 u4`. The sender and the receiver of a message are
 hexadecimal. All other ids are decimal.
 """
 
 import unicodedata
 from collections.abc import Iterable, Iterator
 
+from conformance.datadriven import Directive
+
 from metastore.node.raft import messages as m
 from metastore.node.raft.model import (
     APPEND_THREAD,
     APPLY_THREAD,
     NO_NODE,
+    Change,
     ChangeType,
     ConfigurationChange,
     ConfigurationState,
@@ -22,6 +25,7 @@ from metastore.node.raft.model import (
     Role,
     Snapshot,
     SoftState,
+    Transition,
 )
 from metastore.node.raft.ready import Ready
 
@@ -197,3 +201,36 @@ def _listed(title: str, lines: Iterable[str]) -> Iterator[str]:
     text = "".join(f"{line}\n" for line in lines)
     if text:
         yield f"{title}\n{text}"
+
+
+_TYPES = {letter: kind for kind, letter in CHANGE_LETTERS.items()}
+_TRANSITIONS = {
+    None: Transition.AUTO,
+    "auto": Transition.AUTO,
+    "implicit": Transition.JOINT_IMPLICIT,
+    "explicit": Transition.JOINT_EXPLICIT,
+}
+
+
+def parse_operations(directive: Directive) -> tuple[Change, ...]:
+    """Raises MalformedFile for a word that is not an operation."""
+    return tuple(_operation(directive, word) for word in directive.input.split())
+
+
+def _operation(directive: Directive, word: str) -> Change:
+    kind = _TYPES.get(word[0])
+    if kind is None:
+        raise directive.malformed(f"{word!r} is not a change: v, l, r or u and a node id")
+    return Change(kind, directive.number_of(word[1:]))
+
+
+def parse_change(directive: Directive) -> ConfigurationChange:
+    """Raises MalformedFile."""
+    changes = parse_operations(directive)
+    name = directive.value_or_none("transition")
+    if name not in _TRANSITIONS:
+        raise directive.malformed(f"there is no transition {name!r}")
+    transition = _TRANSITIONS[name]
+    if directive.flag("v1") and (len(changes) != 1 or transition is not Transition.AUTO):
+        raise directive.malformed("v1=true takes one change and the automatic transition")
+    return ConfigurationChange(changes, transition)

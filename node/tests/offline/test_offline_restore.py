@@ -9,6 +9,8 @@ from typing import Any
 import msgpack
 import pytest
 
+from metastore.engines.auth.authorizer import DENIED
+from metastore.engines.auth.tables import TOKEN_ROW, AuthTables, StoredToken, User
 from metastore.engines.contract import LogRecord, RecoveredLog, StorageDamaged
 from metastore.engines.files import Files
 from metastore.engines.leases import LEASE_ROW
@@ -43,6 +45,7 @@ from metastore.node.tests.data_directories import (
     quiet,
 )
 from metastore.transport.protocol import schema
+from metastore.transport.protocol.auth_ops import AuthAction, as_token, as_user, auth
 
 NEW_CLUSTER = 99
 MEMBERS = (1, 2, 3)
@@ -299,3 +302,39 @@ def test_the_log_is_durable_before_the_directory_has_an_identity(
     monkeypatch.setattr(WriteAheadLog, "sync", sync)
     make(backup, tmp_path / "new")
     assert synced == [False]
+
+
+KEY = "k" * 40
+
+
+def with_users(backup: Path, path: Path) -> Path:
+    """Writes a copy of the backup with two users and authentication. Returns its path."""
+    tables = AuthTables()
+    tables.put_user("root", User(b"hash", 1, ("root",)))
+    tables.put_user("u", User(b"hash", 2))
+    tables.change((TOKEN_ROW, KEY, StoredToken("u", 2)))
+    tables.enable(b"s" * 32)
+    with SnapshotReader(backup, Files()) as reader:
+        versions, order = list(reader.versions()), list(reader.order())
+        facts = sorted([*reader.meta_rows(), *tables.meta_rows()])
+        write_snapshot(path, Files(), reader.header, versions, order, facts)
+    return path
+
+
+def test_users_and_roles_come_from_the_backup(tmp_path: Path) -> None:
+    backup = with_users(make_backup(tmp_path / "plain", tmp_path / "old"), tmp_path / "backup")
+    identity = new_identity(NEW_CLUSTER, 1, "memory")
+    restore(backup, tmp_path / "new", identity, initial_members((1, 2, 3)), quiet)
+    directory = open_data_directory(tmp_path / "new", NEW_CLUSTER, 1, "memory")
+    with opened_engine(tmp_path / "new", directory.identity) as (store, _):
+        for operations, expected in (
+            ([auth(AuthAction.USER_LIST)], ("root", "u")),
+            ([auth(AuthAction.CREDENTIALS, "u")], True),
+        ):
+            (result,) = schema.decode_results(store.read(schema.encode_request(operations)))
+            assert result[2] == expected
+        denied = schema.encode_request([as_user("u", 1), schema.range_(b"a")])
+        assert schema.decode_results(store.read(denied)) == (DENIED,)
+        refusal = store.refusal_or_none(as_token(KEY), [schema.range_(b"a")])
+        assert refusal == (DENIED[0], "the user 'u' may not read 'a'")
+    directory.close()

@@ -1,4 +1,4 @@
-"""A node that has lost its log refuses to start. Otherwise, it could found a second cluster with
+"""A node that has lost its log refuses to start. Otherwise, it could begin a second cluster with
 the same id. The node does not change its remaining data."""
 
 import shutil

@@ -24,6 +24,7 @@ from metastore.node.raft.model import (
     Snapshot,
     Transition,
 )
+from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import Server, accept
 
 AUTO, IMPLICIT, EXPLICIT = Transition.AUTO, Transition.JOINT_IMPLICIT, Transition.JOINT_EXPLICIT
@@ -249,3 +250,28 @@ def test_a_new_leader_leaves_a_joint_configuration_after_applying_inherited_entr
     assert (server.core.last_applied, server.core.last_index) == (7, 9)
     server.read()
     assert server.log[-1].type is EntryType.CONFIGURATION
+
+
+def only_the_leader_has_applied_it() -> Network:
+    """Node 1 of 1 to 5 removes 4 and 5. Node 3 has the change but no information about its commit.
+    Then 1 and 2 are separated from the other nodes, which start elections.
+    """
+    network = Network.bootstrapped(voters=(1, 2, 3, 4, 5))
+    network.elect(1)
+    network.catch_up()
+    network.partition((1, 2, 3), (4, 5))
+    network.try_change(1, "r4 r5", transition=Transition.JOINT_IMPLICIT)
+    network.wait(lambda: network[1].members != "voters=(1 2 3 4 5)", "the change")
+    network.partition((1, 2), (3, 4, 5))
+    network.try_propose(1, "of two of three")
+    network.pass_ticks(60)
+    return network
+
+
+def test_the_old_majority_still_counts_until_the_joint_configuration_is_left() -> None:
+    network = only_the_leader_has_applied_it()
+    assert not network[1].values
+    network.heal()
+    network.wait(lambda: network[3].members == "voters=(1 2 3)", "it is left")
+    network.wait(lambda: network.leader is not None, "somebody leads")
+    network.catch_up(1, 2, 3)
