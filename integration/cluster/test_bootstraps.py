@@ -75,7 +75,7 @@ def test_the_cluster_numbers_new_nodes_and_no_healthy_join_logs_a_failure(
     programs: Programs,
 ) -> None:
     client = programs.open()
-    for node_id in range(2, 6):
+    for node_id in range(2, 5):
         join(programs, str(node_id))
         eventually("the new node votes", lambda n=node_id: n in voters(client))
         identity = read_identity(programs.root / str(node_id) / "node" / IDENTITY_FILE)

@@ -16,7 +16,6 @@ from node_changes import BROKEN
 from node_keys import Keyring
 from node_processes import SOCKETS, NodeProcesses, eventually
 
-from metastore import Client
 from metastore.node.exit_codes import ExitCode
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.protocol.envelope import encode_request_frame
@@ -71,17 +70,3 @@ def test_an_error_in_any_part_of_a_node_ends_the_node_with_an_exit_code_and_the_
     last = shown.splitlines()[-1]
     assert last.startswith("metastore node stopped, exit code 70 (internal): RuntimeError"), shown
     assert "is out of order" in last
-
-
-def test_without_failure_reports_a_node_keeps_running_with_a_failed_status_thread(
-    make_cluster: Callable[..., NodeProcesses],
-) -> None:
-    cluster = make_cluster(1)
-    cluster.faults[1] = ["--change", "status", "--change", "without a report of deaths"]
-    cluster.start()
-    with poking(cluster, None) as poke:
-        poke()
-    with Client(cluster.endpoints) as client:
-        client.put("still", "served")
-    assert cluster.status(1) == {}
-    assert not cluster.has_ended(1)

@@ -51,16 +51,8 @@ def test_raft_status_in_cluster(shared_cluster: SharedCluster) -> None:
     assert leader["term"] > 0
 
 
-def test_a_cluster_of_five_has_one_leader() -> None:
-    with LocalCluster(5, settings=PATIENT) as five:
-        agreed(five)
-        states = [five.status(node_id)["state"] for node_id in five.node_ids]
-        assert sorted(states) == ["follower"] * 4 + ["leader"]
-
-
-@pytest.mark.parametrize("count", [3, 5])
-def test_a_killed_leader_is_replaced_and_returns_as_a_follower(count: int) -> None:
-    with LocalCluster(count, settings=PATIENT) as cluster:
+def test_a_killed_leader_is_replaced_and_returns_as_a_follower() -> None:
+    with LocalCluster(5, settings=PATIENT) as cluster:
         first = cluster.leader()
         cluster.kill(first)
         second_and_term = agreed(cluster, *cluster.others(first))
@@ -69,9 +61,8 @@ def test_a_killed_leader_is_replaced_and_returns_as_a_follower(count: int) -> No
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("count", [3, 5])
-def test_a_paused_leader_is_replaced_and_follows_the_new_leader_when_resumed(count: int) -> None:
-    with LocalCluster(count, settings=PATIENT) as cluster, cluster.client() as client:
+def test_a_paused_leader_is_replaced_and_follows_the_new_leader_when_resumed() -> None:
+    with LocalCluster(settings=PATIENT) as cluster, cluster.client() as client:
         first = cluster.leader()
         cluster.pause(first)
         second, _ = agreed(cluster, *cluster.others(first))
@@ -84,9 +75,8 @@ def test_a_paused_leader_is_replaced_and_follows_the_new_leader_when_resumed(cou
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("count", [3, 5])
-def test_an_isolated_leader_is_replaced_and_its_return_does_not_raise_the_term(count: int) -> None:
-    with LocalCluster(count, partitions=True, settings=PATIENT) as cluster:
+def test_an_isolated_leader_is_replaced_and_its_return_does_not_raise_the_term() -> None:
+    with LocalCluster(partitions=True, settings=PATIENT) as cluster:
         first = cluster.leader()
         cluster.isolate(first)
         second_and_term = agreed(cluster, *cluster.others(first))

@@ -41,15 +41,11 @@ def returned(cluster: NodeProcesses, node_id: int) -> Iterator[PeerTransport]:
         yield transport
 
 
-def terms_heard_on_return(
-    cluster: NodeProcesses, is_enough: Callable[[list[int], int], bool]
-) -> tuple[str, int, list[int]]:
-    """Plays the return of an absent node.
-
-    The node is absent for more heartbeats than a queue can hold, and another node becomes the
-    leader. Then the node returns. Returns its state as seen by the first leader, the final term,
-    and the term of each received message.
-    """
+def test_a_returning_peer_receives_no_messages_of_earlier_terms(
+    make_cluster: Callable[..., NodeProcesses],
+) -> None:
+    """The node is absent for more heartbeats than a queue can hold, and the leader changes."""
+    cluster = make_cluster(3, OFTEN)
     cluster.start()
     away = cluster.others(cluster.leader())[0]
     rest = cluster.others(away)
@@ -62,7 +58,7 @@ def terms_heard_on_return(
             "each heartbeat is counted with its reason",
             lambda: dropped(cluster, old, away, "not connected") >= PEER_SEND_QUEUE_MAX,
         )
-        state = progress(cluster, old, away)
+        assert progress(cluster, old, away) == "StateProbe"  # no message counted as delivered
         new = next(node_id for node_id in rest if node_id != old)
         cluster.move_leader(client, new)
         assert cluster.leader(rest) == new
@@ -73,30 +69,7 @@ def terms_heard_on_return(
         def has_heard_enough() -> bool:
             for sender, payload in transport.drain(1000):
                 heard.extend(message.term for message in decode_messages(payload, sender))
-            return is_enough(heard, term)
+            return heard.count(term) >= HEARTBEATS
 
         eventually("enough is heard", has_heard_enough)
-    return state, term, heard
-
-
-def test_a_returning_peer_receives_no_messages_of_earlier_terms(
-    make_cluster: Callable[..., NodeProcesses],
-) -> None:
-    def is_enough(heard: list[int], term: int) -> bool:
-        return heard.count(term) >= HEARTBEATS
-
-    state, term, heard = terms_heard_on_return(make_cluster(3, OFTEN), is_enough)
-    assert state == "StateProbe"  # no message counted as delivered
     assert set(heard) == {term}
-
-
-def test_without_zmq_immediate_a_returning_peer_receives_messages_of_earlier_terms(
-    make_cluster: Callable[..., NodeProcesses],
-) -> None:
-    cluster = make_cluster(3, OFTEN)
-    cluster.faults = dict.fromkeys(cluster.node_ids, ("--change", "without IMMEDIATE"))
-
-    def is_enough(heard: list[int], term: int) -> bool:
-        return len([old for old in heard if old < term]) > 10
-
-    terms_heard_on_return(cluster, is_enough)

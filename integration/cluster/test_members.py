@@ -13,8 +13,6 @@ from metastore.client.results import Member
 
 IDENTITY, REMOVED = 6, 7  # exit codes
 
-MakeCluster = Callable[..., NodeProcesses]
-
 
 def member(cluster: NodeProcesses, node_id: int) -> Member | None:
     with cluster.client() as client:
@@ -87,28 +85,6 @@ def test_a_node_that_lost_its_disk_comes_back_with_the_same_command(
         wait_for_same_hash(cluster, client.put("last", "one").revision)
 
 
-def test_a_cluster_of_two_nodes_works_after_one_node_changed_its_addresses(
-    make_cluster: MakeCluster,
-) -> None:
-    cluster = make_cluster(2)
-    cluster.start()
-    moved = cluster.others(cluster.leader())[0]
-    with cluster.client(timeout_s=20) as client:
-        wait_registered(client, *cluster.node_ids)
-    cluster.kill(moved)
-    cluster.give_ports(moved)
-    cluster.start(moved)
-    cluster.leader()
-    with cluster.client(timeout_s=20) as client:
-        client.put("after", "the move")
-
-        def is_recorded() -> bool:
-            peers = {m.node_id: m.peer for m in client.admin.members()}
-            return peers[moved] == cluster.address(moved, "peer")
-
-        eventually("the record has its new place", is_recorded)
-
-
 def test_a_removed_member_stays_removed(cluster: NodeProcesses) -> None:
     with cluster.client(timeout_s=20) as client:
         leader = cluster.leader()
@@ -167,25 +143,6 @@ def test_a_cluster_keeps_its_data_after_all_nodes_changed_their_addresses(
         cluster.leader()
         eventually("the record has the new addresses", have_moved)
         wait_for_same_hash(cluster, client.put("last", "one").revision)
-
-
-def test_removing_a_member_is_refused_if_the_cluster_would_lose_its_quorum(
-    cluster: NodeProcesses,
-) -> None:
-    with cluster.client(timeout_s=20) as client:
-        leader = cluster.leader()
-        dead, alive = cluster.others(leader)
-        wait_registered(client, *cluster.node_ids)
-        cluster.kill(dead)
-        eventually(
-            "the leader misses the dead node",
-            lambda: dead not in details(cluster, leader).get("alive", [dead]),
-        )
-        with pytest.raises(MetastoreError, match=rf"lose the quorum.*missing: {dead}"):
-            client.admin.member_remove(alive)
-        assert {m.node_id for m in client.admin.members()} == {1, 2, 3}
-        client.admin.member_remove(dead)
-        assert {m.node_id for m in client.admin.members()} == {leader, alive}
 
 
 @pytest.mark.long

@@ -9,7 +9,6 @@ import urllib.request
 from collections.abc import Callable, Iterator, Mapping, Set
 from pathlib import Path
 
-import pytest
 from gateways import GatewayCluster
 from node_processes import NodeProcesses, eventually, last_line
 from prometheus_client.parser import text_string_to_metric_families
@@ -47,21 +46,20 @@ def names(text: str) -> Set[str]:
     return set(re.findall(r"^# TYPE (\S+) ", text, re.MULTILINE))
 
 
-@pytest.fixture
-def urls(make_gateways: Callable[..., GatewayCluster]) -> tuple[GatewayCluster, list[str]]:
-    """Three nodes with gateways, and the URLs of the metrics of the nodes."""
+def test_nodes_and_gateways_serve_the_documented_metrics(
+    make_gateways: Callable[..., GatewayCluster],
+) -> None:
     cluster = make_gateways(3)
     found = [f"http://127.0.0.1:{port}" for port in free_ports(3)]
     for node_id, url in zip(cluster.node_ids, found, strict=True):
         cluster.node_options[node_id] = (*cluster.node_options[node_id], "--metrics", url)
     cluster.start_with_gateways()
-    return cluster, found
+    check_examples(found[0])
+    check_names(cluster, found)
+    check_measurements(cluster, found)
 
 
-def test_nodes_and_gateways_serve_exactly_the_documented_metrics(
-    urls: tuple[GatewayCluster, list[str]],
-) -> None:
-    cluster, nodes = urls
+def check_names(cluster: GatewayCluster, nodes: list[str]) -> None:
     of_nodes, of_gateways, of_processes = (
         {one.name for one in group} for group in (OF_NODES, OF_GATEWAYS, OF_PROCESSES)
     )
@@ -72,10 +70,7 @@ def test_nodes_and_gateways_serve_exactly_the_documented_metrics(
     assert names(gateway) == of_nodes | of_processes | of_gateways
 
 
-def test_a_cluster_measures_requests_syncs_and_round_trips(
-    urls: tuple[GatewayCluster, list[str]],
-) -> None:
-    cluster, nodes = urls
+def check_measurements(cluster: GatewayCluster, nodes: list[str]) -> None:
     leader = cluster.leader()
     with cluster.client() as client:
         for number in range(20):
@@ -115,13 +110,11 @@ def test_a_node_that_cannot_serve_its_metrics_does_not_create_a_data_directory(
     assert not cluster.data_dir(1).exists()
 
 
-def test_the_examples_of_the_metrics_page_print_the_documented_output(
-    urls: tuple[GatewayCluster, list[str]],
-) -> None:
+def check_examples(url: str) -> None:
     (block,) = re.findall(r"^```console\n(.*?)^```", PAGE.read_text(), re.MULTILINE | re.DOTALL)
     for example in block.removeprefix("$ ").split("\n$ "):
         command, _, expected = example.strip().partition("\n")
-        command = command.replace("http://127.0.0.1:7005", urls[1][0]).replace("curl", "curl -s")
+        command = command.replace("http://127.0.0.1:7005", url).replace("curl", "curl -s")
         done = subprocess.run(["bash", "-c", command], capture_output=True, text=True, timeout=30)
         assert done.stdout.strip() == expected, command
 

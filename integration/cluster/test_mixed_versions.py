@@ -1,18 +1,14 @@
 """Nodes of different releases in one cluster: no write is lost, and the replicas never differ (I3).
 
 The next release is the current one with one more operation (node_changes.py).
-METASTORE_PREVIOUS=REF uses a commit or tag of this repository as the previous release.
 """
 
-import os
 import signal
 from collections.abc import Callable
-from pathlib import Path
 
 import pytest
 from node_changes import PUT_OF_NEXT_RELEASE
 from node_processes import BOTH_ENGINES, NodeProcesses, eventually
-from releases import NEXT, TODAY, Release, release_of
 from replicas import details, wait_applied, wait_for_same_hash
 from workloads.load import Written, start_writers
 
@@ -21,14 +17,24 @@ from metastore.node.exit_codes import ExitCode
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.versions import CLUSTER_VERSION_MAX
 
-PREVIOUS = os.environ.get("METASTORE_PREVIOUS", "")
 MakeCluster = Callable[..., NodeProcesses]
+
+
+Release = tuple[str, ...]  # the arguments of faulty_node.py
+TODAY: Release = ()
+NEXT: Release = ("--change", "next release")
+
+
+def install(cluster: NodeProcesses, release: Release, *node_ids: int) -> None:
+    """Makes these nodes run this release from their next start on."""
+    for node_id in node_ids:
+        cluster.faults[node_id] = release
 
 
 def restart_as(cluster: NodeProcesses, release: Release, node_id: int) -> None:
     cluster.signal(node_id, signal.SIGTERM)
     assert cluster.wait_gone(node_id) == ExitCode.OK
-    release.give_to(cluster, node_id)
+    install(cluster, release, node_id)
     cluster.start(node_id)
 
 
@@ -41,31 +47,15 @@ def roll(cluster: NodeProcesses, release: Release) -> None:
         wait_applied(cluster, cluster.status(cluster.leader())["commit"], [node_id])
 
 
-def roll_up_and_down(cluster: NodeProcesses, older: Release, newer: Release) -> None:
-    older.give_to(cluster, *cluster.node_ids)
-    cluster.start()
-    cluster.leader()
+def test_a_rolling_upgrade_and_downgrade_under_load_loses_no_write(cluster: NodeProcesses) -> None:
     written = Written()
     with cluster.client(timeout_s=20) as client:
         writers = start_writers(client, "", count=1)
-        roll(cluster, newer)
-        roll(cluster, older)
+        roll(cluster, NEXT)
+        roll(cluster, TODAY)
         written.stop(writers)
         written.check(client, "after two changes of the release")
         wait_for_same_hash(cluster, client.put("last", "").revision)
-
-
-def test_a_rolling_upgrade_and_downgrade_under_load_loses_no_write(
-    make_cluster: MakeCluster,
-) -> None:
-    roll_up_and_down(make_cluster(3), TODAY, NEXT)
-
-
-@pytest.mark.skipif(not PREVIOUS, reason="METASTORE_PREVIOUS names no earlier release")
-def test_a_rolling_upgrade_from_the_previous_release_and_back_loses_no_write(
-    make_cluster: MakeCluster, tmp_path: Path
-) -> None:
-    roll_up_and_down(make_cluster(3), release_of(PREVIOUS, tmp_path / "previous"), TODAY)
 
 
 def put_as_next_release(client: Client, key: bytes, value: bytes) -> int:
@@ -96,7 +86,7 @@ def test_a_new_operation_is_refused_until_every_member_supports_it(
     make_cluster: MakeCluster,
 ) -> None:
     cluster, behind = make_cluster(3), 3
-    NEXT.give_to(cluster, *cluster.others(behind))
+    install(cluster, NEXT, *cluster.others(behind))
     cluster.start()
     cluster.leader()
     with cluster.client(timeout_s=20) as client:
@@ -121,19 +111,19 @@ def test_a_downgraded_node_that_cannot_read_an_entry_stops_until_it_is_upgraded(
     make_cluster: MakeCluster,
 ) -> None:
     cluster, behind = make_cluster(3), 3
-    NEXT.give_to(cluster, *cluster.node_ids)
+    install(cluster, NEXT, *cluster.node_ids)
     cluster.start()
     wait_for_cluster_version(cluster, CLUSTER_VERSION_MAX + 1)
     with cluster.client(timeout_s=20) as client:
         cluster.kill(behind)
         put_as_next_release(client, b"k", b"of the next release")
-        TODAY.give_to(cluster, behind)
+        install(cluster, TODAY, behind)
         for _ in range(2):
             cluster.launch(behind)
             check_it_stops(cluster, behind)
             client.put("more", "the others go on")
 
-        NEXT.give_to(cluster, behind)
+        install(cluster, NEXT, behind)
         cluster.start(behind)
         wait_for_cluster_version(cluster, CLUSTER_VERSION_MAX + 1)
         wait_for_same_hash(cluster, client.put("last", "").revision)

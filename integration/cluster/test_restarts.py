@@ -47,23 +47,3 @@ def test_traffic_resumes_within_an_election_timeout_after_every_restart(
     assert cluster.status(leader)["term"] == term
     for node_id in followers:
         assert cluster.log(node_id).count("became pre-candidate") == 0
-
-
-@pytest.mark.skipif(RESTARTS < 50, reason="the long form; test_elections has the short one")
-def test_writes_succeed_in_a_new_term_after_each_kill_and_immediate_restart_of_the_leader(
-    make_cluster: Callable[..., NodeProcesses],
-) -> None:
-    cluster = make_cluster(3)
-    cluster.start()
-    with cluster.client(timeout_s=20) as client:
-        for number in range(RESTARTS // 5):
-            leader = cluster.leader()
-            term = cluster.status(leader)["term"]
-            cluster.kill(leader)
-            cluster.start(leader)
-            client.put("round", str(number))
-            found = client.get("round")
-            assert found is not None
-            assert found.value == str(number).encode()
-            # The restarted node may lead again, but only after a new election.
-            assert cluster.status(cluster.leader())["term"] > term

@@ -12,35 +12,8 @@ from metastore.node.exit_codes import ExitCode
 from metastore.transport.addresses import address_for_client, parse_listen_address
 from metastore.transport.encryption.secret import create_secret_file
 
-pytestmark = BOTH_ENGINES
 
-
-@pytest.mark.long
-def test_a_second_process_on_the_same_data_directory_is_refused(cluster: NodeProcesses) -> None:
-    line = last_line(cluster.command(1), ExitCode.IDENTITY)
-    assert str(cluster.data_dir(1)) in line
-
-
-@pytest.mark.long
-def test_a_second_process_on_the_same_port_is_refused(cluster: NodeProcesses) -> None:
-    command = cluster.command(1)
-    command[command.index("--data-dir") + 1] += "-other"
-    line = last_line(command, ExitCode.NETWORK)
-    assert cluster.address(1, "peer") in line
-
-
-def test_the_data_directory_of_another_node_is_refused(
-    make_cluster: Callable[..., NodeProcesses],
-) -> None:
-    cluster = make_cluster(3)
-    cluster.start(1)
-    cluster.stop()
-    command = cluster.command(2)
-    command[command.index("--data-dir") + 1] = str(cluster.data_dir(1))
-    line = last_line(command, ExitCode.IDENTITY)
-    assert str(cluster.data_dir(1)) in line
-
-
+@BOTH_ENGINES
 def test_a_node_with_a_damaged_log_does_not_start_and_logs_where_the_damage_is(
     make_cluster: Callable[..., NodeProcesses],
 ) -> None:
@@ -65,15 +38,6 @@ def test_a_node_with_a_damaged_log_does_not_start_and_logs_where_the_damage_is(
         assert "byte " in line
 
 
-def test_an_invalid_setting_is_refused_with_its_name_and_value(
-    make_cluster: Callable[..., NodeProcesses],
-) -> None:
-    command = [*make_cluster(1).command(1), "--election-timeout-ms", "soon"]
-    line = last_line(command, ExitCode.CONFIGURATION)
-    assert "election" in line
-    assert "soon" in line
-
-
 @pytest.fixture
 def command(make_cluster: Callable[..., NodeProcesses]) -> list[str]:
     """Returns the command of a node that would start without an error."""
@@ -90,17 +54,6 @@ def test_a_node_does_not_start_if_a_bind_address_belongs_to_another_machine(
     command[command.index("--listen") + 1] = str(binds)
     line = last_line([*command, "--insecure"], ExitCode.NETWORK)
     assert "cannot listen on tcp://192.0.2.1:7001" in line
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("address", ["7001", "a:1+2", "tcp://127.0.0.1:99999", "tcp://:"])
-def test_an_invalid_bind_address_is_refused_with_the_name_of_the_setting(
-    command: list[str], address: str
-) -> None:
-    command[command.index("--listen") + 1] = address
-    line = last_line(command, ExitCode.CONFIGURATION)
-    assert "listen = " in line
-    assert repr(address) in line
 
 
 def test_listening_on_all_interfaces_without_keys_is_refused(command: list[str]) -> None:

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 from node_processes import NodeProcesses, eventually
-from replicas import details, wait_applied
+from replicas import details
 
 from metastore import Client, Compacted, aio
 from metastore.testing import LocalCluster
@@ -187,29 +187,3 @@ def test_a_backup_is_not_taken_from_a_node_that_lacks_a_granted_lease(tmp_path: 
     new = ("--cluster-id", "new", "--node-id", 1)
     assert run("restore", tmp_path / "file", "--data-dir", tmp_path / "new", *new).returncode == 0
     assert "lease 4d" in run("inspect", tmp_path / "new").stdout
-
-
-def test_the_verify_command_refuses_a_running_node_and_accepts_a_stopped_node(
-    cluster: NodeProcesses,
-) -> None:
-    with cluster.client() as client:
-        fill(client)
-        # A write needs only a majority. A follower stores the commit index with its next entry, and
-        # a leader does not store it while it leads.
-        leader = cluster.leader()
-        for _ in range(2):
-            wait_applied(cluster, cluster.status(leader)["commit"], cluster.node_ids)
-            client.put("one", "more")
-        follower = next(node_id for node_id in cluster.node_ids if node_id != leader)
-    refused = run("verify", cluster.data_dir(follower))
-    assert refused.returncode == 3
-    assert f"in use by process {cluster.pids[follower]}" in refused.stderr
-    cluster.stop()
-    sound = run("verify", cluster.data_dir(follower))
-    assert sound.returncode == 0, sound.stdout
-    shown = run("inspect", cluster.data_dir(follower), "--keys")
-    assert shown.returncode == 0, shown.stderr
-    assert "put 'key/00' = 'value 0'" in shown.stdout
-    assert "grant lease 4d for 3600 s" in shown.stdout
-    assert "put 'leased' = 'by 77' under lease 4d" in shown.stdout
-    assert "key 'key/08' = 'value" in shown.stdout

@@ -14,7 +14,6 @@ the resident size.
 
 import os
 import sys
-import threading
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -25,6 +24,7 @@ import pytest
 from hardware import memory_limit
 from node_processes import NodeProcesses, ask_status, eventually
 from workloads.filling import fill, some_are_right
+from workloads.load import Written, start_writers
 
 from metastore import Client
 
@@ -148,34 +148,6 @@ def test_a_store_with_many_keys_restarts_with_all_of_them(
         fill(client, 100, SMALL_VALUE_BYTES, start=count)
 
 
-class Writers:
-    """Threads that overwrite keys until `stop` and record failures. Each thread has its own
-    client."""
-
-    def __init__(self, cluster: NodeProcesses, count: int) -> None:
-        self._cluster = cluster
-        self._stopping = threading.Event()
-        self.written = [0] * count
-        self.failures = list[Exception]()
-        self._threads = [threading.Thread(target=self._write, args=(n,)) for n in range(count)]
-        for thread in self._threads:
-            thread.start()
-
-    def _write(self, number: int) -> None:
-        try:
-            with self._cluster.client(timeout_s=20.0) as client:
-                while not self._stopping.is_set():
-                    client.put(f"load/{number}/{self.written[number] % 100}", b"x" * 100)
-                    self.written[number] += 1
-        except Exception as error:
-            self.failures.append(error)
-
-    def stop(self) -> None:
-        self._stopping.set()
-        for thread in self._threads:
-            thread.join()
-
-
 def lag_ms(cluster: NodeProcesses, node_ids: Sequence[int]) -> list[int]:
     """Returns the longest delay of each node's loop since its start."""
     return [detail(cluster, node_id, "counters", "loop.lag_ms_max") for node_id in node_ids]
@@ -204,21 +176,22 @@ def test_an_empty_node_joins_under_write_load_and_catches_up(
     )
     term = cluster.status(leader)["term"]
     print_figures(f"{engine}: lag before: {lag_ms(cluster, [1, 2])} ms")
-    watch, writers = Stopwatch(), Writers(cluster, WRITERS)
-    try:
-        cluster.start(3)
-        target = cluster.status(leader)["commit"]
-        eventually(
-            "the empty node has caught up under load",
-            lambda: cluster.status(3).get("applied", 0) >= target,
-            LONG_S,
-        )
-        watch.lap(f"{engine}: an empty node has caught up with {count} keys, under load")
-    finally:
-        writers.stop()
-    print_figures(f"{engine}: {sum(writers.written)} writes, lag {lag_ms(cluster, [1, 2, 3])} ms")
-    assert not writers.failures
-    assert all(writers.written)
+    watch, written = Stopwatch(), Written()
+    with cluster.client() as client:
+        writers = start_writers(client, "load", count=WRITERS, timeout_s=20)
+        try:
+            cluster.start(3)
+            target = cluster.status(leader)["commit"]
+            eventually(
+                "the empty node has caught up under load",
+                lambda: cluster.status(3).get("applied", 0) >= target,
+                LONG_S,
+            )
+            watch.lap(f"{engine}: an empty node has caught up with {count} keys, under load")
+        finally:
+            written.stop(writers)
+    print_figures(f"{engine}: lag {lag_ms(cluster, [1, 2, 3])} ms")
+    assert all(writer.acknowledged and not writer.failures for writer in writers)
     assert (cluster.leader(), cluster.status(leader)["term"]) == (leader, term)
     assert "snapshot received" in cluster.log(3)
     all_hold_the_same(cluster)

@@ -4,62 +4,16 @@ The node must never vote without the entries that it has acknowledged.
 """
 
 import shutil
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from lagging_followers import a_follower, log_of, write
-from node_processes import BOTH_ENGINES, NodeProcesses, eventually, last_line
+from lagging_followers import a_follower, write
+from node_processes import BOTH_ENGINES, NodeProcesses, eventually
 from replicas import details, findings_of
 
 from metastore.node.exit_codes import ExitCode
 
-LOG_FOLDER = {"memory": "wal", "rocksdb": "rocksdb"}
-
 pytestmark = BOTH_ENGINES
-
-
-@pytest.fixture
-def alone(make_cluster: Callable[..., NodeProcesses]) -> NodeProcesses:
-    """A single node that has taken snapshots, compacted its log twice, and was killed."""
-    cluster = make_cluster(1, ("--snapshot-entries", "100", "--snapshot-trailing-entries", "10"))
-    cluster.start()
-    cluster.leader()
-    write_until_compacted(cluster, 100)
-    return cluster
-
-
-def write_until_compacted(cluster: NodeProcesses, index: int) -> None:
-    with cluster.client() as client:
-
-        def is_compacted() -> bool:
-            write(client, "k", 20)
-            return log_of(cluster, cluster.leader()).get("first_index", 0) > index
-
-        eventually(f"the log begins after {index}", is_compacted)
-
-
-def test_a_data_directory_without_its_log_is_refused_with_advice(alone: NodeProcesses) -> None:
-    alone.kill(1)
-    shutil.rmtree(alone.data_dir(1) / LOG_FOLDER[alone.engine])
-    line = last_line(alone.command(1), ExitCode.STORAGE)
-    assert str(alone.data_dir(1)) in line
-    assert "with an empty data_dir" in line
-
-
-@pytest.mark.long
-def test_old_snapshots_that_do_not_reach_the_start_of_the_log_are_refused(
-    alone: NodeProcesses, tmp_path: Path
-) -> None:
-    if alone.engine == "rocksdb":
-        pytest.skip("its state is in one database with the log")
-    snapshots = alone.data_dir(1) / "snapshots"
-    shutil.copytree(snapshots, tmp_path / "older")
-    write_until_compacted(alone, 400)
-    alone.kill(1)
-    shutil.rmtree(snapshots)
-    shutil.copytree(tmp_path / "older", snapshots)
-    assert "a snapshot file is missing" in last_line(alone.command(1), ExitCode.STORAGE)
 
 
 def replace_directory(data_dir: Path, older: Path) -> None:

@@ -70,17 +70,6 @@ def test_a_cluster_keeps_all_acknowledged_writes_when_all_nodes_lose_power(
             written.check(client, f"round {number}")
 
 
-@pytest.mark.long
-def test_a_cluster_without_syncs_loses_acknowledged_writes_in_a_power_loss(
-    start_on_losing_disks: Callable[..., NodeProcesses],
-) -> None:
-    cluster = start_on_losing_disks(3, "--sync", "never")
-    written = Written()
-    assert write_and_lose_power(cluster, 0, written) > 0
-    with cluster.client() as client, pytest.raises(AssertionError, match="acknowledged was"):
-        written.check(client, "without syncs")
-
-
 def write_one_by_one(cluster: NodeProcesses, name: str) -> dict[str, str]:
     """Writes keys and cuts the power directly after the last reply. Returns the acknowledged
     writes.

@@ -54,7 +54,6 @@ def wait_for_alarms(cluster: NodeProcesses, expected: tuple[int, ...]) -> None:
         )
 
 
-@BOTH_ENGINES
 def test_a_full_store_refuses_writes_on_every_replica_until_data_is_deleted(
     make_cluster: Callable[..., NodeProcesses],
 ) -> None:

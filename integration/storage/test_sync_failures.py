@@ -1,36 +1,44 @@
-"""A sync fails once, and the next sync would succeed (A9). The node must stop without acknowledging
-the affected writes. It must be able to start again.
+"""A write or sync fails once (A9), or the log cannot grow (A11). The node must stop without
+acknowledging the affected writes, and must be able to start again.
 """
 
+import resource
 from collections.abc import Callable
+from contextlib import suppress
+from itertools import takewhile
 
 import pytest
-from hardware.lost_power import faults_that_note_syncs, lose_power
+from hardware.lost_power import faults_that_note_syncs, log_files, lose_power
 from node_processes import BOTH_ENGINES, NodeProcesses
 
-from metastore import Client
 from metastore.client.errors import MetastoreError
 from metastore.node.exit_codes import ExitCode
 
-WRITES_MAX = 200
+WRITES_MAX = 100_000
 
 pytestmark = BOTH_ENGINES
 
 
-def write_until_refused(client: Client) -> list[str]:
-    acknowledged: list[str] = []
-    for number in range(WRITES_MAX):
-        try:
-            client.put(f"k/{number}", "value", timeout_s=2)
-        except MetastoreError:
-            break
-        acknowledged.append(f"k/{number}")
+def write_until_stopped(alone: NodeProcesses, reason: str) -> list[str]:
+    """Writes until the node has stopped for this reason. Returns the acknowledged keys."""
+    acknowledged = []
+    with alone.client(timeout_s=0.3) as client:
+        for number in takewhile(lambda _: not alone.has_ended(1), range(WRITES_MAX)):
+            with suppress(MetastoreError):
+                client.put(f"k/{number}", "x" * 1000)
+                acknowledged.append(f"k/{number}")
+    assert alone.wait_gone(1) == ExitCode.STORAGE
+    assert acknowledged
+    last = alone.log(1).strip().splitlines()[-1]
+    assert last.startswith("metastore node stopped, exit code 3 (storage)")
+    assert reason in last
+    assert "Traceback" not in alone.log(1)
     return acknowledged
 
 
-def start_alone(make_cluster: Callable[..., NodeProcesses], fault: str) -> NodeProcesses:
+def start_alone(make_cluster: Callable[..., NodeProcesses], *faults: str) -> NodeProcesses:
     alone = make_cluster(1)
-    alone.faults[1] = [*faults_that_note_syncs(alone.data_dir(1)), fault]
+    alone.faults[1] = [*faults_that_note_syncs(alone.data_dir(1)), *faults]
     alone.start()
     alone.leader()
     return alone
@@ -55,24 +63,17 @@ def test_a_disk_that_fails_once_stops_the_node_before_any_further_reply(
     make_cluster: Callable[..., NodeProcesses], operation: str
 ) -> None:
     alone = start_alone(make_cluster, f"eio@{operation}:20")
-    with alone.client() as client:
-        acknowledged = write_until_refused(client)
-    assert alone.wait_gone(1) == ExitCode.STORAGE
-    assert 0 < len(acknowledged) < 20
-    last = alone.log(1).strip().splitlines()[-1]
-    assert last.startswith("metastore node stopped, exit code 3 (storage)")
-    assert "Input/output error" in last
-    assert "Traceback" not in alone.log(1)
+    acknowledged = write_until_stopped(alone, "Input/output error")
+    assert len(acknowledged) < 20
     assert not missing_after_power_loss(alone, acknowledged)
 
 
-@pytest.mark.long
-def test_a_disk_that_ignores_syncs_loses_acknowledged_writes_in_a_power_loss(
+@pytest.mark.linux  # prlimit
+def test_a_node_that_cannot_write_its_log_stops_without_losing_acknowledged_writes(
     make_cluster: Callable[..., NodeProcesses],
 ) -> None:
-    alone = start_alone(make_cluster, "lie@sync:20")
-    with alone.client() as client:
-        acknowledged = write_until_refused(client)
-    alone.kill(1)
-    assert len(acknowledged) == WRITES_MAX
-    assert missing_after_power_loss(alone, acknowledged)
+    alone = start_alone(make_cluster)
+    size_bytes = log_files(alone.data_dir(1), alone.engine)[-1].stat().st_size + (64 << 10)
+    # Larger writes fail with EFBIG, because Python ignores the signal.
+    resource.prlimit(alone.pids[1], resource.RLIMIT_FSIZE, (size_bytes, size_bytes))
+    assert not missing_after_power_loss(alone, write_until_stopped(alone, "File too large"))

@@ -1,16 +1,12 @@
-"""Named changes that break a part of a node or remove a line from it, for tests only (B8, H2, H3,
-H7, I3).
+"""Named changes that break a part of a node or remove a line from it, for tests only (B8, H7, I3).
 
 `faulty_node.py --change NAME` applies one change before the node starts. A broken part raises an
 exception at its first task. For each removed line, a test must notice that the line is missing.
 """
 
-import math
 from collections.abc import Callable
 from functools import partial
 from typing import Any
-
-import zmq
 
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.state import State
@@ -21,9 +17,7 @@ from metastore.node.runtime import node as node_module
 from metastore.node.runtime.loop import NodeLoop
 from metastore.node.runtime.node import Node
 from metastore.node.storage.disk import DiskWriter
-from metastore.transport import socket_thread
 from metastore.transport.handshakes import HandshakeMonitor, ZapHandler
-from metastore.transport.peers import peer_connection
 from metastore.transport.protocol import schema, validation, versions
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.snapshots.snapshot_receiver import SnapshotReceiver
@@ -51,32 +45,6 @@ BROKEN: dict[str, Callable[[], None]] = {
     "keys": _breaking(ZapHandler, "_serve"),
     "handshakes": _breaking(HandshakeMonitor, "_serve"),
 }
-
-
-def _hoard() -> None:
-    """Collects messages for a disconnected peer in the queue. The node never dials again, so the
-    queue is never discarded.
-    """
-    make_dealer = peer_connection.make_dealer
-
-    def make_hoarding(*args: Any, **options: Any) -> Any:
-        socket = make_dealer(*args, **options)
-        socket.setsockopt(zmq.IMMEDIATE, 0)
-        return socket
-
-    peer_connection.make_dealer = make_hoarding
-    peer_connection.DIAL_PATIENCE_S = peer_connection.HANDSHAKE_PATIENCE_S = math.inf
-
-
-def _die_unseen() -> None:
-    """Hides the failure of a thread from the rest of the node."""
-    init = socket_thread.SocketThread.__init__
-
-    def without_report(thread: Any, *args: Any, **options: Any) -> None:
-        context, socket, name, serve, _, *rest = args
-        init(thread, context, socket, name, serve, lambda error: None, *rest, **options)
-
-    socket_thread.SocketThread.__init__ = without_report  # type: ignore[method-assign]
 
 
 def _read_alone() -> None:
@@ -124,8 +92,6 @@ def _know_more() -> None:
 
 
 WITHOUT = {
-    "without IMMEDIATE": _hoard,
-    "without a report of deaths": _die_unseen,
     "without a read index": _read_alone,
     "without pre-vote": _campaign_at_once,
     "without patience": _impatient,

@@ -16,7 +16,7 @@ from metastore.node.raft.messages import Message
 from metastore.node.raft.model import Entry, Snapshot
 from metastore.node.raft.node import RaftCore
 from metastore.node.replies import Replies, Waiter
-from metastore.node.tests.membership.member_records import bootstrapped, directory, places, record
+from metastore.node.tests.membership.member_records import bootstrapped, record
 from metastore.node.tests.raft.raft_network import PROTECTIONS, Network
 from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server
 from metastore.transport.protocol import schema
@@ -160,6 +160,10 @@ class MemberCluster(Network):
     def outcome(self, node_id: int, waiter: Waiter) -> Outcome | None:
         return self.at(node_id).outcomes.get(waiter)
 
+    def code(self, node_id: int, waiter: Waiter) -> int | str:
+        """Returns the code of an outcome that must exist."""
+        return self.at(node_id).outcomes[waiter].code
+
     def ask(self, operation: Sequence[Any]) -> Outcome:
         """Sends a request to the leader like a client, and repeats it as long as the reply asks for
         that. Returns the outcome.
@@ -197,6 +201,3 @@ class MemberCluster(Network):
 
     def move(self, node_id: int = 0) -> Outcome:
         return self.ask(move_leader(node_id))
-
-
-__all__ = ["CLUSTER_ID", "ELECTION_TIMEOUT_TICKS", "MemberCluster", "directory", "places"]

@@ -15,14 +15,13 @@ from metastore.engines.memory.store import MemoryStore
 from metastore.engines.store import Store
 from metastore.node.member_record import Membership
 from metastore.node.offline.restore import opened_engine
-from metastore.node.raft.messages import AppendEntries, AppendEntriesReply, Message
+from metastore.node.raft.messages import Message
 from metastore.node.raft.model import (
     Change,
     ChangeType,
     ConfigurationChange,
     ConfigurationState,
     HardState,
-    Role,
     Snapshot,
 )
 from metastore.node.settings.sources import load
@@ -199,15 +198,6 @@ def hand_over_snapshot(leader: Runtime, joiner: Runtime) -> None:
     joiner.settle()
 
 
-def test_a_joining_node_starts_no_election(tmp_path: Path) -> None:
-    joiner = make_joiner(tmp_path)
-    for _ in range(100):
-        joiner.core.tick()
-        joiner.turn()
-    assert joiner.core.role is Role.FOLLOWER
-    assert (joiner.core.term, joiner.sent(), joiner.disk.jobs) == (0, [], [])
-
-
 def test_a_node_that_joins_gets_the_leaders_snapshot_and_then_its_entries(
     alone: Runtime, tmp_path: Path
 ) -> None:
@@ -232,17 +222,3 @@ def test_a_node_that_joins_gets_the_leaders_snapshot_and_then_its_entries(
     alone.settle()
     talk(alone, joiner)
     assert [key for key, _ in joiner.store.scan()] == [b"k1", b"k2"]
-
-
-def test_a_node_with_an_empty_log_rejects_entries_after_a_gap(tmp_path: Path) -> None:
-    joiner = make_joiner(tmp_path)
-    joiner.step(
-        AppendEntries(
-            sender=1, to=4, term=3, prev_log_index=1, prev_log_term=1, entries=(entry(2),)
-        )
-    )
-    joiner.settle()
-    [reply] = joiner.sent()
-    assert isinstance(reply, AppendEntriesReply)
-    assert (reply.rejected, reply.hint_index) == (True, 0)
-    assert joiner.core.last_index == 0

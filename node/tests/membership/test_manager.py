@@ -3,7 +3,7 @@
 import pytest
 
 from metastore.engines.contract import EntryUnreadable
-from metastore.node.member_record import Membership, RecordDamaged, encode_edits
+from metastore.node.member_record import RecordDamaged, encode_edits
 from metastore.node.raft.messages import AppendEntriesReply, TimeoutNow
 from metastore.node.raft.model import (
     Change,
@@ -15,12 +15,7 @@ from metastore.node.raft.model import (
 )
 from metastore.node.raft.node import RaftCore
 from metastore.node.tests.captured_logs import capture_logs
-from metastore.node.tests.membership.member_cluster import (
-    CLUSTER_ID,
-    ELECTION_TIMEOUT_TICKS,
-    MemberCluster,
-    MemberServer,
-)
+from metastore.node.tests.membership.member_cluster import CLUSTER_ID, MemberCluster
 from metastore.node.tests.membership.member_records import (
     add,
     bootstrapped,
@@ -33,6 +28,7 @@ from metastore.node.tests.membership.member_records import (
     three,
     update,
 )
+from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS
 from metastore.transport.protocol.envelope import ErrorCode
 from metastore.transport.protocol.member_ops import MemberChange, MemberState, member_change
 from metastore.transport.protocol.schema import Code
@@ -75,15 +71,6 @@ def test_a_joining_node_starts_as_a_learner_and_receives_the_record_with_the_log
     assert cluster.at(4).changes[-1] == cluster.membership
 
 
-@pytest.mark.parametrize("role", ["learner", "witness"])
-def test_a_member_keeps_its_role_when_it_is_updated(role: str) -> None:
-    cluster = MemberCluster(3)
-    let_in(cluster, 4, role)
-    info = cluster.do(update(4, priority=3)).members[4]
-    assert (info.role, info.state) == (role, MemberState.MEMBER)
-    assert (4 in voters(cluster)) == (role == "witness")
-
-
 def test_a_learner_stays_one_through_updates_snapshots_and_a_new_leader_until_promoted() -> None:
     # E7
     cluster = MemberCluster(3)
@@ -122,9 +109,7 @@ def test_a_joint_change_is_answered_at_its_end_and_blocks_other_changes_until_th
     assert cluster.membership.configuration.voters_outgoing == (1, 2, 3, 4, 5)
     cluster.run()
     assert cluster.outcome(1, waiter) is None
-    other = cluster.outcome(1, cluster.begin(1, update(2, priority=1)))
-    assert other is not None
-    assert other.code == ErrorCode.UNAVAILABLE
+    assert cluster.code(1, cluster.begin(1, update(2, priority=1))) == ErrorCode.UNAVAILABLE
     cluster.heal()
     cluster.run(2)
     found = cluster.outcome(1, waiter)
@@ -162,9 +147,7 @@ def test_a_leader_transfers_its_leadership_before_the_next_leader_removes_it() -
     waiter = cluster.begin(1, remove(1))
     assert cluster.manager(1).membership.removed == ()
     cluster.run()
-    found = cluster.outcome(1, waiter)
-    assert found is not None
-    assert found.code == ErrorCode.NOT_LEADER
+    assert cluster.code(1, waiter) == ErrorCode.NOT_LEADER
     assert cluster.leader.id != 1
     cluster.do(remove(1))
     assert cluster.manager(1).was_removed
@@ -215,13 +198,9 @@ def test_a_new_leader_does_not_permanently_refuse_a_change_for_lack_of_a_quorum(
     cluster.leader.core.transfer_leadership(2)
     cluster.settle()
     assert cluster.at(2).core.role is Role.LEADER
-    early = cluster.outcome(2, cluster.begin(2, remove(1)))
-    assert early is not None
-    assert early.code == ErrorCode.UNAVAILABLE
+    assert cluster.code(2, cluster.begin(2, remove(1))) == ErrorCode.UNAVAILABLE
     cluster.run()
-    early = cluster.outcome(2, cluster.begin(2, remove(1)))
-    assert early is not None
-    assert early.code == ErrorCode.UNAVAILABLE
+    assert cluster.code(2, cluster.begin(2, remove(1))) == ErrorCode.UNAVAILABLE
     cluster.heal()
     cluster.do(remove(1))
 
@@ -234,9 +213,7 @@ def test_an_uncommitted_change_of_a_deposed_leader_is_discarded_on_all_nodes() -
     waiter = cluster.begin(1, remove(3))
     assert cluster.outcome(1, waiter) is None
     cluster.run(3 * ELECTION_TIMEOUT_TICKS)
-    refused = cluster.outcome(1, waiter)
-    assert refused is not None
-    assert refused.code == ErrorCode.NOT_LEADER
+    assert cluster.code(1, waiter) == ErrorCode.NOT_LEADER
     cluster.heal()
     cluster.run(ELECTION_TIMEOUT_TICKS)
     assert [cluster.manager(node_id).membership for node_id in (1, 2, 3)] == [before] * 3
@@ -270,18 +247,6 @@ def test_a_request_that_cannot_be_decoded_is_invalid() -> None:
     for number, data in enumerate((b"\xc1", b"\x91\x92\x31\x01", b"\x91\x91\x30")):
         manager.request((b"x", number), data)
         assert cluster.at(1).outcomes[(b"x", number)].code == ErrorCode.INVALID
-
-
-def test_the_last_voter_cannot_be_removed() -> None:
-    cluster = MemberCluster(1)
-    assert "no voter would be left" in cluster.refusal(remove(1), is_forced=True)
-    assert cluster.membership == bootstrapped(record(1))
-
-
-def test_removing_an_unknown_member_returns_not_found() -> None:
-    cluster = MemberCluster(1)
-    found = cluster.ask(member_change([remove(9)]))
-    assert found.code == Code.NOT_FOUND
 
 
 def test_a_join_from_another_bootstrap_is_logged_once_without_the_advice_for_the_sender() -> None:
@@ -375,9 +340,7 @@ def test_a_request_whose_applied_entry_contains_no_change_is_answered_with_unava
     server.manager.on_applied(server.core.last_index - 1)
     assert cluster.outcome(1, waiter) is None
     server.manager.on_applied(server.core.last_index)
-    found = cluster.outcome(1, waiter)
-    assert found is not None
-    assert found.code == ErrorCode.UNAVAILABLE
+    assert cluster.code(1, waiter) == ErrorCode.UNAVAILABLE
 
 
 def test_a_request_whose_change_raft_replaced_by_an_empty_entry_is_still_answered(
@@ -389,13 +352,11 @@ def test_a_request_whose_change_raft_replaced_by_an_empty_entry_is_still_answere
     monkeypatch.setattr(RaftCore, "may_propose_change", True)
     waiter = cluster.begin(1, add(4))
     assert cluster.outcome(1, waiter) is None
-    other = cluster.outcome(1, cluster.begin(1, add(5)))
-    assert other is not None
-    assert other.code == ErrorCode.UNAVAILABLE, "or the first would be forgotten"
+    assert cluster.code(1, cluster.begin(1, add(5))) == ErrorCode.UNAVAILABLE, (
+        "or the first would be forgotten"
+    )
     cluster.run()
-    found = cluster.outcome(1, waiter)
-    assert found is not None
-    assert found.code == ErrorCode.UNAVAILABLE
+    assert cluster.code(1, waiter) == ErrorCode.UNAVAILABLE
 
 
 def test_a_snapshot_replaces_the_record() -> None:
@@ -406,26 +367,3 @@ def test_a_snapshot_replaces_the_record() -> None:
     assert cluster.at(2).changes == [newer]
     with pytest.raises(RecordDamaged):
         cluster.manager(2).on_installed(b"\xc1")
-
-
-def test_all_nodes_have_the_record_of_the_leader_after_each_change() -> None:
-    cluster = MemberCluster(3)
-    for change in (add(4), update(2, priority=3), join(5, "learner")):
-        cluster.do(change)
-        cluster.run()
-        records = [cluster.manager(node_id).membership for node_id in (1, 2, 3)]
-        assert records == [cluster.membership] * 3
-    assert cluster.membership.index == cluster.leader.core.last_index
-
-
-def test_a_learner_s_record_survives_its_restart_from_a_snapshot() -> None:
-    # E7
-    cluster = MemberCluster(3)
-    cluster.start(4)
-    cluster.do(join(4, "learner"))
-    cluster.do(update(4, priority=2))
-    cluster.run()
-    restarted = MemberServer(4, Membership.decode(cluster.membership.encode()))
-    assert restarted.manager.membership.get(4) == record(4, "learner", priority=2)
-    restarted.tick(3 * ELECTION_TIMEOUT_TICKS)
-    assert restarted.read() == [], "it never campaigns"

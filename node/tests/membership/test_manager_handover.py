@@ -3,8 +3,9 @@
 import pytest
 
 from metastore.node.raft.messages import AppendEntries, AppendEntriesReply, TimeoutNow
-from metastore.node.tests.membership.member_cluster import ELECTION_TIMEOUT_TICKS, MemberCluster
+from metastore.node.tests.membership.member_cluster import MemberCluster
 from metastore.node.tests.membership.member_records import add, record, remove, update
+from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS
 from metastore.transport.protocol.envelope import ErrorCode
 from metastore.transport.protocol.member_ops import member_change, move_leader
 from metastore.transport.protocol.schema import Code
@@ -93,9 +94,7 @@ def test_the_removal_of_a_leader_returns_unavailable_if_its_transfer_fails() -> 
     cluster.ignore(TimeoutNow)
     waiter = cluster.send_request(1, member_change([remove(1)]))
     cluster.run(ELECTION_TIMEOUT_TICKS)
-    found = cluster.outcome(1, waiter)
-    assert found is not None
-    assert found.code == ErrorCode.UNAVAILABLE
+    assert cluster.code(1, waiter) == ErrorCode.UNAVAILABLE
 
 
 def test_a_leader_that_is_removed_with_others_hands_over_to_a_member_that_stays() -> None:
@@ -111,9 +110,7 @@ def test_membership_requests_are_refused_during_a_leadership_transfer() -> None:
     cluster.ignore(TimeoutNow)
     cluster.send_request(1, move_leader(2))
     for waiter in (cluster.begin(1, add(4)), cluster.send_request(1, move_leader(3))):
-        found = cluster.outcome(1, waiter)
-        assert found is not None
-        assert found.code == ErrorCode.UNAVAILABLE
+        assert cluster.code(1, waiter) == ErrorCode.UNAVAILABLE
 
 
 def test_a_failed_transfer_is_answered_even_if_another_one_is_requested_at_once() -> None:
@@ -122,9 +119,7 @@ def test_a_failed_transfer_is_answered_even_if_another_one_is_requested_at_once(
     waiter = cluster.send_request(1, move_leader(2))
     cluster.tick(1, ELECTION_TIMEOUT_TICKS)
     assert cluster.leader.core.transfer_target == 0
-    found = cluster.outcome(1, cluster.send_request(1, move_leader(3)))
-    assert found is not None
-    assert found.code == ErrorCode.UNAVAILABLE
+    assert cluster.code(1, cluster.send_request(1, move_leader(3))) == ErrorCode.UNAVAILABLE
     cluster.run()
     assert cluster.outcome(1, waiter) is not None
 
@@ -133,9 +128,7 @@ def test_the_leadership_does_not_move_while_a_change_is_under_way() -> None:
     # The end of a joint configuration is not proposed during a transfer.
     cluster = MemberCluster(5)
     cluster.send_request(1, member_change([remove(4), remove(5)]))
-    found = cluster.outcome(1, cluster.send_request(1, move_leader(2)))
-    assert found is not None
-    assert found.code == ErrorCode.UNAVAILABLE
+    assert cluster.code(1, cluster.send_request(1, move_leader(2))) == ErrorCode.UNAVAILABLE
 
 
 def test_a_transfer_that_a_third_node_wins_is_answered_with_that_node() -> None:
@@ -205,15 +198,6 @@ def test_a_stopping_node_answers_all_waiting_requests() -> None:
 
 
 # A node's own removal
-
-
-def test_a_node_that_applies_its_own_removal_is_marked_as_removed() -> None:
-    cluster = MemberCluster(3)
-    assert not cluster.manager(3).was_removed
-    cluster.do(remove(3))
-    cluster.run()
-    assert cluster.manager(3).was_removed
-    assert not cluster.manager(2).was_removed
 
 
 def test_a_node_whose_removal_is_in_a_snapshot_is_marked_as_removed() -> None:

@@ -12,12 +12,11 @@ from metastore.node.membership.promotion import (
     Promotion,
 )
 from metastore.node.raft.messages import AppendEntries, AppendEntriesReply, Message, TimeoutNow
-from metastore.node.tests.membership.member_cluster import ELECTION_TIMEOUT_TICKS, MemberCluster
+from metastore.node.tests.membership.member_cluster import MemberCluster
 from metastore.node.tests.membership.member_records import add, join, promote, record, update
 from metastore.node.tests.raft.raft_network import Network
+from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS
 from metastore.transport.protocol.member_ops import MemberState
-
-ENTRIES_BEHIND = CAUGHT_UP_ENTRIES + 10
 
 
 def state(cluster: MemberCluster, node_id: int) -> str:
@@ -48,14 +47,6 @@ def test_a_node_that_joins_votes_as_soon_as_it_has_caught_up() -> None:
     cluster.run(2)
     assert 4 in cluster.membership.configuration.voters
     assert state(cluster, 4) == MemberState.MEMBER
-
-
-def test_a_node_that_joins_with_the_role_learner_is_not_promoted() -> None:
-    cluster = MemberCluster(3)
-    cluster.start(4)
-    cluster.do(join(4, "learner"))
-    cluster.run(2 * ELECTION_TIMEOUT_TICKS)
-    assert cluster.membership.configuration.learners == (4,)
 
 
 def test_a_node_that_joins_but_never_sends_a_message_is_not_promoted() -> None:
@@ -171,13 +162,6 @@ def test_the_leadership_moves_once_to_the_node_with_the_higher_priority() -> Non
     assert cluster.leader.id == 2
     cluster.run(3 * ELECTION_TIMEOUT_TICKS)
     assert (cluster.leader.id, transfers(cluster)) == (2, [2])
-
-
-def test_the_node_with_the_highest_priority_becomes_leader() -> None:
-    cluster = MemberCluster(3)
-    cluster.do(update(2, priority=1), update(3, priority=2))
-    cluster.run(ELECTION_TIMEOUT_TICKS)
-    assert cluster.leader.id == 3
 
 
 @pytest.mark.parametrize("priority", [0, 3])

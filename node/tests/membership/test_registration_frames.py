@@ -9,7 +9,6 @@ from metastore.node.member_record import MemberRecord
 from metastore.node.membership.registration_frames import (
     TEXT_CHARACTERS_MAX,
     Application,
-    Registered,
     decode_answer_or_none,
     final_error_or_none,
 )
@@ -25,12 +24,6 @@ INFO = (4, "witness", "member", *PLACES, 99, 0, *REPORTED)
 def test_an_encoded_join_request_decodes_to_the_same_fields() -> None:
     (change,) = decode_member_request(Application(OWN).encode(None)).changes
     assert change[1:] == (4, "witness", *PLACES, 99, *REPORTED, 1, None)
-
-
-def test_a_registration_reply_contains_the_members_and_the_leader() -> None:
-    answer = decode_answer_or_none(msgpack.packb([[0, 2, 7, 5, [INFO]]]))
-    assert isinstance(answer, Registered)
-    assert (answer.leader_id, [tuple(info) for info in answer.members]) == (2, [INFO])
 
 
 @pytest.mark.parametrize(

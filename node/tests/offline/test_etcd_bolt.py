@@ -168,13 +168,6 @@ def test_a_branch_page_that_contains_itself_is_damage(tmp_path: Path) -> None:
     assert "in use twice" in damaged(tmp_path, loop)
 
 
-def test_a_tree_deeper_than_the_limit_is_damage(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(bolt, "DEPTH_MAX", 1)
-    assert "deeper than 1" in damaged(tmp_path, lambda data, meta: None)
-
-
 def test_pages_beyond_the_end_of_the_file_are_damage(tmp_path: Path) -> None:
     def promise_more(data: bytearray, meta: Meta) -> None:
         change_metas(data, meta._replace(page_count=meta.page_count + 1))
@@ -185,13 +178,6 @@ def test_pages_beyond_the_end_of_the_file_are_damage(tmp_path: Path) -> None:
         pack_into("<I", data, 3 * PAGE_BYTES + 12, 0xFFFFFFFF)
 
     assert "beyond the end" in damaged(tmp_path, overflow)
-
-
-def test_a_page_of_too_many_bytes_is_not_read(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(bolt, "PAGE_RUN_BYTES_MAX", PAGE_BYTES - 1)
-    assert "too many" in damaged(tmp_path, lambda data, meta: None)
 
 
 def test_an_impossible_page_size_is_damage(tmp_path: Path) -> None:
@@ -217,18 +203,32 @@ def test_elements_that_overlap_are_damage(tmp_path: Path) -> None:
     assert "outside of it" in damaged(tmp_path, overlap)
 
 
-def test_an_element_beyond_its_page_is_damage(tmp_path: Path) -> None:
-    def stretch(data: bytearray, meta: Meta) -> None:
-        pack_into("<I", data, 3 * PAGE_BYTES + 16 + 4, 1 << 31)
+@pytest.mark.parametrize(
+    ("layout", "offset", "value", "message"),
+    [
+        ("<Q", 0, 4, "says that it is page 4"),
+        ("<H", 8, 0x10, "neither a leaf nor a branch"),
+        ("<H", 10, 0xFFFF, "do not fit"),
+        ("<I", 20, 1 << 31, "outside of it"),  # an element beyond its page
+        ("<I", 20, 0, "outside of it"),  # an element inside the table of elements
+    ],
+)
+def test_a_wrong_number_in_a_leaf_is_damage(
+    tmp_path: Path, layout: str, offset: int, value: int, message: str
+) -> None:
+    place = 3 * PAGE_BYTES + offset
+    assert message in damaged(tmp_path, lambda data, _: pack_into(layout, data, place, value))
 
-    assert "outside of it" in damaged(tmp_path, stretch)
 
-
-def test_an_element_inside_of_the_table_of_elements_is_damage(tmp_path: Path) -> None:
-    def point_back(data: bytearray, meta: Meta) -> None:
-        pack_into("<I", data, 3 * PAGE_BYTES + 16 + 4, 0)
-
-    assert "outside of it" in damaged(tmp_path, point_back)
+@pytest.mark.parametrize(
+    ("limit", "message"),
+    [("DEPTH_MAX", "deeper"), ("PAGE_RUN_BYTES_MAX", "too many"), ("BUCKETS_MAX", "more buckets")],
+)
+def test_a_file_beyond_a_limit_is_damage(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limit: str, message: str
+) -> None:
+    monkeypatch.setattr(bolt, limit, 1)
+    assert message in damaged(tmp_path, lambda data, meta: None)
 
 
 def test_keys_out_of_order_are_damage(tmp_path: Path) -> None:
@@ -238,34 +238,6 @@ def test_keys_out_of_order_are_damage(tmp_path: Path) -> None:
         data[leaf + 16 + position] = 0xFF
 
     assert "not in order" in damaged(tmp_path, swap)
-
-
-def test_a_page_with_a_wrong_page_number_is_damage(tmp_path: Path) -> None:
-    def rename(data: bytearray, meta: Meta) -> None:
-        pack_into("<Q", data, 3 * PAGE_BYTES, 4)
-
-    assert "says that it is page 4" in damaged(tmp_path, rename)
-
-
-def test_a_page_of_an_unexpected_type_is_damage(tmp_path: Path) -> None:
-    def free(data: bytearray, meta: Meta) -> None:
-        pack_into("<H", data, 3 * PAGE_BYTES + 8, 0x10)
-
-    assert "neither a leaf nor a branch" in damaged(tmp_path, free)
-
-
-def test_a_page_with_more_elements_than_fit_is_damage(tmp_path: Path) -> None:
-    def count(data: bytearray, meta: Meta) -> None:
-        pack_into("<H", data, 3 * PAGE_BYTES + 10, 0xFFFF)
-
-    assert "do not fit" in damaged(tmp_path, count)
-
-
-def test_more_buckets_than_etcd_has_are_damage(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(bolt, "BUCKETS_MAX", 1)
-    assert "more buckets" in damaged(tmp_path, lambda data, meta: None)
 
 
 @pytest.mark.long

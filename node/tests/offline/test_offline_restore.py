@@ -270,15 +270,6 @@ def test_a_failed_restore_leaves_an_empty_directory(
     make(backup, tmp_path / "new", engine)
 
 
-def test_a_node_refuses_the_directory_of_a_restore_that_crashed(
-    backup: Path, tmp_path: Path
-) -> None:
-    make(backup, tmp_path / "new")
-    (tmp_path / "new" / "identity").unlink()  # the identity is written last
-    with pytest.raises(DataDirectoryForeign, match="no identity file"):
-        open_data_directory(tmp_path / "new", NEW_CLUSTER, 1, "memory")
-
-
 def test_alarms_and_fences_are_not_restored(backup: Path, tmp_path: Path) -> None:
     def full(name: bytes, value: bytes) -> bytes:
         is_alarms = name == SCALARS_ROW

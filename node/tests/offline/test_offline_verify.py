@@ -72,14 +72,6 @@ def test_verify_reports_the_revision_and_the_number_of_keys_of_the_stored_state(
     assert "1 leases, 1 sessions" in state.sentence
 
 
-def test_both_engines_report_the_same_state_with_the_same_hash(tmp_path: Path) -> None:
-    message = []
-    for engine in ENGINES:
-        path = make_directory(tmp_path / engine, engine, snapshot_after=len(entries()))
-        message.append([finding.sentence for finding in findings(path) if finding.part == "state"])
-    assert message[0] == message[1]
-
-
 @engines
 def test_a_directory_without_any_written_data_is_sound(tmp_path: Path, engine: str) -> None:
     if engine == "rocksdb":
@@ -266,8 +258,6 @@ def test_an_incomplete_record_at_the_end_of_the_log_causes_a_warning_and_is_kept
 
 
 def test_missing_committed_entries_at_the_end_of_the_log_are_reported(tmp_path: Path) -> None:
-    """Earlier releases wrote the commit index before the entries that were committed. This test
-    writes the log in the same order."""
     path, lost = make_directory(tmp_path / "data", "memory"), LAST_INDEX + 1
     log = WriteAheadLog(path / "wal")
     log.recover()

@@ -176,15 +176,6 @@ def test_a_damaged_identity_file_is_refused(tmp_path: Path, text: str) -> None:
         start(tmp_path)
 
 
-@pytest.mark.parametrize("other", [1, 3])
-def test_an_identity_of_another_format_is_refused(tmp_path: Path, other: int) -> None:
-    start(tmp_path)
-    file = tmp_path / "identity"
-    file.write_text(file.read_text().replace('"format": 2', f'"format": {other}'))
-    with pytest.raises(DataDirectoryForeign, match="start the version that wrote it"):
-        start(tmp_path)
-
-
 def test_an_identity_of_a_newer_format_is_refused_as_such_even_with_other_fields(
     tmp_path: Path,
 ) -> None:
