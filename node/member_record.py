@@ -1,6 +1,6 @@
 """The replicated member list, and how log entries change it.
 
-This is the lowest module of node/membership. The core computes which members are voters and
+The core computes which members are voters and
 learners (raft/changes.py). This module adds the addresses, roles and data directories of the
 members. All nodes that applied the same entries have the same list.
 """
@@ -269,12 +269,13 @@ def _check_roles(members: Iterable[MemberRecord]) -> None:
         raise RecordDamaged("a member has an unknown role")
 
 
-def membership_of(meta: SnapshotMeta, where: object) -> Membership:
+def membership_of(meta: SnapshotMeta, file: object = "") -> Membership:
     """Decodes the member list of a snapshot or log base. Raises StorageDamaged if the list is
-    damaged; the message begins with `where`."""
+    damaged; the message begins with `file`, if there is one."""
     try:
         return Membership.decode(meta.configuration)
     except RecordDamaged as error:
+        where = file or f"the member list at index {meta.index}"
         raise StorageDamaged(f"{where}: {error}") from None
 
 

@@ -139,7 +139,7 @@ def check_client_urls(node_id: int, text: str) -> None:
 
 def check_priority(priority: int) -> None:
     if not 0 <= priority <= PRIORITY_MAX:
-        raise invalid_change(f"{priority} is not a priority; take one from 0 to {PRIORITY_MAX}")
+        raise invalid_change(f"{priority} is not a priority; choose one from 0 to {PRIORITY_MAX}")
 
 
 def check_places(draft: Draft) -> None:

@@ -127,6 +127,6 @@ class InitialMembers:
         initial_members = with_directories(self._listed, directories)
         if missing := [member for member in initial_members if not member.directory_id]:
             addresses = ", ".join(str(NodeAddress(*member.addresses)) for member in missing)
-            return f"a new cluster would need {addresses} without data, says the first member"
+            return f"a new cluster would need {addresses} without data, reports the first member"
         self._on_complete(Enrolled(own.node_id, initial_members))
         return "the first member bootstraps the cluster"

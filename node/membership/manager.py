@@ -50,7 +50,7 @@ from metastore.transport.protocol.validation import MalformedRequest
 
 GONE_TIMEOUTS = 3  # election timeouts of silence, after which an empty node may replace a member
 BUSY = "another change of the members is under way, or this leader has only just been elected"
-TOO_EARLY = "this leader has only just been elected and does not know yet who is alive"
+TOO_EARLY = "this leader has only just been elected and does not know yet which members run"
 ENROLLING = "the leader is entering this node in the member list"
 _TWO_BOOTSTRAPS = "one of the two is a mistake; keep the one that has the majority of the members"
 
@@ -285,7 +285,7 @@ class MembershipManager:
             self._core.propose_change(planned.change)
         except ProposalDropped:
             self._replies.refuse(
-                waiters, ErrorCode.UNAVAILABLE, "the leader takes no proposals right now"
+                waiters, ErrorCode.UNAVAILABLE, "the leader accepts no proposals now"
             )
         else:
             self._pending = _Pending(self._core.last_index, self._core.term, waiters)

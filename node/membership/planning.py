@@ -73,7 +73,7 @@ def _check_ids(changes: Sequence[MemberChange]) -> None:
     ids = [change.node_id for change in changes]
     for node_id in ids:
         if not 1 <= node_id <= NODE_ID_MAX:
-            raise invalid_change(f"{node_id} is not a node id; take one from 1 to {NODE_ID_MAX}")
+            raise invalid_change(f"{node_id} is not a node id; choose one from 1 to {NODE_ID_MAX}")
         if ids.count(node_id) > 1:
             raise invalid_change(
                 f"node {node_id} is listed twice; make its changes one after the other"
@@ -137,7 +137,7 @@ def _enroll(draft: Draft, change: Enrollment) -> None:
 def _check_applicant(membership: Membership, change: Enrollment | Registration) -> None:
     node_id = change.node_id
     if change.directory_id == 0:
-        raise invalid_change("0 names no data directory")
+        raise invalid_change("0 is not the id of a data directory")
     check_addresses(node_id, addresses_in(change))
     if node_id in membership.removed:
         raise ChangeDenied(
@@ -225,13 +225,13 @@ def _promote(draft: Draft, change: ChangeById) -> None:
         return
     if not draft.is_active(node_id):
         raise ChangeDenied(
-            f"metastore: node {node_id} has not come yet; start it with an empty data_dir, "
+            f"metastore: node {node_id} has not joined yet; start it with an empty data_dir, "
             "and promote it when it has caught up"
         )
     if not draft.is_caught_up(node_id):
         raise ChangeDenied(
-            f"metastore: node {node_id} has not caught up with the log yet; see that it runs and "
-            "is reached, and promote it again later",
+            f"metastore: node {node_id} has not caught up with the log yet; check that it runs and "
+            "is reachable, and promote it again later",
             is_temporary=True,
         )
     draft.do(ChangeType.ADD_VOTER, node_id)

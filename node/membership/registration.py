@@ -46,11 +46,11 @@ ADDRESSES_MAX = 64  # addresses per round, and members used from one answer
 REASONS_MAX = 16  # stored reasons, so that each is logged only once
 CLOSE_S = 2.0
 
-NOBODY_ANSWERS = "nobody answers"
+NO_NODE_ANSWERS = "no node answers"
 KEY_REFUSED = "the key of this node is refused"
 HANDSHAKE_FAILS = "the handshake fails"
 _ADVICE = {
-    NOBODY_ANSWERS: "check that the nodes run, and that these are their addresses",
+    NO_NODE_ANSWERS: "check that the nodes run, and that these are their addresses",
     HANDSHAKE_FAILS: "check that all nodes have the same secret_file",
     KEY_REFUSED: "copy the secret file of a running node to this one",
 }
@@ -60,7 +60,7 @@ NEW_DIRECTORY = (
     "correct data_dir"
 )
 ONLY_FOREIGN = (
-    "no node of this cluster answers; correct join, or cluster_id and take an empty data_dir"
+    "no node of this cluster answers; correct join, or cluster_id and use an empty data_dir"
 )
 
 # Errors from a node of another cluster, which do not concern this cluster.
@@ -239,7 +239,7 @@ class Registrar:
             # The settings of a node that was never registered are wrong. A member continues. Its
             # cluster may have left all addresses that the node knows.
             if not self._was_member:
-                return PermanentRefusal(JoinRefused(f"{ONLY_FOREIGN} (they say: {reasons})"))
+                return PermanentRefusal(JoinRefused(f"{ONLY_FOREIGN} (answers: {reasons})"))
         return reasons
 
     def _candidates(self) -> list[str]:
@@ -250,7 +250,7 @@ class Registrar:
         return [address for address in dict.fromkeys(addresses) if address]
 
     def _try_address(self, address: str, timeout_s: float) -> Outcome:
-        reason = NOBODY_ANSWERS
+        reason = NO_NODE_ANSWERS
         for curve in self._ordered_curves():
             try:
                 with connect_to_node(self._context, address, curve, self._poll) as client:
@@ -263,7 +263,7 @@ class Registrar:
                         return self._on_error(greeting)
                     return self._on_welcome(greeting, client)
             except BadAddress:
-                return _NotAccepted("nobody can connect to such an address")
+                return _NotAccepted("the address is not valid")
             except zmq.ZMQError as error:  # usually because no descriptors are free
                 return _NotAccepted(f"this node cannot open a connection ({error.strerror})")
         return _NotAccepted(reason)
@@ -302,7 +302,7 @@ class Registrar:
 
     def _redirect(self, leader_id: int) -> Outcome:
         self._leader_id = leader_id
-        reason = f"node {leader_id} leads" if leader_id else "nobody leads"
+        reason = f"node {leader_id} leads" if leader_id else "no node leads"
         return _Redirect(self._clients.get(leader_id, ""), reason)
 
     def _on_results(self, results: Results) -> Outcome:
@@ -364,8 +364,8 @@ def _is_foreign(outcome: Passed, outcomes: Mapping[str, Passed]) -> bool:
 
 
 def _summary(reasons: Mapping[str, str]) -> str:
-    """Returns each reason with its addresses, for example "nobody answers at A, B; nobody leads at
-    C"."""
+    """Returns each reason with its addresses, for example "no node answers at A, B; no node leads
+    at C"."""
     if not reasons:
         return "this node does not lead yet, and there is no other one"
     by_reason: dict[str, list[str]] = {}

@@ -47,7 +47,7 @@ def held(path: Path, *, alone: bool = False) -> Iterator[None]:
         except BlockingIOError:
             holder = os.pread(descriptor, 32, 0).decode(errors="replace").strip() or "unknown"
             raise DataDirectoryLocked(
-                f"{path} is in use by process {holder}, and what changes cannot be looked at; "
+                f"{path} is in use by process {holder}, so its files can change at any time; "
                 "stop that node first (for a copy of a running node's data there is `metastore "
                 "backup`)"
             ) from None
@@ -73,11 +73,11 @@ def identity_of(path: Path) -> Identity:
     for engine, folder in LOG_FOLDERS.items():
         if engine != identity.engine and (path / folder).exists():
             raise DataDirectoryForeign(
-                f"{file} says engine {identity.engine}, but {path / folder} is of engine {engine}"
+                f"{file} names engine {identity.engine}, but {path / folder} is of engine {engine}"
             )
     log = log_of(path, identity)
     if identity.has_log and not (log.is_dir() and any(log.iterdir())):
-        raise DataDirectoryForeign(f"{file} promises a log, but {log} is missing or empty")
+        raise DataDirectoryForeign(f"{file} requires a log, but {log} is missing or empty")
     return identity
 
 

@@ -19,8 +19,7 @@ from metastore.node.member_record import (
     membership_of,
 )
 from metastore.node.offline.contents import Contents, Progress, StoredState
-from metastore.node.offline.directory import held as held_directory
-from metastore.node.offline.directory import identity_of, open_contents
+from metastore.node.offline.directory import held, identity_of, open_contents
 from metastore.node.raft.model import ChangeType, ConfigurationChange, EntryType
 from metastore.transport.protocol.auth_ops import AuthAction, Need, Permission
 from metastore.transport.protocol.schema import (
@@ -54,7 +53,7 @@ def inspect_directory(path: Path, selection: Selection, progress: Progress) -> I
     """Yields the pieces of the data directory at `path`. Raises DataDirectoryLocked,
     DataDirectoryUnusable, DataDirectoryForeign, EngineMissing, StorageDamaged, StorageFailed or
     OSError."""
-    with held_directory(path):
+    with held(path):
         identity = identity_of(path)
         yield Piece("identity", asdict(identity))
         with open_contents(path, identity.engine, progress) as contents:
@@ -92,7 +91,7 @@ def _entry(entry: LogRecord, commit: int) -> dict[str, Any]:
 def _meta(meta: SnapshotMeta) -> dict[str, Any]:
     fields: dict[str, Any] = {"index": meta.index, "term": meta.term}
     if meta.configuration:
-        membership = membership_of(meta, f"the record of the members at index {meta.index}")
+        membership = membership_of(meta)
         parts = asdict(membership.configuration)
         fields |= {name: value for name, value in parts.items() if value}
     return fields
@@ -103,7 +102,7 @@ def _apply_committed(stored: StoredState, log: RecoveredLog) -> StoredState:
     applied, state = stored
     if not applied.index:  # a store does not save the initial members, because the log has them
         applied = log.snapshot
-    membership = membership_of(applied, "the state")
+    membership = membership_of(applied)
     for entry in log.entries:
         if applied.index < entry.index <= log.hard_state[2]:
             if entry.type == EntryType.NORMAL:
@@ -142,7 +141,7 @@ def _state_pieces(stored: StoredState, selection: Selection) -> Iterator[Piece]:
 
 
 def _member_pieces(applied: SnapshotMeta) -> Iterator[Piece]:
-    membership = membership_of(applied, "the state")
+    membership = membership_of(applied)
     for info in membership.infos():
         yield Piece("member", info._asdict() | {"directory_id": f"{info.directory_id:x}"})
     if membership.removed:
@@ -250,7 +249,7 @@ def _edits(context: bytes) -> str:
         f"(directory {member.directory_id:x}, priority {member.priority})"
         for member in put
     ]
-    words += [f"; {node_id} is gone for ever" for node_id in removed]
+    words += [f"; {node_id} is removed permanently" for node_id in removed]
     return "".join(words)
 
 
@@ -384,8 +383,8 @@ _WORDS: dict[int, Callable[..., str]] = {
     Op.ALARM: _alarm,
     Op.ALARM_CHANGE: _alarm,
     Op.FENCE: lambda node_id, directory_id, is_on: (
-        f"{'fence' if is_on else 'fence no more'} node {node_id} with directory {directory_id}"
+        f"{'fence' if is_on else 'unfence'} node {node_id} with directory {directory_id}"
     ),
-    Op.UNFENCE: lambda node_id: f"fence node {node_id} no more",
+    Op.UNFENCE: lambda node_id: f"unfence node {node_id}",
     Op.CHECK: lambda: "compare the replicas as of here",
 }

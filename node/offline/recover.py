@@ -27,8 +27,8 @@ from metastore.node.etcd_gateway import TEMPORARY_FOLDER
 from metastore.node.member_record import MemberRecord, Membership, membership_after, membership_of
 from metastore.node.offline.contents import Progress, ReadingFiles
 from metastore.node.offline.directory import held, identity_of, open_contents
-from metastore.node.offline.restore import opened_engine
-from metastore.node.raft.model import NO_LIMIT, NO_NODE, ConfigurationState, Entry, EntryType
+from metastore.node.offline.restore import install_state, opened_engine
+from metastore.node.raft.model import NO_LIMIT, ConfigurationState, Entry, EntryType
 from metastore.node.storage.identity import LOCK_FILE, Identity
 from metastore.node.storage.recovery import recover
 from metastore.transport.peers.peer_handshake import BootstrapId
@@ -66,7 +66,7 @@ class RecoveryPlan:
 
     @property
     def removed(self) -> tuple[int, ...]:
-        return tuple(sorted(set(Membership.decode(self.after.configuration).removed)))
+        return Membership.decode(self.after.configuration).removed
 
     def sentences(self) -> list[str]:
         """Describes for the operator what the disk has, what will happen, and what may be lost."""
@@ -150,7 +150,7 @@ def _is_fenced(identity: Identity, state: State, entries: Sequence[LogRecord]) -
 
 
 def _membership(start: SnapshotMeta, entries: list[LogRecord]) -> Membership:
-    membership = membership_of(start, "the record of the members")
+    membership = membership_of(start)
     for entry in entries:
         if entry.type != EntryType.NORMAL:
             membership = membership_after(membership, entry)
@@ -257,7 +257,7 @@ class Recovery:
             try:
                 _copy(self._path, work)
                 self._write_new_state(work, file)
-                return RecoveryResult(kept, *self._install(file))
+                return self._install(file, kept)
             finally:
                 shutil.rmtree(work, ignore_errors=True)
                 file.unlink(missing_ok=True)
@@ -306,19 +306,14 @@ class Recovery:
     def _write(self, exported: Path, file: Path) -> None:
         with SnapshotReader(exported, ReadingFiles(self._progress)) as reader:
             header = replace(reader.header, meta=self.plan.after)
-            facts = _without_fences(reader.meta_rows())
-            write_snapshot(file, Files(), header, reader.versions(), reader.order(), facts)
+            meta_rows = _without_fences(reader.meta_rows())
+            write_snapshot(file, Files(), header, reader.versions(), reader.order(), meta_rows)
 
-    def _install(self, file: Path) -> tuple[int, int]:
-        meta = self.plan.after
+    def _install(self, file: Path, kept: Path) -> RecoveryResult:
         with opened_engine(self._path, self.plan.identity) as (store, log):
-            log.recover()
-            store.prepare_snapshot(meta, file)
             self._is_installing = True
-            store.install_snapshot(meta, file)  # from here on the directory has the new state
-            log.append((), (meta.term, NO_NODE, meta.index), meta)
-            log.sync()
-            return store.revision, store.key_count
+            install_state(store, log, self.plan.after, file)
+            return RecoveryResult(kept, store.revision, store.key_count)
 
 
 @contextmanager
@@ -332,21 +327,15 @@ def open_recovery(
     EngineMissing, StorageDamaged, StorageFailed or OSError."""
     with held(path, alone=True):
         identity = identity_of(path)
-        _check_node(identity, node_id)
+        if (owner := identity.node_id) != node_id:
+            raise RecoveryRefused(f"this is the directory of node {owner}, not of node {node_id}")
         yield Recovery(path, make_plan(path, identity, progress, is_forced=is_forced), progress)
 
 
-def _check_node(identity: Identity, node_id: int) -> None:
-    if identity.node_id != node_id:
-        raise RecoveryRefused(
-            f"this is the directory of node {identity.node_id}, not of node {node_id}"
-        )
-
-
-def _without_fences(facts: Iterable[MetaRow]) -> Iterator[MetaRow]:
+def _without_fences(meta_rows: Iterable[MetaRow]) -> Iterator[MetaRow]:
     """Removes all fences. No other replica is left to differ from, and a fenced node never becomes
     leader."""
-    state = State(MemoryRecords(), facts)
+    state = State(MemoryRecords(), meta_rows)
     for node_id, _ in state.alarms.fenced():
         state.alarms.unfence(node_id)
     yield from state.meta_rows()

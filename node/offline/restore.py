@@ -11,7 +11,7 @@ The operator may keep revisions and history only if the old cluster wrote nothin
 """
 
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
@@ -19,10 +19,11 @@ from typing import NamedTuple
 from metastore.engines.contract import DurableLog, SnapshotMeta
 from metastore.engines.files import Files
 from metastore.engines.memory.records import MemoryRecords
+from metastore.engines.memory.store import MemoryStore
+from metastore.engines.memory.wal import WriteAheadLog
 from metastore.engines.meta_rows import MetaRow
 from metastore.engines.sessions import REPLY_ROW, SESSION_ROW
 from metastore.engines.snapshots.snapshot_format import (
-    Order,
     SnapshotHeader,
     SnapshotReader,
     verify,
@@ -95,19 +96,19 @@ def restore(
     Raises RestoreRefused, StorageDamaged if the backup is damaged or incomplete, StorageFailed,
     EngineMissing, OSError, and what new_data_directory raises. After an error the directory is as
     it was before."""
-    _own_member(identity.node_id, members)
+    own = _own_member(identity.node_id, members)
     if not is_etcd_snapshot(backup):
         bump = BUMP_REVISION if bump_revision is None else bump_revision
-        header = _new_header(verify(backup, ReadingFiles(progress)), backup, members, bump)
+        header = _new_header(check_backup(backup, progress), backup, members, bump)
         with new_data_directory(data_dir, identity):
-            return _fill(data_dir, identity, members, (backup, header), progress)
+            return _fill(data_dir, identity, own, backup, header, progress)
     if not skip_hash_check:
         check_hash(backup, progress)
     with new_data_directory(data_dir, identity):
         adopted_file = data_dir / _ADOPTED
         adopted = adopt_snapshot(backup, adopted_file, progress)
         header = _new_header(adopted.header, backup, members, bump_revision or 0)
-        filled = _fill(data_dir, identity, members, (adopted_file, header), progress)
+        filled = _fill(data_dir, identity, own, adopted_file, header, progress)
         adopted_file.unlink()
         return filled._replace(keys_without_lease=adopted.keys_without_lease)
 
@@ -115,22 +116,18 @@ def restore(
 def _fill(
     data_dir: Path,
     identity: Identity,
-    members: Sequence[MemberRecord],
-    source: tuple[Path, SnapshotHeader],
+    own: MemberRecord,
+    backup: Path,
+    header: SnapshotHeader,
     progress: Progress,
 ) -> Restored:
-    backup, header = source
     restored = data_dir / _RESTORED
-    if _own_member(identity.node_id, members).role == Role.WITNESS:  # a witness holds no data
-        write_snapshot(restored, Files(), header, (), (), _facts((), header))
+    if own.role == Role.WITNESS:  # a witness holds no data
+        write_snapshot(restored, Files(), header, (), (), _restored_rows((), header))
     else:
         _write_restored(backup, restored, header, progress)
     with opened_engine(data_dir, identity) as (store, log):
-        log.recover()
-        store.prepare_snapshot(header.meta, restored)
-        store.install_snapshot(header.meta, restored)
-        log.append((), (header.meta.term, NO_NODE, header.meta.index), header.meta)
-        log.sync()
+        install_state(store, log, header.meta, restored)
         return Restored(header.meta, store.revision, store.compacted_revision, store.key_count)
 
 
@@ -183,20 +180,15 @@ def _new_header(
 def _write_restored(backup: Path, target: Path, header: SnapshotHeader, progress: Progress) -> None:
     """Copies the backup as a stream, without the versions that are compacted in the new cluster."""
     with SnapshotReader(backup, ReadingFiles(progress)) as reader:
-
-        def order() -> Iterator[Order]:
-            for entry in reader.order():
-                if entry[0] >= header.compacted_revision:
-                    yield entry
-
-        facts = _facts(reader.meta_rows(), header)
-        write_snapshot(target, Files(), header, reader.versions(), order(), facts)
+        order = (entry for entry in reader.order() if entry[0] >= header.compacted_revision)
+        meta_rows = _restored_rows(reader.meta_rows(), header)
+        write_snapshot(target, Files(), header, reader.versions(), order, meta_rows)
 
 
-def _facts(facts: Iterable[MetaRow], header: SnapshotHeader) -> Iterator[MetaRow]:
+def _restored_rows(meta_rows: Iterable[MetaRow], header: SnapshotHeader) -> Iterator[MetaRow]:
     """Removes all sessions, because the writes of their clients belong to the old history. Resets
     each lease to its full time to live."""
-    kept = [f for f in facts if not f[0].startswith((SESSION_ROW, REPLY_ROW))]
+    kept = [row for row in meta_rows if not row[0].startswith((SESSION_ROW, REPLY_ROW))]
     state = State(MemoryRecords(), kept)
     state.keys.revision = header.revision
     state.keys.compacted_revision = header.compacted_revision
@@ -218,24 +210,21 @@ def opened_engine(data_dir: Path, identity: Identity) -> Iterator[tuple[Store, D
     if identity.engine == "rocksdb":
         from metastore.engines.rocksdb.store import RocksStore
 
-        database = RocksStore(folder, node_id=identity.node_id)
-        try:
+        with closing(RocksStore(folder, node_id=identity.node_id)) as database:
             yield database, database.raft_log
-        finally:
-            database.close()
-        return
-    from metastore.engines.memory.store import MemoryStore
-    from metastore.engines.memory.wal import WriteAheadLog
+    else:
+        store = MemoryStore(data_dir / "snapshots", node_id=identity.node_id)
+        with closing(store), closing(WriteAheadLog(folder)) as log:
+            yield store, log
 
-    store, log = (
-        MemoryStore(data_dir / "snapshots", node_id=identity.node_id),
-        WriteAheadLog(folder),
-    )
-    try:
-        yield store, log
-    finally:
-        log.close()
-        store.close()
+
+def install_state(store: Store, log: DurableLog, meta: SnapshotMeta, file: Path) -> None:
+    """Replaces the state and the log with a snapshot file, as if it came from a leader."""
+    log.recover()
+    store.prepare_snapshot(meta, file)
+    store.install_snapshot(meta, file)  # from here on the directory has the new state
+    log.append((), (meta.term, NO_NODE, meta.index), meta)
+    log.sync()
 
 
 def check_backup(path: Path, progress: Progress) -> SnapshotHeader:

@@ -8,7 +8,7 @@ links to its files.
 import shutil
 from collections import deque
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -25,6 +25,10 @@ from metastore.engines.rocksdb.snapshots import snapshot_name
 from metastore.engines.snapshots.snapshot_format import UNFINISHED, SnapshotHeader, verify
 from metastore.engines.state import State
 from metastore.node.offline.contents import KeptSnapshot, Progress, ReadingFiles, StoredState
+
+_BUFFERS_BYTES = 8 << 20
+_LINKED_SUFFIXES = (".sst", ".log")
+_COPIED = ("CURRENT", "IDENTITY", "rocksdict-config.json")
 
 Shown: TypeAlias = tuple[str, str]
 """(the folder in which the database was opened, the real folder of the database)"""
@@ -48,17 +52,17 @@ class ReadOnlyBinding:
     """A Binding for recovery code that also repairs the database. Deleted ranges are hidden from
     later reads, and other repairs do nothing. So recovery has the same result as with repairs."""
 
-    def __init__(self, driver: Binding, folders: Shown) -> None:
-        self._driver = driver
+    def __init__(self, binding: Binding, folders: Shown) -> None:
+        self._binding = binding
         self._folders = folders
         self._hidden: list[tuple[str, bytes, bytes]] = []
-        self.limits = driver.limits
+        self.limits = binding.limits
 
     def get(self, family: str, key: bytes) -> bytes | None:
         if self._is_hidden(family, key) or family not in self.families():
             return None
         with real_names(self._folders):
-            return self._driver.get(family, key)
+            return self._binding.get(family, key)
 
     def iterate(
         self, family: str, start: bytes, end: bytes | None, on_gap: OnGap | None = None
@@ -66,7 +70,7 @@ class ReadOnlyBinding:
         if family not in self.families():
             return
         with real_names(self._folders):
-            for row in self._driver.iterate(family, start, end):
+            for row in self._binding.iterate(family, start, end):
                 if not self._is_hidden(family, row[0]):
                     yield row
 
@@ -107,7 +111,7 @@ class ReadOnlyBinding:
         pass
 
     def families(self) -> Sequence[str]:
-        return self._driver.families()
+        return self._binding.families()
 
     def create_family(self, name: str) -> None:
         pass
@@ -119,42 +123,37 @@ class ReadOnlyBinding:
         raise StorageFailed("nothing is written here")
 
     def open_checkpoint(self, path: Path) -> Binding:
-        return self._driver.open_checkpoint(path)
+        return self._binding.open_checkpoint(path)
 
     def size_bytes(self) -> int:
-        return self._driver.size_bytes()
+        return self._binding.size_bytes()
 
     def close(self) -> None:
-        self._driver.close()
+        self._binding.close()
 
     def _is_hidden(self, family: str, key: bytes) -> bool:
         return any(name == family and start <= key < end for name, start, end in self._hidden)
 
 
-_BUFFERS_BYTES = 8 << 20
-_LINKED_SUFFIXES = (".sst", ".log")
-_COPIED = ("CURRENT", "IDENTITY", "rocksdict-config.json")
-
-
 @contextmanager
 def open_rocksdb(path: Path, progress: Progress) -> Iterator["RocksContents"]:
-    with _open_copy(path / "database") as driver:
-        yield RocksContents(path, driver, progress)
+    with _open_copy(path / "database") as binding:
+        yield RocksContents(path, binding, progress)
 
 
 class RocksContents:
     """Implements Contents."""
 
-    def __init__(self, path: Path, driver: ReadOnlyBinding, progress: Progress) -> None:
+    def __init__(self, path: Path, binding: ReadOnlyBinding, progress: Progress) -> None:
         self._snapshots = path / "snapshots"
-        self._driver = driver
+        self._binding = binding
         self._files = ReadingFiles(progress)
 
     def log(self) -> RecoveredLog:
-        return RocksLog(self._driver).recover()
+        return RocksLog(self._binding).recover()
 
     def stored(self) -> StoredState:
-        return _read_state(self._driver)
+        return _read_state(self._binding)
 
     def snapshots(self) -> Iterator[KeptSnapshot]:
         paths = self._snapshots.iterdir() if self._snapshots.is_dir() else ()
@@ -170,18 +169,18 @@ class RocksContents:
             index = header.meta.index
             raise StorageDamaged(f"{path}: holds the snapshot {index} of term {header.meta.term}")
         if is_folder:
-            with _open_copy(path / "database") as driver:
-                for _ in _read_state(driver).state.keys.records.versions():
+            with _open_copy(path / "database") as binding:
+                for _ in _read_state(binding).state.keys.records.versions():
                     pass
         return header
 
 
-def _read_state(driver: ReadOnlyBinding) -> StoredState:
-    number = stored_generation(driver) if META in driver.families() else None
+def _read_state(binding: ReadOnlyBinding) -> StoredState:
+    number = stored_generation(binding) if META in binding.families() else None
     if number is None:  # the first start was interrupted, and the next start begins again
-        return StoredState(SnapshotMeta(), State(RocksRecords(driver, family_names(1))))
-    meta = Generations(driver).meta()
-    _, state = open_state(driver, family_names(number), meta.live_keys, may_write=False)
+        return StoredState(SnapshotMeta(), State(RocksRecords(binding, family_names(1))))
+    meta = Generations(binding).meta()
+    _, state = open_state(binding, family_names(number), meta.live_keys, may_write=False)
     return StoredState(meta.applied, state)
 
 
@@ -194,16 +193,14 @@ def _open_copy(database: Path) -> Iterator[ReadOnlyBinding]:
         _link(database, Path(folder))
         folders = (folder, str(database))
         with real_names(folders):
-            driver = open_database(
+            binding = open_database(
                 Path(folder),
                 read_only=True,
                 cache_bytes=_BUFFERS_BYTES,
                 write_buffer_bytes=_BUFFERS_BYTES,
             )
-        try:
-            yield ReadOnlyBinding(driver, folders)
-        finally:
-            driver.close()
+        with closing(binding):
+            yield ReadOnlyBinding(binding, folders)
 
 
 def _link(database: Path, folder: Path) -> None:

@@ -25,13 +25,13 @@ from metastore.node.offline.contents import (
 )
 from metastore.node.offline.directory import (
     BAD,
+    held,
     identity_of,
     is_damage,
     log_of,
     open_contents,
     text_of,
 )
-from metastore.node.offline.directory import held as held_directory
 from metastore.node.offline.etcd.adoption import check_snapshot
 from metastore.node.offline.etcd.snapshot_file import check_hash, is_etcd_snapshot
 from metastore.node.raft.model import ConfigurationChange, EntryType
@@ -68,7 +68,7 @@ def verify_directory(
 
     Raises DataDirectoryLocked, DataDirectoryUnusable, EngineMissing or OSError if nothing could be
     verified."""
-    with held_directory(path):
+    with held(path):
         try:
             identity = identity_of(path)
         except DataDirectoryForeign as error:
@@ -93,22 +93,16 @@ def verify_file(path: Path, progress: Progress) -> Iterator[CheckedPart]:
     try:
         if is_etcd_snapshot(path):
             check_hash(path, progress)
-            header = check_snapshot(path, progress)
-            yield CheckedPart(
-                Integrity.SOUND,
-                "snapshot",
-                f"{path.name}: of an etcd, index {header.meta.index}, term {header.meta.term}, "
-                f"revision {header.revision}, compacted {header.compacted_revision}",
-            )
-            return
-        header = verify_snapshot(path, ReadingFiles(progress))
+            origin, header = "of an etcd, ", check_snapshot(path, progress)
+        else:
+            origin, header = "", verify_snapshot(path, ReadingFiles(progress))
     except BAD as error:
         yield _failure("snapshot", error)
         return
     yield CheckedPart(
         Integrity.SOUND,
         "snapshot",
-        f"{path.name}: index {header.meta.index}, term {header.meta.term}, "
+        f"{path.name}: {origin}index {header.meta.index}, term {header.meta.term}, "
         f"revision {header.revision}, compacted {header.compacted_revision}",
     )
 
@@ -336,7 +330,7 @@ class _Walk:
         keys = self._state.keys
         expected = len(keys.records)
         if self.live_count != expected:
-            raise StorageDamaged(f"{expected} keys are promised, {self.live_count} are there")
+            raise StorageDamaged(f"{expected} keys are expected, {self.live_count} exist")
         leases = self._state.leases
         attached = sum(len(found.keys) for lease in leases.ids() if (found := leases.get(lease)))
         if attached != self._leased_count:
@@ -355,6 +349,6 @@ class _Walk:
         if record[LEASE]:
             if not self._state.leases.is_attached(record[LEASE], record[KEY]):
                 raise StorageDamaged(
-                    f"the key {record[KEY]!r} names lease {record[LEASE]:x}, which knows it not"
+                    f"the key {record[KEY]!r} names lease {record[LEASE]:x}, which lacks this key"
                 )
             self._leased_count += 1

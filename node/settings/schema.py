@@ -41,54 +41,6 @@ from metastore.transport.protocol.member_ops import Role
 WEEK_MS = 7 * 24 * 60 * 60 * 1000
 
 
-@dataclass(frozen=True, kw_only=True)
-class CheckingSettings:
-    """How often the replicas are compared, and whether a node requests a comparison after its
-    start."""
-
-    corruption_check_ms: int = setting(
-        number_from(0, WEEK_MS),
-        "The interval between two comparisons of all replicas. A replica that differs from the "
-        "majority stops serving clients until it is replaced. 0 means that only `metastore check` "
-        "starts a comparison. The value of the leader applies.",
-        "With a short interval, the nodes read all their data very often. With a long one or 0, a "
-        "damaged replica serves clients for longer.",
-        600_000,
-    )
-    corruption_check_at_start: bool = setting(
-        parse_flag,
-        "Requests a comparison of all replicas when this node has caught up after its start.",
-        "With large data, every start of a node makes all nodes read all their data once.",
-        False,
-    )
-
-
-@dataclass(frozen=True, kw_only=True)
-class MetricsSettings:
-    """The node serves metrics only if `metrics` is not empty."""
-
-    metrics: tuple[str, ...] = setting(
-        parse_listen_urls,
-        "The URLs at which this node serves /metrics for Prometheus and /health for probes, each as"
-        " http://HOST:PORT or https://HOST:PORT. This needs no gateway.",
-        "If the port is in use, the node does not start and names the address.",
-        (),
-        item="URL",
-    )
-    metrics_cert_file: Path | None = setting(  # noqa: RUF009 - returns a field
-        parse_path_or_nothing,
-        "The certificate for `metrics` with https. The node reads it again when it changes.",
-        "Clients that do not trust the certificate cannot connect.",
-        None,
-    )
-    metrics_key_file: Path | None = setting(  # noqa: RUF009 - returns a field
-        parse_path_or_nothing,
-        "The private key of this certificate.",
-        "See `metrics_cert_file`.",
-        None,
-    )
-
-
 # The election timeout must be longer than several heartbeats. Otherwise one delayed packet would
 # cause an election.
 HEARTBEATS_PER_ELECTION_MIN = 5
@@ -137,7 +89,7 @@ def invalid(origins: Origins, key: str, value: object, expected: str) -> Setting
 
 
 @dataclass(frozen=True, kw_only=True)
-class Settings(CheckingSettings, MetricsSettings, EtcdSettings):
+class Settings(EtcdSettings):
     """The checked settings of one node. Times are in milliseconds, sizes in bytes."""
 
     node_id: int = setting(
@@ -159,7 +111,7 @@ class Settings(CheckingSettings, MetricsSettings, EtcdSettings):
         parse_path,
         "The directory for the log, the snapshots and the identity of this node. The node creates "
         "it if it is missing.",
-        "With an empty directory, the node takes its data for lost, and gets it again from the "
+        "With an empty directory, the node treats its data as lost, and gets it again from the "
         "others. Never put back an older copy of the directory, which lacks acknowledged writes. "
         "A directory that another node uses is locked.",
     )
@@ -392,6 +344,41 @@ class Settings(CheckingSettings, MetricsSettings, EtcdSettings):
         "A log collector that expects JSON cannot read console lines.",
         "console",
     )
+    corruption_check_ms: int = setting(
+        number_from(0, WEEK_MS),
+        "The interval between two comparisons of all replicas. A replica that differs from the "
+        "majority stops serving clients until it is replaced. 0 means that only `metastore check` "
+        "starts a comparison. The value of the leader applies.",
+        "With a short interval, the nodes read all their data very often. With a long one or 0, a "
+        "damaged replica serves clients for longer.",
+        600_000,
+    )
+    corruption_check_at_start: bool = setting(
+        parse_flag,
+        "Requests a comparison of all replicas when this node has caught up after its start.",
+        "With large data, every start of a node makes all nodes read all their data once.",
+        False,
+    )
+    metrics: tuple[str, ...] = setting(
+        parse_listen_urls,
+        "The URLs at which this node serves /metrics for Prometheus and /health for probes, each as"
+        " http://HOST:PORT or https://HOST:PORT. This needs no gateway.",
+        "If the port is in use, the node does not start and names the address.",
+        (),
+        item="URL",
+    )
+    metrics_cert_file: Path | None = setting(  # noqa: RUF009 - returns a field
+        parse_path_or_nothing,
+        "The certificate for `metrics` with https. The node reads it again when it changes.",
+        "Clients that do not trust the certificate cannot connect.",
+        None,
+    )
+    metrics_key_file: Path | None = setting(  # noqa: RUF009 - returns a field
+        parse_path_or_nothing,
+        "The private key of this certificate.",
+        "See `metrics_cert_file`.",
+        None,
+    )
 
     # No setting: `node_id` as it was given. checks.complete may fill in `node_id` from `members`.
     demanded_id: int = 0
@@ -441,12 +428,7 @@ class Settings(CheckingSettings, MetricsSettings, EtcdSettings):
 
 
 def schema() -> tuple[Field[Any], ...]:
-    """Returns all settings in the order of docs/operations/settings.md: first the general settings,
-    then those of the replica check, of the metrics and of the gateway."""
-    groups = {
-        entry.name: number
-        for number, group in enumerate((CheckingSettings, MetricsSettings, EtcdSettings), 1)
-        for entry in fields(group)
-    }
-    settings = [entry for entry in fields(Settings) if entry.metadata]
-    return tuple(sorted(settings, key=lambda entry: groups.get(entry.name, 0)))
+    """Returns all settings, with those of the gateway last."""
+    of_gateway = fields(EtcdSettings)
+    of_node = [entry for entry in fields(Settings)[len(of_gateway) :] if entry.metadata]
+    return (*of_node, *of_gateway)

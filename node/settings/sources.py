@@ -29,7 +29,7 @@ Examples:
 """
 # Variables of the client and its commands, which have the same prefix and can be set in the same
 # shell.
-_WORDS = ("GATEWAY_", "ENDPOINTS", "TIMEOUT", "PYTHON", "CRASH_", "IMPORT_")
+_WORDS = ("GATEWAY_", "ENDPOINTS", "TIMEOUT", "PYTHON", "CRASH_")
 _LOCK_WORDS = ("LOCK_KEY", "FENCING_TOKEN")  # set for programs that `metastore lock` runs
 _CLIENT_VARIABLES = tuple(PREFIX + word for word in (*_WORDS, "URL", *_LOCK_WORDS))
 
@@ -83,7 +83,7 @@ def parse_sources(
 def parser() -> argparse.ArgumentParser:
     result = _Parser(
         prog="metastore serve",
-        description="Runs one node. Each setting may stand in the file, in the environment as "
+        description="Runs one node. Each setting can be in the file, in the environment as "
         f"{PREFIX}NAME, or as a flag; flags win over the environment, which wins over the file.",
         epilog=_EXAMPLES,
         formatter_class=_HelpFormatter,

@@ -1,4 +1,4 @@
-"""Parses the values of settings from a file, a variable or a flag.
+"""Declares a setting, and parses its value from a file, a variable or a flag.
 
 schema.py uses these parsers. A parser accepts a text or a TOML value. If the value is invalid,
 the parser raises ValueError with a description of the expected value. The name and the source of

@@ -15,16 +15,29 @@ import os
 import secrets
 import shutil
 import time
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import asdict, replace
+from dataclasses import asdict, astuple, replace
 from pathlib import Path
 from typing import Any, TypeAlias
 
 from metastore.base import system
+from metastore.base.decoding import checked
 from metastore.base.private_files import keep_mode
 from metastore.base.quick_dataclass import quick_dataclass
 from metastore.node.settings.values import DEFAULT_CLUSTER, parse_cluster_id
+
+IDENTITY_FILE = "identity"
+LOCK_FILE = "lock"
+READERS_S_MAX = 30.0  # a start waits this long for commands that read the directory
+READERS_PAUSE_S = 0.05
+DIRECTORY_ID_BITS = 64
+# The incarnation has 64 bits. Its steps are almost equal. So after one more start than its copies,
+# a directory has the highest incarnation. This holds for the first 4,096 starts after the copy.
+INCARNATION_STEP, INCARNATION_RANDOM = 1 << 40, 1 << 28
+FORMAT_VERSION = 2
+# A directory that contains only these names counts as empty.
+_IGNORED_NAMES = {LOCK_FILE, "lost+found", ".DS_Store"}  # the Finder of macOS leaves the last one
 
 
 class DataDirectoryLocked(Exception):
@@ -43,8 +56,7 @@ class NotYetJoined(DataDirectoryForeign):
 
     def __init__(self, path: Path) -> None:
         super().__init__(
-            f"data directory {path} was to join a cluster and has not yet; start it with "
-            "--join ADDRESS"
+            f"data directory {path} has not joined its cluster yet; start it with --join ADDRESS"
         )
 
 
@@ -61,7 +73,7 @@ class RemovedFromCluster(Exception):
 
     def __init__(self, node_id: int) -> None:
         super().__init__(
-            f"node {node_id} was removed from the cluster, and its number does not come back; to "
+            f"node {node_id} was removed from the cluster, and its id cannot be used again; to "
             "use this machine again, start it with an empty data_dir and without node_id"
         )
         self.node_id = node_id
@@ -119,20 +131,6 @@ class JoinRefused(Exception):
     The text contains the reason that the cluster sent."""
 
 
-IDENTITY_FILE = "identity"
-LOCK_FILE = "lock"
-READERS_S_MAX = 30.0  # a start waits this long for commands that read the directory
-READERS_PAUSE_S = 0.05
-DIRECTORY_ID_BITS = 64
-# The incarnation has 64 bits. Its steps are almost equal. So after one more start than its copies,
-# a directory has the highest incarnation. This holds for the first 4,096 starts after the copy.
-INCARNATION_STEP, INCARNATION_RANDOM = 1 << 40, 1 << 28
-FORMAT_VERSION = 2
-# A directory that contains only these names counts as empty.
-_IGNORED_NAMES = {LOCK_FILE, "lost+found", ".DS_Store"}  # the Finder of macOS leaves the last one
-_FIELD_TYPES = {"engine": str, "has_log": bool, "joined": bool}  # all other fields: int
-
-
 @quick_dataclass(frozen=True, slots=True)
 class Identity:
     """The identity of a node, as stored in its data directory.
@@ -173,7 +171,7 @@ class DataDirectory:
         if self.identity.has_log and not (log.is_dir() and any(log.iterdir())):
             raise DataDirectoryWiped(
                 f"data directory {self.path} has lost its log ({log.name} is missing or empty); "
-                "its votes are forgotten: restore the log, or start the node with an empty data_dir"
+                "its votes are lost: restore the log, or start the node with an empty data_dir"
             )
 
     def note_place(self, node_id: int, *, joins: bool) -> None:
@@ -279,12 +277,7 @@ def _check_unused(path: Path) -> None:
             f"data directory {path} belongs to node {identity.node_id} of cluster "
             f"{identity.cluster_id}; use an empty directory"
         )
-    unexpected = sorted(entry.name for entry in path.iterdir() if entry.name not in _IGNORED_NAMES)
-    _refuse_etcd(path, unexpected)
-    if unexpected:
-        raise DataDirectoryForeign(
-            f"data directory {path} is not empty: it has {unexpected[0]!r}; use an empty directory"
-        )
+    _check_empty(path, "is not empty: it has {}; use an empty directory")
 
 
 def _empty(path: Path) -> None:
@@ -357,7 +350,8 @@ def _start(path: Path, expected: Identity) -> Identity:
         stored = replace(stored, node_id=stored.node_id or expected.node_id)
         _check_same(path, stored, replace(expected, node_id=expected.node_id or stored.node_id))
     else:
-        _check_empty(path)
+        advice = "use an empty directory, or restore the identity file from a backup of this node"
+        _check_empty(path, "has no identity file but holds {}; " + advice, IDENTITY_FILE + ".new")
         stored = replace(expected, directory_id=_draw_directory_id())
     # The incarnation must be on disk before the first message is sent. Peers refuse an incarnation
     # that is lower than one that they have already accepted. The step is random, so that two copies
@@ -381,14 +375,9 @@ def read_identity(file: Path) -> Identity:
                 f"{file} has format {format_version!r}, this version reads format "
                 f"{FORMAT_VERSION}; start the version that wrote it"
             )
-        identity = Identity(**record)
-        has_right_types = all(
-            type(value) is _FIELD_TYPES.get(name, int) for name, value in asdict(identity).items()
-        )
-        if not has_right_types:
-            raise ValueError("a field of the wrong type")
+        identity = checked(Identity, astuple(Identity(**record)))
         if not 0 < identity.directory_id < 1 << DIRECTORY_ID_BITS:
-            raise ValueError("a directory_id that none can have")
+            raise ValueError("an invalid directory_id")
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
         raise DataDirectoryForeign(
             f"{file} is not an identity file ({error}); restore it from a backup of this node, or "
@@ -424,27 +413,16 @@ def _draw_directory_id() -> int:
     return 1 + secrets.randbelow((1 << DIRECTORY_ID_BITS) - 1)
 
 
-def _refuse_etcd(path: Path, names: Collection[str]) -> None:
-    """Raises DataDirectoryForeign if the directory with these files is that of an etcd."""
+def _check_empty(path: Path, problem: str, *ignored: str) -> None:
+    """Raises DataDirectoryForeign if there is a file, whose name replaces the {} in `problem`."""
+    names = sorted({entry.name for entry in path.iterdir()} - {*_IGNORED_NAMES, *ignored})
     if "member" in names:
         raise DataDirectoryForeign(
             f"data directory {path} contains the data of an etcd; use another directory, and copy "
             "the data as docs/operations/etcd/moving-from-etcd.md describes"
         )
-
-
-def _check_empty(path: Path) -> None:
-    """Raises DataDirectoryForeign if the directory contains files but no identity file.
-
-    Either the files do not belong to MetaStore, or the identity file was lost."""
-    allowed = {*_IGNORED_NAMES, IDENTITY_FILE + ".new"}
-    unexpected = sorted(entry.name for entry in path.iterdir() if entry.name not in allowed)
-    _refuse_etcd(path, unexpected)
-    if unexpected:
-        raise DataDirectoryForeign(
-            f"data directory {path} has no identity file but holds {unexpected[0]!r}; use an empty "
-            "directory, or restore the identity file from a backup of this node"
-        )
+    if names:
+        raise DataDirectoryForeign(f"data directory {path} {problem.format(repr(names[0]))}")
 
 
 def _write(path: Path, identity: Identity) -> None:

@@ -21,9 +21,9 @@ from metastore.engines.store import Store
 from metastore.node.member_record import (
     MemberRecord,
     Membership,
-    RecordDamaged,
     first_membership,
     membership_after,
+    membership_of,
 )
 from metastore.node.raft.model import NO_NODE, Entry, EntryType, HardState, Snapshot
 from metastore.node.raft.storage import MemoryStorage
@@ -35,7 +35,7 @@ from metastore.transport.peers.peer_handshake import BootstrapId
 BOOTSTRAP_INDEX = 1
 BOOTSTRAP_TERM = 1
 LOG_IS_GONE = (
-    "the log is empty, but this node had one: it has lost its log, and its votes are forgotten; "
+    "the log is empty, but this node had one: it has lost its log, and its votes are lost; "
     "restore the log, or start the node with an empty data_dir"
 )
 
@@ -92,7 +92,7 @@ def to_snapshot(meta: SnapshotMeta) -> Snapshot:
 
     Raises StorageDamaged if the member list cannot be decoded, because it comes from this node's
     disk."""
-    configuration = _membership(meta).configuration
+    configuration = membership_of(meta).configuration
     return Snapshot(meta.index, meta.term, configuration, meta.configuration)
 
 
@@ -119,7 +119,7 @@ def recover(
     if not log.snapshot.index and not log.entries:
         if store.last_applied and not (initial_members is None and log.hard_state[0]):
             raise StorageDamaged(
-                f"the store holds the state of index {store.last_applied} but the log is gone; "
+                f"the store holds the state of index {store.last_applied} but the log is missing; "
                 "restore this node from its peers instead of starting it"
             )
         if initial_members is not None:
@@ -132,21 +132,20 @@ def recover(
         if not store.last_applied:
             return _join(log)
     elif not log.snapshot.index:
-        raise StorageDamaged("the log has entries but not the beginning that every log is given")
+        raise StorageDamaged("the log has entries but not the beginning that every log needs")
     base, entries = _resolve_start(log, store)
     if not entries and base != log.snapshot:
         raft_log.append((), None, base)
         raft_log.sync()
     _advance_store(base, store)
-    membership = _membership(store.applied)
+    membership = membership_of(store.applied)
     mirror = _make_mirror(base, entries, membership)
     committed_index = max(store.last_applied, _committed_change(entries))
     hard_state, durable_commit_index = _hard_state(log, base, mirror.last_index(), committed_index)
     mirror.set_hard_state(hard_state)
     last_applied, warnings = store.last_applied, log.warnings
-    bootstrap = _bootstrap(
-        membership, entries, range(last_applied + 1, hard_state.commit_index + 1)
-    )
+    unapplied = range(last_applied + 1, hard_state.commit_index + 1)
+    bootstrap = _bootstrap(membership, entries, unapplied)
     return Recovered(mirror, last_applied, membership, warnings, durable_commit_index, bootstrap)
 
 
@@ -255,9 +254,7 @@ def _write_bootstrap(
     raft_log.append((), (BOOTSTRAP_TERM, NO_NODE, BOOTSTRAP_INDEX), meta)
     raft_log.sync()
     _advance_store(meta, store)
-    first = to_snapshot(meta)
-    mirror = LogMirror(first)
-    mirror.apply_snapshot(first)
+    mirror = _make_mirror(meta, (), membership)
     mirror.set_hard_state(HardState(BOOTSTRAP_TERM, NO_NODE, BOOTSTRAP_INDEX))
     return Recovered(mirror, BOOTSTRAP_INDEX, membership, (), bootstrap=membership.bootstrap)
 
@@ -268,10 +265,3 @@ def _join(log: RecoveredLog) -> Recovered:
     term, voted_for, _ = log.hard_state
     mirror.set_hard_state(HardState(term, voted_for))
     return Recovered(mirror, 0, Membership(), log.warnings)
-
-
-def _membership(meta: SnapshotMeta) -> Membership:
-    try:
-        return Membership.decode(meta.configuration)
-    except RecordDamaged as error:
-        raise StorageDamaged(f"the record of the members at index {meta.index}: {error}") from None

@@ -21,25 +21,25 @@ def check_database(database: Path, binding_name: str, identity: Identity) -> Non
 
     `database` is the folder of RocksDB's files. The function opens the database only for reading.
     RocksDB therefore reads its own log one more time than the start itself requires. Raises
-    EngineMissing if the driver is not installed."""
+    EngineMissing if the binding is not installed."""
     size = CHECKPOINT_BUFFERS_BYTES
     if not identity.has_log:
         return
     try:
-        driver = open_database(
+        binding = open_database(
             database, name=binding_name, read_only=True, cache_bytes=size, write_buffer_bytes=size
         )
-        with closing(driver):
-            has_log = _contains_log(driver, joined=identity.joined)
+        with closing(binding):
+            has_log = _contains_log(binding, joined=identity.joined)
     except (StorageDamaged, StorageFailed):
         return  # the start itself detects and reports all other errors
     if not has_log:
         raise StorageDamaged(f"{database}: {LOG_IS_GONE}")
 
 
-def _contains_log(driver: Binding, *, joined: bool) -> bool:
-    families = driver.families()
+def _contains_log(binding: Binding, *, joined: bool) -> bool:
+    families = binding.families()
     if LOG_FAMILY not in families or META_FAMILY not in families:
         return False
     # The log of a joining node has no beginning until the leader sends one.
-    return joined or driver.get(META_FAMILY, SNAPSHOT_KEY) is not None
+    return joined or binding.get(META_FAMILY, SNAPSHOT_KEY) is not None

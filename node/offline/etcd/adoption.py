@@ -43,7 +43,6 @@ from metastore.node.offline.etcd.messages import BadMessage, decode_key_value, d
 _PROGRESS_CHANGES = 1000
 _META = {buckets.CONSISTENT_INDEX, buckets.TERM, buckets.FINISHED_COMPACT}
 _META.add(buckets.SCHEDULED_COMPACT)
-_I64_MAX = (1 << 63) - 1
 
 
 class Adopted(NamedTuple):
@@ -73,8 +72,8 @@ def adopt_snapshot(snapshot: Path, target: Path, progress: Progress) -> Adopted:
                     by_revision.add((revision, position, record[KEY]), len(record[KEY]))
         header = content.header()
         versions = content.versions(by_key.sorted())
-        order, facts = _order(by_revision.sorted()), content.facts()
-        write_snapshot(target, Files(), header, versions, order, facts)
+        order, meta_rows = _order(by_revision.sorted()), content.meta_rows()
+        write_snapshot(target, Files(), header, versions, order, meta_rows)
     return Adopted(header, content.keys_without_lease)
 
 
@@ -89,7 +88,7 @@ def check_snapshot(snapshot: Path, progress: Progress) -> SnapshotHeader:
 
 class _EtcdContent:
     """The content of one database. First read all `revisions`, then call `header` and read all
-    `versions`. After that, read the `facts`."""
+    `versions`. After that, read the `meta_rows`."""
 
     def __init__(self, reader: BoltReader, snapshot: Path, progress: Progress) -> None:
         if buckets.KEY not in reader.buckets:
@@ -143,8 +142,8 @@ class _EtcdContent:
                 self.keys_without_lease += 1
                 yield (*record[:LEASE], 0)
 
-    def facts(self) -> Iterator[MetaRow]:
-        """Yields all facts. The leases have their keys only after all `versions` were read."""
+    def meta_rows(self) -> Iterator[MetaRow]:
+        """Yields all rows. The leases have their keys only after all `versions` were read."""
         yield from self.state.meta_rows()
 
     def _changes(self) -> Iterator[KeyValue]:

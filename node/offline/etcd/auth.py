@@ -35,10 +35,10 @@ def read_auth(reader: BoltReader, auth: AuthTables) -> None:
     Raises StorageDamaged if the file is damaged."""
     for name, value in reader.items(buckets.AUTH_ROLES):
         if not auth.put_role(_text(name), tuple(_grants(name, value))):
-            raise BadMessage(f"the role {name!r} is larger than there is room for")
+            raise BadMessage(f"the role {name!r} is too large")
     for name, value in reader.items(buckets.AUTH_USERS):
         if not auth.put_user(_text(name), _user(name, value)):
-            raise BadMessage(f"the user {name!r} is larger than there is room for")
+            raise BadMessage(f"the user {name!r} is too large")
     for name, value in reader.items(buckets.AUTH):
         if name == ENABLED:
             auth.is_enabled = value == b"\x01"

@@ -25,7 +25,8 @@ from typing import BinaryIO, NamedTuple, Self
 from metastore.engines.contract import StorageDamaged
 
 PAGE_BYTES = 4096  # of files that MetaStore writes
-PAGE_BYTES_MIN, PAGE_BYTES_MAX = 512, 64 << 10  # of files that MetaStore can read
+PAGE_SIZES = [1 << bits for bits in range(9, 17)]  # of files that MetaStore can read
+PAGE_BYTES_MAX = PAGE_SIZES[-1]
 MAGIC = 0xED0CDAED
 VERSION = 2
 BRANCH, LEAF, META, FREELIST = 0x01, 0x02, 0x04, 0x10
@@ -165,7 +166,7 @@ class BoltReader:
         page size that gives the position of the second one. If the first one is damaged, all
         possible sizes are tried."""
         first = self._meta_at(0)
-        sizes = [first.page_bytes] if first else _page_sizes()
+        sizes = [first.page_bytes] if first else PAGE_SIZES
         valid = [first] if first else []
         for page_bytes in sizes:
             second = self._meta_at(page_bytes)
@@ -174,11 +175,11 @@ class BoltReader:
         if not valid:
             raise StorageDamaged(f"{self._path}: no meta page of a bbolt database is whole")
         meta = max(valid, key=lambda candidate: candidate.transaction)
-        if meta.page_bytes not in _page_sizes():
+        if meta.page_bytes not in PAGE_SIZES:
             raise self.damaged(f"pages of {meta.page_bytes} bytes", 0)
         if not _META_PAGES < meta.page_count <= self._size_bytes // meta.page_bytes:
             raise self.damaged(
-                f"{meta.page_count} pages of {meta.page_bytes} bytes are promised, the file has "
+                f"{meta.page_count} pages of {meta.page_bytes} bytes are expected, the file has "
                 f"{self._size_bytes} bytes",
                 0,
             )
@@ -216,13 +217,13 @@ class BoltReader:
     def _page(self, page: int, name: bytes) -> Iterator[_Element]:
         page_bytes = self._meta.page_bytes
         if not _META_PAGES <= page < self._meta.page_count:
-            raise self.damaged(f"bucket {name!r} refers to it, it is none of the file's", page)
+            raise self.damaged(f"bucket {name!r} refers to it, but the file lacks it", page)
         header = os.pread(self._descriptor, PAGE_HEADER.size, page * page_bytes)
         if len(header) < PAGE_HEADER.size:
             raise self.damaged("the file ends too early", page)
         stored_number, _, _, overflow = PAGE_HEADER.unpack(header)
         if stored_number != page:
-            raise self.damaged(f"it says that it is page {stored_number}", page)
+            raise self.damaged(f"its header has the number {stored_number}", page)
         if page + overflow >= self._meta.page_count:
             raise self.damaged(f"{overflow} further pages belong to it, beyond the end", page)
         for number in range(page, page + overflow + 1):
@@ -260,14 +261,6 @@ class BoltReader:
                 raise self.damaged(f"element {number} lies outside of it", page)
             middle = start + key_bytes
             yield _Element(kind, child, data[start:middle], data[middle:end])
-
-
-def _page_sizes() -> list[int]:
-    sizes, size = [], PAGE_BYTES_MIN
-    while size <= PAGE_BYTES_MAX:
-        sizes.append(size)
-        size *= 2
-    return sizes
 
 
 _FREELIST_PAGE = 2

@@ -54,7 +54,7 @@ def export_snapshot(backup: Path, target: Path, progress: Progress) -> Exported:
         with new_snapshot_file(target) as file:
             writer = BoltWriter(file)
             writer.bucket(buckets.KEY, _changes(sorter.sorted(), reader.order(), total, progress))
-            _write_facts(writer, reader.meta_rows())
+            _write_meta_rows(writer, reader.meta_rows())
             writer.bucket(buckets.META, _meta(reader.header))
             for name in buckets.EMPTY:
                 writer.bucket(name, ())
@@ -107,9 +107,9 @@ def _meta(header: SnapshotHeader) -> Iterator[tuple[bytes, bytes]]:
     yield from sorted(values.items())
 
 
-def _write_facts(writer: BoltWriter, facts: Iterable[MetaRow]) -> None:
+def _write_meta_rows(writer: BoltWriter, meta_rows: Iterable[MetaRow]) -> None:
     # Leave out the sessions, because etcd has none.
-    kept = (fact for fact in facts if not fact[0].startswith((SESSION_ROW, REPLY_ROW)))
+    kept = (row for row in meta_rows if not row[0].startswith((SESSION_ROW, REPLY_ROW)))
     state = State(MemoryRecords(), kept)
     writer.bucket(buckets.LEASE, _leases(state))
     write_auth(writer, state.auth)

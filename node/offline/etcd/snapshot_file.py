@@ -5,10 +5,11 @@ final name only when it is complete.
 """
 
 import hashlib
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
+from io import BufferedRandom
 from pathlib import Path
-from typing import BinaryIO
+from typing import BinaryIO, cast
 
 from metastore.base.atomic_files import written_aside
 from metastore.engines.contract import StorageDamaged
@@ -16,7 +17,7 @@ from metastore.node.offline.contents import Progress
 from metastore.node.offline.etcd.bolt import (
     META_BYTES,
     PAGE_BYTES_MAX,
-    PAGE_BYTES_MIN,
+    PAGE_SIZES,
     decode_meta_or_none,
 )
 
@@ -30,9 +31,7 @@ def is_etcd_snapshot(path: Path) -> bool:
     page. Does not check the rest of the file. Raises OSError if the file cannot be read."""
     with path.open("rb") as file:
         start = file.read(PAGE_BYTES_MAX + META_BYTES)
-    offsets = [0]
-    while offsets[-1] < PAGE_BYTES_MAX:
-        offsets.append(max(offsets[-1] * 2, PAGE_BYTES_MIN))
+    offsets = (0, *PAGE_SIZES)
     return any(decode_meta_or_none(start[offset : offset + META_BYTES]) for offset in offsets)
 
 
@@ -69,11 +68,4 @@ def new_snapshot_file(path: Path) -> Iterator[BinaryIO]:
         yield file
         file.flush()
         file.seek(0)
-        file.write(_digest_to_the_end(file.read))
-
-
-def _digest_to_the_end(read: Callable[[int], bytes]) -> bytes:
-    digest = hashlib.sha256()
-    while piece := read(_READ_BYTES):
-        digest.update(piece)
-    return digest.digest()
+        file.write(hashlib.file_digest(cast(BufferedRandom, file), "sha256").digest())

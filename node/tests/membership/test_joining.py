@@ -134,7 +134,7 @@ def test_a_joined_node_with_a_state_but_an_empty_log_is_refused(
         recover(log, store, None)
         store.prepare_snapshot(meta, received)
         store.install_snapshot(meta, received)
-    with opened() as (store, log), pytest.raises(StorageDamaged, match="the log is gone"):
+    with opened() as (store, log), pytest.raises(StorageDamaged, match="the log is missing"):
         recover(log, store, None)
 
 
@@ -148,7 +148,7 @@ def test_an_initial_member_whose_log_contains_only_a_term_and_a_vote_is_refused(
         log.append((), (5, 2, 0), None)
         store.prepare_snapshot(meta, received)
         store.install_snapshot(meta, received)
-    with opened() as (store, log), pytest.raises(StorageDamaged, match="the log is gone"):
+    with opened() as (store, log), pytest.raises(StorageDamaged, match="the log is missing"):
         recover(log, store, initial_members([4]))
 
 

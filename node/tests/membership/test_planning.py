@@ -145,7 +145,7 @@ def test_a_removed_node_cannot_join_again() -> None:
 
 def test_a_join_without_a_data_directory_id_is_refused() -> None:
     message = refusal(three(), join(4, directory_id=0), code=Code.INVALID_ARGUMENT)
-    assert message == "metastore: 0 names no data directory"
+    assert message == "metastore: 0 is not the id of a data directory"
 
 
 # Promote
@@ -166,8 +166,8 @@ def test_promoting_a_voter_changes_nothing() -> None:
 
 def test_a_learner_that_is_behind_is_not_promoted() -> None:
     assert refusal(LEARNER_4, promote(4)) == (
-        "metastore: node 4 has not caught up with the log yet; see that it runs and is reached, "
-        "and promote it again later"
+        "metastore: node 4 has not caught up with the log yet; check that it runs and is "
+        "reachable, and promote it again later"
     )
     found = planned(LEARNER_4, promote(4), caught_up=())
     assert isinstance(found, ChangeDenied)
@@ -176,7 +176,7 @@ def test_a_learner_that_is_behind_is_not_promoted() -> None:
 
 def test_a_node_that_has_not_joined_is_not_promoted() -> None:
     assert refusal(awaiting(three(), record(4)), promote(4)) == (
-        "metastore: node 4 has not come yet; start it with an empty data_dir, and "
+        "metastore: node 4 has not joined yet; start it with an empty data_dir, and "
         "promote it when it has caught up"
     )
 
@@ -265,7 +265,7 @@ def test_peer_urls_stay_as_they_were_given_until_the_member_moves() -> None:
 @pytest.mark.parametrize("make", [add, join, remove])
 def test_a_change_with_an_invalid_node_id_is_refused(make: type, node_id: int) -> None:
     message = refusal(three(), make(4)._replace(node_id=node_id), code=Code.INVALID_ARGUMENT)
-    assert message == f"metastore: {node_id} is not a node id; take one from 1 to {NODE_ID_MAX}"
+    assert message == f"metastore: {node_id} is not a node id; choose one from 1 to {NODE_ID_MAX}"
 
 
 def test_a_request_with_two_changes_of_one_node_is_refused() -> None:
@@ -276,7 +276,7 @@ def test_a_request_with_two_changes_of_one_node_is_refused() -> None:
 @pytest.mark.parametrize("change", [add(4, priority=PRIORITY_MAX + 1), update(3, priority=1001)])
 def test_a_priority_has_a_limit(change: Change) -> None:
     message = refusal(three(), change, code=Code.INVALID_ARGUMENT)
-    assert message == "metastore: 1001 is not a priority; take one from 0 to 1000"
+    assert message == "metastore: 1001 is not a priority; choose one from 0 to 1000"
 
 
 BAD = "tcp://*:1"

@@ -77,7 +77,7 @@ def test_registration_waits_for_a_node_to_answer_and_logs_the_reason_once(
     asked.registrar.ask()
     for _ in range(8):
         rounds.get(timeout=REPORT_S)
-    assert log.reasons.get(timeout=REPORT_S) == f"nobody answers at {shown(later)}"
+    assert log.reasons.get(timeout=REPORT_S) == f"no node answers at {shown(later)}"
     assert log.reasons.empty()
     monkeypatch.setattr(registration, "TIMEOUT_S_MAX", 2.0)
     node(1, later)
@@ -129,7 +129,7 @@ def test_each_round_tries_a_limited_number_of_addresses(
     follower, beyond = node(1), node(2)
     follower.answers = [failed(ErrorCode.NOT_LEADER)]
     asking([follower.address, beyond.address]).registrar.ask()
-    assert log.reasons.get(timeout=REPORT_S) == f"nobody leads at {shown(follower.address)}"
+    assert log.reasons.get(timeout=REPORT_S) == f"no node leads at {shown(follower.address)}"
     assert not beyond.joins
 
 
@@ -323,7 +323,7 @@ def test_registration_fails_if_only_the_node_itself_belongs_to_the_cluster(
     itself.leader_id = 0
     error = error_of(asking([stranger.address, itself.address]).answer())
     output = f"this is cluster 8 at {shown(stranger.address)}"
-    assert str(error) == f"{registration.ONLY_FOREIGN} (they say: {output})"
+    assert str(error) == f"{registration.ONLY_FOREIGN} (answers: {output})"
     assert not itself.joins
 
 
@@ -370,7 +370,7 @@ def test_registration_continues_if_one_address_is_foreign_and_another_does_not_a
     reason = log.reasons.get(timeout=REPORT_S)
     assert (
         reason
-        == f"this is cluster 8 at {shown(stranger.address)}; nobody answers at {shown(later)}"
+        == f"this is cluster 8 at {shown(stranger.address)}; no node answers at {shown(later)}"
     )
     node(2, later)
     assert isinstance(asked.reports.get(timeout=REPORT_S), Registered)

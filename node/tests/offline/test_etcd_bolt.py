@@ -103,7 +103,7 @@ def test_the_reader_uses_the_meta_page_of_the_newer_transaction(tmp_path: Path) 
     assert read(path)["key"] == numbered(1000)
     data[:PAGE_BYTES] = encode_meta(0, first._replace(root=1 << 40, transaction=9))
     path.write_bytes(data)
-    with pytest.raises(StorageDamaged, match="none of the file's"):
+    with pytest.raises(StorageDamaged, match="the file lacks it"):
         read(path)
 
 
@@ -172,7 +172,7 @@ def test_pages_beyond_the_end_of_the_file_are_damage(tmp_path: Path) -> None:
     def promise_more(data: bytearray, meta: Meta) -> None:
         change_metas(data, meta._replace(page_count=meta.page_count + 1))
 
-    assert "are promised" in damaged(tmp_path, promise_more)
+    assert "are expected" in damaged(tmp_path, promise_more)
 
     def overflow(data: bytearray, meta: Meta) -> None:
         pack_into("<I", data, 3 * PAGE_BYTES + 12, 0xFFFFFFFF)
@@ -206,7 +206,7 @@ def test_elements_that_overlap_are_damage(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("layout", "offset", "value", "message"),
     [
-        ("<Q", 0, 4, "says that it is page 4"),
+        ("<Q", 0, 4, "has the number 4"),
         ("<H", 8, 0x10, "neither a leaf nor a branch"),
         ("<H", 10, 0xFFFF, "do not fit"),
         ("<I", 20, 1 << 31, "outside of it"),  # an element beyond its page

@@ -111,7 +111,7 @@ def test_inspect_shows_the_members_after_the_last_committed_entry(tmp_path: Path
     [[message]] = found["entry"][-3]["requests"]
     assert message == (
         "members: add learner 4; 4 is a witness at tcp://a:1, tcp://a:2, tcp://a:3, tcp://a:4 "
-        "(directory abc, priority 7); 9 is gone for ever"
+        "(directory abc, priority 7); 9 is removed permanently"
     )
 
 
@@ -160,8 +160,8 @@ def test_inspect_shows_keys_only_if_requested(tmp_path: Path) -> None:
         ((int(schema.Op.ALARM), 9, False), "clear the alarm 9"),
         ((int(schema.Op.ALARM_CHANGE), 1, False), "clear the alarm NOSPACE"),
         ((int(schema.Op.FENCE), 3, 33, True), "fence node 3 with directory 33"),
-        ((int(schema.Op.FENCE), 3, 33, False), "fence no more node 3 with directory 33"),
-        ((int(schema.Op.UNFENCE), 3), "fence node 3 no more"),
+        ((int(schema.Op.FENCE), 3, 33, False), "unfence node 3 with directory 33"),
+        ((int(schema.Op.UNFENCE), 3), "unfence node 3"),
         ((int(schema.Op.CHECK),), "compare the replicas as of here"),
         (as_user("u", 3), "as user 'u' of auth revision 3"),
         (auth(AuthAction.USER_ADD, "u", b"hash"), "auth: user add 'u'"),

@@ -52,10 +52,10 @@ def test_a_consistent_state_is_described() -> None:
     [
         (held(MemoryRecords([A, B]), revision=2), "b'b' has a version of revision 3 after 0"),
         (held(MemoryRecords([A, B]), compacted=4), "compacted at 4, newest is 3"),
-        (held(MemoryRecords([A, LEASED_B])), "names lease 7, which knows it not"),
+        (held(MemoryRecords([A, LEASED_B])), "names lease 7, which lacks this key"),
         (held(Wrong([B, A])), "the key b'a' comes after b'b'"),
         (held(Wrong([A, A, B])), "has a version of revision 2 after 2"),
-        (held(Wrong([A, B], length=3)), "3 keys are promised, 2 are there"),
+        (held(Wrong([A, B], length=3)), "3 keys are expected, 2 exist"),
         (held(Wrong([A, B], changes=[A])), "the history has 1 changes after revision 0"),
     ],
 )

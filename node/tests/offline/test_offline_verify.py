@@ -191,7 +191,7 @@ def test_a_directory_with_an_unexpected_cluster_or_node_id_is_reported(
     [
         ("{}", "is not an identity file"),
         (None, "has no file 'identity'"),
-        ("rocksdb", "says engine rocksdb, but"),
+        ("rocksdb", "names engine rocksdb, but"),
         ("sqlite", "unknown engine 'sqlite'"),
     ],
 )
@@ -214,7 +214,7 @@ def test_a_missing_log_is_reported(tmp_path: Path) -> None:
     segment_of(path).unlink()
     ((part, sentence),) = damages(path)
     assert part == "identity"
-    assert "promises a log" in sentence
+    assert "requires a log" in sentence
 
 
 def test_a_node_that_is_no_member_is_a_warning(tmp_path: Path) -> None:

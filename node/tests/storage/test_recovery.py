@@ -191,10 +191,10 @@ def test_a_start_without_the_snapshot_at_which_the_log_begins_is_refused(disk: D
 def test_a_start_with_a_snapshot_but_without_a_log_is_refused(disk: Disk) -> None:
     snapshot_ahead_of_the_log(disk, entries(2, 6), entries(2, 4))
     shutil.rmtree(disk.wal)
-    with pytest.raises(StorageDamaged, match="the log is gone"):
+    with pytest.raises(StorageDamaged, match="the log is missing"):
         disk.start()
     disk.log.close()
-    with pytest.raises(StorageDamaged, match="the log is gone"):
+    with pytest.raises(StorageDamaged, match="the log is missing"):
         disk.start()  # a refusal writes nothing that a second start would take for a log
 
 
@@ -215,7 +215,7 @@ def test_a_member_list_that_cannot_be_read_is_reported_as_damage(disk: Disk) -> 
     disk.store.apply(entries(2, 3))
     disk.save_snapshot()
     disk.crash()
-    with pytest.raises(StorageDamaged, match="record of the members at index 3"):
+    with pytest.raises(StorageDamaged, match="member list at index 3"):
         disk.start()
 
 

@@ -87,11 +87,11 @@ def test_an_initial_member_with_an_empty_log_is_refused(
         log.append((), (1, 0, 0), None)
         log.sync()
     for _ in range(2):  # a refusal writes nothing that a second start would take for a log
-        with pytest.raises(StorageDamaged, match="its votes are forgotten"):
+        with pytest.raises(StorageDamaged, match="its votes are lost"):
             start(settings, path, engine)
     ((part, sentence),) = damages(path)
     assert part == "together"
-    assert "its votes are forgotten" in sentence
+    assert "its votes are lost" in sentence
 
 
 @engines
@@ -120,7 +120,7 @@ def test_a_node_with_snapshots_but_without_its_database_is_refused(
         start(settings, path, "rocksdb")
     ((part, sentence),) = damages(path)
     assert part == "identity"
-    assert "promises a log" in sentence
+    assert "requires a log" in sentence
 
 
 @pytest.mark.parametrize("names_families", [False, True])
@@ -133,7 +133,7 @@ def test_files_that_a_cut_manifest_does_not_name_are_not_deleted(
     manifest.write_bytes(data[: size_bytes if names_families else data.index(b"meta")])
     files = sorted(database.glob("*.sst"))
     assert files
-    with pytest.raises(StorageDamaged, match="its votes are forgotten"):
+    with pytest.raises(StorageDamaged, match="its votes are lost"):
         start(settings, tmp_path / "data", "rocksdb")
     assert sorted(database.glob("*.sst")) == files
     assert damages(tmp_path / "data")

@@ -15,7 +15,7 @@ from metastore.engines.contract import DurableLog
 from metastore.engines.files import Files
 from metastore.node.access.node_keys import NodeSecurity
 from metastore.node.membership.registration import (
-    NOBODY_ANSWERS,
+    NO_NODE_ANSWERS,
     Asked,
     Final,
     PermanentRefusal,
@@ -91,7 +91,7 @@ class SimulatedRegistrar:
         self._is_asking = False
         self._attempt = 0
         self._identity_error: IdentityRefused | None = None
-        self._reason = NOBODY_ANSWERS  # of the last refusal
+        self._reason = NO_NODE_ANSWERS  # of the last refusal
 
     def ask(self, bootstrap: BootstrapId | None = None) -> None:
         self._request = self._application.encode(bootstrap)
