@@ -189,7 +189,7 @@ def test_the_error_for_a_url_in_a_setting_does_not_contain_the_token() -> None:
 
 
 def test_a_node_ignores_the_environment_variables_of_the_client() -> None:
-    names = ("ENDPOINTS", "URL", "LOCK_KEY", "IMPORT_PASSWORD")
+    names = ("ENDPOINTS", "URL", "LOCK_KEY")
     variables = {f"METASTORE_{name}": "tcp://a:1" for name in names}
     assert load(REQUIRED, variables) == load(REQUIRED, {})
     assert unknown_variables(variables) == []
