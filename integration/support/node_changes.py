@@ -1,25 +1,21 @@
-"""Named changes that break a part of a node or remove a line from it, for tests only (B8, H7, I3).
+"""Named changes that break a part of a node, or make it a node of the next release.
 
 `faulty_node.py --change NAME` applies one change before the node starts. A broken part raises an
-exception at its first task. For each removed line, a test must notice that the line is missing.
+exception at its first task.
 """
 
 from collections.abc import Callable
-from functools import partial
 from typing import Any
 
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.state import State
-from metastore.node import ticks
 from metastore.node.membership.registration import Registrar
 from metastore.node.requests.request_handler import RequestHandler
-from metastore.node.runtime import node as node_module
 from metastore.node.runtime.loop import NodeLoop
 from metastore.node.runtime.node import Node
 from metastore.node.storage.disk import DiskWriter
 from metastore.transport.handshakes import HandshakeMonitor, ZapHandler
 from metastore.transport.protocol import schema, validation, versions
-from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.snapshots.snapshot_receiver import SnapshotReceiver
 from metastore.transport.status_socket import StatusServer
 
@@ -47,29 +43,6 @@ BROKEN: dict[str, Callable[[], None]] = {
 }
 
 
-def _read_alone() -> None:
-    """Answers every read from the node's own state, without a majority."""
-    read = RequestHandler._read_or_write
-
-    def read_here(handler: RequestHandler, request: Any, level: int) -> None:
-        read(handler, request, ReadLevel.LOCAL)
-
-    RequestHandler._read_or_write = read_here  # type: ignore[method-assign]
-
-
-def _campaign_at_once() -> None:
-    """Raises the term without a pre-vote."""
-    node_module.RaftConfig = partial(node_module.RaftConfig, pre_vote=False)  # type: ignore
-
-
-def _impatient() -> None:
-    """Skips the pre-vote. Also counts the time in which the node did not run as silence of the
-    other nodes.
-    """
-    _campaign_at_once()
-    ticks.AT_ONCE_MAX = 1_000_000
-
-
 PUT_OF_NEXT_RELEASE = 31  # no operation of a client has this code
 
 
@@ -91,9 +64,4 @@ def _know_more() -> None:
     State._operations = with_one_more  # type: ignore[method-assign]
 
 
-WITHOUT = {
-    "without a read index": _read_alone,
-    "without pre-vote": _campaign_at_once,
-    "without patience": _impatient,
-}
-CHANGES = BROKEN | WITHOUT | {"next release": _know_more}
+CHANGES = BROKEN | {"next release": _know_more}

@@ -20,9 +20,7 @@ class Watcher:
     """One watch. Counts the received events and returns credit to the node."""
 
     def __init__(self, context: load.Context, endpoint: str) -> None:
-        self.socket = context.socket(zmq.DEALER)
-        self.socket.linger = 0
-        self.socket.connect(endpoint)
+        self.socket = load.connect(context, endpoint)
         self.socket.send(envelope.encode_watch(1, b"bench/", b"bench0", 0, 0, CREDIT))
         self.events_count = 0
         self.revision = 0

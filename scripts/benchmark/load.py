@@ -25,6 +25,13 @@ RANGE = 1_000  # keys of one range
 Context = zmq.Context["zmq.Socket[bytes]"]
 
 
+def connect(context: Context, endpoint: str) -> "zmq.Socket[bytes]":
+    socket = context.socket(zmq.DEALER)
+    socket.linger = 0
+    socket.connect(endpoint)
+    return socket
+
+
 def key_of(number: int) -> bytes:
     return b"bench/key-%06d" % (number % KEYS)
 
@@ -65,9 +72,7 @@ class Connection:
     """One client, which sends a new request for every reply."""
 
     def __init__(self, context: Context, endpoint: str, kind: str, value: bytes = VALUE) -> None:
-        self.socket = context.socket(zmq.DEALER)
-        self.socket.linger = 0
-        self.socket.connect(endpoint)
+        self.socket = connect(context, endpoint)
         self.polled = PolledSocket(self.socket)
         self._request = REQUESTS[kind]
         self._value = value
@@ -144,9 +149,7 @@ def run_paced(
     count = round(per_second * seconds)
     try:
         for _ in range(clients):
-            socket = context.socket(zmq.DEALER)
-            socket.linger = 0
-            socket.connect(leader)
+            socket = connect(context, leader)
             sockets.append(PolledSocket(socket))
             socket.send(envelope.encode_request_frame(0, 0, REQUESTS["get"](0, VALUE)))
         for polled in sockets:
@@ -181,10 +184,8 @@ def fill(endpoints: Sequence[str], count: int, key: Callable[[int], bytes] = key
     """Writes `count` keys in order, in requests of BATCH puts. A few requests are in flight."""
     leader = wait_for_leader(endpoints, 10)
     context: Context = zmq.Context()
-    socket = context.socket(zmq.DEALER)
+    socket = connect(context, leader)
     try:
-        socket.linger = 0
-        socket.connect(leader)
         sent = answered = 0
         requests = -(-count // BATCH)
         while answered < requests:
@@ -220,14 +221,9 @@ def wait_for_leader(endpoints: Sequence[str], timeout_s: float) -> str:
 
 
 def _hello(context: Context, endpoint: str) -> envelope.Welcome | None:
-    socket = context.socket(zmq.DEALER)
-    try:
-        socket.linger = 0
-        socket.connect(endpoint)
+    with connect(context, endpoint) as socket:
         socket.send(envelope.encode_hello(1))
         if not socket.poll(1000):
             return None
         frame = envelope.decode_node_frame(socket.recv())
         return frame if isinstance(frame, envelope.Welcome) else None
-    finally:
-        socket.close(0)

@@ -68,9 +68,7 @@ class Caller:
     def connect(self, endpoint: str) -> "zmq.Socket[bytes]":
         """Connects to a leader, also after a change of leader. Repeats all unanswered requests."""
         self.close()
-        self.socket = self._context.socket(zmq.DEALER)
-        self.socket.linger = 0
-        self.socket.connect(endpoint)
+        self.socket = load.connect(self._context, endpoint)
         for number in self._sent:
             self.repeat(number)
         return self.socket

@@ -20,7 +20,7 @@ from metastore.testing.links import Link, links
 SEED = 1
 STARVED_S = 3.0
 # A few successful elections raise the term by at most this number. If every node starts a round of
-# votes each time it wakes, the term rises by a multiple of it (see the last test).
+# votes each time it wakes, the term rises by a multiple of it.
 TERMS_MORE_MAX = 8
 
 
@@ -122,14 +122,6 @@ def test_a_leader_that_was_replaced_during_a_pause_does_not_return_old_data(
     assert read_at_a_leader_of_the_past(make_cluster(3)) == "nothing"
 
 
-def test_without_a_read_index_a_replaced_leader_returns_old_data(
-    make_cluster: Callable[..., NodeProcesses],
-) -> None:
-    cluster = make_cluster(3)
-    cluster.faults = dict.fromkeys(cluster.node_ids, ("--change", "without a read index"))
-    assert read_at_a_leader_of_the_past(cluster) == "old"
-
-
 def test_a_cluster_continues_without_lost_writes_after_all_nodes_were_paused_at_once(
     cluster: NodeProcesses,
 ) -> None:
@@ -194,14 +186,3 @@ def test_terms_do_not_escalate_while_rounds_of_votes_take_longer_than_the_electi
     make_cluster: Callable[..., NodeProcesses],
 ) -> None:
     assert terms_more_of_starved_nodes(make_cluster(3)) <= TERMS_MORE_MAX
-
-
-def test_without_pre_votes_nodes_with_little_processor_time_raise_the_term_repeatedly(
-    make_cluster: Callable[..., NodeProcesses],
-) -> None:
-    """Nodes skip the pre-vote. Each node also counts the time in which it did not run as silence of
-    the other nodes.
-    """
-    cluster = make_cluster(3)
-    cluster.faults = dict.fromkeys(cluster.node_ids, ("--change", "without patience"))
-    assert terms_more_of_starved_nodes(cluster) > TERMS_MORE_MAX

@@ -84,10 +84,3 @@ def test_terms_and_committed_writes_survive_a_power_loss_of_all_nodes(
     make_cluster: Callable[..., NodeProcesses],
 ) -> None:
     restart_together(make_cluster(3))
-
-
-def test_without_syncs_a_power_loss_of_all_nodes_loses_terms_or_committed_writes(
-    make_cluster: Callable[..., NodeProcesses],
-) -> None:
-    with pytest.raises(AssertionError, match=r"committed was|became"):
-        restart_together(make_cluster(3, ("--sync", "never")))

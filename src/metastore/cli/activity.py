@@ -127,10 +127,6 @@ def _when(time: datetime | None, past: str = "ago") -> str:
     return f"in {amount}" if seconds > 0 else f"{amount} {past}"
 
 
-def _name(name: bytes) -> str:
-    return printable(name.decode(errors="backslashreplace"))
-
-
 def _write_rows(columns: Sequence[str], rows: Sequence[Sequence[str]], if_empty: str) -> None:
     if rows:
         click.echo(table_text(make_table(columns, rows, wraps=True)))
@@ -148,3 +144,7 @@ def _write_fields(found: Iterable[LockInfo | JobInfo], output: str) -> None:
         return {name: to_field(name, value) for name, value in pairs}
 
     write_document([asdict(one, dict_factory=to_fields) for one in found], output)
+
+
+def _name(name: bytes) -> str:
+    return printable(name.decode(errors="backslashreplace"))

@@ -72,11 +72,6 @@ def find_security(ctx: click.Context) -> ClientSecurity | None:
         raise click.UsageError(str(error), ctx) from None
 
 
-def uses_keys(ctx: click.Context) -> bool:
-    """Returns whether the cluster uses encryption."""
-    return bool(_find_secret_file(ctx) or _token_or_none(ctx))
-
-
 def _find_secret_file(ctx: click.Context) -> str:
     if given := _option(ctx, "secret_file"):
         return str(given)

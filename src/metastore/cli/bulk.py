@@ -34,7 +34,7 @@ STALL_S_MAX = 60.0  # seconds without a stored batch until the load fails
 
 
 @dataclass(slots=True)
-class Batch:
+class LineBatch:
     """The pairs of consecutive lines. `end_bytes` is the offset in the file after the last line."""
 
     first_line: int
@@ -50,10 +50,10 @@ class LoadFailed(InvalidRequest):
     reason."""
 
 
-def read_batches(lines: Iterable[bytes]) -> Iterator[Batch]:
+def read_batches(lines: Iterable[bytes]) -> Iterator[LineBatch]:
     """Yields the lines as batches. Raises LoadFailed at the first invalid line. The batch with this
     line is not yielded."""
-    batch = Batch(1)
+    batch = LineBatch(1)
     end_bytes = 0
     for number, line in enumerate(lines, 1):
         end_bytes += len(line)
@@ -67,7 +67,7 @@ def read_batches(lines: Iterable[bytes]) -> Iterator[Batch]:
         is_full = len(batch.pairs) >= BATCH_KEYS_MAX
         if batch.pairs and (is_full or batch.size_bytes + size_bytes > BATCH_BYTES_MAX):
             yield batch
-            batch = Batch(number)
+            batch = LineBatch(number)
         batch.pairs.append((key, value))
         batch.line_numbers.append(number)
         batch.last_line, batch.end_bytes = number, end_bytes
@@ -79,18 +79,20 @@ def read_batches(lines: Iterable[bytes]) -> Iterator[Batch]:
 class Loader:
     """Stores batches through a client. `on_stored` is called for each acknowledged batch."""
 
-    def __init__(self, client: Client, on_stored: Callable[[Batch], None], limit_s: float) -> None:
+    def __init__(
+        self, client: Client, on_stored: Callable[[LineBatch], None], limit_s: float
+    ) -> None:
         self.keys_count = 0
         self.batches_count = 0
         self.repeated_count = 0
         self._on_stored = on_stored
         self._limit_s = limit_s
         self._stored_at = time.monotonic()
-        self._under_way: deque[tuple[Batch, Future[list[BatchResult]]]] = deque()
+        self._under_way: deque[tuple[LineBatch, Future[list[BatchResult]]]] = deque()
         self._keys_under_way: set[bytes] = set()
         self._pipeline: Pipeline = client.pipeline(window=IN_FLIGHT_MAX)
 
-    def load(self, batches: Iterable[Batch]) -> None:
+    def load(self, batches: Iterable[LineBatch]) -> None:
         """Stores all batches. Raises LoadFailed for a line that can never be stored. Raises
         Unavailable or OutcomeUnknown if the cluster has stored nothing for `limit_s` seconds.
         Waits for the batches in flight if a line is invalid."""
@@ -112,7 +114,7 @@ class Loader:
         while self._under_way:
             self._settle_first()
 
-    def _send(self, batch: Batch) -> None:
+    def _send(self, batch: LineBatch) -> None:
         operations = [schema.put(key, value) for key, value in batch.pairs]
         try:
             future = self._pipeline.batch(operations, return_refused=True)
@@ -143,7 +145,7 @@ class Loader:
         self._keys_under_way.difference_update(key for key, _ in batch.pairs)
         self._on_stored(batch)
 
-    def _check_deadline(self, batch: Batch, error: MetastoreError) -> None:
+    def _check_deadline(self, batch: LineBatch, error: MetastoreError) -> None:
         if time.monotonic() - self._stored_at > self._limit_s:
             text = f"lines {batch.first_line} to {batch.last_line}: {error}"
             raise type(error)(f"{text}; run the same load again, repeating is safe") from error
@@ -192,7 +194,7 @@ def load(
         client = stack.enter_context(open_client(ctx))
         show = stack.enter_context(progress_bar())
 
-        def on_stored(batch: Batch) -> None:
+        def on_stored(batch: LineBatch) -> None:
             if acknowledged is not None:
                 acknowledged.writelines(encode_line(key, None) + b"\n" for key, _ in batch.pairs)
                 acknowledged.flush()

@@ -71,7 +71,7 @@ SUBCOMMANDS = {
     ),
     "convert": Entry("etcd.convert", "convert", "Convert a backup to an etcd snapshot."),
     "recover": Entry(
-        "offline.recover", "recover", "Continue with one node after a majority is lost."
+        "offline.restore", "recover", "Continue with one node after a majority is lost."
     ),
     "token": Entry("cluster.tokens", "token", "Create, list and revoke the tokens of programs."),
     "secret": Entry("cluster.secret", "secret", "Create or rotate the secret of a cluster."),

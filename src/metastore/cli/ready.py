@@ -20,12 +20,7 @@ from metastore.health.verdict import ALL_ALARMS, judge_node, why_unhealthy
 from metastore.transport.addresses import parse_bind_address, parse_node_address
 
 
-@click.command(
-    context_settings={
-        "ignore_unknown_options": True,
-        "allow_extra_args": True,
-    }
-)
+@click.command(context_settings={"ignore_unknown_options": True})
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED, metavar="[OPTIONS OF SERVE]")
 @click.pass_context
 def ready(ctx: click.Context, arguments: tuple[str, ...]) -> None:

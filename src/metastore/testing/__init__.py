@@ -1,15 +1,15 @@
 """A testing kit for programs that use MetaStore.
 
-    local      LocalCluster: real node processes; nodes.py and asking.py are its lower layers
+    local      LocalCluster: real node processes; nodes.py is its lower layer
     simulated  SimulatedCluster: a simulation in the thread of the test
     plugin     the pytest fixtures; sharing.py reuses a cluster for several tests, and
                redirection.py leads `open` and `Client()` to it
-    wiring     links that a test can cut; links.py relays one link
+    links      links that a test can cut
     waiting    waits for conditions
     guardian   a helper process that ends the nodes when the test process ends
     simulator  whole clusters with faults, from a seed; histories/ checks what their clients saw
 
-node_process.py and node_command.py start one node, and ports.py reserves its ports. This package
+node_process.py starts one node, and ports.py reserves its ports. This package
 imports a class only when it is first used, because pytest imports the package at every start.
 """
 

@@ -12,7 +12,7 @@ from typing import cast
 from metastore import Client
 from metastore.client.client import TIMEOUT_S
 from metastore.client.cluster.node_status import StatusReply
-from metastore.testing.node_command import Engine
+from metastore.testing.nodes import Engine
 from metastore.testing.simulator.clients.environment import simulated_client
 from metastore.testing.simulator.cluster import SimulatedCluster as Machines
 from metastore.testing.simulator.machine.node import SimulatedNode

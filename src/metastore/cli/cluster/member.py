@@ -9,7 +9,7 @@ from dataclasses import asdict
 
 import click
 
-from metastore.cli.addresses import given_timeout, open_client, uses_keys
+from metastore.cli.addresses import find_security, given_timeout, open_client
 from metastore.cli.exit_codes import warn
 from metastore.cli.keys import level_option
 from metastore.cli.terminal.printing import (
@@ -115,7 +115,7 @@ def list_(ctx: click.Context, level: Level, output: str) -> None:
         return
     table = make_table(COLUMNS, map(_row, found), numbers=("node", "priority"))
     click.echo(table_text(table, UNCUT_WIDTH))
-    for line in _next_steps(found, cluster_id, uses_keys(ctx)):
+    for line in _next_steps(found, cluster_id, find_security(ctx) is not None):
         warn(line)
 
 
@@ -156,7 +156,7 @@ def add(ctx: click.Context, node_id: int, address: str, role: MemberRole, priori
         click.echo(f"node {node_id} is already a {added.role}")
         return
     click.echo(f"node {node_id} was added as a {role}; start it with an empty data_dir:")
-    click.echo(_serve_line(added, members, cluster_id, uses_keys(ctx)))
+    click.echo(_serve_line(added, members, cluster_id, find_security(ctx) is not None))
 
 
 @member.command()

@@ -29,10 +29,7 @@ from metastore.cli.terminal.printing import (
 @number_option("--to", "last", metavar="INDEX", help="Show log entries up to this index.")
 @click.option("--keys", is_flag=True, help="Show all current keys as well.")
 @output_option
-@click.pass_context
-def inspect(
-    ctx: click.Context, data_dir: Path, first: int, last: int, keys: bool, output: str
-) -> None:
+def inspect(data_dir: Path, first: int, last: int, keys: bool, output: str) -> None:
     """Show the data directory of a stopped node: identity, votes, snapshots, log entries, leases
     and sessions.
 
@@ -87,10 +84,7 @@ def _value(value: Any) -> str:
 @click.option("--cluster-id", metavar="NAME", help="The expected cluster id.")
 @click.option("--node-id", type=int, metavar="ID", help="The expected node id.")
 @output_option
-@click.pass_context
-def verify(
-    ctx: click.Context, path: Path, cluster_id: str | None, node_id: int | None, output: str
-) -> None:
+def verify(path: Path, cluster_id: str | None, node_id: int | None, output: str) -> None:
     """Check the log, the snapshots and the state of a stopped node, or a backup FILE.
 
     The command prints the first damaged place of each part with its file and byte or its index. It

@@ -1,6 +1,6 @@
 """Commands that pass their arguments on to a node or a gateway, which has its own options."""
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from typing import Any, TypeAlias
 
 import click
@@ -26,13 +26,9 @@ class ForwardingCommand(click.Command):
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
         found = super().shell_complete(ctx, incomplete)
         if incomplete.startswith("-"):
-            found += self._matching(incomplete)
+            items = (CompletionItem(name, help=text) for name, text in self.flags())
+            found += [item for item in items if item.value.startswith(incomplete)]
         return found
-
-    def _matching(self, incomplete: str) -> Iterator[CompletionItem]:
-        for name, text in self.flags():
-            if name.startswith(incomplete):
-                yield CompletionItem(name, help=text)
 
 
 def _complete_file(_: click.Context, __: click.Parameter, incomplete: str) -> list[CompletionItem]:

@@ -11,7 +11,7 @@ Four rules make the search fast. None of them excludes an existing order:
 - Operations with known revisions are placed in the order of their revisions.
 - Of equal operations, the one that returned first is placed first. Of equal optional operations,
   the one that was invoked first is placed first.
-- States that cannot lead to a solution are skipped (pruning.py).
+- States that cannot lead to a solution are skipped (`Pruning`).
 
 The search is iterative. After `steps_max` steps it ends with an undecided answer. Pure functions
 only.

@@ -1,15 +1,17 @@
 """Runs whole clusters in one thread: the real node, engines and client on simulated machines.
 
-    run                     one run: faults and load, then recovery, then checks
-    options                 the options of a run, drawn from its seed
-    simulation              simulated time: a queue of events
-    cluster                 the machines of a cluster, and the networks between them
-    machine/, networks/     simulated disks, processes and networks
-    clients/, faults/       the load and the faults of a run
-    recipes/                the part of the load that uses recipes
-    checkers, final_checks  the checks after every step, and at the end; both raise Violation
-    violation               that error
-    seeds, shrinking        run many seeds, and make a failing run smaller; tracing.py prints a run
+    run         one run: faults and load, then recovery, then checks; and its trace
+    options     the options of a run, drawn from its seed
+    simulation  simulated time: a queue of events, and the processes that own them
+    cluster     the machines of a cluster
+    machine/    the disk and the environment of one node
+    network     messages of nodes and clients; snapshot_network.py carries snapshots
+    clients/    the load of a run
+    recipes/    the part of the load that uses recipes
+    nemesis     the faults; one of them is in mistaken_node.py
+    recovery    checks that the cluster works again after the faults
+    checkers    the checks after every step
+    seeds       runs many seeds, and makes a failing run smaller
 
 The same seed always gives the same run. The simulator never waits, opens no sockets and reads no
 real clock. `metastore.testing` offers it to users. scripts/simulate runs thousands of seeds.

@@ -1,7 +1,7 @@
 """A node whose log comes from another bootstrap of the cluster, because of mistakes at its first
 start.
 
-Uses cluster.py. member_faults.py uses this module as a fault. The node has the id and the peer
+nemesis.py uses this module as a fault. The node has the id and the peer
 address of a member. Clients never reach the node. Otherwise they would get acknowledgements from
 another cluster, and the checks could not find the written data here.
 """
@@ -29,7 +29,7 @@ WRITES_MAX = 60
 
 
 class MistakenNode:
-    """A node that was started with a wrong member list. `found` lets the node create its own log.
+    """A node that was started with a wrong member list. `bootstrap` gives it its own log.
     `meet` starts the node among the real members, and `end` removes it. The steps of the node raise
     Violation if the real members accept the node."""
 
@@ -55,7 +55,7 @@ class MistakenNode:
         self.node.chance = random.Random(chance.getrandbits(64))
         self.node.disk = self.node.disk.__class__(random.Random(chance.getrandbits(64)))
 
-    def found(self) -> None:
+    def bootstrap(self) -> None:
         """Starts the node with a member list that names only itself."""
         self._set_members([member_of(self.node.node_id)])
         self.node.forget_identity()

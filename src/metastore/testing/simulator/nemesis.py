@@ -1,8 +1,10 @@
-"""The effect of each kind of fault on a simulated cluster, and its repair.
+"""The faults of a simulated cluster, their repair, and the nemesis that draws them from the seed.
 
-nemesis.py chooses the faults. Each function draws its victims and describes the fault in `what`.
-`what` stays "" if there was no possible victim. The function returns the action that repairs the
-fault, or None if no repair is needed.
+Each kind of fault is a function. It draws its victims and describes the fault in `what`, which
+stays "" if there was no possible victim. It returns the repair, or None if none is needed. A
+membership change is a request to the leader, which may refuse it.
+
+Every fault has a number, so that a run can leave it out and become smaller.
 """
 
 import errno
@@ -140,7 +142,7 @@ def _other_bootstrap(harm: Harm) -> Mend:
         return None
     node_id = harm.cluster.lost_disk
     mistaken = MistakenNode(harm.cluster, node_id, harm.chance)
-    mistaken.found()
+    mistaken.bootstrap()
     harm.what = f"node {node_id} gets a new disk and bootstraps a cluster of its own"
     simulation = harm.cluster.simulation
     simulation.after(WRITES_AFTER_S, mistaken.write, "writes to a mistaken node")
@@ -165,24 +167,8 @@ def _bit_rot(harm: Harm) -> Mend:
     harm.cluster.checkers.rotten.add(node.node_id)
     harm.what = f"a bit on the disk of node {node.node_id} turns"
 
-    def start() -> None:
-        harm.start_again(node)
+    return lambda: harm.start_again(node)
 
-    return start
-
-
-MEMBER_HARMS: dict[str, Callable[[Harm], Mend]] = {
-    "transfer": _transfer,
-    "new member": _joins(Role.VOTER),
-    "learner": _joins(Role.LEARNER),
-    "witness": _joins(Role.WITNESS),
-    "removed member": _removed_member,
-    "emptied disk": _emptied_disk,
-    "other bootstrap": _other_bootstrap,
-    "bit rot": _bit_rot,
-}
-
-__all__ = ["HARMS", "Harm"]
 
 STOP_LOOK_S = 0.05  # seconds between two checks whether a node has ended
 
@@ -378,7 +364,14 @@ HARMS: dict[str, Callable[[Harm], Mend]] = {
     "slow disk": _slow_disk,
     "failing sync": _failing_sync,
     "full disk": _full_disk,
-    **MEMBER_HARMS,
+    "transfer": _transfer,
+    "new member": _joins(Role.VOTER),
+    "learner": _joins(Role.LEARNER),
+    "witness": _joins(Role.WITNESS),
+    "removed member": _removed_member,
+    "emptied disk": _emptied_disk,
+    "other bootstrap": _other_bootstrap,
+    "bit rot": _bit_rot,
 }
 
 MOST_LASTING_S = 4.0

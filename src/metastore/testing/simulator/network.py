@@ -273,7 +273,6 @@ class PeerNetwork:
         self._links = links
         # The latest arrival time, if the order is kept.
         self._arrivals: dict[tuple[str, str], float] = {}
-        self.carried_count = 0
 
     def listen(self, address: str, transport: SimulatedPeers) -> None:
         """Registers the transport that listens at an address, and replaces an earlier one there."""
@@ -305,7 +304,6 @@ class PeerNetwork:
         header: bytes,
         payload: bytes,
     ) -> None:
-        self.carried_count += 1
         delay_s = self._delay_s(source.address, receiver.address)
 
         def deliver() -> None:

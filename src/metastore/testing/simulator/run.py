@@ -47,7 +47,7 @@ FINISH_S_MAX = 60.0  # simulated seconds for clients to receive their last repli
 
 
 @dataclass(slots=True)
-class Outcome:
+class RunResult:
     """The result of a run. `violation` is "" if no rule was broken."""
 
     seed: int | str
@@ -75,8 +75,7 @@ class Outcome:
 
 
 class Run:
-    """One run; `play` it once. `trace` is called after every step and for every fault, see
-    tracing.py."""
+    """One run; `play` it once. `trace` is called after every step and for every fault."""
 
     def __init__(
         self,
@@ -115,7 +114,7 @@ class Run:
         self.recovery = Recovery(self.simulation, self.cluster)
         self.phase = "start"
 
-    def play(self) -> Outcome:
+    def play(self) -> RunResult:
         """Plays the run and returns its outcome. Errors of the cluster are not raised, but reported
         in the outcome."""
         started_at = time.perf_counter()
@@ -134,7 +133,7 @@ class Run:
         simulation, cluster = self.simulation, self.cluster
         cluster.start()
         if not simulation.run_until(lambda: cluster.leader_or_none() is not None, START_S_MAX):
-            raise Violation("nobody was elected although nothing was wrong")
+            raise Violation("no leader was elected although there was no fault")
         self.phase = "faults"
         self.load.start()
         self.programs.start()
@@ -182,9 +181,9 @@ class Run:
         if self._trace is not None:
             self._trace(self.cluster, line)
 
-    def _outcome(self, violation: str) -> Outcome:
+    def _outcome(self, violation: str) -> RunResult:
         cluster, simulation = self.cluster, self.simulation
-        return Outcome(
+        return RunResult(
             simulation.seed,
             self.options,
             violation,
@@ -220,7 +219,11 @@ def describe_node(node: SimulatedNode) -> str:
 
 
 class Trace:
-    """Call this after every step. `line` describes a fault and is "" for a step."""
+    """Writes a line for each step that changed something, and for each fault.
+
+    The columns of a node are: its id, role (z if paused), term, commit index/last index, applied
+    index, and the voters according to its own log. `line` describes a fault and is "" for a step.
+    """
 
     def __init__(self, write: Callable[[str], None]) -> None:
         self._write = write

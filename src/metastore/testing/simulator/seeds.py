@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 
 from metastore.testing.simulator.options import Options, draw
-from metastore.testing.simulator.run import Outcome, Run
+from metastore.testing.simulator.run import Run, RunResult
 
 COMMAND = "scripts/simulate --seed {seed}"
 
@@ -30,9 +30,9 @@ class Totals:
     snapshots_sent: int = 0
     faults: int = 0
     operations: dict[str, int] = field(default_factory=dict)
-    failed: list[Outcome] = field(default_factory=list)
+    failed: list[RunResult] = field(default_factory=list)
 
-    def add(self, outcome: Outcome) -> None:
+    def add(self, outcome: RunResult) -> None:
         self.seeds += 1
         self.steps += outcome.steps
         self.simulated_s += outcome.simulated_s
@@ -56,11 +56,11 @@ class Totals:
         )
 
 
-def play(seed: int | str) -> Outcome:
+def play(seed: int | str) -> RunResult:
     return Run(seed, options=draw(seed)).play()
 
 
-def _play_and_collect(play: Callable[[int], Outcome], seed: int) -> Outcome:
+def _play_and_collect(play: Callable[[int], RunResult], seed: int) -> RunResult:
     """Plays one seed and then collects garbage. The objects of a run become garbage only when the
     run ends. Collecting earlier would cost a tenth of the time."""
     outcome = play(seed)
@@ -69,8 +69,8 @@ def _play_and_collect(play: Callable[[int], Outcome], seed: int) -> Outcome:
 
 
 def play_all(
-    seeds: Sequence[int], workers: int = 1, play: Callable[[int], Outcome] = play
-) -> Iterator[Outcome]:
+    seeds: Sequence[int], workers: int = 1, play: Callable[[int], RunResult] = play
+) -> Iterator[RunResult]:
     """Yields the outcomes as they become available. With several workers, their order is arbitrary.
     Closing the generator ends the workers."""
     if workers <= 1:
@@ -90,7 +90,7 @@ def _begin_worker() -> None:
     gc.disable()
 
 
-def failures(outcomes: Iterable[Outcome]) -> Iterator[str]:
+def failures(outcomes: Iterable[RunResult]) -> Iterator[str]:
     """Yields a paragraph of text for each failed run."""
     for outcome in outcomes:
         if outcome.violation:
@@ -111,7 +111,7 @@ class Shrinking:
         self._report = report
         self._attempts = 0
 
-    def run(self, options: Options | None = None) -> tuple[Outcome, frozenset[int]]:
+    def run(self, options: Options | None = None) -> tuple[RunResult, frozenset[int]]:
         """Returns the smallest failing outcome that was found, and the numbers of the faults left
         out. Raises ValueError if the seed does not fail."""
         outcome = self._play(frozenset(), options or draw(self._seed))
@@ -122,13 +122,13 @@ class Shrinking:
         outcome = self._shorter(outcome, skip)
         return outcome, skip
 
-    def _play(self, skip: Collection[int], options: Options) -> Outcome:
+    def _play(self, skip: Collection[int], options: Options) -> RunResult:
         self._attempts += 1
         return Run(self._seed, options=options, skip=skip).play()
 
     def _without_faults(
-        self, outcome: Outcome, skip: frozenset[int]
-    ) -> tuple[Outcome, frozenset[int]]:
+        self, outcome: RunResult, skip: frozenset[int]
+    ) -> tuple[RunResult, frozenset[int]]:
         """Leaves out half of the faults first, then smaller and smaller groups."""
         size = max(1, len(outcome.faults) // 2)
         while size:
@@ -144,7 +144,7 @@ class Shrinking:
             size //= 2
         return outcome, skip
 
-    def _shorter(self, outcome: Outcome, skip: frozenset[int]) -> Outcome:
+    def _shorter(self, outcome: RunResult, skip: frozenset[int]) -> RunResult:
         options = outcome.options
         for changed in (
             replace(options, clients=1),

@@ -88,8 +88,8 @@ class Violation(BaseException):
 
 
 class SimulatedProcess:
-    """`on_error` is called with every error that an event of the process raises, including power
-    losses."""
+    """One process of a node. Its events wait while it is paused, and never run after its end.
+    `on_error` is called with every error that they raise, including power losses."""
 
     def __init__(
         self, simulation: Simulation, name: str, on_error: Callable[[BaseException], None]

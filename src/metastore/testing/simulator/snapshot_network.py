@@ -1,6 +1,6 @@
 """The transfer of snapshots between simulated nodes: whole files, slow, sometimes lost.
 
-This module complements peer_network.py. The tests of the transport cover chunks, lost chunks and
+This module complements network.py. The tests of the transport cover chunks, lost chunks and
 resumed transfers. Here a transfer takes time according to its size, and succeeds or fails as a
 whole. The PeerVerifier of the real transport decides which nodes may send.
 """

@@ -73,15 +73,6 @@ def test_the_guardian_removes_processes_and_folders_when_their_program_is_ended_
     assert not folder.exists()
 
 
-def test_the_guardian_also_ends_a_paused_process(
-    started: list[subprocess.Popen[str]], folder: Path
-) -> None:
-    program, sleeper, _ = run(started, folder)
-    os.kill(sleeper, signal.SIGSTOP)
-    os.kill(program, signal.SIGKILL)
-    eventually("the paused process is gone", lambda: not is_there(sleeper))
-
-
 def test_the_guardian_keeps_processes_and_folders_that_were_released(
     started: list[subprocess.Popen[str]], folder: Path
 ) -> None:

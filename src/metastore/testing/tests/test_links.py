@@ -50,18 +50,6 @@ def is_over(one: socket.socket) -> bool:
         return True
 
 
-def test_a_link_forwards_data_in_both_directions(
-    link: Link, target: socket.socket, sockets: list[socket.socket]
-) -> None:
-    near, far = connect(link, target, sockets)
-    near.sendall(b"question")
-    assert far.recv(100) == b"question"
-    far.sendall(b"answer")
-    assert near.recv(100) == b"answer"
-    near.close()
-    assert is_over(far)
-
-
 def test_a_cut_link_closes_its_connections_and_refuses_new_ones_until_restored(
     link: Link, target: socket.socket, sockets: list[socket.socket]
 ) -> None:

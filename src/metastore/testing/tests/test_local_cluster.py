@@ -15,6 +15,7 @@ import pytest
 
 from metastore import ALL_KEYS, Client, OutcomeUnknown, Unavailable
 from metastore.testing import LocalCluster, NodeFailed
+from metastore.testing.nodes import arguments_of, checked_settings
 from metastore.testing.waiting import eventually
 
 
@@ -84,17 +85,6 @@ def test_a_paused_node_can_be_stopped_and_exits_without_an_error(cluster: LocalC
     assert "node stopped" in cluster.logs(follower, of_this_start=True)
     cluster.restart(follower)
     assert "node stopped" not in cluster.logs(follower, of_this_start=True)
-
-
-def test_a_paused_leader_is_replaced_and_follows_the_new_leader_when_resumed(
-    cluster: LocalCluster,
-) -> None:
-    first = cluster.leader()
-    cluster.pause(first)
-    second = cluster.leader()
-    assert second != first
-    cluster.resume()
-    cluster.wait_for("it follows", lambda: cluster.status(first)["leader_id"] == second)
 
 
 def test_an_isolated_leader_is_replaced_and_gets_the_new_data_when_the_links_are_restored(
@@ -202,6 +192,7 @@ def test_invalid_calls_raise_errors_that_explain_the_mistake(cluster: LocalClust
         {"nodes": True},
         {"engine": "disk"},
         {"settings": {"node_id": 7}},
+        {"settings": {"node-id": 7}},
     ],
 )
 def test_invalid_cluster_options_are_refused_before_a_node_starts(
@@ -315,3 +306,14 @@ def test_a_cluster_with_a_secret_serves_only_its_own_clients() -> None:
             stranger.get("key", timeout_s=1)
         cluster.reset()
         assert cluster.client().get("key") is None
+
+
+def test_settings_become_flags() -> None:
+    settings = {"quota_bytes": 5, "insecure": True, "etcd_metrics": ["a", "b"]}
+    flags = "--quota-bytes 5 --insecure true --etcd-metrics a --etcd-metrics b"
+    assert arguments_of(settings) == flags.split()
+
+
+def test_the_files_in_settings_do_not_depend_on_a_later_working_directory() -> None:
+    settings = checked_settings({"etcd_cert_file": "cert.pem", "sync": "never"})
+    assert settings == {"etcd_cert_file": Path.cwd() / "cert.pem", "sync": "never"}

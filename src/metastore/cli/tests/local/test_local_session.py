@@ -14,11 +14,11 @@ import psutil
 import pytest
 
 from metastore.cli.local import folders, layout, processes, status
+from metastore.cli.local.command import Launcher, LaunchFailed
 from metastore.cli.local.layout import ClusterLayout, LayoutFailed, NodeLayout
-from metastore.cli.local.session import LaunchFailed, Session
 
 STUB = Path(__file__).parents[1] / "stub_node.py"
-Make = Callable[[str], Session]
+Make = Callable[[str], Launcher]
 
 
 @pytest.fixture(autouse=True)
@@ -33,11 +33,11 @@ def _stub_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def make(tmp_path: Path) -> Iterator[Make]:
-    sessions: list[Session] = []
+    sessions: list[Launcher] = []
 
-    def session(behaviour: str) -> Session:
+    def session(behaviour: str) -> Launcher:
         laid = replace(folders.prepare(tmp_path, 3, None, None), engine=behaviour)
-        sessions.append(Session(tmp_path, laid))
+        sessions.append(Launcher(tmp_path, laid))
         layout.write(tmp_path, laid)
         return sessions[-1]
 
@@ -111,7 +111,7 @@ def test_killed_nodes_are_reported_with_the_command_that_restarts_them(
 def test_stop_also_stops_a_node_that_another_process_started(make: Make, tmp_path: Path) -> None:
     session = make("memory")
     session.start(session.layout.nodes[:2])
-    other = Session(tmp_path, session.layout)
+    other = Launcher(tmp_path, session.layout)
     other.start([session.layout.node(3)])
     process = other.children[3]
     assert session.stop() == []

@@ -1,6 +1,6 @@
 """The base of all simulated clients of a load: a real driver that events run, and its calls.
 
-Uses stepping.py. The driver contains discovery, connections, routing, sessions and watches of the
+The driver contains discovery, connections, routing, sessions and watches of the
 real library. Raises Violation if a call ends too late (scenario G2).
 """
 
@@ -14,7 +14,7 @@ from metastore.client.connections.driver import Driver
 from metastore.client.errors import MetastoreError, OutcomeUnknown
 from metastore.client.leases.keeper import Keeper
 from metastore.client.results import BatchResult, Refused, decode_result
-from metastore.testing.simulator.clients.environment import ClientEnvironment, Network, Turning
+from metastore.testing.simulator.clients.environment import ClientEnvironment, DriverRunner, Network
 from metastore.testing.simulator.simulation import Simulation, Violation
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import Operation
@@ -24,7 +24,7 @@ LATE_S = 0.3  # seconds after its deadline by which a call must have ended
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class CallResult:
     """The result of an operation. FAILED means that a write was certainly not applied, or that a
     read got no reply."""
 
@@ -56,7 +56,7 @@ class Agent:
             self.simulation, self._network, f"{self.name}.{self._starts}"
         )
         self.driver = Driver(environment, Discovery(endpoints, False))
-        self.turning = Turning(self.simulation, self.driver)
+        self.turning = DriverRunner(self.simulation, self.driver)
         self.keeper = Keeper(self.driver, environment, TIMEOUT_S)
         environment.on_news = self.turning.turn
 
@@ -74,7 +74,7 @@ class Agent:
     def perform(
         self,
         operation: Operation,
-        then: Callable[[Answer], None],
+        then: Callable[[CallResult], None],
         *,
         timeout_s: float,
         level: ReadLevel = ReadLevel.LINEARIZABLE,
@@ -88,7 +88,9 @@ class Agent:
         self.under_way += 1
         self.turning.perform(call, lambda ended: self._end(ended, latest_s, then))
 
-    def _end(self, call: PendingRequest, latest_s: float, then: Callable[[Answer], None]) -> None:
+    def _end(
+        self, call: PendingRequest, latest_s: float, then: Callable[[CallResult], None]
+    ) -> None:
         self.under_way -= 1
         late_s = self.simulation.now - latest_s
         if late_s > 0:
@@ -97,11 +99,11 @@ class Agent:
         then(answer_of(call))
 
 
-def answer_of(call: PendingRequest) -> Answer:
+def answer_of(call: PendingRequest) -> CallResult:
     """Returns the result of a call with one operation."""
     if isinstance(call.error, OutcomeUnknown):
-        return Answer(UNKNOWN, error=call.error)
+        return CallResult(UNKNOWN, error=call.error)
     if call.error is not None:
-        return Answer(FAILED, error=call.error)
+        return CallResult(FAILED, error=call.error)
     result = decode_result(call.operations[0], call.results[0])
-    return Answer(FAILED if isinstance(result, Refused) else OK, result)
+    return CallResult(FAILED if isinstance(result, Refused) else OK, result)

@@ -1,8 +1,7 @@
-"""The environment of one simulated client: simulated time, random numbers and connections; no
-threads.
+"""The environment of one simulated client: its clock, random numbers and connections.
 
-Uses channels.py and implements Environment of metastore.client.connections.environment. Events
-replace the threads of the library.
+Events replace the threads of the library. While a blocking call waits, the simulation continues.
+Therefore events must not make such calls. They use DriverRunner, which never waits.
 """
 
 import math
@@ -22,6 +21,7 @@ from metastore.client.connections.environment import Channel
 from metastore.client.connections.watch_state import WatchState
 from metastore.client.errors import ClientClosed, ClientMisused
 from metastore.client.leases.background import Background
+from metastore.testing.simulator.network import ClientChannel
 from metastore.testing.simulator.simulation import Event, Simulation
 from metastore.transport.addresses import address_for_client
 from metastore.transport.encryption.curve_keys import CurveClient
@@ -31,7 +31,7 @@ from metastore.transport.encryption.curve_keys import CurveClient
 PAUSE_S_MIN = 0.04
 
 
-class Turning:
+class DriverRunner:
     """Runs one driver. Call `turn` when messages have arrived for it."""
 
     def __init__(self, simulation: Simulation, driver: Driver) -> None:
@@ -76,21 +76,10 @@ def _noop() -> None:
     """Does nothing. Used until `on_turn` is set."""
 
 
-class Wire(Protocol):
-    """A connection of the simulated network, see client_network.ClientChannel."""
-
-    is_broken: bool
-    on_change: Callable[[], None] | None
-
-    def send(self, frames: Sequence[bytes]) -> bool: ...
-    def receive(self) -> list[list[bytes]]: ...
-    def close(self) -> None: ...
-
-
 class Network(Protocol):
-    """Creates connections, see client_network.ClientNetwork."""
+    """Creates connections, see network.ClientNetwork."""
 
-    def connect(self, client_name: str, endpoint: str) -> Wire: ...
+    def connect(self, client_name: str, endpoint: str) -> ClientChannel: ...
 
 
 class SimulatedChannel:
@@ -99,7 +88,7 @@ class SimulatedChannel:
 
     name_failure = ""  # simulated nodes have no host names
 
-    def __init__(self, wire: Wire, on_news: Callable[[], None]) -> None:
+    def __init__(self, wire: ClientChannel, on_news: Callable[[], None]) -> None:
         self.is_reached = False
         self.refusal = ""
         self.has_news = False

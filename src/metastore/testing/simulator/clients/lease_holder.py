@@ -12,7 +12,7 @@ from metastore.client import ops
 from metastore.client.arguments import prefix_range
 from metastore.client.leases.lease_state import LeaseState
 from metastore.client.results import LeaseGrant, RangeResult, plain_words
-from metastore.testing.simulator.clients.agent import FAILED, OK, Agent, Answer
+from metastore.testing.simulator.clients.agent import FAILED, OK, Agent, CallResult
 from metastore.testing.simulator.clients.environment import Network
 from metastore.testing.simulator.simulation import Simulation, Violation
 from metastore.transport.protocol.schema import LEASE_NOT_FOUND, Operation
@@ -23,7 +23,7 @@ TIMEOUT_S = 2.0
 LOOK_S = 0.4  # average seconds between two steps
 
 Step = Callable[[], None]
-Then = Callable[[Answer], None]
+Then = Callable[[CallResult], None]
 
 
 class LeaseHolder(Agent):
@@ -67,7 +67,7 @@ class LeaseHolder(Agent):
         self.simulation.after(LOOK_S * self.chance.random() * 2, step, "lease holder's next step")
 
     def _ask(self, operation: Operation, then: Then) -> None:
-        def end(answer: Answer) -> None:
+        def end(answer: CallResult) -> None:
             self._counts[answer.outcome] += 1
             then(answer)
 
@@ -84,7 +84,7 @@ class LeaseHolder(Agent):
         operation = ops.lease_grant(self.chance.randint(1, TTL_S_MAX))
         self._ask(operation, partial(self._on_granted, requested_at))
 
-    def _on_granted(self, requested_at: float, answer: Answer) -> None:
+    def _on_granted(self, requested_at: float, answer: CallResult) -> None:
         if not isinstance(answer.result, LeaseGrant):
             self._schedule(self._grant)
             return
@@ -100,7 +100,7 @@ class LeaseHolder(Agent):
             self.keeper.keep(lease)
         self._ask(ops.put(self._key, b"held", lease=lease), self._on_put)
 
-    def _on_put(self, answer: Answer) -> None:
+    def _on_put(self, answer: CallResult) -> None:
         self._is_key_stored = answer.outcome == OK
         self._schedule(self._look)
 
@@ -113,7 +113,7 @@ class LeaseHolder(Agent):
         must_exist = self._is_key_stored and self._trusts_clocks and not lease.lost_reason
         self._ask(ops.get(self._key), partial(self._on_look, must_exist))
 
-    def _on_look(self, must_exist: bool, answer: Answer) -> None:
+    def _on_look(self, must_exist: bool, answer: CallResult) -> None:
         lease = self._lease
         if isinstance(answer.result, RangeResult) and lease is not None:
             exists = bool(answer.result.items)
@@ -134,7 +134,7 @@ class LeaseHolder(Agent):
             return
         self._ask(ops.lease_revoke(lease), self._on_revoked)
 
-    def _on_revoked(self, answer: Answer) -> None:
+    def _on_revoked(self, answer: CallResult) -> None:
         message = getattr(answer.result, "message", "")
         if answer.outcome == OK or (
             answer.outcome == FAILED and message == plain_words(LEASE_NOT_FOUND)
@@ -143,7 +143,7 @@ class LeaseHolder(Agent):
         else:
             self._schedule(self._grant)
 
-    def _on_look_after_revoke(self, answer: Answer) -> None:
+    def _on_look_after_revoke(self, answer: CallResult) -> None:
         if isinstance(answer.result, RangeResult) and answer.result.items:
             raise Violation(f"{self.name}: {answer.result.items[0]} outlived its lease's end")
         self._schedule(self._grant)
@@ -154,7 +154,7 @@ class LeaseHolder(Agent):
         start, end = prefix_range(self.prefix)
         self._ask(ops.range(start, end, limit=1), self._on_remaining_keys)
 
-    def _on_remaining_keys(self, answer: Answer) -> None:
+    def _on_remaining_keys(self, answer: CallResult) -> None:
         self.has_finished = isinstance(answer.result, RangeResult) and not answer.result.items
         if not self.has_finished:
             self._schedule(self._wait_for_the_end)

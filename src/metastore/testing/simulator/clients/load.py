@@ -15,7 +15,7 @@ from metastore.client import ops
 from metastore.client.results import RangeResult
 from metastore.testing.histories.checking import check
 from metastore.testing.histories.history import History
-from metastore.testing.simulator.clients.agent import Answer
+from metastore.testing.simulator.clients.agent import CallResult
 from metastore.testing.simulator.clients.environment import Network
 from metastore.testing.simulator.clients.lease_holder import LeaseHolder
 from metastore.testing.simulator.clients.watcher import Watcher
@@ -133,7 +133,7 @@ class Load:
         drawn = Drawn(ops.get(keys[0]))
         self._reader.do("last", drawn, FINAL_TIMEOUT_S, lambda answer: self._on_read(keys, answer))
 
-    def _on_read(self, keys: list[bytes], answer: Answer) -> None:
+    def _on_read(self, keys: list[bytes], answer: CallResult) -> None:
         if not isinstance(answer.result, RangeResult):
             retry = partial(self._read_next, keys)
             self._simulation.after(FINAL_PAUSE_S, retry, "last read again")

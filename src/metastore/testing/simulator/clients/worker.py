@@ -19,7 +19,7 @@ from metastore.client.results import (
 )
 from metastore.testing.histories import history
 from metastore.testing.histories.recording import call_of, result_of
-from metastore.testing.simulator.clients.agent import OK, Agent, Answer
+from metastore.testing.simulator.clients.agent import OK, Agent, CallResult
 from metastore.testing.simulator.clients.environment import Network
 from metastore.testing.simulator.simulation import Simulation
 from metastore.transport.protocol.envelope import ReadLevel
@@ -178,7 +178,7 @@ class Records:
         )
         return len(self.operations) - 1
 
-    def end(self, number: int, answer: Answer) -> None:
+    def end(self, number: int, answer: CallResult) -> None:
         self.operations[number] = replace(
             self.operations[number],
             returned=self._moment(),
@@ -231,12 +231,14 @@ class Worker(Agent):
         timeout_s = self.chance.choice(TIMEOUTS_S)
         self.do(lane, self._drawing.next(), timeout_s, lambda answer: self._pause(lane))
 
-    def do(self, lane: str, drawn: Drawn, timeout_s: float, then: Callable[[Answer], None]) -> None:
+    def do(
+        self, lane: str, drawn: Drawn, timeout_s: float, then: Callable[[CallResult], None]
+    ) -> None:
         """Runs one operation and then calls `then`. `lane` is the name under which the operation is
         recorded. The operations of one lane run one after the other."""
         number = self._records.begin(lane, drawn)
 
-        def end(answer: Answer) -> None:
+        def end(answer: CallResult) -> None:
             self._records.end(number, answer)
             result = answer.result
             for part in result.results if isinstance(result, TxnResult) else [result]:

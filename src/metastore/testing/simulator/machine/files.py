@@ -1,8 +1,14 @@
-"""Simulated files: the file system operations of the engines, on a disk in memory that can lose
-data.
+"""The file operations of the engines, on a disk in memory that can fail and lose data.
 
-Implements engines/files.py on top of file_tree.py. The files are a part of SimulatedDisk (disk.py).
-File descriptors are numbers, as in a real kernel. No descriptor is used twice.
+A file has the bytes that programs see, and the bytes that are durable:
+
+    data      [ durable .......... | not synced ............. ]
+                                   ^ _synced
+    _cut_off  durable bytes from _synced on that an unsynced truncation has removed
+
+A loss of power can undo any directory change that was not synced, while other changes survive, in
+any order. A rename is one change and never loses the file that it moves. File descriptors are
+numbers, and none is used twice.
 """
 
 import errno

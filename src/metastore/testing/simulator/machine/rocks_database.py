@@ -1,7 +1,7 @@
 """The data of a simulated RocksDB on its disk: column families, and a log of writes that may be
 lost.
 
-This module is between file_tree.py and rocks.py. The data survives the processes that open it. The
+This module is between files.py and rocks.py. The data survives the processes that open it. The
 families contain the rows that a reader sees now. For each write that is not durable yet, the
 replaced values are stored. A lost write is undone with these values, so no write needs a copy of
 the data.
@@ -24,7 +24,8 @@ SCANS_MAX = 64  # the number of registered scans at which scans that no longer e
 
 
 class Family:
-    """`data` may be read directly. Call `keep_scans` before changing `data`."""
+    """One column family. Scans read `data` lazily. Call `keep_scans` before a change, so that open
+    scans copy their remaining rows."""
 
     __slots__ = ("_scans", "data", "name", "rotten")
 

@@ -1,4 +1,4 @@
-"""The steps of the recipes (client/recipes/steps.py) for the tasks of event_loop.py."""
+"""The steps of the recipes (client/recipes/steps.py) and an event loop for their tasks."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
@@ -17,7 +17,7 @@ from metastore.client.namespace import WHOLE_STORE
 from metastore.client.recipes.steps import Steps
 from metastore.client.results import BatchResult
 from metastore.client.watch import BaseWatch, Event, Feed, make_stream
-from metastore.testing.simulator.clients.environment import Turning
+from metastore.testing.simulator.clients.environment import DriverRunner
 from metastore.testing.simulator.simulation import Simulation
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import Operation
@@ -26,7 +26,9 @@ from metastore.transport.protocol.schema import Operation
 class SimulatedSteps(Steps):
     """The steps of one client. `on_request` is called in the task that has just sent a request."""
 
-    def __init__(self, turning: Turning, keeper: Keeper, on_request: Callable[[], None]) -> None:
+    def __init__(
+        self, turning: DriverRunner, keeper: Keeper, on_request: Callable[[], None]
+    ) -> None:
         self.turning = turning
         self.keeper = keeper
         self.namespace = WHOLE_STORE

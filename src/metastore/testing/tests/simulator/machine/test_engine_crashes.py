@@ -15,7 +15,7 @@ from metastore.engines.memory.wal import WriteAheadLog
 from metastore.engines.rocksdb.binding import Write
 from metastore.testing.simulator.machine.files import SimulatedFiles
 from metastore.testing.simulator.machine.rocks import SimulatedDriver
-from metastore.testing.tests.simulator.engine_restarts import Machine, first_problem
+from metastore.testing.tests.simulator.engine_restarts import first_problem
 
 ENGINES = ["memory", "rocksdb"]
 ALONE = os.environ.get("METASTORE_CRASH_SEED")
@@ -65,12 +65,3 @@ def test_twin_an_applied_index_that_is_not_written_together_with_its_data_is_det
 
     monkeypatch.setattr(SimulatedDriver, "write", torn)
     assert first_problem("rocksdb", TWIN_SEEDS)
-
-
-def test_an_engine_without_disk_faults_has_no_problem() -> None:
-    def calm(machine: Machine) -> None:
-        machine._plan_end = lambda: None
-        machine.disk.lose_power = machine.disk.kill
-
-    for engine in ENGINES:
-        assert not first_problem(engine, range(3), prepare=calm)

@@ -38,7 +38,7 @@ def write(cluster: SimulatedCluster, key: str) -> None:
 
 def started_alone(mistaken: MistakenNode, run_until: Callable[..., bool]) -> None:
     """Starts the node as a single-node cluster, and adds entries to its log."""
-    mistaken.found()
+    mistaken.bootstrap()
     node = mistaken.node
     assert run_until(lambda: node.loop is not None and node.real.core.leader_id == MISTAKEN, 10.0)
     mistaken.write()
@@ -105,6 +105,6 @@ def test_an_empty_single_node_cluster_stops_if_members_of_the_real_cluster_reach
     cluster = cluster_without_the_first(seed)
     mistaken = MistakenNode(cluster, MISTAKEN, cluster.simulation.chance("mistake"))
     mistaken.node.move_to(cluster.networks)
-    mistaken.found()
+    mistaken.bootstrap()
     assert cluster.simulation.run_until(lambda: not mistaken.node.is_running, 5.0)
     assert isinstance(mistaken.node.ended_by, OtherBootstrap)

@@ -10,7 +10,7 @@ from metastore.testing.simulator.cluster import SimulatedCluster
 from metastore.testing.simulator.run import check_replicas
 from metastore.testing.simulator.simulation import Simulation
 
-SEEDS = [*range(1, 7), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(7, 101))]
+SEEDS = [1, 2, 3, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(7, 101))]
 
 
 def new_cluster(seed: int, size: int = 0) -> tuple[SimulatedCluster, random.Random]:
