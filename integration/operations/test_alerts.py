@@ -46,11 +46,7 @@ CASES: list[tuple[Series, str, str, list[str]]] = [
 ]
 
 
-@pytest.mark.skipif(shutil.which("promtool") is None, reason="promtool is not installed")
-@pytest.mark.parametrize(("series", "interval", "time", "alerts"), CASES)
-def test_exactly_the_expected_alerts_fire(
-    tmp_path: Path, series: Series, interval: str, time: str, alerts: list[str]
-) -> None:
+def write_case(file: Path, series: Series, interval: str, time: str, alerts: list[str]) -> Path:
     inputs = [
         {"series": f'{name}{{job="metastore",instance="{node}",{labels}}}', "values": values}
         for (name, node, labels), values in series.items()
@@ -61,10 +57,15 @@ def test_exactly_the_expected_alerts_fire(
         "exp_samples": [{"labels": f'{{alertname="{name}"}}', "value": 1} for name in alerts],
     }
     test = {"interval": interval, "input_series": inputs, "promql_expr_test": [check]}
-    file = tmp_path / "test.yml"
     file.write_text(
         json.dumps({"rule_files": [str(RULES)], "evaluation_interval": interval, "tests": [test]})
     )
-    command = ["promtool", "test", "rules", str(file)]
+    return file
+
+
+@pytest.mark.skipif(shutil.which("promtool") is None, reason="promtool is not installed")
+def test_exactly_the_expected_alerts_fire(tmp_path: Path) -> None:
+    files = [write_case(tmp_path / f"{number}.yml", *case) for number, case in enumerate(CASES)]
+    command = ["promtool", "test", "rules", *files]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60)
     assert done.returncode == 0, done.stdout + done.stderr

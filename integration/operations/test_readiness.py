@@ -17,7 +17,7 @@ from service_notifications import notifications
 from metastore.testing.links import links
 
 START_S_MAX = 60.0
-NOT_READY_S = 3.0  # several election timeouts
+NOT_READY_S = 1.5  # more than an election timeout
 
 
 class ManagedProcesses(NodeProcesses):

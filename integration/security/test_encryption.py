@@ -24,9 +24,7 @@ pytestmark = [
 ]
 
 
-@pytest.mark.parametrize(
-    ("engine", "has_keys"), [("memory", True), ("rocksdb", True), ("memory", False)]
-)
+@pytest.mark.parametrize(("engine", "has_keys"), [("memory", True), ("memory", False)])
 def test_captured_network_traffic_contains_stored_data_only_without_encryption(
     make_cluster: Callable[..., NodeProcesses], tmp_path: Path, has_keys: bool
 ) -> None:

@@ -4,6 +4,7 @@ import resource
 import socket
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
+from functools import partial
 
 import pytest
 from node_processes import LOOPBACK, SOCKETS, NodeProcesses, eventually
@@ -57,19 +58,19 @@ def test_idle_clients_leave_descriptors_for_storage_and_the_other_sockets(
         assert cluster.status(1)["state"] == "leader"
 
 
-@pytest.mark.parametrize("name", SOCKETS)
 def test_every_socket_limits_its_unfinished_handshakes(
-    make_cluster: Callable[..., NodeProcesses], name: str
+    make_cluster: Callable[..., NodeProcesses],
 ) -> None:
     """Each of them can hold a frame of the largest size."""
     cluster = make_cluster(1)
     cluster.start()
-    count = limits.PEER_HANDSHAKES_MAX if name == "peer" else limits.HANDSHAKES_MAX
-    with ExitStack() as stack:
 
-        def is_limited() -> bool:
-            for _ in range(count + 8):
-                connect(stack, cluster.address(1, name), GREETING)
-            return f"{name} socket from {LOOPBACK}: too many connections" in cluster.log(1)
+    def is_limited(name: str, stack: ExitStack) -> bool:
+        count = limits.PEER_HANDSHAKES_MAX if name == "peer" else limits.HANDSHAKES_MAX
+        for _ in range(count + 8):
+            connect(stack, cluster.address(1, name), GREETING)
+        return f"{name} socket from {LOOPBACK}: too many connections" in cluster.log(1)
 
-        eventually("the node closes connections", is_limited)
+    for name in SOCKETS:
+        with ExitStack() as stack:
+            eventually(f"the {name} socket closes connections", partial(is_limited, name, stack))

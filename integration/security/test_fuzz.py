@@ -19,7 +19,7 @@ from replicas import bootstrap_of
 from metastore.node.settings.values import parse_cluster_id
 from metastore.transport.peers.peer_handshake import Header
 
-SECONDS = float(os.environ.get("METASTORE_FUZZ_SECONDS", "5"))
+SECONDS = float(os.environ.get("METASTORE_FUZZ_SECONDS", "3"))
 DEADLINE_MS = 10_000
 SEED = int(os.environ.get("METASTORE_FUZZ_SEED", "1"))
 

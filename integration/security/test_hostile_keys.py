@@ -5,16 +5,22 @@ instead of a handshake. Each is refused and counted, and permitted clients are s
 import random
 import socket
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Any
 
 import msgpack
+import psutil
 import pytest
 import zmq
 from node_keys import Keyring
 from node_processes import LOOPBACK, SOCKETS, NodeProcesses
+from replicas import details
 
+from metastore import Client, Unavailable
+from metastore.client.connections.client_keys import NO_HANDSHAKE, OTHER_KEY
 from metastore.node.access.node_keys import NOT_A_NODE
 from metastore.transport.encryption.curve_keys import new_keys
+from metastore.transport.encryption.secret import create_secret_file
 from metastore.transport.protocol.envelope import Error, Welcome, decode_node_frame, encode_hello
 
 STATUS = (b"", msgpack.packb({"method": "raft_status"}))
@@ -69,3 +75,30 @@ def test_the_public_key_of_the_cluster_gives_neither_the_members_nor_the_status(
     assert isinstance(decode_node_frame(greeting), Error)
     status = ask(ring.dial(context, "status", new_keys()), *STATUS)
     assert msgpack.unpackb(status)["error"]["code"] == "permission_denied"
+
+
+REFUSED_S = 1.5  # time limit of a call whose key is refused
+
+
+def test_clients_without_the_secret_or_a_token_are_refused_with_the_reason(
+    ring: Keyring, tmp_path: Path
+) -> None:
+    create_secret_file(tmp_path / "other")
+    for secret_file, reason in ((None, NO_HANDSHAKE), (tmp_path / "other", OTHER_KEY)):
+        client = Client(ring.cluster.endpoints[0], is_pinned=True, secret_file=secret_file)
+        with client, pytest.raises(Unavailable, match="not served in time") as refused:
+            client.get("k", timeout_s=REFUSED_S)
+        assert reason in str(refused.value)
+    for reason in ("it does not use a key", "it expects another server key"):
+        ring.wait_counted(f"keys.client.{reason}")
+
+
+def test_logs_status_command_lines_and_environments_contain_no_secret_keys(ring: Keyring) -> None:
+    ring.let_in("web", write="")
+    secrets = ring.secrets()
+    assert len(secrets) > 2
+    for node_id in ring.cluster.node_ids:
+        seen = ring.cluster.log(node_id) + repr(details(ring.cluster, node_id))
+        process = psutil.Process(ring.cluster.pids[node_id])
+        seen += repr((process.cmdline(), process.environ()))
+        assert not any(secret in seen for secret in secrets)

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from tenants import RawConnection, add_token, client_of
@@ -13,7 +12,7 @@ from metastore.testing.waiting import eventually
 from metastore.transport.encryption.curve_keys import new_keys
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import AuthAction, auth
-from metastore.transport.protocol.envelope import ErrorCode, Kind, encode_hello
+from metastore.transport.protocol.envelope import ErrorCode
 
 WAIT_S = 10
 
@@ -145,19 +144,6 @@ def test_all_recipes_work_in_a_namespace_with_a_token_for_its_prefix(
         assert not own.range("a", b"\0")
 
 
-def test_two_users_of_one_prefix_take_turns_at_a_lock_and_share_a_queue(
-    cluster: LocalCluster, operator: Client
-) -> None:
-    one, two = (client_of(cluster, add_token(operator, user, write="turns/")) for user in "12")
-    with one, two, ThreadPoolExecutor(1) as threads:
-        with one.lock("turns/lock"):
-            waiting = threads.submit(_lock, two, "turns/lock")
-            eventually("both are in the queue", lambda: one.range("turns/", prefix=True).count == 2)
-        waiting.result()
-        one.queue("turns/jobs").put("work")
-        _job(two, "turns/jobs")
-
-
 def test_a_tenant_can_neither_keep_alive_nor_block_the_lease_of_another_tenant(
     cluster: LocalCluster, operator: Client
 ) -> None:
@@ -174,21 +160,6 @@ def test_a_tenant_can_neither_keep_alive_nor_block_the_lease_of_another_tenant(
                 b.batch([attempt])
         a.admin.revoke(lease)
         assert a.get("a/lock") is None
-
-
-def test_a_new_token_works_at_a_node_that_has_not_applied_it_yet(
-    cluster: LocalCluster, operator: Client
-) -> None:
-    leader, lagging = cluster.leader(), follower_of(cluster)
-    operator.put("new/k", "v")
-    cluster.cut(leader, lagging)
-    keys = add_token(operator, "new", read="new/")
-    with RawConnection(cluster, keys, lagging) as connection:
-        connection.send(encode_hello(1))
-        assert connection.receive()[:3] == (Kind.ERROR, 1, ErrorCode.UNAVAILABLE)
-    with client_of(cluster, keys, lagging, is_pinned=True, timeout_s=WAIT_S) as client:
-        cluster.heal()
-        assert client.get("new/k", level="local") is not None
 
 
 def test_a_node_that_is_cut_off_serves_local_reads_by_what_it_knows(

@@ -1,7 +1,5 @@
 """The secret and the tokens of a test cluster. Complements node_processes.py."""
 
-from collections.abc import Iterator
-from contextlib import contextmanager
 from typing import Any
 
 import zmq
@@ -84,38 +82,3 @@ def refusals_logged(cluster: NodeProcesses, *words: str) -> dict[int, list[str]]
         lines = [line for line in cluster.log(node_id).splitlines() if "refused" in line]
         found[node_id] = [line for line in lines if all(word in line for word in words)]
     return found
-
-
-def check_logged_once(cluster: NodeProcesses, *words: str) -> None:
-    """Checks that a node has logged this refusal, and that no node has logged it twice for one
-    client.
-
-    If a node could not determine the address of a connection, the connection counts as another
-    client.
-    """
-    found = refusals_logged(cluster, *words)
-    for lines in found.values():
-        without_time = [line.partition(" ")[2] for line in lines]
-        named = [line for line in without_time if "unknown address" not in line]
-        assert len(named) <= 1, found
-        assert len(set(without_time)) == len(without_time), found
-    assert any(found.values()), words
-
-
-@contextmanager
-def plaintext_member(cluster: NodeProcesses, node_id: int) -> Iterator[None]:
-    """Starts a node that has no key but regards itself as a member. Removes the node after the
-    block.
-    """
-    options, own = cluster.options, cluster.node_options
-    cluster.give_ports(node_id)
-    cluster.initial_members.append(node_id)
-    cluster.options, cluster.node_options = (), {}
-    try:
-        cluster.start(node_id)
-        yield
-    finally:
-        cluster.options, cluster.node_options = options, own
-        cluster.initial_members.remove(node_id)
-        cluster.kill(node_id)
-        del cluster.ports[node_id]

@@ -32,7 +32,7 @@ from metastore.node.runtime.loop import NodeLoop
 from metastore.node.runtime.node import Node
 from metastore.node.settings.schema import Settings
 from metastore.node.settings.values import Member
-from metastore.node.storage.disk import Append, Compact, Durable, SyncLatencies
+from metastore.node.storage.disk import Append, Compact, DiskWriter, Durable, SyncLatencies
 from metastore.node.storage.identity import Identity
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import NodeFrame, ReadLevel
@@ -61,18 +61,7 @@ class Disk:
         """Makes the oldest jobs durable."""
         done: list[StorageAppend] = []
         jobs, self.jobs = self.jobs[:count], self.jobs[count:]
-        for job in jobs:
-            if isinstance(job, Append):
-                state = job.message.hard_state
-                hard = None
-                if state:
-                    commit_index = max(state.commit_index, job.durable_commit_index)
-                    hard = (state.term, state.voted_for, commit_index)
-                self.log.append(job.message.entries, hard, job.snapshot)
-                done.append(job.message)
-            else:
-                self.log.compact(job.snapshot)
-        self.log.sync()
+        DiskWriter(self.log, done.extend).perform(jobs)
         return Durable(done)
 
 

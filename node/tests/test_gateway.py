@@ -44,29 +44,6 @@ def test_a_gateway_runs_until_the_node_stops_and_then_exits_normally(tmp_path: P
     assert logger.lines == []
 
 
-def test_the_node_is_notified_when_the_gateway_is_ready() -> None:
-    serves = "import os, sys; os.write(int(sys.argv[-1]), b'1'); sys.stdin.read()"
-    ready = threading.Event()
-    with GatewayProcess([sys.executable, "-c", serves], Lines(), on_ready=ready.set):
-        assert ready.wait(20)
-
-
-def test_a_killed_gateway_is_restarted_and_logged(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(supervised, "PAUSE_S_MIN", 0.01)
-    logger = Lines()
-    command = [sys.executable, "-c", UNTIL_STDIN_ENDS, str(tmp_path / "mark")]
-    with GatewayProcess(command, logger) as gateway:
-        first = eventually(lambda: gateway.pid)
-        os.kill(first, 9)
-        assert eventually(lambda: gateway.pid not in (0, first))
-    assert logger.lines[0] == (
-        "the etcd gateway ended",
-        {"how": "signal 9", "started_again_in_s": 0.01},
-    )
-
-
 def test_a_gateway_that_does_not_start_is_reported_as_a_problem_until_it_is_ready(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -79,10 +56,12 @@ os.write(int(sys.argv[-1]), b"1")
 sys.stdin.read()
 """
     mark = tmp_path / "mark"
-    with GatewayProcess([sys.executable, "-c", serves, str(mark)], Lines()) as gateway:
+    command, ready = [sys.executable, "-c", serves, str(mark)], threading.Event()
+    with GatewayProcess(command, Lines(), on_ready=ready.set) as gateway:
         assert "(exit code 2)" in eventually(lambda: gateway.problem)
         mark.touch()
-        assert eventually(lambda: not gateway.problem)
+        assert ready.wait(20)
+        assert not gateway.problem
 
 
 def test_the_pause_between_failed_gateway_starts_doubles_up_to_a_limit(

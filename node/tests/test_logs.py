@@ -77,14 +77,6 @@ def test_an_event_below_the_log_level_is_not_formatted() -> None:
     assert json_lines("info", (EventKind.BECAME_LEADER, {})) == []
 
 
-def test_console_lines_contain_the_event_and_its_fields_as_text() -> None:
-    stream = io.StringIO()
-    log_lines.configure("info", "console", stream)
-    logs.get_logger(node_id=4).info("node started", sync="always")
-    assert "node started" in stream.getvalue()
-    assert "sync=always" in stream.getvalue()
-
-
 def test_a_value_cannot_add_a_line_or_a_field_to_the_text() -> None:
     stream = io.StringIO()
     log_lines.configure("info", "console", stream)

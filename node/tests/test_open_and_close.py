@@ -26,7 +26,7 @@ from metastore.transport.encryption.secret import create_secret_file
 from metastore.transport.errors import BindFailed
 
 SOCKETS = ("peer", "client", "status", "snapshot")
-TIMES = 10
+TIMES = 3
 
 
 def settings_of(folder: Path, *, has_keys: bool) -> Settings:

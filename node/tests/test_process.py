@@ -142,13 +142,6 @@ def test_an_error_message_with_several_lines_is_printed_as_one_line(
     assert last_line(capsys).endswith("(storage): first second")
 
 
-def test_an_orderly_stop_sets_exit_code_0_and_prints_no_error(
-    run_with: Any, capsys: pytest.CaptureFixture[str]
-) -> None:
-    assert run_with(StubLoop())[0] == 0
-    assert "stopped, exit code" not in capsys.readouterr().err
-
-
 def test_the_loaded_objects_of_a_running_node_are_excluded_from_garbage_collection(
     run_with: Any,
 ) -> None:

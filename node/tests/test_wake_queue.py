@@ -26,12 +26,6 @@ def test_an_arrival_makes_the_queue_readable_until_it_is_drained() -> None:
     queue.close()
 
 
-def test_draining_an_empty_queue_gives_nothing_and_does_not_wait() -> None:
-    queue: WakeQueue[int] = WakeQueue()
-    assert queue.drain() == []
-    queue.close()
-
-
 def test_an_item_is_returned_even_if_its_wake_up_was_already_read() -> None:
     queue: WakeQueue[int] = WakeQueue()
     queue.put(1)

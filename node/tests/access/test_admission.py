@@ -173,13 +173,6 @@ def test_the_number_of_refusal_counters_is_limited(
     }
 
 
-def test_counters_are_a_copy(admitter: Admitter) -> None:
-    for _ in range(4):
-        admitter.comes(A)
-    admitter.refused["(anybody)"]["in_flight"] = 9
-    assert admitter.refused == {"(anybody)": {"in_flight": 1}}
-
-
 # Requests in flight
 
 

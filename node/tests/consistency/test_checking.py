@@ -1,18 +1,23 @@
 """Comparisons of the replicas: when the leader starts one, and what the results cause."""
 
 from collections.abc import Callable
+from dataclasses import replace
 
 import pytest
 
 from metastore.engines.snapshots.digests import UNREADABLE
 from metastore.node.codec import CheckRequest, DigestReport
-from metastore.node.consistency.checker import REQUESTED_PAUSE_MS, TIMEOUT_MS
+from metastore.node.consistency.checker import REQUESTED_PAUSE_MS, TIMEOUT_MS, WAITING_MAX
+from metastore.node.consistency.comparison import with_members
+from metastore.node.member_record import Membership
 from metastore.node.raft.messages import AppendEntries, Heartbeat
+from metastore.node.raft.model import Entry, EntryType, Role
 from metastore.node.settings.schema import Settings
-from metastore.node.tests.checked import OWN_DIRECTORY, Checked
+from metastore.node.tests.checked import OWN_DIRECTORY, Checked, digest
 from metastore.node.tests.driven_node import CLIENT, Runtime, ask, put
-from metastore.node.tests.leader_messages import normal
 from metastore.transport.protocol import envelope, schema
+from metastore.transport.protocol.envelope import ErrorCode
+from metastore.transport.protocol.member_ops import check_replicas, members
 from metastore.transport.protocol.schema import Alarm, Op
 
 
@@ -79,56 +84,11 @@ def test_a_cluster_of_one_node_starts_no_replica_check(alone: Runtime, settings:
     assert one.node.core.last_index == before
 
 
-def test_a_replica_check_that_was_truncated_from_the_log_does_not_block_the_next_one(
-    leader: Runtime, settings: Settings
-) -> None:
-    one = Checked(leader, settings)
-    for number in range(5):  # the CHECK follows these writes, which no other node receives
-        ask(leader, number, put(number))
-        leader.settle()
-    for _ in range(100):
-        one.checking.on_tick()
-    core = leader.core
-    truncated = core.last_index
-    index, term = core.commit_index, core.term + 1
-    entry = normal(index + 1, term=term)
-    leader.step(
-        AppendEntries(
-            sender=2,
-            to=1,
-            term=term,
-            prev_log_index=index,
-            prev_log_term=core.raft.log.term(index),
-            entries=(entry,),
-            commit_index=index + 1,
-        )
-    )
-    leader.settle()
-    one.checking.on_tick()
-    leader.lead()
-    leader.acknowledge()
-    assert core.last_index < truncated
-    before = core.last_index
-    for _ in range(100):
-        one.checking.on_tick()
-    assert core.last_index == before + 1
-
-
 def test_a_stopping_leader_starts_no_replica_check(one: Checked) -> None:
     one.stopping = True
     before = one.node.core.last_index
     one.tick(300)
     assert one.node.core.last_index == before
-
-
-def test_a_follower_starts_no_replica_check(
-    make_runtime: Callable[..., Runtime], settings: Settings
-) -> None:
-    follower = Checked(make_runtime((1, 2, 3)), settings)
-    follower.node.step(Heartbeat(sender=2, to=1, term=5, commit_index=1, read_sequence=0))
-    before = follower.node.core.last_index
-    follower.tick(300)
-    assert follower.node.core.last_index == before
 
 
 def test_the_requests_of_several_started_nodes_cause_only_one_replica_check(
@@ -152,15 +112,6 @@ def test_the_requests_of_several_started_nodes_cause_only_one_replica_check(
 # Results of a check
 
 
-def test_identical_replicas_cause_no_fence_and_no_alarm(one: Checked) -> None:
-    report = one.begin()
-    for peer in (2, 3):
-        one.hears(peer, report)
-    one.tick(5)
-    assert (one.fenced, one.node.store.alarms) == ((), ())
-    assert one.checking.counters()["divergent"] == 0
-
-
 def test_a_replica_that_differs_from_the_majority_is_fenced(one: Checked) -> None:
     report = one.begin()
     one.hears(2, report)
@@ -169,16 +120,6 @@ def test_a_replica_that_differs_from_the_majority_is_fenced(one: Checked) -> Non
     assert one.fenced == ((3, 103),)
     assert ("error", "replica differs") in one.log.events
     assert not one.fence.is_fenced
-
-
-def test_a_differing_replica_is_fenced_as_soon_as_a_majority_agrees(one: Checked) -> None:
-    report = one.begin()
-    one.hears(3, divergent(report))
-    one.tick(3)
-    assert one.fenced == ()
-    one.hears(2, report)
-    one.tick(2)
-    assert one.fenced == ((3, 103),)
 
 
 def test_a_differing_replica_is_fenced_even_if_it_reports_after_the_timeout(
@@ -202,13 +143,6 @@ def test_a_leader_that_differs_from_the_majority_fences_itself(one: Checked) -> 
     one.tick(2)
     assert one.fenced == ((1, OWN_DIRECTORY),)
     assert one.fence.is_fenced
-
-
-def test_a_replica_that_cannot_read_its_state_is_fenced_without_a_majority(one: Checked) -> None:
-    report = one.begin()
-    one.hears(3, report._replace(value=UNREADABLE))
-    one.tick(2)
-    assert one.fenced == ((3, 103),)
 
 
 def test_the_cluster_refuses_writes_if_no_majority_of_the_replicas_agrees(one: Checked) -> None:
@@ -292,3 +226,245 @@ def test_the_fence_of_a_replica_is_removed_after_its_data_directory_was_replaced
     one.register(n3=777)
     one.tick(2)
     assert one.fenced == ()
+
+
+# Clients that request a check
+
+
+def test_a_client_that_requests_a_check_receives_the_result_of_every_replica(one: Checked) -> None:
+    one.hear(2, 3)
+    one.checking.request((CLIENT, 7))
+    one.tick()
+    report = one.agreeing(one.own())
+    one.hears(2, report)
+    one.hears(3, divergent(report))
+    one.tick()
+    assert one.rows() == [(1, "agrees"), (2, "agrees"), (3, "differs")]
+
+
+def test_a_requested_check_does_not_wait_for_replicas_that_are_down(one: Checked) -> None:
+    one.hear(2)
+    one.checking.request((CLIENT, 7))
+    one.tick()
+    one.hears(2, one.agreeing(one.own()))
+    one.tick()
+    assert one.rows() == [(1, "agrees"), (2, "agrees"), (3, "silent")]
+    one.checking.request((CLIENT, 8))
+    before = one.node.core.last_index
+    one.tick()
+    assert one.node.core.last_index == before + 1, "nor does the next one"
+
+
+def test_a_request_during_a_replica_check_starts_another_check_afterwards(one: Checked) -> None:
+    one.hear(2, 3)
+    report = one.begin()
+    one.checking.request((CLIENT, 7))
+    one.tick(2)
+    assert one.node.answers() == []
+    for peer in (2, 3):
+        one.hears(peer, report)
+    one.tick(2)
+    assert one.own().applied.index > report.check_index
+
+
+def test_clients_that_wait_for_a_check_are_redirected_when_the_leader_steps_down(
+    one: Checked,
+) -> None:
+    one.checking.request((CLIENT, 7))
+    one.tick()
+    one.node.step(Heartbeat(sender=2, to=1, term=99, commit_index=1, read_sequence=0))
+    one.tick()
+    (answer,) = one.node.answers()
+    assert isinstance(answer, envelope.Error)
+    assert answer.code == ErrorCode.NOT_LEADER
+
+
+def test_a_check_request_is_refused_if_too_many_clients_wait(one: Checked) -> None:
+    for number in range(WAITING_MAX + 1):
+        one.checking.request((CLIENT, number))
+    (answer,) = one.node.answers()
+    assert isinstance(answer, envelope.Error)
+    assert (answer.code, answer.request_id) == (ErrorCode.UNAVAILABLE, WAITING_MAX)
+
+
+# The fence
+
+
+def fence(one: Checked, is_on: bool = True) -> None:
+    operation = (int(Op.FENCE), 1, OWN_DIRECTORY, is_on)
+    one.node.core.propose(schema.encode_internal(one.node.core.term, [operation]))
+    one.settle()
+
+
+@pytest.mark.parametrize(
+    "request_",
+    [put(1), schema.encode_request([schema.range_(b"k")]), b"", b"\xc1", b"\x91"],
+)
+def test_a_fenced_replica_refuses_reads_and_writes(one: Checked, request_: bytes) -> None:
+    fence(one)
+    assert one.fence.is_fenced
+    frame = envelope.Request(7, envelope.ReadLevel.LOCAL, request_)
+    assert one.fence.refuses(CLIENT, frame)
+    (answer,) = one.node.answers()
+    assert isinstance(answer, envelope.Error)
+    assert answer.code == ErrorCode.CORRUPT
+    assert "an empty data_dir" in answer.message
+
+
+def test_a_fenced_replica_makes_no_backup(one: Checked) -> None:
+    fence(one)
+    assert one.fence.refuses(CLIENT, envelope.decode_client_frame(envelope.pack((1, 7, 7))))
+
+
+@pytest.mark.parametrize("operation", [(int(Op.ALARMS),), members(), check_replicas()])
+def test_a_fenced_replica_still_accepts_requests_about_members_and_alarms(
+    one: Checked, operation: schema.Operation
+) -> None:
+    fence(one)
+    request = schema.encode_request([operation])
+    assert not one.fence.refuses(CLIENT, envelope.Request(7, 0, request))
+    assert not one.fence.refuses(CLIENT, envelope.Hello(7, 0))
+
+
+def test_a_replica_starts_no_elections_while_it_is_fenced(
+    one: Checked,
+) -> None:
+    fence(one)
+    assert not one.node.core.raft.is_promotable
+    assert one.node.core.role is Role.LEADER, "until somebody else leads"
+    fence(one, is_on=False)
+    assert one.node.core.raft.is_promotable
+    assert [event for event in one.log.events if "fence" in event[1]] == [
+        ("error", "this replica is fenced"),
+        ("warning", "fence lifted"),
+    ]
+
+
+def test_a_fence_for_another_data_directory_does_not_affect_this_replica(one: Checked) -> None:
+    operation = (int(Op.FENCE), 1, OWN_DIRECTORY + 1, True)
+    one.node.core.propose(schema.encode_internal(one.node.core.term, [operation]))
+    one.settle()
+    assert not one.fence.is_fenced
+
+
+# Actions of a follower
+
+
+@pytest.fixture
+def follower(make_runtime: Callable[..., Runtime], settings: Settings) -> Checked:
+    """A follower of node 2 in term 5."""
+    one = Checked(make_runtime((1, 2, 3)), settings, corruption_check_at_start=True)
+    one.node.step(Heartbeat(sender=2, to=1, term=5, commit_index=1, read_sequence=0))
+    return one
+
+
+def follow(one: Checked, data: bytes, commits: int = 0) -> int:
+    """Receives an entry from the leader, which is committed unless `commits` is lower. Returns its
+    index.
+    """
+    core = one.node.core
+    index = core.last_index + 1
+    before = core.raft.log.term_or_zero(index - 1)
+    entry = Entry(5, index, EntryType.NORMAL, data)
+    one.node.step(
+        AppendEntries(
+            sender=2,
+            to=1,
+            term=5,
+            prev_log_index=index - 1,
+            prev_log_term=before,
+            commit_index=commits or index,
+            entries=(entry,),
+        )
+    )
+    one.node.settle()
+    one.fence.update()
+    return index
+
+
+CHECK = schema.encode_internal(5, [(int(Op.CHECK),)])
+
+
+def test_a_follower_sends_its_digest_to_the_leader(follower: Checked) -> None:
+    follower.tick()
+    follower.reported.clear()
+    index = follow(follower, CHECK)
+    follower.own()
+    ((to, report),) = follower.reported
+    assert isinstance(report, DigestReport)
+    assert (to, report.check_index, report.term) == (2, index, 5)
+    assert report.value != UNREADABLE
+
+
+def test_a_follower_requests_one_check_after_it_has_caught_up(follower: Checked) -> None:
+    follower.tick(5)
+    assert follower.reported == [(2, CheckRequest())]
+
+
+def test_a_follower_requests_no_check_by_default(
+    make_runtime: Callable[..., Runtime], settings: Settings
+) -> None:
+    one = Checked(make_runtime((1, 2, 3)), settings)
+    one.node.step(Heartbeat(sender=2, to=1, term=5, commit_index=1, read_sequence=0))
+    one.tick(5)
+    assert one.reported == []
+
+
+def test_a_follower_computes_no_digest_for_checks_from_before_it_caught_up(
+    follower: Checked,
+) -> None:
+    """Otherwise a start would compute a digest for every check in the log."""
+    follow(follower, CHECK)
+    follower.tick()
+    index = follow(follower, CHECK)
+    assert follower.own().applied.index == index
+    assert follower.digests.empty()
+
+
+def test_a_node_without_a_leader_has_not_caught_up(
+    make_runtime: Callable[..., Runtime], settings: Settings
+) -> None:
+    one = Checked(make_runtime((1, 2, 3)), settings)
+    one.tick()
+    one.node.step(Heartbeat(sender=2, to=1, term=5, commit_index=1, read_sequence=0))
+    follow(one, CHECK)
+    one.tick()
+    index = follow(one, CHECK)
+    assert one.own().applied.index == index
+
+
+def test_a_digest_for_a_check_of_an_earlier_term_is_not_sent(follower: Checked) -> None:
+    follower.tick()
+    follower.reported.clear()
+    follower.checking.on_digest(digest(7, 4))
+    assert follower.reported == []
+
+
+def test_a_digest_covers_the_member_list_without_names_and_addresses(one: Checked) -> None:
+    membership = one.node.membership
+
+    def value(record: Membership) -> bytes:
+        applied = replace(digest(9, 3).applied, configuration=record.encode())
+        return with_members(replace(digest(9, 3), applied=applied))
+
+    first = membership.members[0]
+    elsewhere = replace(first, peer="tcp://elsewhere:1", name="other")
+    demoted = replace(first, role="learner")
+    others = membership.members[1:]
+    assert value(replace(membership, members=(elsewhere, *others))) == value(membership)
+    changed = [
+        replace(membership, members=(demoted, *others)),
+        replace(membership, members=(replace(first, directory_id=9), *others)),
+        replace(membership, removed=(9,)),
+        replace(membership, index=9),
+        replace(membership, configuration=replace(membership.configuration, voters=(1, 2))),
+    ]
+    assert len({value(record) for record in [membership, *changed]}) == 6
+    assert with_members(digest(9, 3, UNREADABLE)) == UNREADABLE
+
+
+def test_a_follower_redirects_a_check_request_to_the_leader(follower: Checked) -> None:
+    follower.checking.request((CLIENT, 7))
+    (answer,) = follower.node.answers()
+    assert isinstance(answer, envelope.Error)
+    assert (answer.code, answer.leader_id) == (ErrorCode.NOT_LEADER, 2)

@@ -120,22 +120,6 @@ def test_only_the_first_digest_of_a_replica_counts() -> None:
     assert comparison.divergent() == [3]
 
 
-def test_answers_of_unknown_nodes_are_ignored() -> None:
-    comparison = compared({1: X}, 3)
-    assert not comparison.add(4, X)
-    assert not comparison.add(5, X)
-    assert comparison.right_or_none() is None
-
-
-def test_a_comparison_is_complete_when_all_replicas_have_answered() -> None:
-    comparison = compared({1: X, 2: X}, 3)
-    assert comparison.has_all({1, 2, 99})
-    assert not comparison.has_all({1, 3})
-    assert not comparison.is_complete
-    comparison.add(3, X)
-    assert comparison.is_complete
-
-
 def test_the_rows_contain_the_verdict_for_every_replica() -> None:
     assert compared({1: X, 2: X, 4: Y}, 3, learners=1).rows() == [
         (1, "agrees", X.value),

@@ -212,6 +212,8 @@ def test_a_node_is_reported_if_snapshots_to_it_fail_repeatedly(
 
 
 def test_a_sync_during_a_pause_of_the_process_is_not_logged_as_a_slow_sync(node: Observed) -> None:
+    node.health.on_late(0.9, 0.0)  # less than an election timeout
+    assert node.tick() == []
     node.sync(12.0)
     node.health.on_late(12.0, 0.01)
     assert node.tick() == ["warning: node stalled took_s=12.0 busy_s=0.01 threshold_s=1.0"]
@@ -246,10 +248,3 @@ def test_a_disk_that_fills_up_is_logged_once(node: Observed) -> None:
     (line,) = node.tick()
     assert line.startswith("warning: disk nearly full free_bytes=")
     assert node.tick() == []
-
-
-def test_only_a_pause_longer_than_the_election_timeout_is_logged(node: Observed) -> None:
-    node.health.on_late(0.9, 0.0)
-    assert node.tick() == []
-    node.health.on_late(3.0, 0.25)
-    assert node.lines.take() == ["warning: node stalled took_s=3.0 busy_s=0.25 threshold_s=1.0"]

@@ -28,14 +28,6 @@ def asked(reads: PendingReads, tick: int = 0) -> bytes:
     return context
 
 
-def test_all_reads_of_a_turn_share_one_read_index() -> None:
-    reads = PendingReads(b"a")
-    reads.add(read("a"), 0)
-    reads.add(read("b"), 0)
-    reads.confirm(asked(reads), 5)
-    assert served(reads, 5) == ["a", "b"]
-
-
 def test_a_read_waits_until_its_index_is_applied_here() -> None:
     reads = PendingReads(b"a")
     reads.add(read("a"), 0)

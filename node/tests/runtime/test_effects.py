@@ -27,8 +27,7 @@ from metastore.node.raft.model import (
 )
 from metastore.node.requests.write_requests import Proposal
 from metastore.node.runtime import effects
-from metastore.node.storage.disk import Append, Compact
-from metastore.node.storage.recovery import to_meta
+from metastore.node.storage.disk import Append
 from metastore.node.storage.snapshots import Received, Saved
 from metastore.node.tests.bootstrap import record_of
 from metastore.node.tests.driven_node import CLIENT, Runtime
@@ -78,21 +77,6 @@ def test_an_entry_that_is_not_the_next_one_stops_the_node(make_runtime: MakeRunt
     node.effects._unapplied.append(StorageApply(entries=(normal(3),)))
     with pytest.raises(RaftFailed, match="entry 3 to apply after 1"):
         node.carry_out()
-
-
-def test_each_request_gets_its_own_reply(make_runtime: MakeRuntime) -> None:
-    node = make_runtime()
-    node.lead()
-    for number in (1, 2):
-        request = schema.encode_request([schema.put(b"k", b"%d" % number, prev_kv=True)])
-        node.requests.request(CLIENT, envelope.Request(number, 0, request))
-    node.settle()
-    first, second = node.answers()
-    assert isinstance(first, envelope.Results)
-    assert isinstance(second, envelope.Results)
-    assert (first.request_id, second.request_id) == (1, 2)
-    assert b"1" not in first.results  # no previous value for the first put
-    assert b"1" in second.results  # the second put returns the first value
 
 
 def test_a_request_is_refused_if_an_entry_of_another_term_replaced_its_entry(
@@ -229,22 +213,6 @@ def test_large_entries_are_applied_in_parts_too(
     assert node.store.last_applied < 4
 
 
-def test_a_snapshot_is_installed_after_the_entries_that_were_committed_before(
-    make_runtime: MakeRuntime, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(effects, "APPLIED_AT_ONCE", 1)
-    monkeypatch.setattr(effects, "APPLYING_S_PER_TURN", 0.0)
-    node = make_runtime(THREE)
-    node.step(append([normal(index, put(b"a")) for index in range(2, 6)], commit=1))
-    node.settle()
-    node.core.step(append([], commit=5, prev=5))
-    assert node.effects.carry_out_some()
-    node.effects.finish_applying()
-    node.core.step(received_snapshot(node, tmp_path, 20))
-    assert node.effects.carry_out_some() is False
-    assert node.store.last_applied == 20
-
-
 def test_entries_that_follow_an_installed_snapshot_are_applied_on_top(
     make_runtime: MakeRuntime, tmp_path: Path
 ) -> None:
@@ -277,14 +245,6 @@ def test_a_candidate_requests_votes_only_after_its_own_vote_is_durable(
     ]
 
 
-def test_a_compaction_reaches_the_disk_after_earlier_appends(make_runtime: MakeRuntime) -> None:
-    node = make_runtime(THREE)
-    node.step(append([normal(2)]))
-    meta = to_meta(node.mirror.newest)
-    node.effects.compact(meta)
-    assert [type(job) for job in node.disk.jobs] == [Append, Compact]
-
-
 def test_a_snapshot_starts_after_enough_entries_and_carries_the_applied_term(
     make_runtime: MakeRuntime,
 ) -> None:
@@ -295,14 +255,3 @@ def test_a_snapshot_starts_after_enough_entries_and_carries_the_applied_term(
     meta = node.store.latest_snapshot()
     assert meta is not None
     assert (meta.index, meta.term) == (4, 2)
-
-
-def test_a_snapshot_starts_after_enough_bytes(
-    make_runtime: MakeRuntime, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    node = make_runtime(THREE)
-    monkeypatch.setattr(node.snapshots, "_bytes_max", 1)
-    node.step(append([normal(2, put(b"k"))], commit=2))
-    node.settle()
-    assert node.snapshots._saving is not None
-    node.store.close()

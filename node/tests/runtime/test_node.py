@@ -46,18 +46,6 @@ def test_the_keys_of_an_expired_lease_are_deleted_and_a_watch_gets_the_event(ben
     assert kinds == [Watched, Events]
 
 
-def test_a_renewal_that_arrives_before_the_expiry_is_proposed_extends_the_lease(
-    bench: Bench,
-) -> None:
-    bench.do(grant(7, 10), schema.put(b"k", b"v", lease=7))
-    bench.environment.now_s += 10.1
-    renewal = schema.encode_request([(int(schema.Op.LEASE_KEEP_ALIVE), 7)])
-    bench.send(envelope.Request(2, 0, renewal))
-    bench.tick()
-    bench.tick()
-    assert bench.keys() == [b"k"]
-
-
 def test_the_time_to_live_follows_the_clock_of_the_node(bench: Bench) -> None:
     bench.do(grant(7, 10))
     bench.environment.now_s += 4

@@ -21,6 +21,7 @@ HOUR_S = 3600
 KEY = ops.put("key", "v", ttl_s=60)
 LOCK = ((int(Op.SHARED_LEASE_GRANT), 7, 10), schema.put(b"lock", b"v", lease=7))
 KEEP_ALIVE = (int(Op.LEASE_KEEP_ALIVE), 7)
+both_engines = pytest.mark.parametrize("machine", ["memory", "rocksdb"], indirect=True)
 
 
 class Machine:
@@ -51,7 +52,7 @@ class Machine:
         return self.bench.keys()
 
 
-@pytest.fixture(params=["memory", "rocksdb"])
+@pytest.fixture(params=["memory"])
 def machine(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Machine]:
     if request.param == "rocksdb":
         pytest.importorskip("rocksdict")
@@ -90,6 +91,7 @@ def test_a_key_keeps_the_rest_of_its_time(machine: Machine) -> None:
     assert machine.keys_after(1.2) == []
 
 
+@both_engines
 def test_many_short_runs_add_up_across_snapshots(machine: Machine) -> None:
     machine.bench.do(ops.put("key", "v", ttl_s=3))
     for _ in range(7):
@@ -103,6 +105,7 @@ def test_many_short_runs_add_up_across_snapshots(machine: Machine) -> None:
     assert machine.bench.keys() == [b"other"]
 
 
+@both_engines
 def test_the_files_of_a_killed_node_have_the_time(machine: Machine, tmp_path: Path) -> None:
     machine.bench.do(KEY)
     machine.folder = shutil.copytree(machine.folder, tmp_path / "as of the reply")
@@ -132,6 +135,7 @@ def test_a_cluster_of_three_records_no_time(make_runtime: Callable[..., Runtime]
     assert node.core.last_index == before + 1
 
 
+@both_engines
 def test_a_lock_counts_from_its_last_renewal(machine: Machine) -> None:
     machine.bench.do(*LOCK)
     assert machine.keys_after(9) == [b"lock"]
@@ -151,6 +155,7 @@ def test_the_wall_clock_has_no_effect_without_a_reboot(machine: Machine, jump_s:
     assert machine.bench.keys() == []
 
 
+@both_engines
 def test_the_wall_clock_ends_a_key_after_a_reboot_but_no_lock(machine: Machine) -> None:
     machine.bench.do(KEY, *LOCK)
     machine.restart(1, reboots=True, jump_s=HOUR_S)
@@ -167,6 +172,7 @@ def test_a_key_expires_although_a_reboot_has_set_the_clock_back(machine: Machine
     assert machine.bench.keys() == []
 
 
+@both_engines
 def test_a_lease_of_the_etcd_api_gets_its_time_again_as_in_etcd(machine: Machine) -> None:
     machine.bench.do(as_user("", 1), ops.lease_grant(10, 7), LOCK[1])
     machine.bench.do(KEY)

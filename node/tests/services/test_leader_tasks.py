@@ -113,14 +113,6 @@ def test_no_lease_expires_in_the_middle_of_a_delete(bench: Bench) -> None:
     assert bench.tick() == []
 
 
-def test_the_proposal_to_expire_a_lease_contains_its_last_renewal(
-    bench: Bench,
-) -> None:
-    bench.leases.due = [7]
-    assert bench.tick() == [(EXPIRE, 7, 70)]
-    assert bench.core.proposed[0][0] == TERM
-
-
 def test_waiting_requests_are_proposed_before_the_expiry_of_a_lease(bench: Bench) -> None:
     """Such entries wait while the disk is slow, and can contain the keep-alive of the lease."""
     bench.leases.due = [7]

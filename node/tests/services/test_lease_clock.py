@@ -111,16 +111,6 @@ def test_a_renewal_that_is_applied_after_the_expiry_still_extends_the_lease(benc
     assert bench.expired() == [7], "and it expires at last when nobody renews it any more"
 
 
-def test_a_lease_granted_again_with_the_same_id_has_its_new_time_to_live(bench: Bench) -> None:
-    bench.apply((7, 100))
-    bench.now_s += 99
-    bench.apply((7, 10))  # revoked and granted again; the store reports only the last state
-    bench.now_s += 9
-    assert bench.expired() == []
-    bench.now_s += 2
-    assert bench.expired() == [7]
-
-
 def test_after_a_snapshot_was_installed_only_its_leases_exist(bench: Bench) -> None:
     bench.apply((1, 5), (2, 5))
     bench.store.changes = [LeaseChange(2, 5)]

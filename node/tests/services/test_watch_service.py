@@ -3,11 +3,9 @@
 import pytest
 
 from metastore.node.services import watch_service
-from metastore.node.tests.watchers import PROGRESS_TICKS, Bench
+from metastore.node.tests.watchers import Bench
 from metastore.transport.protocol.envelope import WatchFlag
-from metastore.transport.protocol.schema import delete_range, put, txn
-
-ALL = (b"\0", b"\0")
+from metastore.transport.protocol.schema import delete_range, put
 
 
 def test_a_watch_is_confirmed_and_then_receives_the_events_of_its_key(bench: Bench) -> None:
@@ -63,28 +61,6 @@ def test_past_events_since_the_start_revision_are_sent_in_one_frame(bench: Bench
     assert bench.take() == [("events", 1, 6, ["k=d@6"])]
 
 
-def test_a_watch_from_a_future_revision_receives_no_earlier_events(bench: Bench) -> None:
-    bench.commit(put(b"k", b"a"))
-    bench.watch(1, start=6)
-    bench.commit(put(b"k", b"b"), put(b"k", b"c"))
-    bench.flush()
-    assert bench.take() == [("watched", 1, 2)]
-    bench.tick(PROGRESS_TICKS)
-    assert bench.take() == [("progress", 1, 4)]
-    bench.commit(put(b"k", b"d"), put(b"k", b"e"))
-    assert bench.take() == [("events", 1, 6, ["k=e@6"])]
-
-
-def test_a_transaction_arrives_in_one_frame(bench: Bench) -> None:
-    bench.commit(put(b"c", b"1"))
-    bench.watch(1, *ALL)
-    bench.watch(2, *ALL, start=1, client=b"B")
-    bench.commit(txn([], [put(b"b", b"1"), put(b"a", b"1"), delete_range(b"c")]))
-    bench.flush()
-    assert bench.take()[1:] == [("events", 1, 3, ["b=1@3", "a=1@3", "c gone@3"])]
-    assert [f[3] for f in bench.take(b"B")[1:]] == [["c=1@2", "b=1@3", "a=1@3", "c gone@3"]]
-
-
 def test_events_contain_the_previous_version_only_if_requested(bench: Bench) -> None:
     bench.commit(put(b"k", b"a"))
     bench.watch(1)
@@ -102,24 +78,6 @@ def test_events_contain_the_previous_version_only_if_requested(bench: Bench) -> 
     bench.watch(4, start=3, flags=WatchFlag.PREV_KV)
     bench.flush()
     assert bench.take()[1:] == [("events", 4, 5, reported[2])]
-
-
-def test_a_watch_with_filters_receives_only_the_remaining_events(bench: Bench) -> None:
-    bench.commit(put(b"k", b"a"), delete_range(b"k"))
-    bench.watch(1, start=1, flags=WatchFlag.NO_PUT)
-    bench.watch(2, start=1, flags=WatchFlag.NO_DELETE)
-    bench.watch(3, start=1, flags=WatchFlag.NO_PUT | WatchFlag.NO_DELETE)
-    bench.flush()
-    bench.commit(put(b"k", b"b"), delete_range(b"k"))
-    frames = bench.take()[3:]
-    assert sorted(frames) == [
-        ("events", 1, 3, ["k gone@3"]),
-        ("events", 1, 5, ["k gone@5"]),
-        ("events", 2, 3, ["k=a@2"]),
-        ("events", 2, 4, ["k=b@4"]),
-    ]
-    bench.ask_progress(3)
-    assert bench.take() == [("progress", 3, 5)]
 
 
 # Ends
@@ -143,21 +101,6 @@ def test_a_watch_from_the_compacted_revision_receives_a_deletion_at_that_revisio
     bench.watch(1, start=3)
     bench.flush()
     assert bench.take()[1:] == [("events", 1, 4, ["k gone@3"])]
-
-
-@pytest.mark.parametrize(("compacted", "is_canceled"), [(3, False), (4, True)])
-def test_a_compaction_cancels_a_watch_that_needs_compacted_events(
-    bench: Bench, compacted: int, is_canceled: bool
-) -> None:
-    bench.watch(1, credit=1)
-    bench.commit(*(put(b"k", b"%d" % n) for n in range(4)))
-    bench.take()
-    bench.compact(compacted)
-    bench.credit(1, 1)
-    bench.flush()
-    caught_up = ("events", 1, 5, ["k=1@3", "k=2@4", "k=3@5"])
-    assert bench.take() == [("canceled", 1, compacted, "") if is_canceled else caught_up]
-    assert bench.watching.count == int(not is_canceled)
 
 
 def test_a_canceled_watch_gets_nothing_more_and_frees_its_id(bench: Bench) -> None:

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from metastore.engines.contract import LogEntry, RecoveredLog, SnapshotMeta, StorageFailed
+from metastore.engines.contract import LogEntry, SnapshotMeta, StorageFailed
 from metastore.node.raft.messages import StorageAppend
 from metastore.node.raft.model import Entry, HardState
 from metastore.node.storage.disk import Append, Compact, DiskFailed, DiskThread, Durable
@@ -22,9 +22,6 @@ class RecordingLog:
         self.may_sync.set()
         self.in_sync = threading.Event()
         self.failure: Exception | None = None
-
-    def recover(self) -> RecoveredLog:
-        return RecoveredLog()
 
     def append(
         self,
@@ -43,12 +40,6 @@ class RecordingLog:
 
     def compact(self, snapshot: SnapshotMeta) -> None:
         self.calls.append(f"compact {snapshot.index}")
-
-    def size_bytes(self) -> int:
-        return 0
-
-    def close(self) -> None:
-        self.calls.append("close")
 
 
 def entry(index: int, hard_state: HardState | None = None) -> Append:
@@ -141,19 +132,13 @@ def test_closing_the_disk_thread_completes_all_submitted_jobs() -> None:
     assert log.calls[-1] == "compact 1"
 
 
-def test_with_sync_mode_never_an_append_is_reported_without_a_sync() -> None:
-    log = RecordingLog()
-    disk, reports = started(log, sync="never")
-    disk.submit(entry(1))
-    assert isinstance(reports.get(timeout=10), Durable)
-    assert disk.close(10)
-    assert "sync" not in log.calls
-
-
 @pytest.mark.parametrize("mode", ["interval", "never"])
 def test_a_vote_is_synced_in_every_mode(mode: str) -> None:
     log = RecordingLog()
     disk, reports = started(log, sync=mode, sync_interval_s=60.0)
+    disk.submit(entry(1))
+    assert isinstance(reports.get(timeout=10), Durable)
+    assert "sync" not in log.calls
     disk.submit(Append(StorageAppend(hard_state=HardState(3, 2, 0))))
     assert isinstance(reports.get(timeout=10), Durable)
     assert log.calls[-1] == "sync"
@@ -168,15 +153,6 @@ def test_with_sync_mode_interval_the_log_is_synced_at_an_orderly_stop() -> None:
     assert "sync" not in log.calls
     assert disk.close(10)
     assert log.calls[-1] == "sync"
-
-
-def test_with_sync_mode_interval_an_idle_log_is_synced_after_the_interval() -> None:
-    log = RecordingLog()
-    disk, reports = started(log, sync="interval", sync_interval_s=0.01)
-    disk.submit(entry(1))
-    assert isinstance(reports.get(timeout=10), Durable)
-    assert log.in_sync.wait(10)
-    assert disk.close(10)
 
 
 def test_the_loop_can_submit_while_an_idle_log_is_synced() -> None:

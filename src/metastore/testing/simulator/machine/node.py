@@ -126,7 +126,7 @@ class SimulatedNode:
         self._processor = processor
         self._watchers = watchers
         self._open_engine = open_engine
-        self._logger = logger if logger is not None else QuietLogger()
+        self._logger: Any = logger if logger is not None else QuietLogger()
         self._rate = 1.0 + self.chance.uniform(-1.0, 1.0) * processor.drift_max
         self._offset_s = self.chance.uniform(0.0, 1000.0)
         self._turn_is_due = False

@@ -1,6 +1,5 @@
-"""A node that has lost entries known to be committed takes no part in elections until it has
-received them again.
-"""
+"""A node takes no part in elections while it lacks committed entries. A sole voter first contacts
+the other members that its settings name."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
