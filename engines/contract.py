@@ -1,7 +1,6 @@
-"""The interface between a node and an engine: the Store, the Raft log, the reference to Raft.
+"""The values and errors that a node and an engine exchange, and the reference to Raft.
 
-This module contains only protocols and plain values. Engines import nothing from `node`; the types
-of the node match these protocols structurally.
+Engines import nothing from `node`. The types of the node match these protocols structurally.
 """
 
 from collections.abc import Sequence
@@ -96,42 +95,6 @@ class EntryUnreadable(StorageDamaged):
             f"entry {entry.index} of term {entry.term} was written by a later release, this one "
             f"cannot read it ({why}); nothing is lost: upgrade this node and start it again"
         )
-
-
-class DurableLog(Protocol):
-    """The durable Raft log. `append` writes, and `sync` makes the written data durable.
-
-    After recovery, only one thread may use the log: the disk thread. After the first failure, every
-    later call raises StorageFailed."""
-
-    def recover(self) -> RecoveredLog:
-        """Returns the durable content. Must be called once after opening, before other methods."""
-        ...
-
-    def append(
-        self,
-        entries: Sequence[LogEntry],
-        hard_state: tuple[int, int, int] | None,
-        snapshot: SnapshotMeta | None,
-    ) -> None:
-        """Writes the given entries, hard state and snapshot metadata.
-
-        The new entries replace all existing entries from the first new index on. A snapshot
-        replaces all entries up to and including its index. If the log has no entry with the index
-        and term of the snapshot, the snapshot also replaces all later entries."""
-        ...
-
-    def sync(self) -> None: ...
-
-    def compact(self, snapshot: SnapshotMeta) -> None:
-        """Releases the entries up to and including snapshot.index.
-
-        A log that consists of segments deletes only whole segments."""
-        ...
-
-    def size_bytes(self) -> int: ...
-
-    def close(self) -> None: ...
 
 
 @quick_dataclass(frozen=True, slots=True)

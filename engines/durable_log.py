@@ -1,14 +1,128 @@
-"""Checks that entries fit a Raft log before an engine appends them.
+"""The durable Raft log: the rules that are the same for all engines.
 
-This module accesses no files. The check exists because recovery refuses a log with a wrong order,
-so such entries must never be written.
+Recovery refuses a log in a wrong order, so entries are checked before they are written. A failed
+write or sync is never retried, because the content of the disk is then unknown.
 """
 
+from abc import ABC, abstractmethod
 from array import array
 from bisect import bisect_right
 from collections.abc import Sequence
 
-from metastore.engines.contract import LogEntry, SnapshotMeta
+from metastore.engines.contract import (
+    LogEntry,
+    LogRecord,
+    RecoveredLog,
+    SnapshotMeta,
+    StorageFailed,
+)
+
+ENTRY_BYTES_MAX = 255 << 20
+
+
+class DurableLog(ABC):
+    """`append` writes, and `sync` makes the written data durable.
+
+    After recovery, only the disk thread may use the log. A method that fails raises StorageFailed,
+    and so does every later call."""
+
+    def __init__(self) -> None:
+        self._snapshot = SnapshotMeta()
+        self._terms = TermRuns(0, 0)
+        self._failure: str | None = "the log is not recovered yet"
+
+    @abstractmethod
+    def recover(self) -> RecoveredLog:
+        """Repairs what a crash has left, and returns the content, which is then durable. Must be
+        called once, before other methods. Raises StorageDamaged if the log is damaged."""
+
+    def append(
+        self,
+        entries: Sequence[LogEntry],
+        hard_state: tuple[int, int, int] | None,
+        snapshot: SnapshotMeta | None,
+    ) -> None:
+        """Writes the given entries, hard state and snapshot metadata.
+
+        The new entries replace all existing entries from the first new index on. A snapshot
+        replaces all entries up to and including its index. If the log has no entry with the index
+        and term of the snapshot, the snapshot also replaces all later entries. Raises ValueError if
+        the entries do not continue the log."""
+        self._refuse_if_failed()
+        check_order(entries, snapshot, self._snapshot.index, self._terms)
+        if snapshot is not None and snapshot.index <= self._snapshot.index:
+            snapshot = None
+        try:
+            self._append(entries, hard_state, snapshot)
+        except Exception as error:
+            raise self._failed("appending to", error) from error
+
+    def sync(self) -> None:
+        self._refuse_if_failed()
+        try:
+            self._sync()
+        except Exception as error:
+            raise self._failed("syncing", error) from error
+
+    def compact(self, snapshot: SnapshotMeta) -> None:
+        """Durably stores the position of a snapshot, and releases the entries that it covers. Does
+        nothing if the log already has this snapshot or a newer one."""
+        self._refuse_if_failed()
+        if snapshot.index <= self._snapshot.index:
+            return
+        try:
+            self._compact(snapshot)
+        except Exception as error:
+            raise self._failed("compacting", error) from error
+
+    def close(self) -> None:
+        """Closes the log without a sync."""
+        self._failure = self._failure or "the log is closed"
+
+    @abstractmethod
+    def size_bytes(self) -> int: ...
+
+    @abstractmethod
+    def _append(
+        self,
+        entries: Sequence[LogEntry],
+        hard_state: tuple[int, int, int] | None,
+        snapshot: SnapshotMeta | None,
+    ) -> None: ...
+
+    @abstractmethod
+    def _sync(self) -> None: ...
+
+    @abstractmethod
+    def _compact(self, snapshot: SnapshotMeta) -> None: ...
+
+    def _location(self) -> str:
+        return "the log"
+
+    def _refuse_if_failed(self) -> None:
+        if self._failure is not None:
+            raise StorageFailed(self._failure)
+
+    def _failed(self, doing: str, error: Exception) -> StorageFailed:
+        """Returns the error to raise, and makes the log refuse all later calls."""
+        self._failure = f"{doing} {self._location()}: {error}"
+        return StorageFailed(self._failure)
+
+
+def recovered_log(
+    hard_state: tuple[int, int, int],
+    snapshot: SnapshotMeta,
+    entries: Sequence[LogRecord],
+    *warnings: str,
+) -> RecoveredLog:
+    """Returns the content of a log, with a commit index that lies within the log."""
+    term, voted_for, commit = hard_state
+    last_index = snapshot.index + len(entries)
+    if commit > last_index:
+        warnings += (f"commit index {commit} is past the log, and was lowered to {last_index}",)
+    # All entries in a snapshot are committed, even if the stored commit index is lower.
+    clamped = max(min(commit, last_index), snapshot.index)
+    return RecoveredLog((term, voted_for, clamped), snapshot, tuple(entries), warnings, commit)
 
 
 class TermRuns:
@@ -48,17 +162,13 @@ class TermRuns:
 
 
 def check_order(
-    entries: Sequence[LogEntry],
-    snapshot: SnapshotMeta | None,
-    base: int,
-    terms: TermRuns,
-    data_bytes_max: int,
+    entries: Sequence[LogEntry], snapshot: SnapshotMeta | None, base: int, terms: TermRuns
 ) -> None:
     """Checks whether the entries and the snapshot can be appended to a log.
 
     `terms` are the terms of the log, and `base` is the index of the snapshot below it. Raises
     ValueError if an index leaves a gap or is covered by the snapshot. Also raises ValueError if a
-    term decreases, or if the data of an entry has more than `data_bytes_max` bytes."""
+    term decreases, or if the data of an entry has more than ENTRY_BYTES_MAX bytes."""
     last, term = terms.last_index, 0
     if snapshot is not None and snapshot.index > base:
         kept = terms.term_or_none(snapshot.index) == snapshot.term
@@ -70,6 +180,6 @@ def check_order(
         term = term or terms.term_or_none(entry.index - 1) or 0
         if entry.term < term:
             raise ValueError(f"entry {entry.index} has term {entry.term} after {term}")
-        if len(entry.data) > data_bytes_max:
+        if len(entry.data) > ENTRY_BYTES_MAX:
             raise ValueError(f"entry {entry.index} has {len(entry.data)} bytes")
         last, term = entry.index, entry.term

@@ -18,22 +18,22 @@ from metastore.transport.protocol.schema import (
 )
 
 
-def _invalid(message: str) -> Result:
+def invalid(message: str) -> Result:
     return (int(Code.INVALID_ARGUMENT), message)
 
 
-NO_KEY = _invalid(KEY_NOT_PROVIDED)
-NO_SUCH_KEY = _invalid(KEY_NOT_FOUND)
-NEEDLESS_VALUE = _invalid(VALUE_PROVIDED)
-NEEDLESS_LEASE = _invalid(LEASE_PROVIDED)
-KEY_TWICE = _invalid(DUPLICATE_KEY)
-TOO_MANY = _invalid(TOO_MANY_OPERATIONS)
+NO_KEY = invalid(KEY_NOT_PROVIDED)
+NO_SUCH_KEY = invalid(KEY_NOT_FOUND)
+NEEDLESS_VALUE = invalid(VALUE_PROVIDED)
+NEEDLESS_LEASE = invalid(LEASE_PROVIDED)
+KEY_TWICE = invalid(DUPLICATE_KEY)
+TOO_MANY = invalid(TOO_MANY_OPERATIONS)
 NO_SUCH_LEASE: Result = (int(Code.NOT_FOUND), LEASE_NOT_FOUND)
 IN_THE_FUTURE: Result = (int(Code.OUT_OF_RANGE), FUTURE_REVISION)
 COMPACTED_AWAY: Result = (int(Code.OUT_OF_RANGE), COMPACTED)
-NOT_A_NUMBER = _invalid("the value of the key is no whole number")
-NUMBER_TOO_LARGE = _invalid("the sum does not fit into 64 bits")
-PREFIXES_OVERLAP = _invalid("no prefix of a claim may begin with another one")
+NOT_A_NUMBER = invalid("the value of the key is no whole number")
+NUMBER_TOO_LARGE = invalid("the sum does not fit into 64 bits")
+PREFIXES_OVERLAP = invalid("no prefix of a claim may begin with another one")
 TTL_TOO_LARGE: Result = (int(Code.OUT_OF_RANGE), LEASE_TTL_TOO_LARGE)
 TOO_MANY_LEASES: Result = (int(Code.RESOURCE_EXHAUSTED), "metastore: too many leases")
 

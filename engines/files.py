@@ -8,12 +8,14 @@ import errno
 import os
 import shutil
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO, ParamSpec, TypeVar
 
 from metastore.base import system
 
+UNFINISHED = ".unfinished"  # the suffix of a file that is still being written
 _READ_BYTES = 1 << 20
 DESCRIPTOR_WAIT_S = 5.0  # longer than an unfinished connection can hold a descriptor
 
@@ -129,10 +131,32 @@ class Files:
         """Makes created, renamed and removed names in the directory durable.
 
         The sync of a file does not make its name durable."""
-        descriptor = with_descriptor(
-            os.open, directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
-        )
+        with_descriptor(system.sync_path, directory)
+
+    # Sequences of the operations above
+
+    def sync_file(self, path: Path) -> None:
+        descriptor = self.open_append(path)
         try:
-            system.sync_file(descriptor)
+            self.sync(descriptor)
         finally:
-            os.close(descriptor)
+            self.close(descriptor)
+
+    def write_atomically(self, path: Path, pieces: Iterable[bytes]) -> None:
+        """Creates a durable file, which gets the name `path` only when it is complete. After any
+        exception, also of `pieces`, the temporary file is removed."""
+        aside = path.with_name(path.name + UNFINISHED)
+        try:
+            descriptor = self.create(aside)
+            try:
+                for piece in pieces:
+                    self.write(descriptor, piece)
+                self.sync(descriptor)
+            finally:
+                self.close(descriptor)
+            self.rename(aside, path)
+        except BaseException:
+            with suppress(OSError):
+                self.remove(aside)
+            raise
+        self.sync_directory(path.parent)

@@ -6,18 +6,19 @@ and proposes a log entry when a lease has expired.
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import field
 from heapq import heappop, heappush
 from struct import Struct
 from struct import error as StructError
 from typing import Protocol
 
+from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.contract import LeaseChange, StorageDamaged
-from metastore.engines.error_results import TOO_MANY_LEASES, TTL_TOO_LARGE
+from metastore.engines.error_results import NO_SUCH_LEASE, TOO_MANY_LEASES, TTL_TOO_LARGE
 from metastore.engines.meta_rows import decode_owner, encode_owner, in_order
 from metastore.engines.records import Sliced
 from metastore.transport.protocol.schema import (
     LEASE_EXISTS,
-    LEASE_NOT_FOUND,
     Code,
     Op,
     Operation,
@@ -37,7 +38,6 @@ LEASE_ROW = b"lease/"
 LEASED_ROW = b"leased/"
 
 _OK = int(Code.OK)
-_NOT_FOUND: Result = (int(Code.NOT_FOUND), LEASE_NOT_FOUND)
 _ID = Struct(">q")
 _LEASE = Struct(">qqqB")
 _STAMP = Struct(">qqq")
@@ -45,6 +45,7 @@ _IS_OWN, _HAS_STAMP = 1, 2  # the flags in the meta row of a lease
 _U64 = (1 << 64) - 1
 
 
+@quick_dataclass(slots=True)
 class StoredLease:
     """One lease.
 
@@ -60,25 +61,15 @@ class StoredLease:
     `stamp` is a time that is not before the grant or the last renewal. Only a sole voter records
     it, and only for leases with an owner."""
 
-    __slots__ = ("is_own", "keys", "moment", "owner", "remaining_s", "renewed_at", "stamp", "ttl_s")
-
-    def __init__(
-        self,
-        ttl_s: int,
-        renewed_at: int,
-        remaining_s: int = 0,
-        is_own: bool = False,
-        owner: str | None = None,
-    ) -> None:
-        self.owner = owner
-        self.is_own = is_own
-        self.ttl_s = ttl_s
-        self.renewed_at = renewed_at
-        self.remaining_s = remaining_s
-        # In ascending order, so that a range of keys is found without a look at every key.
-        self.keys: list[bytes] = []
-        self.moment = 0
-        self.stamp: Stamp | None = None
+    ttl_s: int
+    renewed_at: int
+    remaining_s: int = 0
+    is_own: bool = False
+    owner: str | None = None
+    # In ascending order, so that a range of keys is found without a look at every key.
+    keys: list[bytes] = field(default_factory=list)
+    moment: int = 0
+    stamp: Stamp | None = None
 
     @property
     def is_emptied(self) -> bool:
@@ -91,7 +82,7 @@ class StoredLease:
 
 
 class Leases:
-    """The table of leases; implements mvcc.LeaseKeys.
+    """The table of leases.
 
     Each call of `meta_rows` begins a new moment. Another thread may still read the StoredLease
     objects of earlier moments, so these objects never change. Before a change, a copy replaces the
@@ -102,7 +93,7 @@ class Leases:
         self._moment = 0
         # {lease id: seconds left, or 0 if the lease is gone}, in the order of the last changes. The
         # lease clock of the node takes these changes.
-        self._changes: dict[int, int] = {}
+        self.changes: dict[int, int] = {}
         self.changed_rows: dict[bytes, bytes | None] | None = None  # None if not collected
         self.emptied: list[int] = []  # a heap that includes all own leases without a key
         self.next_owner: str | None = None  # of the leases that are added from now on
@@ -270,8 +261,8 @@ class Leases:
         return copy
 
     def take_changes(self) -> list[LeaseChange]:
-        changes = [LeaseChange(lease, ttl_s) for lease, ttl_s in self._changes.items()]
-        self._changes.clear()
+        changes = [LeaseChange(lease, ttl_s) for lease, ttl_s in self.changes.items()]
+        self.changes.clear()
         return changes
 
     # Meta rows: the stored form of the table
@@ -298,13 +289,13 @@ class Leases:
             for name in sorted(leased):
                 self._leases[_ID.unpack_from(name)[0]].keys.append(name[_ID.size :])
         except (KeyError, StructError, ValueError):
-            raise StorageDamaged(f"a meta row that is no lease: {name!r}") from None
-        self._changes = {lease: kept.to_live_s for lease, kept in sorted(self._leases.items())}
-        self.emptied = [lease for lease in self._changes if self._leases[lease].is_emptied]
+            raise StorageDamaged(f"an invalid row of a lease: {name!r}") from None
+        self.changes = {lease: kept.to_live_s for lease, kept in sorted(self._leases.items())}
+        self.emptied = [lease for lease in self.changes if self._leases[lease].is_emptied]
 
     def _note(self, lease: int, kept: StoredLease | None) -> None:
-        self._changes.pop(lease, None)  # the new change must be the last one in the dict
-        self._changes[lease] = 0 if kept is None else kept.to_live_s
+        self.changes.pop(lease, None)  # the new change must be the last one in the dict
+        self.changes[lease] = 0 if kept is None else kept.to_live_s
         if self._unstamped is not None:
             (self._unstamped.discard if kept is None else self._unstamped.add)(lease)
         self._note_row(lease, kept)
@@ -352,7 +343,7 @@ class LeaseOperations:
     def revoke(self, operation: Operation) -> Sliced[Result]:
         lease = operation[1]
         if not self._leases.exists(lease):
-            return _NOT_FOUND
+            return NO_SUCH_LEASE
         yield from self._end(lease)
         return (_OK, self._keys.revision)
 

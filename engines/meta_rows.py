@@ -1,4 +1,10 @@
-"""The single values of the state machine (revisions, sizes and alarms), stored as one meta row."""
+"""The stored form of all state except the records: *meta rows*, each a name and a value in bytes.
+
+auth/...                       auth/tables.py
+lease/ID  leased/ID KEY        leases.py
+scalars                        revisions, sizes, alarms and fenced replicas
+session/ID  reply/ID SEQUENCE  sessions.py
+"""
 
 from collections.abc import Iterable, Iterator
 from heapq import merge
@@ -7,6 +13,7 @@ from typing import NamedTuple, TypeAlias
 
 import msgpack
 
+from metastore.base.decoding import decode
 from metastore.engines.contract import StorageDamaged
 
 MetaRow: TypeAlias = tuple[bytes, bytes]
@@ -14,7 +21,6 @@ MetaRow: TypeAlias = tuple[bytes, bytes]
 
 SORTED_AT_ONCE = 2_000  # items; no other thread can run while they are sorted
 SCALARS_ROW = b"scalars"
-_TYPES = (int, int, int, int, tuple, tuple)
 
 
 class Scalars(NamedTuple):
@@ -34,13 +40,7 @@ class Scalars(NamedTuple):
 
 def decode_scalars(value: bytes) -> Scalars:
     """Returns the decoded values. Raises StorageDamaged if the value is invalid."""
-    try:
-        scalars = msgpack.unpackb(value, use_list=False)
-        if tuple(map(type, scalars)) == _TYPES:
-            return Scalars(*scalars)
-    except Exception:
-        pass
-    raise StorageDamaged(f"{value!r} is not the meta row {SCALARS_ROW!r}")
+    return decode(Scalars, value, lambda why: StorageDamaged(f"invalid scalars: {why}"))
 
 
 def encode_owner(owner: str | None) -> bytes:

@@ -5,8 +5,7 @@ no random numbers and no hash order. The space quota is not checked here; state.
 while the alarm NOSPACE is set.
 """
 
-from collections.abc import Iterator, Sequence
-from typing import Protocol
+from collections.abc import Iterator
 
 from metastore.engines import transactions
 from metastore.engines.contract import Event, KeySpan, StorageDamaged
@@ -19,6 +18,8 @@ from metastore.engines.error_results import (
     NO_SUCH_LEASE,
     put_refusal,
 )
+from metastore.engines.leases import Leases
+from metastore.engines.meta_rows import Scalars
 from metastore.engines.reading.range_counts import OldCounts
 from metastore.engines.reading.ranges import SLICE_KEYS, read_range, select
 from metastore.engines.reading.response_budget import ResponseBudget
@@ -51,18 +52,6 @@ _PREV_KV, _IGNORE_VALUE = int(Flag.PREV_KV), int(Flag.IGNORE_VALUE)
 _IGNORE_LEASE = int(Flag.IGNORE_LEASE)
 
 
-class LeaseKeys(transactions.TxnLeases, Protocol):
-    """The part of the lease table that the key space uses: which keys are attached to a lease."""
-
-    def attach(self, lease: int, key: bytes) -> None: ...
-    def detach(self, lease: int, key: bytes) -> None: ...
-    def keys_of(self, lease: int) -> Sequence[bytes]: ...
-
-    def detach_all(self, lease: int, keys: Sequence[bytes]) -> None:
-        """Detaches keys, which must be in ascending order."""
-        ...
-
-
 class KeySpace:
     """All versions of all keys under one revision counter. Owned by one thread.
 
@@ -73,44 +62,12 @@ class KeySpace:
     Every new version is appended to `events`, unless `events` is None. The events of a large delete
     are left out, and `unreported` then includes their keys."""
 
-    __slots__ = (
-        "_get",
-        "_is_compaction_urgent",
-        "_leases",
-        "_left_in_slice",
-        "_old_counts",
-        "_physically_compacted",
-        "_put",
-        "_slice_keys",
-        "budget",
-        "compacted_revision",
-        "compaction_pauses",
-        "cursors",
-        "delete_count",
-        "events",
-        "live_bytes",
-        "put_count",
-        "records",
-        "revision",
-        "size_bytes",
-        "unreported",
-    )
-
-    def __init__(
-        self,
-        records: Records,
-        leases: LeaseKeys,
-        *,
-        revision: int = FIRST_REVISION,
-        compacted_revision: int = 0,
-        size_bytes: int = 0,
-        live_bytes: int = 0,
-    ) -> None:
+    def __init__(self, records: Records, leases: Leases, scalars: Scalars) -> None:
         self.records = records
-        self.revision = revision
-        self.compacted_revision = compacted_revision
-        self.size_bytes = size_bytes
-        self.live_bytes = live_bytes
+        self.revision = scalars.revision
+        self.compacted_revision = scalars.compacted_revision
+        self.size_bytes = scalars.size_bytes
+        self.live_bytes = scalars.live_bytes
         self.put_count = self.delete_count = 0  # operations of this process, for metrics
         self.events: list[Event] | None = None
         self.unreported: KeySpan | None = None
@@ -147,14 +104,15 @@ class KeySpace:
             if lease:
                 self._leases.attach(lease, key)
         else:
+            _, old_value, created, _, version, old_lease = previous
             if flags & _IGNORE_VALUE:
-                value = previous[1]
+                value = old_value
             if flags & _IGNORE_LEASE:
-                lease = previous[5]
-            elif lease != previous[5]:
-                self._move(key, previous[5], lease)
-            record = (key, value, previous[2], revision, previous[4] + 1, lease)
-            self.live_bytes += len(value) - len(previous[1])
+                lease = old_lease
+            elif lease != old_lease:
+                self._move(key, old_lease, lease)
+            record = (key, value, created, revision, version + 1, lease)
+            self.live_bytes += len(value) - len(old_value)
         self._put(record, previous)
         self.put_count += 1
         self.revision = revision
@@ -324,5 +282,5 @@ class KeySpace:
             previous = None
             # The first version of a key has no previous version.
             if record[MOD] > self.compacted_revision and record[CREATE] != record[MOD]:
-                previous = self.records.get_at(record[0], record[MOD] - 1)
+                previous = self.records.get_at(record[KEY], record[MOD] - 1)
             yield record, previous if previous is not None and previous[VERSION] else None

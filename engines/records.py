@@ -111,10 +111,10 @@ class Records(Protocol):
         The returned version can be a tombstone."""
         ...
 
-    def count(self, start: bytes, end: bytes | None, limit: int = 0, *, at_once: int = 0) -> int:
-        """Returns the number of live keys in the range, at most `limit`. 0 means no limit.
+    def count(self, start: bytes, end: bytes | None, *, at_once: int = 0) -> int:
+        """Returns the number of live keys in the range.
 
-        Without a limit, may raise ReadUnfinished after `at_once` keys, unless this is 0."""
+        May raise ReadUnfinished after `at_once` keys, unless this is 0."""
         ...
 
     def added_keys(

@@ -1,6 +1,6 @@
 """Client sessions: a repeated command gets its first reply again and is not applied a second time.
 
-See §6.3 of the Raft dissertation. SessionTable are part of the replicated state: they are opened,
+See §6.3 of the Raft dissertation. Sessions are part of the replicated state: they are opened,
 closed and evicted in the order of the log, never by a clock. If a limit is exceeded, old sessions
 or replies are evicted. A repeated command whose reply was evicted is refused, never applied again.
 """
@@ -50,7 +50,7 @@ class StoredSession:
     """One session with its stored replies by sequence number. `used` is the log position of the
     last use: (index of the entry, position within the entry). Sequence numbers lower than
     `answered_below` count as answered, and their replies are no longer stored. The object was
-    created at the moment `moment` of its table, see SessionTable. `owner` is as for a Lease."""
+    created at the moment `moment` of its table, see SessionTable. `owner` is as for a lease."""
 
     __slots__ = ("answered_below", "bytes_kept", "moment", "owner", "replies", "used")
 
@@ -74,16 +74,12 @@ class SessionTable:
 
     def __init__(self) -> None:
         self._sessions: OrderedDict[int, StoredSession] = OrderedDict()
-        self._bytes_kept = 0
+        self.bytes_kept = 0
         self._moment = 0
         self.changed_rows: dict[bytes, bytes | None] | None = None  # None if not collected
 
     def __len__(self) -> int:
         return len(self._sessions)
-
-    @property
-    def bytes_kept(self) -> int:
-        return self._bytes_kept
 
     def get(self, session_id: int) -> StoredSession | None:
         return self._sessions.get(session_id)
@@ -138,7 +134,7 @@ class SessionTable:
             self._note(session_id, session)
         # The current session was used last, so it is not evicted here. REPLIES_MAX and
         # REPLY_BYTES_MAX limit the size of one session.
-        while self._bytes_kept > KEPT_BYTES_MAX and len(self._sessions) > 1:
+        while self.bytes_kept > KEPT_BYTES_MAX and len(self._sessions) > 1:
             self._forget_oldest()
 
     # Conversion to and from meta rows
@@ -182,7 +178,7 @@ class SessionTable:
                 session_id, sequence = _REPLY_NAME.unpack(name[len(REPLY_ROW) :])
                 self._put(sessions[session_id], sequence, value)
         except (KeyError, StructError, ValueError):
-            raise StorageDamaged(f"a meta row that is no session: {name!r}") from None
+            raise StorageDamaged(f"an invalid row of a session: {name!r}") from None
         self._sessions = OrderedDict(sorted(sessions.items(), key=lambda item: item[1].used))
 
     def _to_change_or_none(self, session_id: int) -> StoredSession | None:
@@ -201,7 +197,7 @@ class SessionTable:
         session.replies[sequence] = reply
         cost = len(reply) + KEPT_OVERHEAD_BYTES
         session.bytes_kept += cost
-        self._bytes_kept += cost
+        self.bytes_kept += cost
 
     def _use(self, session_id: int, session: StoredSession, used: tuple[int, int]) -> None:
         session.used = used
@@ -228,7 +224,7 @@ class SessionTable:
                 continue
             cost = len(reply) + KEPT_OVERHEAD_BYTES
             session.bytes_kept -= cost
-            self._bytes_kept -= cost
+            self.bytes_kept -= cost
             if self.changed_rows is not None:
                 self.changed_rows[REPLY_ROW + _REPLY_NAME.pack(session_id, sequence)] = None
 
@@ -237,7 +233,7 @@ class SessionTable:
 
     def _forget(self, session_id: int) -> None:
         session = self._sessions.pop(session_id)
-        self._bytes_kept -= session.bytes_kept
+        self.bytes_kept -= session.bytes_kept
         if self.changed_rows is not None:
             for sequence in session.replies:
                 self.changed_rows[REPLY_ROW + _REPLY_NAME.pack(session_id, sequence)] = None

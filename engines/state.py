@@ -4,13 +4,8 @@ The state machine is deterministic: the same entries produce the same state and 
 every replica and in every process. The code therefore uses no clock, no random numbers and no order
 that depends on hashes.
 
-This module does not use the disk. A store keeps the `records` (all versions of all keys) and the
-*meta rows*. The meta rows are the rest of the state, as pairs of a name and a value in bytes:
-
-    auth/...                      auth/tables.py
-    scalars                       revision, compacted revision, size, alarms, fenced replicas
-    lease/ID  leased/ID KEY       leases.py
-    session/ID  reply/ID SEQUENCE sessions.py
+This module does not use the disk. A store keeps the records (records.py) and the rest of the state
+(meta_rows.py).
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -19,11 +14,11 @@ from itertools import chain
 from types import GeneratorType
 from typing import Any, TypeAlias
 
-from metastore.engines.alarms import AlarmOperations, Alarms, allowed
+from metastore.engines.alarms import Alarms, allowed
 from metastore.engines.auth.authorizer import Authorizer
 from metastore.engines.auth.operations import AuthOperations
 from metastore.engines.auth.tables import ADMINISTRATOR, AUTH_ROW, AuthTables
-from metastore.engines.contract import EntryUnreadable, LeaseChange, LogEntry, StorageDamaged
+from metastore.engines.contract import EntryUnreadable, LogEntry, StorageDamaged
 from metastore.engines.leases import LEASE_ROW, LEASED_ROW, LeaseOperations, Leases
 from metastore.engines.meta_rows import SCALARS_ROW, MetaRow, Scalars, decode_scalars
 from metastore.engines.mvcc import KeySpace
@@ -73,19 +68,11 @@ class State:
         self.remaining_s: Callable[[int], int] | None = None
         scalars = self._load(meta_rows)
         self.alarms = Alarms(scalars.alarms, scalars.fenced)
-        self.keys = KeySpace(
-            records,
-            self.leases,
-            revision=scalars.revision,
-            compacted_revision=scalars.compacted_revision,
-            size_bytes=scalars.size_bytes,
-            live_bytes=scalars.live_bytes,
-        )
+        self.keys = KeySpace(records, self.leases, scalars)
         self._lease_operations = LeaseOperations(self.leases, self.keys)
         self._auth_operations = AuthOperations(self.auth, self.keys)
-        self._alarm_operations = AlarmOperations(self.alarms, self.keys)
         self.authorizer = Authorizer(self.auth, self.leases, self.sessions)
-        self._changed: dict[bytes, bytes | None] | None = None
+        self._changed: dict[bytes, bytes | None] = {}
         self._stored_scalars = self._scalars()
         # The position in the log: (index of the entry, counter within the entry). _next_place never
         # returns the same position twice.
@@ -233,9 +220,9 @@ class State:
             int(Op.LEASE_TIME_TO_LIVE): leases.time_to_live,
             int(Op.LEASES): leases.list_all,
             int(Op.HASH): _refuse_hash,
-            int(Op.ALARMS): self._alarm_operations.list_all,
+            int(Op.ALARMS): self._list_alarms,
             int(Op.ALARM_CHANGE): self._change_alarm,
-            int(Op.UNFENCE): self._alarm_operations.unfence,
+            int(Op.UNFENCE): self._unfence,
             int(Op.SESSION_OPEN): self._open_session,
             int(Op.SESSION_CLOSE): self._close_session,
             int(Op.AUTH): self._auth_operations.execute,
@@ -248,7 +235,7 @@ class State:
             int(Op.LEASE_STAMP): self._lease_operations.stamp,
             int(Op.LEASE_RESUME): self._lease_operations.resume,
             int(Op.ALARM): self._change_alarm,
-            int(Op.FENCE): self._alarm_operations.fence,
+            int(Op.FENCE): lambda operation: self.alarms.fence(*operation[1:]),
             int(Op.CHECK): self._ask_for_digest,
             int(Op.COMPACT): self.keys.compact,
         }
@@ -265,10 +252,17 @@ class State:
         remaining_s = self.remaining_s(operation[1])
         return self._within_budget(self._lease_operations.time_to_live(operation, remaining_s))
 
+    def _list_alarms(self, _: Operation) -> Result:
+        return (_OK, self.keys.revision, self.alarms.active, self.alarms.fenced)
+
     def _change_alarm(self, operation: Operation) -> Result:
-        result = self._alarm_operations.change(operation)
+        self.alarms.change(*operation[1:])
         self._choose_tables()
-        return result
+        return (_OK, self.keys.revision)
+
+    def _unfence(self, operation: Operation) -> Result:
+        self.alarms.unfence(*operation[1:])
+        return (_OK, self.keys.revision)
 
     def _ask_for_digest(self, _: Operation) -> None:
         self.is_checked = True
@@ -290,12 +284,7 @@ class State:
         self._table = allowed(self._all_operations, self.alarms)
         self._internal_table = allowed(self._internal_operations(), self.alarms)
 
-    # Meta rows, and changes for the lease clock
-
-    def take_lease_changes(self) -> list[LeaseChange]:
-        """Returns the lease changes since the last call. The first call after loading returns every
-        lease."""
-        return self.leases.take_changes()
+    # Meta rows
 
     def meta_rows(self) -> Iterator[MetaRow]:
         """Returns all meta rows, which are the whole state except the records, in ascending order
@@ -305,18 +294,12 @@ class State:
             self.auth.meta_rows(),
             self.leases.meta_rows(),
             self.sessions.reply_rows(),
-            ((SCALARS_ROW, self._scalars()),),
+            ((SCALARS_ROW, self._scalars().encode()),),
             self.sessions.meta_rows(),
         )
 
-    @property
-    def collects_rows(self) -> bool:
-        """Whether changed meta rows are collected for take_changed_rows. The default is False."""
-        return self._changed is not None
-
-    @collects_rows.setter
-    def collects_rows(self, wanted: bool) -> None:
-        self._changed = {} if wanted else None
+    def collect_changed_rows(self) -> None:
+        """Begins to collect the changes that `take_changed_rows` returns."""
         for table in (self.leases, self.sessions, self.auth):
             table.changed_rows = self._changed
         self._stored_scalars = self._scalars()
@@ -324,36 +307,34 @@ class State:
     def take_changed_rows(self) -> dict[bytes, bytes | None]:
         """Returns the meta rows that changed since the last call, with their current values. The
         value is None if the meta row was deleted."""
-        changed = dict(self._changed or ())
-        if self._changed is not None:
-            self._changed.clear()
+        changed = dict(self._changed)
+        self._changed.clear()
         scalars = self._scalars()
         if scalars != self._stored_scalars:
-            changed[SCALARS_ROW] = self._stored_scalars = scalars
+            changed[SCALARS_ROW], self._stored_scalars = scalars.encode(), scalars
         return changed
 
     def take_changed_attachments(self) -> dict[bytes, bytes | None]:
         """Does the same as `take_changed_rows`, but only for the meta rows that attach a key to a
         lease. A delete changes one of them for each key."""
-        changed = self._changed or {}
-        names = [name for name in changed if name.startswith(LEASED_ROW)]
-        return {name: changed.pop(name) for name in names}
+        names = [name for name in self._changed if name.startswith(LEASED_ROW)]
+        return {name: self._changed.pop(name) for name in names}
 
     @property
     def stored_revision(self) -> int:
         """The revision at the last call of `take_changed_rows`."""
-        return decode_scalars(self._stored_scalars).revision
+        return self._stored_scalars.revision
 
-    def _scalars(self) -> bytes:
+    def _scalars(self) -> Scalars:
         keys, alarms = self.keys, self.alarms
         return Scalars(
             keys.revision,
             keys.compacted_revision,
             keys.size_bytes,
             keys.live_bytes,
-            alarms.as_tuple(),
-            alarms.fenced(),
-        ).encode()
+            alarms.active,
+            alarms.fenced,
+        )
 
     def _load(self, meta_rows: Iterable[MetaRow]) -> Scalars:
         scalars = Scalars()

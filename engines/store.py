@@ -1,7 +1,6 @@
-"""The part of Store that is the same for all engines: everything that does not use a disk.
+"""The interface through which a node uses its state, and the part of it that all engines share.
 
-Store answers calls from the current state. Each engine adds the code that makes this state
-durable.
+Store answers calls from the current state. Each engine adds the code that makes this state durable.
 """
 
 import math
@@ -9,6 +8,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple, TypeVar
 
 from metastore.engines.contract import (
     STANDALONE,
@@ -22,12 +22,15 @@ from metastore.engines.contract import (
     SnapshotMeta,
     StorageFailed,
 )
+from metastore.engines.meta_rows import MetaRow
 from metastore.engines.mvcc import DELETED_AT_ONCE, KeySpace
 from metastore.engines.reading.ranges import select_within
 from metastore.engines.reading.response_budget import BudgetExceeded, ResponseBudget
 from metastore.engines.records import KeyValue, Sliced, at_once
 from metastore.engines.snapshots.background import Work
-from metastore.engines.snapshots.digests import Digest, FrozenState, digest_of
+from metastore.engines.snapshots.digests import Digest, FrozenState, digest_of, hash_reply
+from metastore.engines.snapshots.directory import SnapshotDirectory
+from metastore.engines.snapshots.snapshot_format import SnapshotHeader
 from metastore.engines.state import State
 from metastore.transport.protocol.schema import (
     Flag,
@@ -48,21 +51,416 @@ _RANGE, _FILTERED, _TXN = int(Op.RANGE), int(Op.FILTERED_RANGE), int(Op.TXN)
 _LISTING = frozenset(map(int, (Op.LEASES, Op.LEASE_TIME_TO_LIVE, Op.AUTH)))
 _PREV_KV, _COUNT_ONLY, _NO_COUNT = int(Flag.PREV_KV), int(Flag.COUNT_ONLY), int(Flag.NO_COUNT)
 
-DIGESTER = "digester"  # the name of the background work that computes a digest
+WRITER, HASHER, DIGESTER = "snapshot-writer", "hasher", "digester"  # names of background work
+
+T = TypeVar("T")
 
 
-def cost_of(state: State, operations: Sequence[Operation]) -> float:
-    """Returns the larger share of the two limits that the write reads, from 0.0 to 1.0. Returns
-    infinity if the write exceeds a limit."""
-    reading = [operation for operation in operations if _may_read(operation)]
-    if not reading:
-        return 0.0
-    budget = ResponseBudget(READ_BYTES_MAX, READ_KEYS_MAX)
-    try:
-        _read(state, reading, budget)
-    except BudgetExceeded:
-        return math.inf
-    return 1.0 - min(budget.bytes_left / READ_BYTES_MAX, budget.keys_left / READ_KEYS_MAX)
+class _Totals(NamedTuple):
+    revision: int = 0
+    key_count: int = 0
+    size_bytes: int = 0
+    live_bytes: int = 0
+
+
+class Store(ABC):
+    """The replicated state of one node.
+
+    Only the loop thread may call a method, unless the docstring of the method allows others.
+    `applied` is the last applied entry, with the configuration at its index.
+
+    `is_busy` is set while `apply_in_slices` has paused, so that the state contains a part of a
+    delete. `revision`, `key_count`, the sizes, `history` and the events then show the state before
+    the entries. Methods that would show or replace the current state raise StorageFailed. If the
+    store is closed meanwhile, no part of the delete stays."""
+
+    _work: Work
+    _snapshots: SnapshotDirectory
+
+    def __init__(self, node_id: int, raft: RaftNode | None, state: State) -> None:
+        self._node_id = node_id
+        self._raft = raft
+        self._state = state
+        self.applied = SnapshotMeta()
+        self.is_busy = False
+        self._before = _Totals()  # shown while the store is busy
+        self._has_missed_events = False  # whether events were first wanted while the store was busy
+        self._gone_leases: list[LeaseChange] = []  # ended because their state was replaced
+        self._report_digest: Callable[[Digest], None] | None = None
+
+    def set_raft_node(self, node: RaftNode) -> None:
+        self._raft = node
+
+    def get_raft_status(self) -> RaftStatus:
+        """Returns the Raft status of the node. Any thread may call this method."""
+        if self._raft is not None:
+            return self._raft.status()
+        applied = self.applied.index
+        return RaftStatus(self._node_id, 0, 0, STANDALONE, applied, applied)
+
+    @property
+    def last_applied(self) -> int:
+        return self.applied.index
+
+    @property
+    def revision(self) -> int:
+        return self._before.revision if self.is_busy else self._state.keys.revision
+
+    @property
+    def compacted_revision(self) -> int:
+        return self._state.keys.compacted_revision
+
+    @property
+    def key_count(self) -> int:
+        return self._before.key_count if self.is_busy else len(self._state.keys.records)
+
+    @property
+    def size_bytes(self) -> int:
+        """The size of all versions: keys, values and overhead."""
+        return self._before.size_bytes if self.is_busy else self._state.keys.size_bytes
+
+    @property
+    def live_bytes(self) -> int:
+        """The part of `size_bytes` that the current versions of the existing keys take."""
+        return self._before.live_bytes if self.is_busy else self._state.keys.live_bytes
+
+    @property
+    def write_counts(self) -> tuple[int, int]:
+        """The puts and the deletes since this store was opened or has installed a snapshot."""
+        return self._state.keys.put_count, self._state.keys.delete_count
+
+    @property
+    def alarms(self) -> Sequence[int]:
+        """The active alarms of the whole cluster."""
+        return self._state.alarms.active
+
+    @property
+    def fenced(self) -> Sequence[tuple[int, int]]:
+        """The replicas whose state differs from the others, as pairs (node id, directory id)."""
+        return self._state.alarms.fenced
+
+    def report_digests(self, report: Callable[[Digest], None]) -> None:
+        """Sets the function that receives the Digest (digests.py) for each applied CHECK.
+
+        The digest covers the state after the entry with the CHECK. Another thread computes the
+        digest and calls `report`. A CHECK is ignored if the previous digest is not finished."""
+        self._report_digest = report
+
+    def apply(self, entries: Sequence[LogEntry]) -> Sequence[Applied]:
+        """Applies committed NORMAL entries in index order and returns the replies.
+
+        Raises StorageFailed, and applies nothing, if an entry is not the next one. An entry with
+        empty `data` has no requests; a new leader appends such an entry. An operation that cannot
+        be carried out gets an error as its result. Raises EntryUnreadable if an entry cannot be
+        decoded, because malformed requests are refused before they reach the log."""
+        return at_once(self.apply_in_slices(entries, DELETED_AT_ONCE))
+
+    def apply_in_slices(
+        self, entries: Sequence[LogEntry], slice_keys: int
+    ) -> Sliced[Sequence[Applied]]:
+        """Does the same as `apply`, but pauses whenever about `slice_keys` keys were deleted."""
+        for previous, entry in enumerate(entries, self.applied.index):
+            self._check_next(entry.index, previous)
+        keys = self._state.keys
+        keys.begin_slice(slice_keys)
+        before = (keys.revision, len(keys.records), keys.size_bytes, keys.live_bytes)
+        applied: list[Applied] = []
+        for _ in self._apply(entries, applied):
+            self._before, self.is_busy = _Totals(*before), True
+            yield
+            self.is_busy = False
+        return applied
+
+    def _apply(self, entries: Sequence[LogEntry], applied: list[Applied]) -> Sliced[None]:
+        """Applies the entries, and adds their replies to `applied`."""
+        for entry in entries:
+            replies = yield from self._state.apply_in_slices(entry)
+            self.applied = SnapshotMeta(entry.index, entry.term, self.applied.configuration)
+            applied.append(Applied(entry.index, replies))
+            if self._takes_check():
+                self._start_digest()
+        self._state.keys.compact_if_urgent()
+
+    def read(
+        self, request: bytes | Sequence[Operation], budget: ResponseBudget | None = None
+    ) -> bytes:
+        """Returns the reply to a read-only request (schema.is_read_only) from the current state.
+
+        HASH gets an error, because a hash takes too long; use `hash_at`. Raises BudgetExceeded if
+        the request reads more than `budget` allows. A caller that has decoded the request passes
+        its operations.
+        """
+        self._refuse_if_busy()
+        keys = self._state.keys
+        keys.budget = budget
+        try:
+            return self._state.read(request)
+        finally:
+            keys.budget = None
+
+    def collect_events(self, wanted: bool) -> None:
+        """Starts or stops keeping events for `take_events`."""
+        keys = self._state.keys
+        if not wanted:
+            keys.events = keys.unreported = None
+        elif keys.events is None:
+            keys.events = []
+            self._has_missed_events = self.is_busy
+
+    def take_events(self) -> tuple[Sequence[Event], KeySpan | None]:
+        """Returns the events since the last call, in order. Events of one revision are adjacent.
+
+        After a large delete, also returns the keys for which only `history` has all events."""
+        keys = self._state.keys
+        if self.is_busy or keys.events is None:
+            return (), None
+        taken = (keys.events, keys.unreported)
+        keys.events, keys.unreported = [], None
+        if self._has_missed_events:
+            self._has_missed_events = False
+            return (), None  # the watches then read all new revisions from the history
+        return taken
+
+    def take_lease_changes(self) -> Sequence[LeaseChange]:
+        """Returns the changes since the last call.
+
+        After the store was opened or a snapshot was installed, the changes include every existing
+        lease."""
+        if not (self._gone_leases or self._state.leases.changes):
+            return ()
+        changes = [*self._gone_leases, *self._state.leases.take_changes()]
+        self._gone_leases.clear()
+        return changes
+
+    def set_lease_clock(self, remaining_s: Callable[[int], int]) -> None:
+        """Sets the function that returns the remaining seconds of a lease.
+
+        `read` calls this function for LEASE_TIME_TO_LIVE."""
+        self._state.remaining_s = remaining_s
+
+    def lease_renewed_at(self, lease: int) -> int:
+        """Returns the index of the entry that granted the lease or last renewed it, or 0 if none.
+
+        The leader puts this index into LEASE_EXPIRE. If the lease is renewed before LEASE_EXPIRE is
+        applied, the index no longer matches and the lease stays."""
+        found = self._state.leases.get(lease)
+        return 0 if found is None else found.renewed_at
+
+    def granted_ttl_s(self, lease: int) -> int:
+        """Returns the TTL of a lease that only LEASE_REVOKE or LEASE_EXPIRE can end. Returns 0 for
+        an unknown lease, and for the lease of a key with a TTL."""
+        found = self._state.leases.get(lease)
+        return 0 if found is None or found.is_own else found.ttl_s
+
+    def lease_keys(self, lease: int) -> Sequence[bytes]:
+        """Returns the keys that are deleted when the lease ends, in ascending order.
+
+        The result is not a copy. It is valid until the next entry is applied."""
+        return self._state.leases.keys_of(lease)
+
+    def user_of_token(self, key: str) -> str | None:
+        """Returns the user of the token with this public key (Z85), or None if the applied state
+        has no such token. Any thread may call this method."""
+        token = self._state.auth.tokens.get(key)
+        return None if token is None else token.user
+
+    @property
+    def auth_revision(self) -> int:
+        """A number that grows with each change of users, roles and tokens."""
+        return self._state.auth.revision
+
+    def refusal_or_none(self, header: Operation, operations: Sequence[Operation]) -> Result | None:
+        """Returns the error that the operations would get now because of the user in the header
+        (auth_ops.py), or None if they are allowed. Also works while the store is busy."""
+        return self._state.authorizer.refusal_or_none(header, operations)
+
+    def cost_of(self, operations: Sequence[Operation]) -> float:
+        """Returns how much a write would read from the current state, as a share of READ_BYTES_MAX
+        or READ_KEYS_MAX. The result is infinite if the write exceeds a limit."""
+        reading = [operation for operation in operations if _may_read(operation)]
+        if not reading:
+            return 0.0
+        budget = ResponseBudget(READ_BYTES_MAX, READ_KEYS_MAX)
+        try:
+            _read(self._state, reading, budget)
+        except BudgetExceeded:
+            return math.inf
+        return 1.0 - min(budget.bytes_left / READ_BYTES_MAX, budget.keys_left / READ_KEYS_MAX)
+
+    def history(self, first: int, last: int, skipped: int = 0) -> Iterator[Event]:
+        """Yields the events with first <= revision <= last, without the first `skipped` events of
+        the revision `first`.
+
+        `first` must be at least `compacted_revision`. No entry may be applied while the iterator is
+        in use. The previous version in an event is None if compaction removed that version."""
+        return self._state.keys.history(first, last, skipped)
+
+    def skip(self, index: int, term: int, configuration: bytes) -> None:
+        """Marks an entry that the store does not process (a configuration change) as applied.
+
+        `configuration` is the cluster configuration after this entry, or empty if unchanged."""
+        self._check_next(index, self.applied.index)
+        self.applied = SnapshotMeta(index, term, configuration or self.applied.configuration)
+
+    def hash_at(self, revision: int, done: Callable[[bytes], None]) -> None:
+        """Computes the reply to HASH for the state at the time of the call, on another thread.
+
+        The other thread calls `done` with the reply, which is encoded by schema.encode_results.
+        `revision` 0 means the newest revision."""
+        self._refuse_if_busy()
+        frozen, work = self._frozen(()), self._work
+        self._start(
+            HASHER, partial(hash_reply, frozen, revision, work.is_closing, work.pause), done
+        )
+
+    def compact_step(self, changes_max: int) -> bool:
+        """Compacts up to `changes_max` changes physically. Returns whether more work is left.
+
+        An engine may do nothing while a snapshot, a hash or a digest is computed. The method then
+        still returns whether work is left."""
+        return self.is_busy or self._state.keys.compact_step(changes_max)
+
+    def save_snapshot(
+        self,
+        done: Callable[[Exception | None], None],
+        may_be_slow: Callable[[], bool] = lambda: False,
+    ) -> SnapshotMeta:
+        """Starts to save a snapshot of the current state and returns its metadata.
+
+        Another thread writes the snapshot under a temporary name, renames it, syncs the directory
+        and calls `done`. The argument of `done` is the error, or None. Entries can be applied
+        meanwhile. While `may_be_slow` returns True, that thread may work slowly to leave the
+        processor to requests. Raises ValueError if another snapshot is still being saved."""
+        self._refuse_if_busy()
+        if self._work.count(WRITER):
+            raise ValueError("a snapshot is already being written")
+        header = SnapshotHeader(self.applied, self.revision, self.compacted_revision)
+        write = self._snapshot_writer(header, may_be_slow)
+
+        def save() -> Exception | None:
+            try:
+                write()
+                self._snapshots.on_durable(header.meta)
+            except Exception as error:  # the store remains usable
+                return error
+            return None
+
+        self._start(WRITER, save, done)
+        return header.meta
+
+    def latest_snapshot(self) -> SnapshotMeta | None:
+        return self._snapshots.latest
+
+    def export_snapshot(self, meta: SnapshotMeta) -> Path:
+        """Returns the path of the complete snapshot file (snapshot_format.py).
+
+        The file is for a peer or a backup. Any thread except the loop thread may call this method,
+        because the file may have to be written first. Raises FileNotFoundError if the snapshot does
+        not exist or its file is damaged. `latest_snapshot` then no longer returns this snapshot."""
+        return self._snapshots.export(meta)
+
+    @abstractmethod
+    def prepare_snapshot(self, meta: SnapshotMeta, received: Path) -> None:
+        """Verifies a received snapshot file and loads it without changing the current state. An
+        earlier prepared snapshot is dropped.
+
+        One thread at a time may call this method, but not the loop thread. Raises StorageDamaged if
+        the file is damaged or contains another snapshot. Raises StorageFailed if a file operation
+        fails."""
+
+    @abstractmethod
+    def discard_prepared(self) -> None:
+        """Frees a prepared snapshot that will not be installed. Does nothing without one."""
+
+    def install_snapshot(self, meta: SnapshotMeta, received: Path) -> None:
+        """Durably replaces the current state by a prepared snapshot, in one short step.
+
+        After a crash, the store has either the old or the new state. Raises the same exceptions as
+        `prepare_snapshot`, and ValueError if the snapshot is older than the current state."""
+        self._refuse_if_busy()
+        if meta.index < self.last_applied:
+            raise ValueError(f"snapshot {meta.index} is behind the state at {self.last_applied}")
+        self._install(meta, received)
+
+    @abstractmethod
+    def scan(self) -> Iterator[tuple[bytes, bytes]]:
+        """Yields all keys and values that exist at the time of the call, in key order."""
+
+    @abstractmethod
+    def close(self) -> None:
+        """Stops all background work, such as writing a snapshot, and waits for its threads."""
+
+    @abstractmethod
+    def _install(self, meta: SnapshotMeta, received: Path) -> None:
+        """Installs a snapshot. Prepares it first if another one or none is prepared."""
+
+    @abstractmethod
+    def _snapshot_writer(
+        self, header: SnapshotHeader, may_be_slow: Callable[[], bool]
+    ) -> Callable[[], None]:
+        """Freezes the state, and returns the function with which another thread saves it."""
+
+    @abstractmethod
+    def _frozen_versions(self) -> Iterator[KeyValue]:
+        """Returns all versions as they are at this call. Another thread may read them."""
+
+    def _frozen_rows(self) -> Iterator[MetaRow]:
+        return self._state.meta_rows()
+
+    def _frozen(self, meta_rows: Iterable[MetaRow]) -> FrozenState:
+        keys, versions = self._state.keys, self._frozen_versions()
+        return FrozenState(
+            self.applied, versions, meta_rows, keys.compacted_revision, keys.revision
+        )
+
+    def _start(self, name: str, work: Callable[[], T], done: Callable[[T], None]) -> None:
+        """Starts background work on a state that has just been frozen."""
+        self._work.start(name, work, done)
+
+    def _takes_check(self) -> bool:
+        """Returns whether the last applied entry requested a digest that must now be computed.
+        Resets the request. A request is ignored while another digest is being computed."""
+        if not self._state.is_checked:
+            return False
+        self._state.is_checked = False
+        return self._report_digest is not None and not self._work.count(DIGESTER)
+
+    def _start_digest(self) -> None:
+        """Starts to compute the digest of the state at `applied`."""
+        frozen, work = self._frozen(self._frozen_rows()), self._work
+
+        def done(digest: Digest | None) -> None:
+            if digest is not None and self._report_digest is not None:
+                self._report_digest(digest)
+
+        self._start(DIGESTER, partial(digest_of, frozen, work.is_closing, work.pause), done)
+
+    def _refuse_if_busy(self) -> None:
+        if self.is_busy:
+            raise StorageFailed("the state was used in the middle of a delete")
+
+    def _check_next(self, index: int, before: int) -> None:
+        self._refuse_if_busy()
+        if index != before + 1:
+            raise StorageFailed(f"entry {index} is not the one after {before}")
+
+    def _become(self, applied: SnapshotMeta, state: State) -> None:
+        """Replaces the state. The new state continues with the lease clock and the event collection
+        of the old one. Leases that exist only in the old state are reported as ended."""
+        before = self._state
+        state.remaining_s = before.remaining_s
+        state.keys.events = None if before.keys.events is None else []
+        self._gone_leases += (
+            LeaseChange(lease, 0) for lease in before.leases.ids() if not state.leases.exists(lease)
+        )
+        before.let_go()
+        self._state = state
+        self.applied = applied
+
+
+# The cost of a write. Every replica makes the reply of a write in one step, so the leader refuses a
+# write that reads too much. The limits are no rule of the replicated state: each replica applies
+# every entry of the log.
 
 
 def _may_read(operation: Operation) -> bool:
@@ -119,329 +517,3 @@ def _read_range(keys: KeySpace, operation: Operation, budget: ResponseBudget) ->
     # The count of an old revision can need a look at every key of the range.
     wanted = 0 if needs_all or counts_all or limit <= 0 else limit
     select_within(budget, keys.records, key, range_end, revision, wanted, counts_all)
-
-
-class Store(ABC):
-    """The base class of all stores. Store documents the public methods. The subclass of
-    each engine decides how and when `_state` and `applied` change."""
-
-    _work: Work
-
-    def __init__(self, node_id: int, raft: RaftNode | None, state: State) -> None:
-        self._node_id = node_id
-        self._raft = raft
-        self._state = state
-        self.applied = SnapshotMeta()
-        self.is_busy = False
-        self._before = (0, 0, 0, 0)  # the values of four properties while the store is busy
-        self._has_missed_events = False  # whether events were first wanted while the store was busy
-        self._gone_leases: list[LeaseChange] = []  # ended because their state was replaced
-        self._report_digest: Callable[[Digest], None] | None = None
-
-    def set_raft_node(self, node: RaftNode) -> None:
-        self._raft = node
-
-    def get_raft_status(self) -> RaftStatus:
-        """Returns the Raft status of the node. Any thread may call this method."""
-        if self._raft is not None:
-            return self._raft.status()
-        applied = self.applied.index
-        return RaftStatus(self._node_id, 0, 0, STANDALONE, applied, applied)
-
-    @property
-    def last_applied(self) -> int:
-        return self.applied.index
-
-    @property
-    def revision(self) -> int:
-        return self._before[0] if self.is_busy else self._state.keys.revision
-
-    @property
-    def compacted_revision(self) -> int:
-        return self._state.keys.compacted_revision
-
-    @property
-    def key_count(self) -> int:
-        return self._before[1] if self.is_busy else len(self._state.keys.records)
-
-    @property
-    def size_bytes(self) -> int:
-        """The size of all versions: keys, values and overhead."""
-        return self._before[2] if self.is_busy else self._state.keys.size_bytes
-
-    @property
-    def live_bytes(self) -> int:
-        """The part of `size_bytes` that the current versions of the existing keys take."""
-        return self._before[3] if self.is_busy else self._state.keys.live_bytes
-
-    @property
-    def write_counts(self) -> tuple[int, int]:
-        """The puts and the deletes since this store was opened or has installed a snapshot."""
-        return self._state.keys.put_count, self._state.keys.delete_count
-
-    @property
-    def alarms(self) -> Sequence[int]:
-        """The active alarms of the whole cluster."""
-        return self._state.alarms.as_tuple()
-
-    @property
-    def fenced(self) -> Sequence[tuple[int, int]]:
-        """The replicas whose state differs from the others, as pairs (node id, directory id)."""
-        return self._state.alarms.fenced()
-
-    def report_digests(self, report: Callable[[Digest], None]) -> None:
-        """Sets the function that receives the Digest (digests.py) for each applied CHECK.
-
-        The digest covers the state after the entry with the CHECK. Another thread computes the
-        digest and calls `report`. A CHECK is ignored if the previous digest is not finished."""
-        self._report_digest = report
-
-    def apply(self, entries: Sequence[LogEntry]) -> Sequence[Applied]:
-        """Applies committed NORMAL entries in index order and returns the replies.
-
-        Each entry must be applied exactly once. The result is deterministic. An entry with empty
-        `data` has no requests; a new leader appends such an entry. An operation that cannot be
-        carried out gets an error as its result. Raises EntryUnreadable if an entry cannot be
-        decoded, because malformed requests are refused before they reach the log."""
-        return at_once(self.apply_in_slices(entries, DELETED_AT_ONCE))
-
-    def apply_in_slices(
-        self, entries: Sequence[LogEntry], slice_keys: int
-    ) -> Sliced[Sequence[Applied]]:
-        """Does the same as `apply`, but pauses whenever about `slice_keys` keys were deleted."""
-        for before, entry in enumerate(entries, self.applied.index):
-            self._check_next(entry.index, before)
-        keys = self._state.keys
-        keys.begin_slice(slice_keys)
-        self._before = (keys.revision, len(keys.records), keys.size_bytes, keys.live_bytes)
-        applied: list[Applied] = []
-        for _ in self._apply(entries, applied):
-            self.is_busy = True
-            yield
-            self.is_busy = False
-        return applied
-
-    @abstractmethod
-    def _apply(self, entries: Sequence[LogEntry], applied: list[Applied]) -> Sliced[None]:
-        """Applies the entries, and adds their replies to `applied`."""
-
-    def read(
-        self, request: bytes | Sequence[Operation], budget: ResponseBudget | None = None
-    ) -> bytes:
-        """Returns the reply to a read-only request (schema.is_read_only) from the current state.
-
-        HASH gets an error, because a hash takes too long; use `hash_at`. Raises BudgetExceeded if
-        the request reads more than `budget` allows. A caller that has decoded the request passes
-        its operations.
-        """
-        self._refuse_if_busy()
-        keys = self._state.keys
-        keys.budget = budget
-        try:
-            return self._state.read(request)
-        finally:
-            keys.budget = None
-
-    def collect_events(self, wanted: bool) -> None:
-        """Starts or stops keeping events for `take_events`."""
-        keys = self._state.keys
-        if not wanted:
-            keys.events = keys.unreported = None
-        elif keys.events is None:
-            keys.events = []
-            self._has_missed_events = self.is_busy
-
-    def take_events(self) -> tuple[Sequence[Event], KeySpan | None]:
-        """Returns the events since the last call, in order. Events of one revision are adjacent.
-
-        After a large delete, also returns the keys for which only `history` has all events."""
-        keys = self._state.keys
-        if self.is_busy or keys.events is None:
-            return (), None
-        taken = (keys.events, keys.unreported)
-        keys.events, keys.unreported = [], None
-        if self._has_missed_events:
-            self._has_missed_events = False
-            return (), None  # the watches then read all new revisions from the history
-        return taken
-
-    def take_lease_changes(self) -> Sequence[LeaseChange]:
-        """Returns the changes since the last call.
-
-        After the store was opened or a snapshot was installed, the changes include every existing
-        lease."""
-        changes = [*self._gone_leases, *self._state.take_lease_changes()]
-        self._gone_leases.clear()
-        return changes
-
-    def set_lease_clock(self, remaining_s: Callable[[int], int]) -> None:
-        """Sets the function that returns the remaining seconds of a lease.
-
-        `read` calls this function for LEASE_TIME_TO_LIVE."""
-        self._state.remaining_s = remaining_s
-
-    def lease_renewed_at(self, lease: int) -> int:
-        """Returns the index of the entry that granted the lease or last renewed it, or 0 if none.
-
-        The leader puts this index into LEASE_EXPIRE. If the lease is renewed before LEASE_EXPIRE is
-        applied, the index no longer matches and the lease stays."""
-        found = self._state.leases.get(lease)
-        return 0 if found is None else found.renewed_at
-
-    def granted_ttl_s(self, lease: int) -> int:
-        """Returns the TTL of a lease that only LEASE_REVOKE or LEASE_EXPIRE can end. Returns 0 for
-        an unknown lease, and for the lease of a key with a TTL."""
-        found = self._state.leases.get(lease)
-        return 0 if found is None or found.is_own else found.ttl_s
-
-    def lease_keys(self, lease: int) -> Sequence[bytes]:
-        """Returns the keys that are deleted when the lease ends, in ascending order.
-
-        The result is not a copy. It is valid until the next entry is applied."""
-        return self._state.leases.keys_of(lease)
-
-    def user_of_token(self, key: str) -> str | None:
-        """Returns the user of the token with this public key (Z85), or None if the applied state
-        has no such token. Any thread may call this method."""
-        token = self._state.auth.tokens.get(key)
-        return None if token is None else token.user
-
-    @property
-    def auth_revision(self) -> int:
-        """A number that grows with each change of users, roles and tokens."""
-        return self._state.auth.revision
-
-    def refusal_or_none(self, header: Operation, operations: Sequence[Operation]) -> Result | None:
-        """Returns the error that the operations would get now because of the user in the header
-        (auth_ops.py), or None if they are allowed. Also works while the store is busy."""
-        return self._state.authorizer.refusal_or_none(header, operations)
-
-    def cost_of(self, operations: Sequence[Operation]) -> float:
-        """Returns how much a write would read from the current state, as a share of the limits in
-        admission.py. The result is infinite if the write exceeds a limit."""
-        return cost_of(self._state, operations)
-
-    def history(self, first: int, last: int, skipped: int = 0) -> Iterator[Event]:
-        """Yields the events with first <= revision <= last, without the first `skipped` events of
-        the revision `first`.
-
-        `first` must be at least `compacted_revision`. No entry may be applied while the iterator is
-        in use. The previous version in an event is None if compaction removed that version."""
-        return self._state.keys.history(first, last, skipped)
-
-    @abstractmethod
-    def skip(self, index: int, term: int, configuration: bytes) -> None:
-        """Marks an entry that the store does not process (a configuration change) as applied.
-
-        `configuration` is the cluster configuration after this entry."""
-
-    @abstractmethod
-    def hash_at(self, revision: int, done: Callable[[bytes], None]) -> None:
-        """Computes the reply to HASH for the state at the time of the call, on another thread.
-
-        The other thread calls `done` with the reply, which is encoded by schema.encode_results.
-        `revision` 0 means the newest revision."""
-
-    @abstractmethod
-    def compact_step(self, changes_max: int) -> bool:
-        """Compacts up to `changes_max` changes physically. Returns whether more work is left.
-
-        An engine may do nothing while a snapshot, a hash or a digest is computed. The method then
-        still returns whether work is left."""
-
-    @abstractmethod
-    def save_snapshot(
-        self, done: Callable[[Exception | None], None], may_be_slow: Callable[[], bool] = ...
-    ) -> SnapshotMeta:
-        """Starts to save a snapshot of the current state and returns its metadata.
-
-        Another thread writes the snapshot under a temporary name, renames it, syncs the directory
-        and calls `done`. The argument of `done` is the error, or None. Entries can be applied
-        meanwhile. While `may_be_slow` returns True, that thread may work slowly to leave the
-        processor to requests. Raises ValueError if another snapshot is still being saved."""
-
-    @abstractmethod
-    def latest_snapshot(self) -> SnapshotMeta | None: ...
-
-    @abstractmethod
-    def export_snapshot(self, meta: SnapshotMeta) -> Path:
-        """Returns the path of the complete snapshot file (snapshot_format.py).
-
-        The file is for a peer or a backup. Any thread except the loop thread may call this method,
-        because the file may have to be written first. Raises FileNotFoundError if the snapshot does
-        not exist or its file is damaged. `latest_snapshot` then no longer returns this snapshot."""
-
-    @abstractmethod
-    def prepare_snapshot(self, meta: SnapshotMeta, received: Path) -> None:
-        """Verifies a received snapshot file and loads it without changing the current state.
-
-        One thread at a time may call this method, but not the loop thread. Raises StorageDamaged if
-        the file is damaged or contains another snapshot. Raises StorageFailed if a file operation
-        fails."""
-
-    @abstractmethod
-    def discard_prepared(self) -> None:
-        """Frees a prepared snapshot that will not be installed. Does nothing without one."""
-
-    @abstractmethod
-    def install_snapshot(self, meta: SnapshotMeta, received: Path) -> None:
-        """Durably replaces the current state by a prepared snapshot, in one short step.
-
-        After a crash, the store has either the old or the new state. Raises the same exceptions as
-        `prepare_snapshot`, and ValueError if the snapshot is older than the current state."""
-
-    @abstractmethod
-    def scan(self) -> Iterator[tuple[bytes, bytes]]:
-        """Yields all keys and values that exist at the time of the call, in key order."""
-
-    @abstractmethod
-    def close(self) -> None: ...
-
-    def _takes_check(self) -> bool:
-        """Returns whether the last applied entry requested a digest that must now be computed.
-        Resets the request. A request is ignored while another digest is being computed."""
-        if not self._state.is_checked:
-            return False
-        self._state.is_checked = False
-        return self._report_digest is not None and not self._work.count(DIGESTER)
-
-    def _start_digest(
-        self,
-        start: Callable[[str, Callable[[], Digest | None], Callable[[Digest | None], None]], None],
-        versions: Iterable[KeyValue],
-        meta_rows: Iterable[tuple[bytes, bytes]],
-    ) -> None:
-        """Starts to compute the digest of the state at `applied`. `versions` and `meta_rows` are a
-        frozen copy of this state. `start` has the parameters of BackgroundWork.start."""
-        keys, report = self._state.keys, self._report_digest
-        frozen = FrozenState(
-            self.applied, versions, meta_rows, keys.compacted_revision, keys.revision
-        )
-
-        def done(digest: Digest | None) -> None:
-            if digest is not None and report is not None:
-                report(digest)
-
-        start(DIGESTER, partial(digest_of, frozen, self._work.is_closing, self._work.pause), done)
-
-    def _refuse_if_busy(self) -> None:
-        if self.is_busy:
-            raise StorageFailed("the state was used in the middle of a delete")
-
-    def _check_next(self, index: int, before: int) -> None:
-        self._refuse_if_busy()
-        if index != before + 1:
-            raise StorageFailed(f"entry {index} is not the one after {before}")
-
-    def _become(self, applied: SnapshotMeta, state: State) -> None:
-        """Replaces the state. The new state continues with the lease clock and the event collection
-        of the old one. Leases that exist only in the old state are reported as ended."""
-        before = self._state
-        state.remaining_s = before.remaining_s
-        state.keys.events = None if before.keys.events is None else []
-        self._gone_leases += (
-            LeaseChange(lease, 0) for lease in before.leases.ids() if not state.leases.exists(lease)
-        )
-        before.let_go()
-        self._state = state
-        self.applied = applied

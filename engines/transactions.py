@@ -3,11 +3,14 @@
 Used by mvcc.py. A transaction is executed in three steps, as in etcd:
 
 1. Check that the operation is well formed, independently of the state.
-2. Select the branches, and resolve their atomic operations into puts (atomic_operations.py). Both
+2. Select the branches, and resolve their atomic operations into puts. Both
    use the state before the transaction, also in nested transactions.
 3. Check that every operation on the selected branches can be applied.
 
 After these steps, no write can fail.
+
+The *atomic operations* EXTENDED_PUT, ADD and CLAIM read and write in one step. Without them, a
+client would have to repeat a transaction until no other client comes between its read and write.
 """
 
 import re
@@ -27,6 +30,7 @@ from metastore.engines.error_results import (
     NUMBER_TOO_LARGE,
     TOO_MANY_LEASES,
 )
+from metastore.engines.leases import Leases
 from metastore.engines.reading.ranges import select, select_within
 from metastore.engines.reading.response_budget import ResponseBudget
 from metastore.engines.records import (
@@ -236,15 +240,6 @@ class TxnKeys(Protocol):
     def delete_range_at(self, operation: Operation, revision: int) -> Sliced[Result]: ...
 
 
-class TxnLeases(Protocol):
-    """The part of the lease table that a transaction uses; see Leases in leases.py."""
-
-    @property
-    def is_full(self) -> bool: ...
-    def exists(self, lease: int) -> bool: ...
-    def add_own(self, ttl_s: int, revision: int) -> int: ...
-
-
 class _Branch(NamedTuple):
     """The selected branch of a transaction. A nested transaction in `steps` is also a plan."""
 
@@ -252,21 +247,21 @@ class _Branch(NamedTuple):
     steps: list[_Step]
 
 
-def execute(keys: TxnKeys, leases: TxnLeases, operation: Operation) -> Sliced[Result]:
+def execute(keys: TxnKeys, leases: Leases, operation: Operation) -> Sliced[Result]:
     """Executes a TXN operation and returns its result. Returns an error result, and writes nothing,
     if any check fails. Raises BudgetExceeded if the transaction reads or compares more than
     `keys.budget` allows."""
     return txn_refusal(operation) or (yield from _execute(keys, leases, operation))
 
 
-def execute_atomic(keys: TxnKeys, leases: TxnLeases, operation: Operation) -> Result:
+def execute_atomic(keys: TxnKeys, leases: Leases, operation: Operation) -> Result:
     """Executes one of schema.ATOMIC_OPERATIONS, as a transaction of this one operation."""
     alone = (_TXN, (), (operation,), ())
     result = atomic_refusal(operation) or at_once(_execute(keys, leases, alone))
     return result if result[0] else result[3][0]
 
 
-def _execute(keys: TxnKeys, leases: TxnLeases, operation: Operation) -> Sliced[Result]:
+def _execute(keys: TxnKeys, leases: Leases, operation: Operation) -> Sliced[Result]:
     resolver = Resolver(keys.records, keys.cursors, keys.revision, keys.compacted_revision)
     try:
         plan = _plan(keys, resolver, operation)
@@ -312,7 +307,7 @@ def _compare(keys: TxnKeys, compare: Sequence[Any]) -> bool:
     return all(holds(record[field], operand) for record in found)
 
 
-def _flat(plan: _Branch, leases: TxnLeases) -> Iterator[Operation]:
+def _flat(plan: _Branch, leases: Leases) -> Iterator[Operation]:
     """Yields the plain operations of the plan. Raises OperationRefused."""
     for step in plan.steps:
         if isinstance(step, _Branch):
@@ -340,15 +335,15 @@ def _put_problem(
 
 def _range_problem(keys: TxnKeys, operations: Sequence[Operation]) -> Result | None:
     for operation in operations:
-        if operation[0] not in (_PUT, _DELETE_RANGE) and operation[4]:
-            if operation[4] > keys.revision:
+        if operation[0] not in (_PUT, _DELETE_RANGE) and (revision := operation[4]):
+            if revision > keys.revision:
                 return IN_THE_FUTURE
-            if operation[4] < keys.compacted_revision:
+            if revision < keys.compacted_revision:
                 return COMPACTED_AWAY
     return None
 
 
-def _run(keys: TxnKeys, leases: TxnLeases, plan: _Branch, revision: int) -> Sliced[list[Result]]:
+def _run(keys: TxnKeys, leases: Leases, plan: _Branch, revision: int) -> Sliced[list[Result]]:
     """Applies all writes at `revision`. Reads of the current state include the earlier writes."""
     results: list[Result] = []
     for step in plan.steps:

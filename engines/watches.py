@@ -17,13 +17,13 @@ from itertools import islice
 from typing import Any, Final, Generic, NamedTuple, TypeAlias, TypeVar
 
 from metastore.engines.contract import Event, KeySpan
+from metastore.engines.reading.ranges import NO_END
 from metastore.engines.records import KEY, MOD, is_tombstone, record_bytes
 
 T = TypeVar("T")
 Range: TypeAlias = tuple[bytes, bytes]
 """(key, range_end), as in the RANGE operation of schema.py."""
 
-NO_END = b"\x00"
 
 FRAME_BYTES: Final = 1 << 20  # a frame is filled with whole revisions up to this size
 TOGETHER_MAX: Final = 1_024  # maximum number of watches that share a slice of the history
@@ -51,7 +51,10 @@ def overlaps(watched: Range, first: bytes, last: bytes) -> bool:
 
 
 class WatchedRanges(Generic[T]):
-    """Stores one value per range. The caller creates the values."""
+    """Stores one value per range, and finds the ranges with a key without checking all of them.
+
+    A dict finds single keys. Other ranges are grouped by the common prefix of their two bounds. A
+    key is only compared with the groups that are a prefix of it, which are usually few."""
 
     __slots__ = ("_groups", "_keys", "_lengths")
 
@@ -258,13 +261,13 @@ class WatchTable:
             self._fall_behind(self._watched_ranges, revision)
             return ()
         self.published = revision
-        by_spot: dict[WatchedRange, list[Event]] = {}
+        by_range: dict[WatchedRange, list[Event]] = {}
         for event in events:
             for watched_range in self._watched_ranges.find(event[0][KEY]):
                 if watched_range.synced:
-                    by_spot.setdefault(watched_range, []).append(event)
-        synced = ((watched_range, list(watched_range.synced)) for watched_range in by_spot)
-        return self._cut_for(synced, by_spot, Position(first), Position(revision + 1))
+                    by_range.setdefault(watched_range, []).append(event)
+        synced = ((watched_range, list(watched_range.synced)) for watched_range in by_range)
+        return self._cut_for(synced, by_range, Position(first), Position(revision + 1))
 
     def _fall_behind(self, ranges: Iterable[WatchedRange], revision: int) -> None:
         synced = [watch for watched_range in ranges for watch in watched_range.synced]
@@ -288,32 +291,32 @@ class WatchTable:
         within = (watch for watch in self.ready if _is_within(watch.position, start, end))
         for watch in islice(within, TOGETHER_MAX):
             by_watchers.setdefault(watch.watched_range, []).append(watch)
-        by_spot: dict[WatchedRange, list[Event]] = {}
+        by_range: dict[WatchedRange, list[Event]] = {}
         for event in events:
             for watched_range in self._watched_ranges.find(event[0][KEY]):
                 if watched_range in by_watchers:
-                    by_spot.setdefault(watched_range, []).append(event)
-        dues = self._cut_for(by_watchers.items(), by_spot, start, end)
-        return dues, len(events)
+                    by_range.setdefault(watched_range, []).append(event)
+        pending = self._cut_for(by_watchers.items(), by_range, start, end)
+        return pending, len(events)
 
     def _cut_for(
         self,
         watchers: Iterable[tuple[WatchedRange, list[WatchCursor]]],
-        by_spot: dict[WatchedRange, list[Event]],
+        by_range: dict[WatchedRange, list[Event]],
         first: Position,
         end: Position,
     ) -> Sequence[PendingEvents]:
-        dues: list[PendingEvents] = []
+        pending: list[PendingEvents] = []
         for watched_range, watches in watchers:
             shared: dict[tuple[View, Position], tuple[Sequence[Piece], Position]] = {}
             for watch in watches:
                 start = max(watch.position, first)
                 made = shared.get((watch.view, start))
                 if made is None:
-                    made = cut(by_spot.get(watched_range, ()), watch.view, start, end)
+                    made = cut(by_range.get(watched_range, ()), watch.view, start, end)
                     shared[watch.view, start] = made
-                dues.append(PendingEvents(watch, start, *made))
-        return dues
+                pending.append(PendingEvents(watch, start, *made))
+        return pending
 
 
 def _is_within(position: Position, start: Position, end: Position) -> bool:

@@ -9,7 +9,7 @@ from importlib.util import find_spec
 from typing import TYPE_CHECKING, cast
 
 from metastore import __version__
-from metastore.engines.contract import DurableLog
+from metastore.engines.durable_log import DurableLog
 from metastore.engines.store import Store
 from metastore.node import gc_tuning, logs
 from metastore.node.access.node_keys import NodeSecurity, read_security

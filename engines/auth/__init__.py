@@ -1,7 +1,6 @@
 """Users, roles, tokens and the check of permissions, for our protocol and for the etcd API.
 
     tables      the users, the roles, the tokens and the state of etcd's auth (on or off, revision)
-    ranges      the permissions of several roles as one set of keys
     authorizer  checks whether a user may carry out a request
     operations  carries out the operations on users, roles and tokens
 

@@ -47,7 +47,9 @@ _OF_RANGES = frozenset(map(int, (Op.RANGE, Op.FILTERED_RANGE, Op.DELETE_RANGE)))
 
 
 class KeySet:
-    """The union of several ranges (key, range_end). `range_end` is that of a RANGE (schema.py)."""
+    """The union of several ranges (key, range_end). `range_end` is that of a RANGE (schema.py).
+
+    As in etcd, adjacent and overlapping ranges are merged, so several can together cover one."""
 
     __slots__ = ("_ends", "_starts")
 

@@ -11,7 +11,7 @@ with etcd 3.5:
 
 from bisect import insort
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 from metastore.engines.auth.tables import (
     ROLE_ROW,
@@ -22,37 +22,30 @@ from metastore.engines.auth.tables import (
     StoredToken,
     User,
 )
+from metastore.engines.error_results import invalid
+from metastore.engines.mvcc import KeySpace
 from metastore.transport.protocol import auth_ops
 from metastore.transport.protocol.auth_ops import ROOT, AuthAction
 from metastore.transport.protocol.schema import Code, Operation, Result
 
-NO_ROOM: Final = "metastore: users, roles or permissions take too much room"
-
-
-class HasRevision(Protocol):
-    """The part of mvcc.KeySpace that results need."""
-
-    revision: int
-
-
-def _invalid(message: str) -> Result:
-    return (int(Code.INVALID_ARGUMENT), message)
+NO_ROOM: Final = "metastore: users, roles or permissions exceed the size limit"
 
 
 def _failed(message: str) -> Result:
     return (int(Code.FAILED_PRECONDITION), message)
 
 
-_MISMANAGED = _invalid(auth_ops.INVALID_MANAGEMENT)
+_MISMANAGED = invalid(auth_ops.INVALID_MANAGEMENT)
 _NO_USER = _failed(auth_ops.USER_NOT_FOUND)
 _NO_ROLE = _failed(auth_ops.ROLE_NOT_FOUND)
 _FULL: Result = (int(Code.RESOURCE_EXHAUSTED), NO_ROOM)
 
 
 class AuthOperations:
-    """Carries out AUTH operations that schema.decode_request has checked."""
+    """Carries out AUTH operations that schema.decode_request has checked. Each AuthAction has
+    the method of its name."""
 
-    def __init__(self, tables: AuthTables, keys: HasRevision) -> None:
+    def __init__(self, tables: AuthTables, keys: KeySpace) -> None:
         self._tables = tables
         self._keys = keys
 
@@ -71,9 +64,8 @@ class AuthOperations:
         return self._done()  # As in etcd, enabling auth creates no new auth revision.
 
     def _disable(self) -> Result:
-        if not self._tables.is_enabled:
-            return self._done()
-        self._tables.disable()
+        if self._tables.is_enabled:
+            self._tables.disable()
         return self._done()
 
     def _status(self) -> Result:
@@ -94,7 +86,7 @@ class AuthOperations:
     def _user_add(self, name: str, password_hash: bytes) -> Result:
         tables = self._tables
         if not name:
-            return _invalid(auth_ops.USER_EMPTY)
+            return invalid(auth_ops.USER_EMPTY)
         if name in tables.users:
             return _failed(auth_ops.USER_EXISTS)
         return self._set_user(name, User(password_hash, tables.revision + 1))
@@ -153,7 +145,7 @@ class AuthOperations:
 
     def _role_add(self, name: str) -> Result:
         if not name:
-            return _invalid(auth_ops.ROLE_EMPTY)
+            return invalid(auth_ops.ROLE_EMPTY)
         if name in self._tables.roles:
             return _failed(auth_ops.ROLE_EXISTS)
         return self._changed() if self._tables.put_role(name, ()) else _FULL
@@ -202,7 +194,7 @@ class AuthOperations:
     def _token_add(self, name: str, key: str, grants: Role) -> Result:
         tables = self._tables
         if not name:
-            return _invalid(auth_ops.USER_EMPTY)
+            return invalid(auth_ops.USER_EMPTY)
         if key in tables.tokens:
             return _failed("a token with this key exists; create another one")
         if not grants and name not in tables.users:
@@ -267,28 +259,7 @@ class AuthOperations:
 # Functions instead of bound methods: bound methods would form a reference cycle. A replaced state
 # must be freed without the garbage collector.
 _ACTIONS: Mapping[int, Callable[..., Result]] = {
-    AuthAction.ENABLE: AuthOperations._enable,
-    AuthAction.DISABLE: AuthOperations._disable,
-    AuthAction.STATUS: AuthOperations._status,
-    AuthAction.USER_ADD: AuthOperations._user_add,
-    AuthAction.USER_DELETE: AuthOperations._user_delete,
-    AuthAction.USER_CHANGE_PASSWORD: AuthOperations._user_change_password,
-    AuthAction.USER_GRANT: AuthOperations._user_grant,
-    AuthAction.USER_REVOKE: AuthOperations._user_revoke,
-    AuthAction.USER_GET: AuthOperations._user_get,
-    AuthAction.USER_LIST: AuthOperations._user_list,
-    AuthAction.ROLE_ADD: AuthOperations._role_add,
-    AuthAction.ROLE_DELETE: AuthOperations._role_delete,
-    AuthAction.ROLE_GRANT: AuthOperations._role_grant,
-    AuthAction.ROLE_REVOKE: AuthOperations._role_revoke,
-    AuthAction.ROLE_GET: AuthOperations._role_get,
-    AuthAction.ROLE_LIST: AuthOperations._role_list,
-    AuthAction.CREDENTIALS: AuthOperations._credentials,
-    AuthAction.CHECK: AuthOperations._check,
-    AuthAction.TOKEN_ADD: AuthOperations._token_add,
-    AuthAction.TOKEN_REVOKE: AuthOperations._token_revoke,
-    AuthAction.TOKEN_LIST: AuthOperations._token_list,
-    AuthAction.TOKEN_GET: AuthOperations._token_get,
+    action: getattr(AuthOperations, f"_{action.name.lower()}") for action in AuthAction
 }
 
 

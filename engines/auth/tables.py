@@ -1,8 +1,6 @@
-"""The tables of users, roles and tokens, and their stored form as meta rows.
+"""The tables of users, roles and tokens, and their stored form (meta_rows.py).
 
-First in the reading order of engines/auth. A *meta row* is a name and a value in bytes, which the
-engine stores. A change of a user or a role rewrites one meta row. This module does not check
-whether a change is allowed.
+A change of a user or a role rewrites one row. This module does not check whether it is allowed.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -10,6 +8,7 @@ from typing import Any, NamedTuple, TypeAlias
 
 import msgpack
 
+from metastore.base.decoding import decode
 from metastore.engines.contract import StorageDamaged
 from metastore.transport.protocol.auth_ops import Permission
 
@@ -136,31 +135,28 @@ class AuthTables:
         Raises StorageDamaged if a meta row is invalid."""
         for name, value in meta_rows:
             try:
-                self._load(name, msgpack.unpackb(value, use_list=False))
-            except Exception:
-                raise StorageDamaged(f"a meta row that is no user or role: {name!r}") from None
+                self._load(name, value)
+            except ValueError:
+                raise StorageDamaged(f"an invalid row of a user or role: {name!r}") from None
             # Count the size exactly as at run time. Otherwise, the same change could exceed the
             # limit on some replicas only, after their restart.
             if name != SCALARS_ROW:
                 self._size_bytes += _size_bytes(name, value)
 
-    def _load(self, name: bytes, value: Any) -> None:
-        """Loads one meta row. Raises any exception if the meta row is invalid."""
+    def _load(self, name: bytes, value: bytes) -> None:
+        """Raises ValueError if the row is invalid."""
         if name.startswith(ROLE_ROW):
-            role = tuple(_checked(grant, (int, bytes, bytes)) for grant in value)
-            for permission, *_ in role:
-                Permission(permission)
-            self.roles[name[len(ROLE_ROW) :].decode()] = role
+            role = decode(tuple[tuple[Permission, bytes, bytes], ...], value)
+            self.roles[name.removeprefix(ROLE_ROW).decode()] = role
         elif name.startswith(USER_ROW):
-            user = User(*_checked(value, (bytes, int, tuple)))
-            _checked(user.roles, (str,) * len(user.roles))
-            self.users[name[len(USER_ROW) :].decode()] = user
+            self.users[name.removeprefix(USER_ROW).decode()] = decode(User, value)
         elif name.startswith(TOKEN_ROW):
-            self.tokens[name[len(TOKEN_ROW) :].decode()] = StoredToken(*_checked(value, (str, int)))
+            self.tokens[name.removeprefix(TOKEN_ROW).decode()] = decode(StoredToken, value)
         elif name == SCALARS_ROW:
-            self.revision, self.is_enabled, self.token_secret = _checked(value, (int, bool, bytes))
+            scalars = decode(tuple[int, bool, bytes], value)
+            self.revision, self.is_enabled, self.token_secret = scalars
         else:
-            raise KeyError(name)
+            raise ValueError(name)
 
     def _scalars(self) -> tuple[int, bool, bytes]:
         return self.revision, self.is_enabled, self.token_secret
@@ -191,12 +187,6 @@ def _rows(
 
 def _size_bytes(name: bytes, value: bytes | None) -> int:
     return 0 if value is None else len(name) + len(value)
-
-
-def _checked(value: Any, types: tuple[type, ...]) -> Any:
-    if tuple(map(type, value)) != types:
-        raise TypeError(types)
-    return value
 
 
 def _encode(value: object) -> bytes:

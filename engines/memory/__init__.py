@@ -1,10 +1,8 @@
 """The memory engine: all keys are in memory, and a log and snapshots in files make them durable.
 
 store           the Store of this engine
-records         all versions of all keys; key_order.py sorts the keys
-snapshot_files  finds, adds and removes snapshot files; loading.py loads one
+records         all versions of all keys
 wal             the durable Raft log, in segments
 segments        the byte format of a segment
 recovery        opens the log at a start and repairs a torn tail
-replay          rebuilds the log from the records of all segments
 """

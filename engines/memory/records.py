@@ -13,6 +13,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from heapq import merge
 from itertools import chain, groupby, repeat
 from operator import itemgetter
+from typing import NamedTuple
 
 from sortedcontainers import SortedList
 
@@ -140,7 +141,7 @@ class MemoryRecords:
 
     def _load(self, versions: list[KeyValue], gone: list[bytes]) -> None:
         newest = versions[-1]
-        key = newest[0]
+        key = newest[KEY]
         if not newest[VERSION]:
             gone.append(key)
             self._past[key] = versions
@@ -155,13 +156,13 @@ class MemoryRecords:
             low = bisect_left(changes, revision, key=_mod)
             high = bisect_right(changes, revision, low, key=_mod)
             places = {key: place for place, key in enumerate(keys)}
-            changes[low:high] = sorted(changes[low:high], key=lambda kv: places[kv[0]])
+            changes[low:high] = sorted(changes[low:high], key=lambda kv: places[kv[KEY]])
 
     def __len__(self) -> int:
         return len(self._live)
 
     def put(self, record: KeyValue, previous: KeyValue | None) -> None:
-        key = record[0]
+        key = record[KEY]
         past = self._past
         if previous is None:
             if key in past:
@@ -178,7 +179,7 @@ class MemoryRecords:
 
     def delete(self, deleted: Sequence[KeyValue], revision: int) -> Sequence[KeyValue]:
         live, past = self._live, self._past
-        keys = [record[0] for record in deleted]
+        keys = [record[KEY] for record in deleted]
         tombstones = list(map(tombstone, keys, repeat(revision)))
         for key, *versions in zip(keys, deleted, tombstones, strict=True):
             # `_past` must change before `_live`, for the same reason as in `put`.
@@ -200,15 +201,15 @@ class MemoryRecords:
         older = bisect_right(past, revision, key=_mod)
         return past[older - 1] if older else None
 
-    def count(self, start: bytes, end: bytes | None, limit: int = 0, *, at_once: int = 0) -> int:
-        found = self._keys.count(start, end)
-        return min(found, limit) if limit else found
+    def count(self, start: bytes, end: bytes | None, *, at_once: int = 0) -> int:
+        return self._keys.count(start, end)
 
     def added_keys(
         self, start: bytes, end: bytes | None, first: ChangePosition, changes_max: int
     ) -> tuple[int, ChangePosition | None]:
         changes = self._changes
-        low = self._begin_of(first[0]) + first[1]
+        revision, skipped = first
+        low = self._begin_of(revision) + skipped
         high = low + changes_max if changes_max else len(changes)
         added = 0
         for key, _, _, _, version, _ in changes[low:high]:
@@ -259,7 +260,7 @@ class MemoryRecords:
         last = min(end, start + changes_max)
         # Compact each key only once. Each time, the rest of its list of versions is moved to the
         # front, however long the rest is.
-        newest = {change[0]: change for change in changes[start:last]}
+        newest = {change[KEY]: change for change in changes[start:last]}
         freed = sum([self._compact_key(change, revision) for change in newest.values()])
         done, self._first = self._first, min(last, stays)
         # Free the records of these changes now. Freeing millions of them together with the list
@@ -271,7 +272,7 @@ class MemoryRecords:
 
     def _compact_key(self, change: KeyValue, revision: int) -> int:
         """Removes the versions that `change` hides. Returns the number of bytes freed."""
-        key = change[0]
+        key = change[KEY]
         past = self._past.get(key)
         if past is None:
             return 0
@@ -323,31 +324,20 @@ class MemoryRecords:
         return FrozenRecords(keys, self._live, self._past, changes, revision)
 
 
-class FrozenRecords:
-    """The versions up to one revision. One thread can read these versions while the owner makes
-    changes."""
+class FrozenRecords(NamedTuple):
+    """The versions up to `revision`. One thread can read them while the owner makes changes."""
 
-    __slots__ = ("_changes", "_keys", "_live", "_past", "_revision")
-
-    def __init__(
-        self,
-        keys: tuple[list[bytes], list[bytes]],
-        live: dict[bytes, KeyValue],
-        past: dict[bytes, list[KeyValue]],
-        changes: tuple[list[KeyValue], int, int],
-        revision: int,
-    ) -> None:
-        self._keys = keys
-        self._live = live
-        self._past = past
-        self._changes = changes
-        self._revision = revision
+    keys: tuple[list[bytes], list[bytes]]  # the live ones and the deleted ones
+    live: dict[bytes, KeyValue]
+    past: dict[bytes, list[KeyValue]]
+    changes: tuple[list[KeyValue], int, int]  # the list, and the bounds of its frozen part
+    revision: int
 
     def versions(self) -> Iterator[KeyValue]:
         """Yields the same as Records.versions, but no version newer than the frozen revision."""
-        revision, live, past = self._revision, self._live, self._past
-        for key in merge(*self._keys):
-            # `_live` must be read before `_past`. If the owner moves a record in between, the
+        revision, live, past = self.revision, self.live, self.past
+        for key in merge(*self.keys):
+            # `live` must be read before `past`. If the owner moves a record in between, the
             # record is then found twice. In the other order, it could be missed.
             newest = live.get(key)
             if newest is not None and key not in past:  # the usual case in a large store
@@ -363,6 +353,6 @@ class FrozenRecords:
     def order(self, first: int) -> Iterator[Order]:
         """Yields the revisions from `first` on that changed more than one key, and those keys in
         the order of their changes."""
-        changes, low, high = self._changes
+        changes, low, high = self.changes
         places = range(bisect_left(changes, first, low, high, key=_mod), high)
         return shared_revisions(changes[place] for place in places)

@@ -12,7 +12,8 @@ from pathlib import Path
 
 from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.contract import LogRecord, RecoveredLog, SnapshotMeta, StorageDamaged
-from metastore.engines.files import Files
+from metastore.engines.durable_log import recovered_log
+from metastore.engines.files import UNFINISHED, Files
 from metastore.engines.memory.segments import (
     RecordKind,
     SegmentRecord,
@@ -28,7 +29,6 @@ from metastore.engines.memory.segments import (
 )
 
 _NAME = re.compile(r"log-([0-9]{16})\.segment")
-_UNFINISHED = ".unfinished"
 
 
 class InvalidLog(Exception):
@@ -123,19 +123,7 @@ class Replay:
         if self.first_index > self.snapshot.index + 1:
             missing = f"{self.snapshot.index + 1} to {self.first_index - 1}"
             raise InvalidLog(f"entries {missing} are in no segment and in no snapshot")
-        term, voted_for, commit = self.hard_state
-        all_warnings = list(warnings)
-        if commit > self.last_index:
-            all_warnings.append(
-                f"commit index {commit} is past the log, taken back to {self.last_index}"
-            )
-        # All entries in a snapshot are committed, even if the last hard state has a lower commit
-        # index.
-        clamped = max(min(commit, self.last_index), self.snapshot.index)
-        hard_state = (term, voted_for, clamped)
-        return RecoveredLog(
-            hard_state, self.snapshot, tuple(self.entries), tuple(all_warnings), commit
-        )
+        return recovered_log(self.hard_state, self.snapshot, self.entries, *warnings)
 
 
 @quick_dataclass(slots=True)
@@ -149,21 +137,11 @@ class Segment:
 
 
 def create_segment(directory: Path, files: Files, start: SegmentStart) -> Segment:
-    """Creates a segment file with its first record. Writes a temporary file, syncs it, renames it
-    and syncs the directory. A file with the name of a segment therefore has a complete start.
-    Raises OSError."""
+    """Creates a segment file, which always has its complete first record. Raises OSError."""
     path = directory / f"log-{start.sequence:016d}.segment"
-    aside = path.with_name(path.name + _UNFINISHED)
     payload = encode_segment_start(start)
     record = encode_record(RecordKind.SEGMENT, payload, sequence=start.sequence, start=0, synced=0)
-    descriptor = files.create(aside)
-    try:
-        files.write(descriptor, record)
-        files.sync(descriptor)
-    finally:
-        files.close(descriptor)
-    files.rename(aside, path)
-    files.sync_directory(directory)
+    files.write_atomically(path, [record])
     return Segment(path, start.sequence, len(record))
 
 
@@ -201,7 +179,7 @@ def read_segments(directory: Path, files: Files) -> RecoveredSegments:
 def _find(directory: Path, files: Files) -> list[tuple[Path, int]]:
     found = []
     for name in files.names(directory):
-        if name.endswith(_UNFINISHED) and _NAME.match(name):
+        if name.endswith(UNFINISHED) and _NAME.match(name):
             files.remove(directory / name)  # contains no acknowledged data
         elif match := _NAME.fullmatch(name):
             found.append((directory / name, int(match[1])))

@@ -1,19 +1,17 @@
 """The durable Raft log of the memory engine: segments of checksummed records, written in order.
 
-segments.py defines the bytes, replay.py the meaning of the records, and recovery.py the start. This
-module never rewrites a byte, never retries a failed write or sync, and never removes data that
-recovery still needs.
+segments.py defines the bytes, and recovery.py reads them at a start. This module never rewrites a
+byte, and never removes data that recovery still needs.
 """
 
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from metastore.engines.contract import LogEntry, RecoveredLog, SnapshotMeta, StorageFailed
-from metastore.engines.durable_log import TermRuns, check_order
+from metastore.engines.durable_log import DurableLog, TermRuns
 from metastore.engines.files import Files
 from metastore.engines.memory.recovery import Segment, create_segment, read_segments
 from metastore.engines.memory.segments import (
-    RECORD_BYTES_MAX,
     RecordKind,
     SegmentStart,
     encode_entry,
@@ -27,9 +25,8 @@ from metastore.engines.memory.segments import (
 SEGMENT_BYTES_MAX = 16 << 20
 
 
-class WriteAheadLog:
-    """Implements contract.DurableLog in its own directory. After `recover`, one thread owns the
-    log.
+class WriteAheadLog(DurableLog):
+    """A log in its own directory. A compaction deletes only whole segments.
 
     A new segment begins when the newest one has `segment_bytes_max` bytes. `sync` makes a file
     descriptor durable; a caller can replace the real function, for example by one that does
@@ -43,21 +40,17 @@ class WriteAheadLog:
         sync: Callable[[int], None] | None = None,
         files: Files | None = None,
     ) -> None:
+        super().__init__()
         self._directory = Path(directory)
         self._segment_bytes_max = segment_bytes_max
         self._files = files if files is not None else Files()
-        self._sync = sync or self._files.sync
+        self._sync_file = sync or self._files.sync
         self._segments: list[Segment] = []
         self._descriptor = -1
         self._synced = 0  # durable bytes of the newest segment
         self._hard_state = (0, 0, 0)
-        self._snapshot = SnapshotMeta()
-        self._terms = TermRuns(0, 0)
-        self._failure: str | None = "the log is not recovered yet"
 
     def recover(self) -> RecoveredLog:
-        """Reads the log, repairs a torn tail and makes the returned data durable. Raises
-        StorageDamaged if the log is damaged, and StorageFailed if it cannot be read or repaired."""
         try:
             found = read_segments(self._directory, self._files)
             recovered, segments = found.log, found.segments
@@ -74,7 +67,7 @@ class WriteAheadLog:
         self._failure = None
         return recovered
 
-    def append(
+    def _append(
         self,
         entries: Sequence[LogEntry],
         hard_state: tuple[int, int, int] | None,
@@ -86,38 +79,28 @@ class WriteAheadLog:
         The order of the records makes every prefix valid. The hard state is first, so that no entry
         is durable before its term. The snapshot and the entries after it follow. A commit index
         that includes new entries is last. Before these entries, such a commit index would refer to
-        the old entries that they replace.
+        the old entries that they replace."""
+        if self._segments[-1].size_bytes >= self._segment_bytes_max:
+            self._roll()
+        batch = _RecordBatch(self._segments[-1], self._synced)
+        early = hard_state
+        if hard_state is not None:
+            early = self._before_new_entries(hard_state, entries, snapshot)
+            batch.add(RecordKind.HARD_STATE, encode_hard_state(early))
+        if snapshot is not None:
+            self._add_snapshot(batch, snapshot)
+        for entry in entries:
+            payload = encode_entry(entry.term, entry.index, entry.type, entry.data)
+            batch.add(RecordKind.ENTRY, payload)
+            self._terms.append(entry.index, entry.term)
+            batch.segment.highest_index = max(batch.segment.highest_index, entry.index)
+        if hard_state is not None:
+            if hard_state != early:
+                batch.add(RecordKind.HARD_STATE, encode_hard_state(hard_state))
+            self._hard_state = hard_state
+        self._write(batch)
 
-        Raises ValueError if the entries do not continue the log, and StorageFailed if this or an
-        earlier call failed.
-        """
-        self._refuse_if_failed()
-        data_bytes_max = RECORD_BYTES_MAX - 64
-        check_order(entries, snapshot, self._snapshot.index, self._terms, data_bytes_max)
-        try:
-            if self._segments[-1].size_bytes >= self._segment_bytes_max:
-                self._roll()
-            batch = _Batch(self._segments[-1], self._synced)
-            early = hard_state
-            if hard_state is not None:
-                early = self._without_news(hard_state, entries, snapshot)
-                batch.add(RecordKind.HARD_STATE, encode_hard_state(early))
-            if snapshot is not None:
-                self._add_snapshot(batch, snapshot)
-            for entry in entries:
-                payload = encode_entry(entry.term, entry.index, entry.type, entry.data)
-                batch.add(RecordKind.ENTRY, payload)
-                self._terms.append(entry.index, entry.term)
-                batch.segment.highest_index = max(batch.segment.highest_index, entry.index)
-            if hard_state is not None:
-                if hard_state != early:
-                    batch.add(RecordKind.HARD_STATE, encode_hard_state(hard_state))
-                self._hard_state = hard_state
-            self._write(batch)
-        except Exception as error:
-            raise self._failed("appending", error) from error
-
-    def _without_news(
+    def _before_new_entries(
         self,
         hard_state: tuple[int, int, int],
         entries: Sequence[LogEntry],
@@ -132,54 +115,37 @@ class WriteAheadLog:
             commit = min(commit, max(self._hard_state[2], entries[0].index - 1))
         return term, voted_for, commit
 
-    def sync(self) -> None:
-        """Makes all appended records durable. Raises StorageFailed if this or an earlier call
-        failed."""
-        self._refuse_if_failed()
-        size_bytes = self._segments[-1].size_bytes
-        try:
-            self._sync(self._descriptor)
-        except Exception as error:
-            raise self._failed("syncing", error) from error
-        self._synced = size_bytes
+    def _sync(self) -> None:
+        self._sync_file(self._descriptor)
+        self._synced = self._segments[-1].size_bytes
 
-    def compact(self, snapshot: SnapshotMeta) -> None:
-        """Stores the position of a snapshot and removes the segments that it covers. All changes
-        are durable when the call returns. Does nothing if the log already has this snapshot or a
-        newer one. Raises StorageFailed if this or an earlier call failed."""
-        self._refuse_if_failed()
-        if snapshot.index <= self._snapshot.index:
-            return
-        try:
-            batch = _Batch(self._segments[-1], self._synced)
-            self._add_snapshot(batch, snapshot)
-            self._write(batch)
-            newest = self._segments[-1]
-            if 0 < newest.highest_index <= snapshot.index:
-                self._roll()
-            else:
-                # The snapshot record must be durable before the entries that it replaces are
-                # removed.
-                self._files.sync(self._descriptor)
-                self._synced = newest.size_bytes
-            self._remove_covered()
-        except Exception as error:
-            raise self._failed("compacting", error) from error
+    def _compact(self, snapshot: SnapshotMeta) -> None:
+        batch = _RecordBatch(self._segments[-1], self._synced)
+        self._add_snapshot(batch, snapshot)
+        self._write(batch)
+        newest = self._segments[-1]
+        if 0 < newest.highest_index <= snapshot.index:
+            self._roll()
+        else:
+            # The snapshot record must be durable before the entries that it replaces are
+            # removed.
+            self._files.sync(self._descriptor)
+            self._synced = newest.size_bytes
+        self._remove_covered()
 
     def size_bytes(self) -> int:
         return sum(segment.size_bytes for segment in self._segments)
 
     def close(self) -> None:
-        """Closes the log without a sync."""
         if self._descriptor >= 0:
             self._files.close(self._descriptor)
             self._descriptor = -1
-        if self._failure is None:
-            self._failure = "the log is closed"
+        super().close()
 
-    def _add_snapshot(self, batch: "_Batch", snapshot: SnapshotMeta) -> None:
-        if snapshot.index <= self._snapshot.index:
-            return
+    def _location(self) -> str:
+        return str(self._segments[-1].path)
+
+    def _add_snapshot(self, batch: "_RecordBatch", snapshot: SnapshotMeta) -> None:
         keeps_suffix = self._terms.term_or_none(snapshot.index) == snapshot.term
         batch.add(RecordKind.SNAPSHOT, encode_snapshot(snapshot, keeps_suffix=keeps_suffix))
         if keeps_suffix:
@@ -188,7 +154,7 @@ class WriteAheadLog:
             self._terms = TermRuns(snapshot.index, snapshot.term)
         self._snapshot = snapshot
 
-    def _write(self, batch: "_Batch") -> None:
+    def _write(self, batch: "_RecordBatch") -> None:
         if batch.records:
             self._files.write(self._descriptor, b"".join(batch.records))
             batch.segment.size_bytes = batch.end
@@ -219,18 +185,8 @@ class WriteAheadLog:
             self._files.sync_directory(self._directory)
             del self._segments[0]
 
-    def _refuse_if_failed(self) -> None:
-        if self._failure is not None:
-            raise StorageFailed(self._failure)
 
-    def _failed(self, doing: str, error: Exception) -> StorageFailed:
-        """Returns the error to raise, and makes the log refuse all later calls. After a failure,
-        the content of the disk is uncertain."""
-        self._failure = f"{doing} {self._segments[-1].path}: {error}"
-        return StorageFailed(self._failure)
-
-
-class _Batch:
+class _RecordBatch:
     """Records that one write appends to a segment."""
 
     def __init__(self, segment: Segment, synced: int) -> None:

@@ -3,5 +3,4 @@
 ranges           selects, filters, sorts and counts the keys of a range
 response_budget  limits how much one request reads
 range_counts     caches the number of keys in ranges
-encoded_records  copies records from the database to a reply without decoding them
 """

@@ -44,13 +44,16 @@ _FIELD = {
 
 
 class EncodedRecords(list[bytes]):
-    """Takes the place of the list of records in the result of a RANGE."""
+    """Takes the place of the list of records in the result of a RANGE.
+
+    RocksDB stores each record in the encoding of a reply. Decoding and encoding a long range again
+    would take several times as long as reading it."""
 
     def add(self, records: Sequence[bytes]) -> None:
         """Raises StorageDamaged if one of `records` does not begin like an encoded record. RocksDB
         verifies the checksums of its data, so this check finds data of another program."""
         if records and set(map(itemgetter(0), records)) != _RECORD_START:
-            raise StorageDamaged("the database holds no record where one belongs")
+            raise StorageDamaged("the database contains an invalid record")
         self += records
 
 
@@ -278,7 +281,7 @@ def _select_old_within(
 
 
 def _without_values(found: list[KeyValue]) -> list[KeyValue]:
-    return [(record[0], b"", *record[2:]) for record in found]
+    return [(record[KEY], b"", *record[CREATE:]) for record in found]
 
 
 def _needs_all(operation: Operation) -> bool:

@@ -40,32 +40,24 @@ which to continue, or None. They stay valid, because old revisions do not change
 class ResponseBudget:
     """The bytes and keys that one request may still read, over all its operations.
 
-    Without `kept`, the request is never interrupted."""
+    The methods `take...` raise BudgetExceeded. Without `kept`, the request is never interrupted."""
 
-    __slots__ = ("_bytes_left", "_keys_left", "_ranges_counted", "_visits_left", "kept")
+    __slots__ = ("_ranges_counted", "_visits_left", "bytes_left", "kept", "keys_left")
 
     def __init__(self, bytes_max: int, keys_max: int, kept: Kept | None = None) -> None:
-        self._bytes_left = bytes_max
-        self._keys_left = keys_max
+        self.bytes_left = bytes_max
+        self.keys_left = keys_max
         self._ranges_counted = 0
         self._visits_left = VISITED_AT_ONCE
         self.kept = kept
 
-    @property
-    def bytes_left(self) -> int:
-        return self._bytes_left
-
-    @property
-    def keys_left(self) -> int:
-        return self._keys_left
-
     def copy(self) -> "ResponseBudget":
-        return ResponseBudget(self._bytes_left, self._keys_left)
+        return ResponseBudget(self.bytes_left, self.keys_left)
 
     def reduce_to(self, other: "ResponseBudget") -> None:
         """Keeps the smaller limits of the two."""
-        self._bytes_left = min(self._bytes_left, other._bytes_left)
-        self._keys_left = min(self._keys_left, other._keys_left)
+        self.bytes_left = min(self.bytes_left, other.bytes_left)
+        self.keys_left = min(self.keys_left, other.keys_left)
 
     def counted_at_once(self, found: int) -> int:
         """Returns how many keys may be counted for the next range before ReadUnfinished is raised.
@@ -83,45 +75,37 @@ class ResponseBudget:
 
     def take_page(self, page: OldPage) -> None:
         """Counts the records and the visited keys. If the request cannot be interrupted, the
-        visited keys count like records. Raises BudgetExceeded if the limit is exceeded."""
+        visited keys count like records."""
         self.take(page.records)
         self._visits_left -= page.visited
         if self.kept is None:
-            self._keys_left -= page.visited - len(page.records)
-            if self._keys_left < 0:
-                raise BudgetExceeded
+            self._spend(page.visited - len(page.records), 0)
 
     def take_one(self, record: KeyValue) -> None:
-        """Counts one record. Raises BudgetExceeded if the limit is exceeded.
+        """Counts one record.
 
         Most reads return one record. For these, this method takes half the time of `take`."""
-        self._keys_left -= 1
-        self._bytes_left -= len(record[KEY]) + len(record[VALUE]) + FRAMING_BYTES
-        if self._keys_left < 0 or self._bytes_left < 0:
+        self.keys_left -= 1
+        self.bytes_left -= len(record[KEY]) + len(record[VALUE]) + FRAMING_BYTES
+        if self.keys_left < 0 or self.bytes_left < 0:
             raise BudgetExceeded
 
     def take(self, records: Sequence[KeyValue]) -> None:
-        """Counts the records. Raises BudgetExceeded if the limit is exceeded."""
-        self._keys_left -= len(records)
         held = sum([len(record[KEY]) + len(record[VALUE]) for record in records])
-        self._bytes_left -= held + len(records) * FRAMING_BYTES
-        if self._keys_left < 0 or self._bytes_left < 0:
-            raise BudgetExceeded
+        self._spend(len(records), held + len(records) * FRAMING_BYTES)
 
     def take_encoded(self, records: Sequence[bytes]) -> None:
-        """Counts records in the encoding of a reply, and the fields around them. Raises
-        BudgetExceeded if the limit is exceeded."""
-        self._keys_left -= len(records)
-        self._bytes_left -= sum(map(len, records)) + FRAMING_BYTES
-        if self._keys_left < 0 or self._bytes_left < 0:
-            raise BudgetExceeded
+        """Counts records in the encoding of a reply, and the fields around them."""
+        self._spend(len(records), sum(map(len, records)) + FRAMING_BYTES)
 
     def take_lists(self, result: Result) -> None:
-        """Counts a result that lists leases, users, roles or the keys of a lease.
-
-        Only the bytes are limited, because a cluster can have more leases than one request may read
-        keys. Raises BudgetExceeded if the limit is exceeded."""
+        """Counts a result that lists leases, users, roles or the keys of a lease. Only the bytes
+        are limited, because a cluster can have more leases than one request may read keys."""
         listed = sum([len(field) for field in result if isinstance(field, list | tuple)])
-        self._bytes_left -= len(encode_results((result,))) + listed * FRAMING_BYTES
-        if self._bytes_left < 0:
+        self._spend(0, len(encode_results((result,))) + listed * FRAMING_BYTES)
+
+    def _spend(self, keys: int, size_bytes: int) -> None:
+        self.keys_left -= keys
+        self.bytes_left -= size_bytes
+        if self.keys_left < 0 or self.bytes_left < 0:
             raise BudgetExceeded

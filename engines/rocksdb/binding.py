@@ -1,9 +1,8 @@
-"""The interface between the RocksDB engine and a Python binding to RocksDB.
+"""The interface between the RocksDB engine and the Python packages for RocksDB.
 
-There are several bindings, and they behave differently. The engine therefore uses only the protocol
-`Binding`. A "binding" implements this protocol for one binding. opening.py selects a binding and
-opens a database. Exceptions of a binding are converted to EngineMissing, StorageDamaged or
-StorageFailed. "WAL" is RocksDB's write-ahead log.
+These packages behave differently, so the engine uses only the protocol `Binding`. Each *binding*
+implements it with one package, and converts the exceptions to StorageDamaged or StorageFailed.
+opening.py selects a binding and opens a database. "WAL" is RocksDB's write-ahead log.
 """
 
 from collections import deque
@@ -41,16 +40,15 @@ BACKGROUND_JOBS_MAX = 2
 INFO_LOG_BYTES_MAX = 1 << 20
 INFO_LOGS_KEPT = 2
 BYTES_PER_SYNC = 1 << 20  # a file is synced in steps of this size, so its final sync is short
+# RocksDB's log does not record how much of it was synced.
+WAL_LIMITS = (
+    "damage to the last write in RocksDB's log looks like an interrupted write",
+    "the loss of a whole log file of RocksDB is not detected",
+)
 ITERATOR_WAIT_S = 0.001
 DEFAULT_FAMILY = "default"  # exists in every RocksDB database; the engine keeps no data in it
 
 T = TypeVar("T")
-
-
-def read_rows(rows: Iterator[Row], limit: int) -> tuple[list[Row], bytes | None]:
-    """Reads the rows and returns the same as Binding.read."""
-    found = list(islice(rows, limit or None))
-    return found, found[-1][0] + b"\0" if 0 < limit == len(found) else None
 
 
 def count_rows(rows: Iterator[Row], limit: int) -> tuple[int, bytes | None]:
@@ -100,12 +98,14 @@ class Binding(Protocol):
         than `iterate`. Raises StorageDamaged if a block is damaged.
 
         Also returns the key from which the next call must read, or None if the end was reached."""
-        ...
+        found = list(islice(self.iterate(family, start, end), limit or None))
+        return found, found[-1][0] + b"\0" if 0 < limit == len(found) else None
 
     def last(self, family: str, start: bytes, end: bytes) -> Row | None:
         """Returns the last row with start <= key < end, or None if there is none. Deleted rows
         before `start` do not make the call slower, unless `limits` mentions such rows."""
-        ...
+        found = deque(self.iterate(family, start, end), maxlen=1)
+        return found[0] if found else None
 
     def count(
         self,
@@ -120,7 +120,7 @@ class Binding(Protocol):
 
         Returns the count and the key from which the next call must count, or None if the end was
         reached."""
-        ...
+        return count_rows(self.iterate(family, start, end), limit)
 
     def write(self, batch: Sequence[Write], *, wal: bool = True) -> None:
         """Writes the whole batch, over all its families, or nothing. Batches with the WAL become
@@ -163,10 +163,6 @@ class Binding(Protocol):
         the same exceptions as `open_database`."""
         ...
 
-    def size_bytes(self) -> int:
-        """Returns the size of the database files in bytes, including the WAL."""
-        ...
-
     def close(self) -> None:
         """Ends all open iterators and closes the database. Repeated calls are allowed. `close` does
         not guarantee a sync, although some bindings do one."""
@@ -191,8 +187,8 @@ def open_with(
 
     Before that, checks for damage that RocksDB would not report."""
     if path.is_dir():
-        _refuse_what_lost_its_name(path)
-        _refuse_what_seems_to_end_early(path)
+        _check_current_file(path)
+        _check_wals(path)
     try:
         return opener(path, read_only, cache_bytes, write_buffer_bytes)
     except (StorageDamaged, StorageFailed):
@@ -201,7 +197,7 @@ def open_with(
         raise translated(f"opening {path}", error) from error
 
 
-def _refuse_what_lost_its_name(path: Path) -> None:
+def _check_current_file(path: Path) -> None:
     """Raises StorageDamaged if the directory contains data files but no CURRENT file. CURRENT
     identifies the files of the database. Without CURRENT, RocksDB would silently create an empty
     database there and delete the old files."""
@@ -211,7 +207,7 @@ def _refuse_what_lost_its_name(path: Path) -> None:
             raise StorageDamaged(f"{path}: CURRENT is missing, but {left[0]} is there")
 
 
-def _refuse_what_seems_to_end_early(path: Path) -> None:
+def _check_wals(path: Path) -> None:
     """Raises StorageDamaged if a WAL contains a valid record after its apparent end. Raises
     StorageFailed if a WAL cannot be read."""
     for wal in sorted(path.glob("*.log")):
@@ -223,7 +219,7 @@ def _refuse_what_seems_to_end_early(path: Path) -> None:
             raise StorageDamaged(f"{wal} is damaged at byte {lost[0]}: a record is at {lost[1]}")
 
 
-class FailStop:
+class FailStop(Binding):
     """The base class of the bindings. After the first failed write, every later write raises the
     same failure. The content of the disk is unknown after a failure. A second attempt could succeed
     although earlier data is missing."""
@@ -245,6 +241,15 @@ class FailStop:
         failure = translated(f"{doing} {self.path}", error)
         self._failure = self._failure or str(failure)
         return failure
+
+    @contextmanager
+    def _changing(self, doing: str) -> Iterator[None]:
+        """Surrounds a change of the database, and treats any exception as a failed write."""
+        self._refuse_if_failed()
+        try:
+            yield
+        except Exception as error:
+            raise self._failed(doing, error) from error
 
     def _end(self, close: Callable[[], None], failure: str | None) -> None:
         """Calls `close`, the last step of closing a binding. `failure` is the first earlier
@@ -276,35 +281,9 @@ def end_iterators(iterators: Sequence[Generator[Row, None, None]]) -> None:
                 sleep(ITERATOR_WAIT_S)
 
 
-def files_bytes(path: Path) -> int:
-    """Returns the total size in bytes of the files directly in the directory. Files that are
-    deleted during the call count as 0."""
-    total = 0
-    for file in path.iterdir():
-        try:
-            total += file.stat().st_size if file.is_file() else 0
-        except FileNotFoundError:
-            continue
-    return total
-
-
-@contextmanager
-def closing_if_it_fails(binding: Binding, directory: Path) -> Iterator[None]:
-    """Closes `binding` if the body of the `with` statement fails. The body opens something that
-    uses the binding, such as a store in `directory`. Raises StorageFailed in place of an
-    OSError."""
-    try:
-        yield
-    except BaseException as error:
-        binding.close()
-        if isinstance(error, OSError):
-            raise StorageFailed(f"opening the store in {directory}: {error}") from error
-        raise
-
-
 class OpenIterator(Iterator[T]):
-    """Yields the items of `source`. Releases `source` at its end, after an error, or when the walk
-    is closed."""
+    """Yields the items of `source`. Releases `source` at its end, after an error, or when the
+    iterator is closed."""
 
     def __init__(self, source: Iterator[T]) -> None:
         self._source: Iterator[T] | None = source
@@ -312,7 +291,8 @@ class OpenIterator(Iterator[T]):
         self._lock = Lock()
 
     def __next__(self) -> T:
-        """Raises StorageFailed if the walk was closed. Exceptions of the source are passed on."""
+        """Raises StorageFailed if the iterator was closed. Exceptions of the source are passed
+        on."""
         with self._lock:
             if self._source is None:
                 if self._is_at_end:
@@ -333,16 +313,17 @@ class OpenIterator(Iterator[T]):
 
 
 class OpenIterators:
-    """All walks that are still in use."""
+    """The iterators that are still in use. The store ends them before it closes the database, which
+    would otherwise stay locked in this process."""
 
     def __init__(self) -> None:
         self._open: WeakSet[OpenIterator[object]] = WeakSet()
 
     def start(self, source: Iterator[T]) -> OpenIterator[T]:
-        walk = OpenIterator(source)
-        self._open.add(walk)  # type: ignore[arg-type]  # a set of any walks
-        return walk
+        iterator = OpenIterator(source)
+        self._open.add(iterator)  # type: ignore[arg-type]  # a set of any iterators
+        return iterator
 
     def close(self) -> None:
-        for walk in list(self._open):
-            walk.close()
+        for iterator in list(self._open):
+            iterator.close()

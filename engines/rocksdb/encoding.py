@@ -13,10 +13,11 @@ encoding of the whole tuple, including the key, so the value alone is enough to 
 
 import struct
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple, TypeAlias
+from typing import NamedTuple, TypeAlias
 
 import msgpack
 
+from metastore.base.decoding import decode, unpack
 from metastore.engines.contract import SnapshotMeta, StorageDamaged
 from metastore.engines.records import KeyValue
 
@@ -33,6 +34,7 @@ Change: TypeAlias = tuple[int, int, bytes, int, int, bool]
 With the last three fields, compaction does not have to read versions. `older_revision` is the
 revision of the version before the change, 0 if there is none, or UNKNOWN. `older_bytes` is the size
 of that version, as record_bytes counts it."""
+POSITION = slice(2)  # of a Change: its ChangePosition
 UNKNOWN = -1  # the change came with a snapshot, so its last three fields have no meaning
 
 
@@ -74,9 +76,9 @@ def encode_changes(changes: Sequence[Change]) -> bytes:
 
 def decode_changes(data: bytes) -> Sequence[Change]:
     """Raises StorageDamaged if `data` is not an encoded list of changes."""
-    changes: Sequence[Change] = _unpack(data)
+    changes: Sequence[Change] = unpack(data, _foreign)
     if type(changes) is not tuple or any(type(c) is not tuple or len(c) != 6 for c in changes):
-        raise StorageDamaged(f"the database holds no changes where they belong: {data[:64]!r}")
+        raise _foreign(f"no changes in {data[:64]!r}")
     return changes
 
 
@@ -85,9 +87,9 @@ encode_record: Callable[[KeyValue], bytes] = _pack
 
 def decode_record(data: bytes) -> KeyValue:
     """Raises StorageDamaged if `data` is not an encoded record."""
-    record: KeyValue = _unpack(data)
+    record: KeyValue = unpack(data, _foreign)
     if type(record) is not tuple or len(record) != 6:
-        raise StorageDamaged(f"the database holds no record where one belongs: {data[:64]!r}")
+        raise _foreign(f"no record in {data[:64]!r}")
     return record
 
 
@@ -98,17 +100,10 @@ def encode_store_meta(meta: StoreMeta) -> bytes:
 
 def decode_store_meta(data: bytes) -> StoreMeta:
     """Raises StorageDamaged if `data` is not encoded metadata of a store."""
-    fields = _unpack(data)
-    if type(fields) is not tuple or tuple(map(type, fields)) != (int, int, bytes, int):
-        raise StorageDamaged(f"the database has no valid applied index: {data[:64]!r}")
-    index, term, configuration, live_keys = fields
+    index, term, configuration, live_keys = decode(tuple[int, int, bytes, int], data, _foreign)
     return StoreMeta(SnapshotMeta(index, term, configuration), live_keys)
 
 
-def _unpack(data: bytes) -> Any:
-    # RocksDB verifies the checksums of the data that it reads. This check finds data that some
-    # other program wrote.
-    try:
-        return msgpack.unpackb(data, use_list=False)
-    except Exception as error:
-        raise StorageDamaged(f"the database holds {data[:64]!r}: {error}") from None
+def _foreign(problem: str) -> StorageDamaged:
+    # RocksDB verifies the checksums of its data, so another program must have written such a row.
+    return StorageDamaged(f"the database contains an invalid row: {problem}")

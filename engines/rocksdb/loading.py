@@ -4,9 +4,13 @@ A file is loaded into new column families, next to the data in use. The file is 
 neither the file nor its content is ever completely in memory. The rows are written without the
 write-ahead log, because a partial load is useless after a crash. A flush at the end makes the
 families durable.
+
+Column families with the same number in their names form a *generation*. The database stores the
+number of the generation in use next to the applied index, so that one write changes both. All other
+generations are removed at the next start at the latest.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
@@ -79,7 +83,7 @@ def open_state(
         meta_rows.set(UNFINISHED_ROW, None)
         write()
     state = State(records, meta_rows.rows(b"", None))
-    state.collects_rows = True
+    state.collect_changed_rows()
     return records, state
 
 
@@ -191,8 +195,8 @@ class Generations:
         names = self.names
         # Without a stored number, the database was never complete, so none of its data is kept.
         kept = () if number is None else names
-        for family, _ in _numbered(families):
-            if family not in kept:
+        for family in sorted(families):
+            if family.partition(".")[0] in FamilyNames._fields and family not in kept:
                 binding.drop_family(family)
         if number is None:
             for name in names:
@@ -200,7 +204,9 @@ class Generations:
             binding.write(self.flip(_FIRST, StoreMeta(SnapshotMeta(), 0)))
             binding.sync()
         elif missing := set(names) - families:
-            raise StorageDamaged(f"the database lost its families {', '.join(sorted(missing))}")
+            raise StorageDamaged(
+                f"the database lacks the column families {', '.join(sorted(missing))}"
+            )
 
     @property
     def names(self) -> FamilyNames:
@@ -211,7 +217,7 @@ class Generations:
         is missing or malformed."""
         data = self._binding.get(META, _APPLIED)
         if data is None:
-            raise StorageDamaged("the database does not know what was applied to it")
+            raise StorageDamaged("the applied index is missing from the database")
         return decode_store_meta(data)
 
     def new(self) -> int:
@@ -240,11 +246,3 @@ def stored_generation(binding: Binding) -> int | None:
     """Returns the number of the generation in use, or None if the database is not complete yet."""
     number = binding.get(META, _GENERATION)
     return None if number is None else int.from_bytes(number, "big")
-
-
-def _numbered(families: set[str]) -> Iterator[tuple[str, int]]:
-    """Yields each family that belongs to any generation, with the number of that generation."""
-    for family in sorted(families):
-        kind, _, number = family.rpartition(".")
-        if kind in FamilyNames._fields and number.isdecimal():
-            yield family, int(number)

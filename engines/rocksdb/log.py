@@ -3,7 +3,7 @@
 One column family stores the entries by index. Two more values are in the family `meta`. The log and
 the store share one database, and therefore also its write-ahead log and the syncs. Each value
 starts with a checksum of its key and content, because RocksDB's own checksums protect only whole
-blocks. A failed write or sync is never retried.
+blocks.
 
     log   index 8         -> crc 4 | term 8 | type 4 | data                     all big-endian
     meta  log.hard_state  -> crc 4 | term 8 | voted_for 8 | commit_index 8
@@ -23,16 +23,14 @@ from metastore.engines.contract import (
     RecoveredLog,
     SnapshotMeta,
     StorageDamaged,
-    StorageFailed,
 )
-from metastore.engines.durable_log import TermRuns, check_order
+from metastore.engines.durable_log import DurableLog, TermRuns, recovered_log
 from metastore.engines.rocksdb.binding import Binding, Write
 
 LOG_FAMILY = "log"
 META_FAMILY = "meta"
 HARD_STATE_KEY = b"log.hard_state"
 SNAPSHOT_KEY = b"log.snapshot"
-ENTRY_BYTES_MAX = 256 << 20
 INDEX_MAX = (1 << 64) - 1
 
 _INDEX = struct.Struct(">Q")
@@ -42,21 +40,16 @@ _HARD_STATE = struct.Struct(">QQQ")
 _SNAPSHOT = struct.Struct(">QQ")
 
 
-class RocksLog:
-    """Implements DurableLog. The caller owns the binding, which stays open after `close`."""
+class RocksLog(DurableLog):
+    """A log in a database. The caller owns the binding, which stays open after `close`."""
 
     def __init__(self, binding: Binding) -> None:
+        super().__init__()
         self._binding = binding
-        self._snapshot = SnapshotMeta()
-        self._terms = TermRuns(0, 0)
         self._sizes = array("Q")  # size in bytes of each entry after the snapshot
         self._size_bytes = 0
-        self._failure: str | None = "the log is not recovered yet"
 
     def recover(self) -> RecoveredLog:
-        """Returns the stored log. Also deletes covered entries that remained after a crash, and
-        syncs, so that the returned log is durable. Raises StorageDamaged if the log is damaged, and
-        StorageFailed if the database cannot be read or written."""
         binding = self._binding
         for family in {LOG_FAMILY, META_FAMILY} - set(binding.families()):
             binding.create_family(family)
@@ -68,81 +61,41 @@ class RocksLog:
         entries = self._read_entries()
         binding.sync()
         self._failure = None
-        warnings = []
-        last_index = self._terms.last_index
-        term, voted_for, commit_index = hard_state
-        if commit_index > last_index:
-            warnings.append(
-                f"commit index {commit_index} is past the log, taken back to {last_index}"
-            )
-        # All entries that a snapshot covers are committed, even if the stored commit index is
-        # lower.
-        clamped = max(min(commit_index, last_index), self._snapshot.index)
-        hard_state = (term, voted_for, clamped)
-        return RecoveredLog(
-            hard_state, self._snapshot, tuple(entries), tuple(warnings), commit_index
-        )
+        return recovered_log(hard_state, self._snapshot, entries)
 
-    def append(
+    def _append(
         self,
         entries: Sequence[LogEntry],
         hard_state: tuple[int, int, int] | None,
         snapshot: SnapshotMeta | None,
     ) -> None:
         """Writes all arguments in one atomic batch. After a crash, the log therefore never contains
-        new entries without their hard state, or overwritten entries next to new ones. Raises
-        ValueError if the entries do not fit the log, and StorageFailed if the write fails."""
-        self._refuse_if_failed()
-        check_order(entries, snapshot, self._snapshot.index, self._terms, ENTRY_BYTES_MAX)
-        try:
-            batch: list[Write] = []
-            if hard_state is not None:
-                value = _checked(HARD_STATE_KEY, _HARD_STATE.pack(*hard_state))
-                batch.append((META_FAMILY, HARD_STATE_KEY, value))
-            moved = snapshot is not None and self._take_snapshot(snapshot, batch)
-            self._take_entries(entries, batch)
-            if batch:
-                self._binding.write(batch)
-            if moved:
-                self._delete_covered()
-        except Exception as error:
-            raise self._failed("appending to", error) from error
-
-    def sync(self) -> None:
-        self._refuse_if_failed()
-        try:
-            self._binding.sync()
-        except Exception as error:
-            raise self._failed("syncing", error) from error
-
-    def compact(self, snapshot: SnapshotMeta) -> None:
-        """Stores the snapshot's metadata and deletes the entries that the snapshot covers. The
-        change is durable on return. Does nothing if the log already has this snapshot or a newer
-        one. Raises StorageFailed if a write or sync fails."""
-        self._refuse_if_failed()
-        if snapshot.index <= self._snapshot.index:
-            return
-        try:
-            batch: list[Write] = []
+        new entries without their hard state, or overwritten entries next to new ones."""
+        batch: list[Write] = []
+        if hard_state is not None:
+            value = _checked(HARD_STATE_KEY, _HARD_STATE.pack(*hard_state))
+            batch.append((META_FAMILY, HARD_STATE_KEY, value))
+        if snapshot is not None:
             self._take_snapshot(snapshot, batch)
+        self._take_entries(entries, batch)
+        if batch:
             self._binding.write(batch)
+        if snapshot is not None:
             self._delete_covered()
-            self._binding.sync()
-        except Exception as error:
-            raise self._failed("compacting", error) from error
+
+    def _sync(self) -> None:
+        self._binding.sync()
+
+    def _compact(self, snapshot: SnapshotMeta) -> None:
+        self._append((), None, snapshot)
+        self._binding.sync()
 
     def size_bytes(self) -> int:
         """Returns the size of the entries in bytes. The size of the files is not used, because the
         store shares the files."""
         return self._size_bytes
 
-    def close(self) -> None:
-        """Makes all later writes and syncs raise StorageFailed. Does not sync."""
-        self._failure = self._failure or "the log is closed"
-
-    def _take_snapshot(self, snapshot: SnapshotMeta, batch: list[Write]) -> bool:
-        if snapshot.index <= self._snapshot.index:
-            return False
+    def _take_snapshot(self, snapshot: SnapshotMeta, batch: list[Write]) -> None:
         payload = _SNAPSHOT.pack(snapshot.index, snapshot.term) + snapshot.configuration
         batch.append((META_FAMILY, SNAPSHOT_KEY, _checked(SNAPSHOT_KEY, payload)))
         if self._terms.term_or_none(snapshot.index) == snapshot.term:
@@ -157,7 +110,6 @@ class RocksLog:
             self._sizes, self._size_bytes = array("Q"), 0
             self._terms = TermRuns(snapshot.index, snapshot.term)
         self._snapshot = snapshot
-        return True
 
     def _take_entries(self, entries: Sequence[LogEntry], batch: list[Write]) -> None:
         if not entries:
@@ -182,8 +134,8 @@ class RocksLog:
         self._size_bytes += size
 
     def _delete_after(self, index: int, batch: list[Write]) -> None:
-        for ghost in range(index + 1, self._terms.last_index + 1):
-            batch.append((LOG_FAMILY, _INDEX.pack(ghost), None))
+        for overwritten in range(index + 1, self._terms.last_index + 1):
+            batch.append((LOG_FAMILY, _INDEX.pack(overwritten), None))
 
     def _delete_covered(self) -> None:
         """Deletes the entries that the snapshot covers. The batch with the snapshot must be written
@@ -228,16 +180,6 @@ class RocksLog:
             entries.append(LogRecord(term, index, type_, payload[_ENTRY.size :]))
             self._remember(index, term, len(payload))
         return entries
-
-    def _refuse_if_failed(self) -> None:
-        if self._failure is not None:
-            raise StorageFailed(self._failure)
-
-    def _failed(self, doing: str, error: Exception) -> StorageFailed:
-        """Makes the log refuse all later writes, because the content of the disk is unknown after a
-        failure. Returns the exception for the caller to raise."""
-        self._failure = f"{doing} the log: {error}"
-        return StorageFailed(self._failure)
 
 
 def _checked(key: bytes, payload: bytes) -> bytes:

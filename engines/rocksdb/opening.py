@@ -37,11 +37,11 @@ def _installed_binding() -> str:
     for name in BINDINGS:
         if find_spec(name) is not None:
             return name
-    raise EngineMissing("no binding to RocksDB here: pip install metastore-raft[rocksdb]")
+    raise EngineMissing("no binding to RocksDB is installed: pip install metastore-raft[rocksdb]")
 
 
 def _opener(name: str) -> Opener:
-    """Returns the binding class for a binding. The bindings are imported only here, because they
+    """Returns the class of a binding. The packages are imported only here, because they
     are optional and slow to load."""
     try:
         if name == "rocksdict":

@@ -28,6 +28,7 @@ from metastore.engines.records import (
 )
 from metastore.engines.rocksdb.binding import Binding, Row, Write
 from metastore.engines.rocksdb.encoding import (
+    POSITION,
     UNKNOWN,
     Change,
     change_key,
@@ -51,7 +52,11 @@ RECENT_BYTES_MAX = 256  # of one encoded record
 
 
 class ChangeList:
-    """The changes of one generation. The caller appends new changes to `added`, in order."""
+    """The changes of one generation. The caller appends new changes to `added`, in order.
+
+    Each row costs much more than its bytes do, so the changes of a batch share their rows. The key
+    of a row is the place of its last change. The first row at or after a place therefore contains
+    the first change at or after this place."""
 
     def __init__(self, binding: Binding, name: str) -> None:
         self._family = OverlaidFamily(binding, name)
@@ -66,20 +71,24 @@ class ChangeList:
         """Returns the changes from the place `first` to the end of `last_revision`, as they are at
         this call."""
         changes = (change for _, row in self._rows(first) for change in decode_changes(row))
-        wanted = (change for change in changes if change[:2] >= first)
-        return takewhile(lambda change: change[0] <= last_revision, wanted)
+        wanted = (change for change in changes if change[POSITION] >= first)
+        return takewhile(lambda change: change[POSITION] < (last_revision + 1, 0), wanted)
 
     def compact(self, processed: Sequence[Change], revision: int) -> None:
         """Removes adjacent changes, except those of `revision`. These are kept for watches that
         start there, but their keys have no older version any more."""
-        first, last = processed[0][:2], processed[-1][:2]
-        kept = {c[:2]: (*c[:3], 0, 0, c[5]) for c in processed if c[0] == revision}
+        first, last = processed[0][POSITION], processed[-1][POSITION]
+        kept = {
+            (changed, place): (changed, place, key, 0, 0, is_deletion)
+            for changed, place, key, _, _, is_deletion in processed
+            if changed == revision
+        }
         rewritten: dict[bytes, bytes | None] = {}
         for stored, row in self._rows(first):
             left = [
-                kept.get(change[:2], change)
+                kept.get(change[POSITION], change)
                 for change in decode_changes(row)
-                if change[0] == revision or not first <= change[:2] <= last
+                if change[POSITION] in kept or not first <= change[POSITION] <= last
             ]
             rewritten[stored] = encode_changes(left) if left else None
             if stored >= change_key(*last):
@@ -101,7 +110,7 @@ class ChangeList:
         added = self.added
         for start in range(0, len(added), CHANGES_PER_ROW):
             changes = added[start : start + CHANGES_PER_ROW]
-            self._family.set(change_key(*changes[-1][:2]), encode_changes(changes))
+            self._family.set(change_key(*changes[-1][POSITION]), encode_changes(changes))
         added.clear()
 
 
@@ -207,11 +216,9 @@ class RocksRecords:
             return newest
         return self._newest_past(key, revision + 1)
 
-    def count(self, start: bytes, end: bytes | None, limit: int = 0, *, at_once: int = 0) -> int:
+    def count(self, start: bytes, end: bytes | None, *, at_once: int = 0) -> int:
         if end is None and start <= b"\x00":
-            return min(self._live_keys, limit) if limit else self._live_keys
-        if limit:
-            return sum(1 for _ in islice(self._current.rows_now(start, end), limit))
+            return self._live_keys
         if end is not None and end <= start:
             return 0
         return self._counts.count(start, end, self._current.count, at_once)
@@ -222,8 +229,9 @@ class RocksRecords:
         added = 0
         for number, change in enumerate(self._changes.between(first, _LAST_REVISION)):
             if 0 < changes_max == number:
-                return added, change[:2]
-            if start <= change[2] and (end is None or change[2] < end):
+                return added, change[POSITION]
+            _, _, key, _, _, _ = change
+            if start <= key and (end is None or key < end):
                 *_, older_revision, _, is_deletion = self._detailed(change)
                 if is_deletion:
                     added -= 1
@@ -256,13 +264,13 @@ class RocksRecords:
         """Raises StorageDamaged if a version is missing. The exception is raised during the
         iteration."""
         changes = self._changes.between((first, skipped), last)
-        return (self._version(change[2], change[0]) for change in changes)
+        return (self._version(key, revision) for revision, _, key, _, _, _ in changes)
 
     def shared_revisions(self, first: int, last: int) -> Iterator[tuple[int, Sequence[bytes]]]:
         """Yields each revision from `first` to `last` that has several changes, with the changed
         keys in order. snapshot_format.py needs this order. No records are read."""
         for revision, changes in groupby(self._changes.between((first, 0), last), itemgetter(0)):
-            keys = [change[2] for change in changes]
+            keys = [key for _, _, key, _, _, _ in changes]
             if len(keys) > 1:
                 yield revision, keys
 
@@ -283,14 +291,16 @@ class RocksRecords:
         older version left, because earlier changes have already removed all others."""
         self._aim_compaction(revision)
         oldest = list(islice(self._changes.between(self._compact_from, revision), changes_max + 1))
-        if len(oldest) > MANY and oldest[0][0] == oldest[-1][0]:
-            self._past.look_for_gap(past_start(oldest[0][2]))  # the changes of a large delete
+        if len(oldest) > MANY:
+            (first, _, key, *_), (last, *_) = oldest[0], oldest[-1]
+            if first == last:  # the changes of a large delete
+                self._past.look_for_gap(past_start(key))
         freed = 0
         if processed := list(map(self._detailed, oldest[:changes_max])):
             freed = sum(self._compact_change(change, revision) for change in processed)
             self._changes.compact(processed, revision)
         is_done = len(oldest) <= changes_max
-        self._compact_from = (revision + 1, 0) if is_done else oldest[-1][:2]
+        self._compact_from = (revision + 1, 0) if is_done else oldest[-1][POSITION]
         return is_done, freed
 
     def undo_after(self, revision: int) -> Iterator[tuple[KeyValue | None, KeyValue | None]]:
@@ -341,7 +351,7 @@ class RocksRecords:
         data = self._past.get(past_key(key, revision))
         record = self.get(key) if data is None else decode_record(data)
         if record is None or record[MOD] != revision:
-            raise StorageDamaged(f"the database lost version {revision} of the key {key!r}")
+            raise StorageDamaged(f"the database lacks version {revision} of the key {key!r}")
         return record
 
     def _aim_compaction(self, revision: int) -> None:
@@ -363,9 +373,9 @@ class RocksRecords:
 
     def _detailed(self, change: Change) -> Change:
         """Returns the change with all its fields, even if it came with a snapshot."""
-        if change[3] != UNKNOWN:
+        changed, place, key, older_revision, _, _ = change
+        if older_revision != UNKNOWN:
             return change
-        changed, place, key = change[:3]
         own = self._version(key, changed)
         # A search without a result can visit many deleted rows. The first version of a key needs no
         # search, because this version has no older one. Any earlier tombstone was removed together

@@ -16,24 +16,15 @@ from weakref import WeakSet
 import rocksdb
 
 from metastore.engines.contract import StorageFailed
+from metastore.engines.rocksdb import binding
 from metastore.engines.rocksdb.binding import (
-    BACKGROUND_JOBS_MAX,
-    BLOCK_BYTES,
-    BLOOM_BITS_PER_KEY,
-    BYTES_PER_SYNC,
     DEFAULT_FAMILY,
-    INFO_LOG_BYTES_MAX,
-    INFO_LOGS_KEPT,
-    OPEN_FILES_MAX,
-    WRITE_BUFFERS_MAX,
+    WAL_LIMITS,
     FailStop,
     OnGap,
     Row,
     Write,
-    count_rows,
     end_iterators,
-    files_bytes,
-    read_rows,
     translated,
 )
 
@@ -41,8 +32,7 @@ if not hasattr(rocksdb, "DB"):
     raise ImportError(f"{rocksdb.__file__} is another module than python-rocksdb's")
 
 LIMITS = (
-    "damage to the last write in RocksDB's log cannot be told from a write that was cut off",
-    "a log of RocksDB's that is missing altogether goes unnoticed",
+    *WAL_LIMITS,
     "damage in the middle of RocksDB's log ends the log there, without an error",
     "a sync is a small write of its own, since there is no other way to sync",
     "loading a snapshot goes through RocksDB's log",
@@ -68,8 +58,8 @@ class RocksdbModuleBinding(FailStop):
         self._tables = rocksdb.BlockBasedTableFactory(
             block_cache=rocksdb.LRUCache(cache_bytes),
             cache_index_and_filter_blocks=True,  # otherwise their memory has no limit
-            filter_policy=rocksdb.BloomFilterPolicy(BLOOM_BITS_PER_KEY),
-            block_size=BLOCK_BYTES,
+            filter_policy=rocksdb.BloomFilterPolicy(binding.BLOOM_BITS_PER_KEY),
+            block_size=binding.BLOCK_BYTES,
         )
         self._write_buffer_bytes = write_buffer_bytes
         self._calls = 0
@@ -109,16 +99,6 @@ class RocksdbModuleBinding(FailStop):
             self._iterators.add(rows)
         return rows
 
-    def read(
-        self,
-        family: str,
-        start: bytes,
-        end: bytes | None,
-        on_gap: OnGap | None = None,
-        limit: int = 0,
-    ) -> tuple[list[Row], bytes | None]:
-        return read_rows(self.iterate(family, start, end), limit)
-
     def last(self, family: str, start: bytes, end: bytes) -> Row | None:
         """Also visits the deleted rows before `start` if the range contains no rows; see LIMITS."""
         with self._call():
@@ -132,31 +112,17 @@ class RocksdbModuleBinding(FailStop):
                 raise self._not_read(family, error) from error
         return None
 
-    def count(
-        self,
-        family: str,
-        start: bytes,
-        end: bytes | None,
-        on_gap: OnGap | None = None,
-        limit: int = 0,
-    ) -> tuple[int, bytes | None]:
-        return count_rows(self.iterate(family, start, end), limit)
-
     def write(self, batch: Sequence[Write], *, wal: bool = True) -> None:
         """Always uses the WAL, because this module could not make the batch durable without the
         WAL."""
-        self._refuse_if_failed()
-        with self._call():
-            try:
-                handles, together = self._handles, rocksdb.WriteBatch()
-                for family, key, value in batch:
-                    if value is None:
-                        together.delete((handles[family], key))
-                    else:
-                        together.put((handles[family], key), value)
-                self._database.write(together)
-            except Exception as error:
-                raise self._failed("writing to", error) from error
+        with self._changing("writing to"), self._call():
+            handles, together = self._handles, rocksdb.WriteBatch()
+            for family, key, value in batch:
+                if value is None:
+                    together.delete((handles[family], key))
+                else:
+                    together.put((handles[family], key), value)
+            self._database.write(together)
 
     def delete_range(self, family: str, start: bytes, end: bytes) -> None:
         """Deletes the keys in batches of at most DELETED_AT_ONCE keys. The deletion is therefore
@@ -170,13 +136,9 @@ class RocksdbModuleBinding(FailStop):
         self.write(batch)
 
     def sync(self) -> None:
-        self._refuse_if_failed()
-        with self._call():
-            try:
-                # Syncing one write also syncs everything before it in the WAL.
-                self._database.put(SYNC_KEY, b"", sync=True)
-            except Exception as error:
-                raise self._failed("syncing", error) from error
+        with self._changing("syncing"), self._call():
+            # Syncing one write also syncs everything before it in the WAL.
+            self._database.put(SYNC_KEY, b"", sync=True)
 
     def flush(self, families: Sequence[str]) -> None:
         self.sync()
@@ -185,21 +147,13 @@ class RocksdbModuleBinding(FailStop):
         return sorted(self._handles)
 
     def create_family(self, name: str) -> None:
-        self._refuse_if_failed()
-        with self._call():
-            try:
-                made = self._database.create_column_family(name.encode(), self._family_options())
-                self._handles[name] = made
-            except Exception as error:
-                raise self._failed(f"making the family {name} of", error) from error
+        with self._changing(f"making the family {name} of"), self._call():
+            made = self._database.create_column_family(name.encode(), self._family_options())
+            self._handles[name] = made
 
     def drop_family(self, name: str) -> None:
-        self._refuse_if_failed()
-        with self._call():
-            try:
-                self._database.drop_column_family(self._handles.pop(name))
-            except Exception as error:
-                raise self._failed(f"dropping the family {name} of", error) from error
+        with self._changing(f"dropping the family {name} of"), self._call():
+            self._database.drop_column_family(self._handles.pop(name))
 
     def checkpoint(self, path: Path) -> None:
         self._refuse_if_failed()
@@ -210,9 +164,6 @@ class RocksdbModuleBinding(FailStop):
                 rocksdb.Checkpoint(self._database).create_checkpoint(str(path))
             except Exception as error:
                 raise translated(f"making the checkpoint {path}", error) from error
-
-    def size_bytes(self) -> int:
-        return files_bytes(self.path)
 
     def close(self) -> None:
         with self._no_calls:
@@ -268,13 +219,13 @@ class RocksdbModuleBinding(FailStop):
         options = rocksdb.Options()
         self._limit_family(options)
         options.create_if_missing = True
-        options.db_write_buffer_size = WRITE_BUFFERS_MAX * self._write_buffer_bytes
-        options.max_total_wal_size = 2 * WRITE_BUFFERS_MAX * self._write_buffer_bytes
-        options.max_open_files = OPEN_FILES_MAX
-        options.max_background_jobs = BACKGROUND_JOBS_MAX
-        options.bytes_per_sync = BYTES_PER_SYNC
-        options.keep_log_file_num = INFO_LOGS_KEPT
-        options.max_log_file_size = INFO_LOG_BYTES_MAX
+        options.db_write_buffer_size = binding.WRITE_BUFFERS_MAX * self._write_buffer_bytes
+        options.max_total_wal_size = 2 * binding.WRITE_BUFFERS_MAX * self._write_buffer_bytes
+        options.max_open_files = binding.OPEN_FILES_MAX
+        options.max_background_jobs = binding.BACKGROUND_JOBS_MAX
+        options.bytes_per_sync = binding.BYTES_PER_SYNC
+        options.keep_log_file_num = binding.INFO_LOGS_KEPT
+        options.max_log_file_size = binding.INFO_LOG_BYTES_MAX
         options.stats_dump_period_sec = 0
         return options
 

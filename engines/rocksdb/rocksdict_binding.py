@@ -1,7 +1,6 @@
-"""The binding for rocksdict, the engine's default binding, which the extra `rocksdb` installs.
+"""The default binding, for the package rocksdict, which the extra `rocksdb` installs.
 
-The binding has several unexpected behaviours, which are the reason for the unusual code in this
-module. Each such behaviour has a test in tests/test_rocksdb_traps.py.
+The package has several unexpected behaviours, which are the reason for the unusual code here.
 """
 
 from collections import deque
@@ -31,30 +30,18 @@ from rocksdict import (
 
 from metastore.base import system
 from metastore.engines.files import with_descriptor
+from metastore.engines.rocksdb import binding
 from metastore.engines.rocksdb.binding import (
-    BACKGROUND_JOBS_MAX,
-    BLOCK_BYTES,
-    BLOOM_BITS_PER_KEY,
-    BYTES_PER_SYNC,
     DEFAULT_FAMILY,
-    INFO_LOG_BYTES_MAX,
-    INFO_LOGS_KEPT,
-    OPEN_FILES_MAX,
-    WRITE_BUFFERS_MAX,
+    WAL_LIMITS,
     FailStop,
     OnGap,
     Row,
     Write,
     end_iterators,
-    files_bytes,
     translated,
 )
 
-# RocksDB's log does not record how much of it was synced.
-LIMITS = (
-    "damage to the last write in RocksDB's log cannot be told from a write that was cut off",
-    "a log of RocksDB's that is missing altogether goes unnoticed",
-)
 WEAK_FSYNC = "a power loss while RocksDB merges its files can damage the database on macOS"
 FEW_ROWS = 8  # read one by one; for more rows, a second and faster iterator is worth its creation
 SKIPPED_MAX = 250  # deleted rows that a scan visits at one place before it reports a gap
@@ -66,7 +53,7 @@ GAVE_UP = "Result incomplete"
 class RocksdictBinding(FailStop):
     """Implements Binding. Raises the exceptions of Rdict if the database cannot be opened."""
 
-    limits: Sequence[str] = (*LIMITS, WEAK_FSYNC) if system.HAS_WEAK_FSYNC else LIMITS
+    limits: Sequence[str] = (*WAL_LIMITS, WEAK_FSYNC) if system.HAS_WEAK_FSYNC else WAL_LIMITS
 
     def __init__(
         self, path: Path, read_only: bool, cache_bytes: int, write_buffer_bytes: int
@@ -135,7 +122,7 @@ class RocksdictBinding(FailStop):
             return None
         try:
             table = self._tables[family]
-            # The binding has no working lower bound. Without a limit, this search would visit the
+            # rocksdict has no working lower bound. Without a limit, this search would visit the
             # deleted rows of all keys before `start`.
             options = _read_options(end, LAST_SKIPPED_MAX)
             iterator = table.iter(options)
@@ -147,8 +134,7 @@ class RocksdictBinding(FailStop):
                 return None
         except Exception as error:
             raise self._not_read(family, error) from error
-        found = deque(self.iterate(family, start, end), maxlen=1)
-        return found[0] if found else None
+        return super().last(family, start, end)
 
     def count(
         self,
@@ -186,11 +172,8 @@ class RocksdictBinding(FailStop):
             raise self._failed("writing to", error) from error
 
     def delete_range(self, family: str, start: bytes, end: bytes) -> None:
-        self._refuse_if_failed()
-        try:
+        with self._changing("writing to"):
             self._tables[family].delete_range(start, end)
-        except Exception as error:
-            raise self._failed("writing to", error) from error
 
     def sync(self) -> None:
         self._refuse_if_failed()
@@ -201,38 +184,29 @@ class RocksdictBinding(FailStop):
             raise self._failed("syncing", error) from error
 
     def flush(self, families: Sequence[str]) -> None:
-        self._refuse_if_failed()
-        try:
+        with self._changing("flushing"):
             for family in families:
                 self._tables[family].flush(True)
             self._complete_syncs()
-        except Exception as error:
-            raise self._failed("flushing", error) from error
 
     def families(self) -> Sequence[str]:
         return sorted(self._tables)
 
     def create_family(self, name: str) -> None:
-        self._refuse_if_failed()
-        try:
+        with self._changing(f"making the family {name} of"):
             self._tables[name] = self._database.create_column_family(name, self._options)
             self._handles[name] = self._database.get_column_family_handle(name)
-        except Exception as error:
-            raise self._failed(f"making the family {name} of", error) from error
 
     def drop_family(self, name: str) -> None:
-        self._refuse_if_failed()
-        try:
+        with self._changing(f"dropping the family {name} of"):
             # RocksDB deletes the files as soon as no reference to the family remains.
             del self._tables[name], self._handles[name]
             self._database.drop_column_family(name)
-        except Exception as error:
-            raise self._failed(f"dropping the family {name} of", error) from error
 
     def checkpoint(self, path: Path) -> None:
         self._refuse_if_failed()
         try:
-            # The binding does not release Python's lock while it creates a checkpoint, so the node
+            # rocksdict does not release Python's lock while it creates a checkpoint, so the node
             # would stand still during a flush. `flush` releases the lock.
             for table in list(self._tables.values()):
                 with suppress(Exception):  # dropped meanwhile, or the checkpoint fails as well
@@ -241,9 +215,6 @@ class RocksdictBinding(FailStop):
             self._complete_syncs()
         except Exception as error:
             raise translated(f"making the checkpoint {path}", error) from error
-
-    def size_bytes(self) -> int:
-        return files_bytes(self.path)
 
     def close(self) -> None:
         if self._is_closed:
@@ -259,7 +230,7 @@ class RocksdictBinding(FailStop):
         self._end(self._database.close, failure)
 
     def _complete_syncs(self) -> None:
-        """Makes RocksDB's syncs durable on macOS, where the binding is built to call only fsync
+        """Makes RocksDB's syncs durable on macOS, where rocksdict is built to call only fsync
         (rust-rocksdb#1105)."""
         if system.HAS_WEAK_FSYNC:
             with_descriptor(system.sync_path, self.path)
@@ -369,8 +340,7 @@ def _rows(iterator: Any, scan: _Scan, start: bytes, path: Path) -> Iterator[Row]
 
 def _read_options(end: bytes | None, skipped_max: int = 0) -> ReadOptions:
     """Returns the options of an iterator. The iterator gives up after visiting `skipped_max`
-    deleted rows in one step; 0 means no limit. The binding has no working lower bound, see
-    tests/test_rocksdb_traps.py."""
+    deleted rows in one step; 0 means no limit. rocksdict has no working lower bound."""
     options = ReadOptions()
     if end is not None:
         options.set_iterate_upper_bound(end)
@@ -407,20 +377,20 @@ def _options(cache: Any, write_buffer_bytes: int) -> Any:
     options.set_wal_recovery_mode(DBRecoveryMode.tolerate_corrupted_tail_records())
     options.set_write_buffer_size(write_buffer_bytes)
     options.set_max_write_buffer_number(2)
-    options.set_db_write_buffer_size(WRITE_BUFFERS_MAX * write_buffer_bytes)
-    options.set_max_total_wal_size(2 * WRITE_BUFFERS_MAX * write_buffer_bytes)
-    options.set_max_open_files(OPEN_FILES_MAX)
-    options.set_max_background_jobs(BACKGROUND_JOBS_MAX)
+    options.set_db_write_buffer_size(binding.WRITE_BUFFERS_MAX * write_buffer_bytes)
+    options.set_max_total_wal_size(2 * binding.WRITE_BUFFERS_MAX * write_buffer_bytes)
+    options.set_max_open_files(binding.OPEN_FILES_MAX)
+    options.set_max_background_jobs(binding.BACKGROUND_JOBS_MAX)
     options.set_max_file_opening_threads(1)
     # The files and buffers of dropped families and ended iterators are deleted in the background.
     options.set_avoid_unnecessary_blocking_io(True)
     options.set_level_compaction_dynamic_level_bytes(True)
-    options.set_bytes_per_sync(BYTES_PER_SYNC)
+    options.set_bytes_per_sync(binding.BYTES_PER_SYNC)
     options.set_compression_type(DBCompressionType.lz4())
     options.set_bottommost_compression_type(DBCompressionType.zstd())
     options.set_block_based_table_factory(_table_options(cache))
-    options.set_keep_log_file_num(INFO_LOGS_KEPT)
-    options.set_max_log_file_size(INFO_LOG_BYTES_MAX)
+    options.set_keep_log_file_num(binding.INFO_LOGS_KEPT)
+    options.set_max_log_file_size(binding.INFO_LOG_BYTES_MAX)
     options.set_stats_dump_period_sec(0)
     options.set_stats_persist_period_sec(0)
     return options
@@ -431,11 +401,11 @@ def _table_options(cache: Any) -> Any:
     table.set_block_cache(cache)
     table.set_cache_index_and_filter_blocks(True)  # otherwise their memory has no limit
     table.set_pin_l0_filter_and_index_blocks_in_cache(True)
-    table.set_bloom_filter(BLOOM_BITS_PER_KEY, False)
+    table.set_bloom_filter(binding.BLOOM_BITS_PER_KEY, False)
     # The whole filter of a file with a million keys does not fit one shard of the cache, and every
     # look-up would read it again.
     table.set_index_type(BlockBasedIndexType.two_level_index_search())
     table.set_partition_filters(True)
-    table.set_block_size(BLOCK_BYTES)
+    table.set_block_size(binding.BLOCK_BYTES)
     table.set_format_version(5)
     return table

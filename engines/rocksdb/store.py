@@ -26,15 +26,15 @@ from metastore.engines.contract import (
     StorageFailed,
 )
 from metastore.engines.files import Files
+from metastore.engines.meta_rows import MetaRow
 from metastore.engines.reading.response_budget import ResponseBudget
-from metastore.engines.records import Sliced
+from metastore.engines.records import KeyValue, Sliced
 from metastore.engines.rocksdb.binding import (
     CACHE_BYTES,
     WRITE_BUFFER_BYTES,
     Binding,
     OpenIterators,
     Write,
-    closing_if_it_fails,
 )
 from metastore.engines.rocksdb.encoding import StoreMeta
 from metastore.engines.rocksdb.loading import (
@@ -43,24 +43,21 @@ from metastore.engines.rocksdb.loading import (
     Prepared,
     load_snapshot,
     open_state,
-    stored_generation,
 )
 from metastore.engines.rocksdb.log import RocksLog
 from metastore.engines.rocksdb.opening import open_database
-from metastore.engines.rocksdb.records import RocksRecords, family_names
-from metastore.engines.rocksdb.snapshots import Frozen, Snapshots
+from metastore.engines.rocksdb.records import family_names
+from metastore.engines.rocksdb.snapshots import Checkpoints
 from metastore.engines.snapshots.background import BackgroundWork, Work
-from metastore.engines.snapshots.digests import hash_reply, reply_or_refusal
 from metastore.engines.snapshots.snapshot_format import SnapshotHeader, WritingStopped
-from metastore.engines.store import Store
+from metastore.engines.store import WRITER, Store
 from metastore.transport.protocol.schema import Operation
 
 _DATABASE, _SNAPSHOTS = "database", "snapshots"  # names in the store's directory
-_WRITER, _HASHER = "snapshot-writer", "hasher"
 
 
 class RocksStore(Store):
-    """Implements Store. The time to open a store depends on the number of leases and
+    """A store on disk. The time to open a store depends on the number of leases and
     sessions, but not on the amount of other data.
 
     `raft_log` uses the same database and must not be used after the store is closed. Tests can pass
@@ -83,29 +80,42 @@ class RocksStore(Store):
     ) -> None:
         self._directory = Path(directory)
         self._files = files if files is not None else Files()
-        self._binding_name = binding_name
         self._work: Work = work if work is not None else BackgroundWork()
-        self._walks = OpenIterators()
+        self._iterators = OpenIterators()
         self._loading = Lock()  # held while a received snapshot is prepared
         self._prepared: Prepared | None = None
         self._installs = 0  # number of installs that have begun
         self._failure: str | None = None
         self._has_slices = False  # whether the database has UNFINISHED_ROW
-        if binding is None:
-            binding = self._open_binding(cache_bytes, write_buffer_bytes)
+        try:
+            if binding is None:
+                self._files.make_directory(self._directory)
+                binding = open_database(
+                    self._directory / _DATABASE,
+                    name=binding_name,
+                    cache_bytes=cache_bytes,
+                    write_buffer_bytes=write_buffer_bytes,
+                )
+            self._load(binding, node_id, raft)
+        except BaseException as error:
+            if binding is not None:
+                binding.close()
+            if isinstance(error, OSError):
+                raise StorageFailed(f"opening the store in {directory}: {error}") from error
+            raise
+
+    def _load(self, binding: Binding, node_id: int, raft: RaftNode | None) -> None:
         self._binding = binding
         self.limits = binding.limits
-        self._snapshots = Snapshots(
-            self._directory / _SNAPSHOTS, self._files, self._open_checkpoint, self._work
-        )
-        with closing_if_it_fails(binding, directory):
-            self._generations = Generations(binding)
-            stored = self._generations.meta()
-            self._records, state = open_state(binding, self._generations.names, stored.live_keys)
-            super().__init__(node_id, raft, state)
-            self.applied = stored.applied
-            self._snapshots.start(stored.applied.index)
-            self.raft_log = RocksLog(binding)
+        self.raft_log = RocksLog(binding)
+        self._generations = Generations(binding)
+        stored = self._generations.meta()
+        self._records, state = open_state(binding, self._generations.names, stored.live_keys)
+        super().__init__(node_id, raft, state)
+        self.applied = stored.applied
+        directory = self._directory / _SNAPSHOTS
+        self._snapshots: Checkpoints = Checkpoints(directory, self._files, binding, self._work)
+        self._snapshots.start(stored.applied.index)
 
     def _apply(self, entries: Sequence[LogEntry], applied: list[Applied]) -> Sliced[None]:
         """After a failure, the state in memory may be ahead of the database. The store then refuses
@@ -120,7 +130,7 @@ class RocksStore(Store):
                 yield
             # Compaction pauses while a checkpoint is created. Otherwise the deleted versions would
             # be missing from the checkpoint.
-            state.keys.compaction_pauses = self._work.count(_WRITER)
+            state.keys.compaction_pauses = self._work.count(WRITER)
             state.keys.compact_if_urgent()
             self._write_as_of(entries[-1])
         except Exception as error:
@@ -131,11 +141,10 @@ class RocksStore(Store):
             replies = yield from self._state.apply_in_slices(entry)
             applied.append(Applied(entry.index, replies))
             if self._takes_check():
-                self._digest_as_of(entry)
+                self._write_as_of(entry)
+                self._start_digest()
 
     def skip(self, index: int, term: int, configuration: bytes) -> None:
-        """Raises StorageFailed in the same cases as `apply`. If `configuration` is empty, the
-        current configuration remains."""
         self._refuse_if_failed()
         self._check_next(index, self.applied.index)
         try:
@@ -149,36 +158,28 @@ class RocksStore(Store):
         self._refuse_if_failed()
         return super().read(request, budget)
 
-    def hash_at(self, revision: int, done: Callable[[bytes], None]) -> None:
-        self._refuse_if_busy()
-        keys = self._state.keys
-        versions = self._walks.start(self._records.versions())
-        known = (keys.compacted_revision, keys.revision)
-        stop_and_pause = (self._work.is_closing, self._work.pause)
-        work = partial(hash_reply, versions, revision, *known, *stop_and_pause)
-        self._work.start(_HASHER, partial(reply_or_refusal, work), done)
+    def _frozen_versions(self) -> Iterator[KeyValue]:
+        return self._iterators.start(self._records.versions())
 
-    def _digest_as_of(self, entry: LogEntry) -> None:
-        """Starts to compute the digest of the state after `entry`. The digest is computed from the
-        database, so that it also reveals errors there."""
-        self._write_as_of(entry)
-        meta_rows = self._binding.iterate(self._generations.names.meta_rows, b"", None)
-        versions = self._walks.start(self._records.versions())
-        self._start_digest(self._work.start, versions, self._walks.start(meta_rows))
+    def _frozen_rows(self) -> Iterator[MetaRow]:
+        """Reads the database instead of the memory, so that a digest also reveals errors there."""
+        return self._iterators.start(
+            self._binding.iterate(self._generations.names.meta_rows, b"", None)
+        )
 
     def history(self, first: int, last: int, skipped: int = 0) -> Iterator[Event]:
-        return self._walks.start(super().history(first, last, skipped))
+        return self._iterators.start(super().history(first, last, skipped))
 
     def scan(self) -> Iterator[tuple[bytes, bytes]]:
         self._refuse_if_busy()
-        return self._walks.start(self._records.scan())
+        return self._iterators.start(self._records.scan())
 
     def compact_step(self, changes_max: int) -> bool:
         self._refuse_if_failed()
         if self.is_busy:
             return True
         keys = self._state.keys
-        keys.compaction_pauses = self._work.count(_WRITER)
+        keys.compaction_pauses = self._work.count(WRITER)
         try:
             has_more = keys.compact_step(changes_max)
             self._write(self.applied)
@@ -188,39 +189,19 @@ class RocksStore(Store):
 
     # Snapshots
 
-    def save_snapshot(
-        self,
-        done: Callable[[Exception | None], None],
-        may_be_slow: Callable[[], bool] = lambda: False,
-    ) -> SnapshotMeta:
-        """Creates a checkpoint, so the caller's waiting time does not grow with the amount of data.
-        A checkpoint takes little work, so `may_be_slow` has no effect. After a failed snapshot, the
-        store remains usable. Raises ValueError if another snapshot is being written."""
-        self._refuse_if_busy()
-        if self._work.count(_WRITER):
-            raise ValueError("a snapshot is already being written")
-        keys, names = self._state.keys, self._generations.names
-        header = SnapshotHeader(self.applied, keys.revision, keys.compacted_revision)
-        meta_rows = self._walks.start(self._binding.iterate(names.meta_rows, b"", None))
-        save = partial(self._save, Frozen(header, meta_rows), self._installs)
-        self._work.start(_WRITER, save, done)
-        return self.applied
-
-    def latest_snapshot(self) -> SnapshotMeta | None:
-        return self._snapshots.latest
-
-    def export_snapshot(self, meta: SnapshotMeta) -> Path:
-        """Returns the path of the snapshot's file, which is written at the first call."""
-        return self._snapshots.export(meta)
+    def _snapshot_writer(
+        self, header: SnapshotHeader, may_be_slow: Callable[[], bool]
+    ) -> Callable[[], None]:
+        """A checkpoint takes little work, so `may_be_slow` has no effect."""
+        installs, rows = self._installs, self._frozen_rows()
+        return partial(self._snapshots.save, header, rows, lambda: self._installs != installs)
 
     def prepare_snapshot(self, meta: SnapshotMeta, received: Path) -> None:
-        """Reads the file once. A snapshot that was prepared earlier but not installed is
-        deleted."""
         self.discard_prepared()
         with self._loading:
             generation = self._generations.new()
             try:
-                self._snapshots.make_durable(received)
+                self._files.sync_file(received)
                 self._prepared = load_snapshot(
                     self._binding, generation, meta, received, self._files, self._work.is_closing
                 )
@@ -237,13 +218,8 @@ class RocksStore(Store):
             if before is not None:
                 self._generations.drop(before.generation)
 
-    def install_snapshot(self, meta: SnapshotMeta, received: Path) -> None:
-        """Prepares the snapshot first if another one or none is prepared. Raises ValueError if the
-        snapshot is older than the state."""
+    def _install(self, meta: SnapshotMeta, received: Path) -> None:
         self._refuse_if_failed()
-        self._refuse_if_busy()
-        if meta.index < self.applied.index:
-            raise ValueError(f"snapshot {meta.index} is behind the state at {self.applied.index}")
         prepared = self._prepared
         if prepared is None or (prepared.meta, prepared.received) != (meta, received):
             self.prepare_snapshot(meta, received)
@@ -256,38 +232,16 @@ class RocksStore(Store):
             self._snapshots.adopt(meta, received)
             self._flip(prepared)
             self._generations.drop(replaced)
-            self._snapshots.installed(meta)
+            self._snapshots.on_durable(meta)
         except (OSError, StorageFailed) as error:
             raise self._failed(error) from error
 
     def close(self) -> None:
-        """Stops all work that reads the database or writes next to it, and then closes the
-        database."""
         self._work.close()
         with self._loading:
             self._snapshots.close()
-        self._walks.close()
+        self._iterators.close()
         self._binding.close()
-
-    def _open_binding(self, cache_bytes: int, write_buffer_bytes: int) -> Binding:
-        try:
-            self._files.make_directory(self._directory)
-        except OSError as error:
-            raise StorageFailed(f"making {self._directory}: {error}") from error
-        return open_database(
-            self._directory / _DATABASE,
-            name=self._binding_name,
-            cache_bytes=cache_bytes,
-            write_buffer_bytes=write_buffer_bytes,
-        )
-
-    def _open_checkpoint(self, path: Path) -> tuple[RocksRecords, Callable[[], None]]:
-        binding = self._binding.open_checkpoint(path)
-        number = stored_generation(binding)
-        if number is None:
-            binding.close()
-            raise StorageDamaged(f"{path} is no checkpoint of a store")
-        return RocksRecords(binding, family_names(number)), binding.close
 
     def _flip(self, prepared: Prepared) -> None:
         """Replaces the state with the prepared one in one atomic write. A crash before this write
@@ -328,13 +282,6 @@ class RocksStore(Store):
         writes += _row_writes(self._generations.names.meta_rows, meta_rows)
         writes += others
         self._binding.write(writes)
-
-    def _save(self, frozen: Frozen, installs: int) -> Exception | None:
-        try:
-            self._snapshots.save(self._binding, frozen, lambda: self._installs != installs)
-        except Exception as error:
-            return error
-        return None
 
     def _refuse_if_failed(self) -> None:
         if self._failure is not None:

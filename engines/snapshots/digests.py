@@ -7,6 +7,8 @@ The digest of a state is the same on every engine and in every process, regardle
 of the physical compaction. So the digest does not cover the size of the store, which shrinks with
 that compaction. A separate thread computes the digest from a frozen state, with pauses for the
 other threads.
+
+The *hash* of etcd's API works in the same way, but covers only the readable versions of keys.
 """
 
 import hashlib
@@ -22,7 +24,7 @@ from metastore.engines.error_results import COMPACTED_AWAY, IN_THE_FUTURE
 from metastore.engines.meta_rows import SCALARS_ROW, MetaRow, Scalars, decode_scalars
 from metastore.engines.records import KeyValue, visible
 from metastore.engines.snapshots.background import PAUSE_S
-from metastore.transport.protocol.schema import Code, Result, encode_results
+from metastore.transport.protocol.schema import Code, encode_results
 
 DIGEST_BYTES = 16
 DIGEST_FORMAT = 1  # must increase whenever the same state gives another digest; see `digest_of`
@@ -30,23 +32,8 @@ UNREADABLE = bytes(DIGEST_BYTES)  # the digest of a state that can no longer be 
 PARTS_AT_ONCE = 256  # versions or meta rows between two pauses; takes well under a millisecond
 BYTES_AT_ONCE = 1 << 20
 
-CLOSED: Result = (int(Code.FAILED_PRECONDITION), "metastore: the store was closed meanwhile")
 
-_OK = int(Code.OK)
-_VERSIONS_AT_ONCE = 256  # hashed before other threads may run; takes well under a millisecond
 _NEVER_COMPACTED = -1  # the compact revision that etcd returns if there was no compaction
-
-
-def hash_versions(versions: Iterable[KeyValue], compacted: int, revision: int) -> int:
-    """Returns a 32-bit hash over the versions that are readable from `compacted` to `revision`.
-
-    `versions` must be as returned by Records.versions. Any thread may call this function, because
-    it reads only its arguments."""
-    pack = msgpack.Packer().pack
-    value = crc32(pack((compacted, revision)))
-    for record in visible(versions, compacted, revision):
-        value = crc32(pack(record), value)
-    return value
 
 
 @quick_dataclass(frozen=True, slots=True)
@@ -61,7 +48,7 @@ class Digest:
 
 @quick_dataclass(frozen=True, slots=True)
 class FrozenState:
-    """The input of a digest. Only the thread that computes the digest may read the iterables."""
+    """The input of a digest or a hash. Only the thread that computes it may read the iterables."""
 
     applied: SnapshotMeta
     versions: Iterable[KeyValue]  # as returned by Records.versions
@@ -105,11 +92,11 @@ def _parts(state: FrozenState) -> Iterator[bytes]:
     for record in visible(state.versions, state.compacted, state.revision):
         yield pack(record)
     scalars = Scalars()  # the default: an engine does not have to store those of an empty store
-    for row in state.meta_rows:
-        if row[0] == SCALARS_ROW:
-            scalars = decode_scalars(row[1])
+    for name, value in state.meta_rows:
+        if name == SCALARS_ROW:
+            scalars = decode_scalars(value)
         else:
-            yield pack(row)
+            yield pack((name, value))
     yield pack(scalars._replace(size_bytes=0))
 
 
@@ -126,51 +113,42 @@ def _together(parts: Iterator[bytes]) -> Iterator[bytes]:
     yield b"".join(group)
 
 
-class _Stopped(Exception):
-    pass
+def hash_versions(versions: Iterable[KeyValue], compacted: int, revision: int) -> int:
+    """Returns a 32-bit hash over the versions that are readable from `compacted` to `revision`.
 
-
-def reply_or_refusal(work: Callable[[], bytes]) -> bytes:
-    """Returns the reply that `work` computes from a database, or an encoded error.
-
-    The error is returned if the database is damaged, or is closed during the computation."""
-    try:
-        return work()
-    except (StorageDamaged, StorageFailed) as error:
-        return encode_results(((int(Code.FAILED_PRECONDITION), str(error)),))
+    `versions` must be as returned by Records.versions. Any thread may call this function, because
+    it reads only its arguments."""
+    pack = msgpack.Packer().pack
+    value = crc32(pack((compacted, revision)))
+    for record in visible(versions, compacted, revision):
+        value = crc32(pack(record), value)
+    return value
 
 
 def hash_reply(
-    versions: Iterable[KeyValue],
-    asked_revision: int,
-    compacted: int,
-    revision: int,
-    stopped: Callable[[], bool] = lambda: False,
-    pause: Callable[[float], None] = lambda seconds: None,
+    state: FrozenState, revision: int, stopped: Callable[[], bool], pause: Callable[[float], None]
 ) -> bytes:
-    """Returns the encoded reply to a HASH at `asked_revision`; 0 means the newest revision.
-
-    `versions` are all records of the state, as returned by Records.versions. `revision` is the
-    newest revision of the state. `compacted` is its compacted revision, or 0 if it was never
-    compacted. If the hash cannot be computed, the reply contains an error."""
-    hashed = asked_revision if asked_revision > 0 else revision
-    if hashed < compacted:
+    """Returns the encoded reply to a HASH at `revision`; 0 means the newest revision. The reply is
+    an error if the store is damaged, or is closed during the computation."""
+    hashed = revision if revision > 0 else state.revision
+    if hashed < state.compacted:
         return encode_results((COMPACTED_AWAY,))
-    if hashed > revision:
+    if hashed > state.revision:
         return encode_results((IN_THE_FUTURE,))
     try:
-        value = hash_versions(_in_turns(versions, stopped, pause), compacted, hashed)
-    except _Stopped:
-        return encode_results((CLOSED,))
-    return encode_results(((_OK, revision, value, compacted or _NEVER_COMPACTED, hashed),))
+        value = hash_versions(_in_turns(state.versions, stopped, pause), state.compacted, hashed)
+    except (StorageDamaged, StorageFailed) as error:
+        return encode_results(((Code.FAILED_PRECONDITION, str(error)),))
+    compacted = state.compacted or _NEVER_COMPACTED
+    return encode_results(((Code.OK, state.revision, value, compacted, hashed),))
 
 
 def _in_turns(
     versions: Iterable[KeyValue], stopped: Callable[[], bool], pause: Callable[[float], None]
 ) -> Iterator[KeyValue]:
     for place, record in enumerate(versions):
-        if place % _VERSIONS_AT_ONCE == 0:
+        if place % PARTS_AT_ONCE == 0:
             if stopped():
-                raise _Stopped
+                raise StorageFailed("metastore: the store was closed meanwhile")
             pause(PAUSE_S)
         yield record

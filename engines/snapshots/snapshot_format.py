@@ -7,19 +7,24 @@ read. A caller that must not act on half a file calls `verify` first, which read
     HEADER    [index, term, configuration, revision, compacted revision]
     VERSIONS  [record, ...]                in key order, per key by ascending mod_revision
     ORDER     [[revision, key, ...], ...]  if a revision has several changes: their order
-    META     [[name, value], ...]         in name order: the whole state except the records
+    META      [[name, value], ...]         in name order: the whole state except the records
     FOOTER    [keys, versions, bytes of the versions]
 
-The blocks (snapshot_blocks.py) are in this order. There can be any number of VERSIONS, ORDER and
+The blocks are in this order. There can be any number of VERSIONS, ORDER and
 META blocks. Nothing follows the footer. The file contains only versions that can still be read
-(`visible` in hashing.py), even if the engine still stores others.
+(`visible` in records.py), even if the engine still stores others.
+
+    magic 8 | version 2 | block... ; block = length 4 | crc32 4 | kind 1 | msgpack
+
+The sizes are in bytes. Each checksum also covers the checksum of the previous block, so lost,
+repeated or exchanged blocks are detected.
 """
 
 import os
 import struct
 import zlib
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import closing, suppress
+from contextlib import closing
 from itertools import groupby
 from operator import itemgetter
 from pathlib import Path
@@ -27,6 +32,7 @@ from typing import Any, BinaryIO, Self, TypeAlias
 
 import msgpack
 
+from metastore.base.decoding import unpack
 from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.contract import SnapshotMeta, StorageDamaged
 from metastore.engines.files import Files
@@ -34,7 +40,7 @@ from metastore.engines.meta_rows import MetaRow
 from metastore.engines.records import KEY, MOD, KeyValue, record_bytes, visible
 from metastore.engines.snapshots.background import PAUSE_S
 
-FORMAT_VERSION = 2  # version 1 contained no history
+FORMAT_VERSION = 2
 
 _MAGIC = b"MSTSNAP\xb5"
 _START = struct.Struct("<8sH")
@@ -43,7 +49,6 @@ _BLOCK = struct.Struct("<IIB")
 # No other thread can run while a block is packed. Packing must take well under a millisecond.
 BLOCK_ITEMS_MAX = 256
 BLOCK_BYTES = 128 * 1024  # a block of at least this size gets no further item
-UNFINISHED = ".unfinished"  # the suffix of a file that is still being written
 
 _HEADER, _VERSIONS, _ORDER, _META, _FOOTER = 1, 2, 3, 4, 5
 _HEADER_TYPES = (int, int, bytes, int, int)
@@ -149,10 +154,7 @@ class BlockReader:
     def _block(self) -> tuple[int, Any]:
         kind, payload = self._checked()
         # The checksum is correct, but another version of this program may have written the content.
-        try:
-            content = msgpack.unpackb(payload, use_list=False)
-        except Exception as error:
-            raise self.damaged(f"unreadable block: {error}") from None
+        content = unpack(payload, self.damaged)
         if type(content) is not tuple:
             raise self.damaged("a block that is no array")
         return kind, content
@@ -213,24 +215,15 @@ def write_snapshot(
 
     Raises OSError, WritingStopped if `stopped` returns True, and any exception of the three
     iterators. The temporary file is then removed."""
-    aside = path.with_name(path.name + UNFINISHED)
-    try:
-        descriptor = files.create(aside)
-        try:
-            for piece in encode_blocks(_contents(header, versions, order, meta_rows)):
-                if stopped():
-                    raise WritingStopped(f"writing {path.name} was stopped")
-                files.write(descriptor, piece)
-                pause(PAUSE_S)
-            files.sync(descriptor)
-        finally:
-            files.close(descriptor)
-        files.rename(aside, path)
-    except BaseException:
-        with suppress(OSError):
-            files.remove(aside)
-        raise
-    files.sync_directory(path.parent)
+
+    def pieces() -> Iterator[bytes]:
+        for piece in encode_blocks(_contents(header, versions, order, meta_rows)):
+            if stopped():
+                raise WritingStopped(f"writing {path.name} was stopped")
+            yield piece
+            pause(PAUSE_S)
+
+    files.write_atomically(path, pieces())
 
 
 def shared_revisions(changes: Iterable[KeyValue]) -> Iterator[Order]:
@@ -293,15 +286,15 @@ class SnapshotReader:
             for record in content:
                 if tuple(map(type, record)) != _RECORD_TYPES:
                     raise self._blocks.damaged("not a record")
-                if record[0] != key:
-                    if record[0] < key:
+                if record[KEY] != key:
+                    if record[KEY] < key:
                         raise self._blocks.damaged("keys are not in order")
-                    key, revision = record[0], 0
-                if not revision < record[3] <= newest:
+                    key, revision = record[KEY], 0
+                if not revision < record[MOD] <= newest:
                     raise self._blocks.damaged("revisions of a key are not in order")
                 if not revision:
                     self.footer.key_count += 1
-                revision = record[3]
+                revision = record[MOD]
                 yield record
             self.footer.version_count += len(content)
 

@@ -1,8 +1,8 @@
-"""A key space for tests, with the records of the memory engine and a simple table of leases."""
+"""A key space for tests, with the records of the memory engine."""
 
-from collections.abc import Sequence
-
+from metastore.engines.leases import Leases
 from metastore.engines.memory.records import MemoryRecords
+from metastore.engines.meta_rows import Scalars
 from metastore.engines.mvcc import KeySpace
 from metastore.engines.records import KeyValue
 from metastore.transport.protocol.schema import Code, Result
@@ -10,39 +10,21 @@ from metastore.transport.protocol.schema import Code, Result
 LEASE = 5
 
 
-class LeaseTable:
-    """The keys of the leases that exist."""
-
-    is_full = False
-
-    def __init__(self, *leases: int) -> None:
-        self.keys: dict[int, set[bytes]] = {lease: set() for lease in leases}
-
-    def exists(self, lease: int) -> bool:
-        return lease in self.keys
-
-    def add_own(self, ttl_s: int, revision: int) -> int:
-        self.keys[revision] = set()
-        return revision
-
-    def keys_of(self, lease: int) -> Sequence[bytes]:
-        return sorted(self.keys[lease])
-
-    def attach(self, lease: int, key: bytes) -> None:
-        self.keys[lease].add(key)
-
-    def detach_all(self, lease: int, keys: Sequence[bytes]) -> None:
-        for key in keys:
-            self.detach(lease, key)
-
-    def detach(self, lease: int, key: bytes) -> None:
-        self.keys[lease].remove(key)
+def leases_with(*ids: int) -> Leases:
+    leases = Leases()
+    for lease in ids:
+        leases.add(lease, 60)
+    return leases
 
 
-def empty_keys(leases: LeaseTable | None = None) -> KeySpace:
+def attached(leases: Leases) -> dict[int, set[bytes]]:
+    return {lease: set(leases.keys_of(lease)) for lease in leases.ids()}
+
+
+def empty_keys(leases: Leases | None = None) -> KeySpace:
     """Returns an empty key space at revision 1. By default, the leases LEASE and LEASE + 1
     exist."""
-    return KeySpace(MemoryRecords(), leases or LeaseTable(LEASE, LEASE + 1))
+    return KeySpace(MemoryRecords(), leases or leases_with(LEASE, LEASE + 1), Scalars())
 
 
 def invalid(message: str) -> Result:

@@ -8,8 +8,8 @@ from typing import Any
 
 from metastore.engines.contract import SnapshotMeta
 from metastore.engines.files import Files
-from metastore.engines.memory.snapshot_files import empty_state, snapshot_name
-from metastore.engines.memory.store import MemoryStore
+from metastore.engines.memory.store import MemoryStore, empty_state
+from metastore.engines.snapshots.directory import snapshot_name
 from metastore.engines.snapshots.snapshot_format import SnapshotHeader, write_snapshot
 
 DIRECTORY = Path("/state")

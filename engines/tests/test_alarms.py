@@ -79,10 +79,10 @@ def test_puts_and_lease_grants_are_allowed_after_the_nospace_alarm_is_cleared(
 def test_alarms_are_listed_and_kept_after_a_reload_of_the_state(full: Machine) -> None:
     full.lead((Op.ALARM, Alarm.CORRUPT, True))
     full.reload()
-    assert full.read(Op.ALARMS) == (0, 2, (Alarm.NOSPACE, Alarm.CORRUPT))
+    assert full.read(Op.ALARMS) == (0, 2, (Alarm.NOSPACE, Alarm.CORRUPT), ())
     assert full.one(*A_PUT) == CORRUPT
     full.lead((Op.ALARM, Alarm.CORRUPT, False))
-    assert full.read(Op.ALARMS) == (0, 2, (Alarm.NOSPACE,))
+    assert full.read(Op.ALARMS) == (0, 2, (Alarm.NOSPACE,), ())
     assert full.one(*A_PUT) == REFUSAL
 
 
@@ -175,19 +175,19 @@ def test_fences_are_stored_by_node_id_and_directory_id_and_kept_after_a_reload()
     machine = Machine()
     machine.lead((Op.FENCE, 3, 33, True), (Op.FENCE, 2, 22, True), (Op.FENCE, 3, 34, True))
     machine.reload()
-    assert machine.state.alarms.fenced() == ((2, 22), (3, 33), (3, 34))
+    assert machine.state.alarms.fenced == ((2, 22), (3, 33), (3, 34))
     assert machine.read(Op.ALARMS) == (0, 1, (), ((2, 22), (3, 33), (3, 34)))
     machine.lead((Op.FENCE, 3, 34, False), (Op.FENCE, 9, 9, False))
-    assert machine.state.alarms.fenced() == ((2, 22), (3, 33))
+    assert machine.state.alarms.fenced == ((2, 22), (3, 33))
 
 
 def test_fences_accept_64_bit_node_ids_but_no_negative_ones() -> None:
     machine, largest = Machine(), (1 << 64) - 1
     machine.lead((Op.FENCE, largest, largest, True))
     machine.reload()
-    assert machine.state.alarms.fenced() == ((largest, largest),)
+    assert machine.state.alarms.fenced == ((largest, largest),)
     assert machine.one(Op.UNFENCE, largest)[0] == Code.OK
-    assert machine.state.alarms.fenced() == ()
+    assert machine.state.alarms.fenced == ()
     with pytest.raises(schema.MalformedRequest):
         schema.decode_request(schema.encode_request([(Op.UNFENCE, -1)]))
 
@@ -202,7 +202,7 @@ def test_unfencing_a_node_removes_the_fences_of_all_its_directories() -> None:
     machine = Machine()
     machine.lead((Op.FENCE, 3, 33, True), (Op.FENCE, 3, 34, True), (Op.FENCE, 2, 22, True))
     assert machine.one(Op.UNFENCE, 3) == (Code.OK, 1)
-    assert machine.state.alarms.fenced() == ((2, 22),)
+    assert machine.state.alarms.fenced == ((2, 22),)
 
 
 def test_no_client_can_fence() -> None:
@@ -228,4 +228,4 @@ def test_an_unknown_alarm_is_an_error_and_not_ignored(full: Machine) -> None:  #
 def test_a_deposed_leader_sets_no_alarm() -> None:
     machine = Machine()
     machine.lead((Op.ALARM, Alarm.NOSPACE, True), term=4, proposed_in=3)
-    assert machine.state.alarms.as_tuple() == ()
+    assert machine.state.alarms.active == ()

@@ -85,7 +85,7 @@ def test_if_absent_stores_only_the_first_value(machine: Machine) -> None:
 
 def test_a_key_with_a_ttl_ends_with_its_own_lease(machine: Machine) -> None:
     machine.run(ops.txn([], [ops.put("a", "", ttl_s=60), ops.put("b", "", ttl_s=1)]))
-    assert [change.ttl_s for change in machine.state.take_lease_changes()] == [60, 2]
+    assert [change.ttl_s for change in machine.state.leases.take_changes()] == [60, 2]
     machine.lead((Op.LEASE_EXPIRE, record(machine, "b")[5], SEEN))
     assert machine.keys() == [b"a"]
 

@@ -3,6 +3,7 @@
 import pytest
 
 from metastore.engines import mvcc
+from metastore.engines.meta_rows import Scalars
 from metastore.engines.mvcc import KeySpace
 from metastore.engines.records import at_once, record_bytes, tombstone
 from metastore.engines.tests.key_spaces import all_versions, empty_keys, out_of_range
@@ -123,7 +124,7 @@ def test_a_reopened_key_space_continues_an_unfinished_compaction() -> None:
     before = written()
     before.compact(compact(6))
     keys = empty_keys()
-    again = KeySpace(before.records, keys._leases, revision=6, compacted_revision=6)
+    again = KeySpace(before.records, keys._leases, Scalars(6, 6))
     again.compact_step(100)
     assert len(all_versions(again)) == 1
 

@@ -33,7 +33,7 @@ def keys_of(machine: Machine, lease: int = 7) -> tuple[bytes, ...]:
 
 
 def changes(machine: Machine) -> list[tuple[int, int]]:
-    return [(change.lease, change.ttl_s) for change in machine.state.take_lease_changes()]
+    return [(change.lease, change.ttl_s) for change in machine.state.leases.take_changes()]
 
 
 def test_a_granted_lease_is_answered_with_its_id_and_ttl(machine: Machine) -> None:
@@ -253,7 +253,7 @@ def test_a_loaded_state_reports_every_lease_with_its_remaining_time(
     seen = machine.index
     machine.one(Op.LEASE_KEEP_ALIVE, 7)
     machine.reload()
-    assert machine.state.take_lease_changes() == [LeaseChange(7, 30), LeaseChange(8, 11)]
+    assert machine.state.leases.take_changes() == [LeaseChange(7, 30), LeaseChange(8, 11)]
     assert keys_of(machine) == (b"a",)
     machine.lead((Op.LEASE_EXPIRE, 7, seen))  # it was renewed since
     assert machine.keys() == [b"a"]
@@ -281,7 +281,7 @@ def test_stored_leases_and_their_keys_can_be_loaded_in_any_order(machine: Machin
     ],
 )
 def test_loading_a_malformed_lease_raises_storage_damaged(fact: tuple[bytes, bytes]) -> None:
-    with pytest.raises(StorageDamaged, match="no lease"):
+    with pytest.raises(StorageDamaged, match="row of a lease"):
         State(MemoryRecords(), [fact])
 
 

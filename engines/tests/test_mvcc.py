@@ -5,11 +5,12 @@ import pytest
 from metastore.engines.records import at_once, record_bytes, tombstone
 from metastore.engines.tests.key_spaces import (
     LEASE,
-    LeaseTable,
     all_versions,
+    attached,
     content,
     empty_keys,
     invalid,
+    leases_with,
 )
 from metastore.transport.protocol.schema import (
     KEY_NOT_FOUND,
@@ -117,24 +118,24 @@ def test_a_put_that_keeps_the_value_or_lease_cannot_set_a_new_one() -> None:
 
 
 def test_a_key_is_attached_only_to_the_lease_of_its_last_put() -> None:
-    leases = LeaseTable(LEASE, 6)
+    leases = leases_with(LEASE, 6)
     keys = empty_keys(leases)
     keys.put(put(b"k", b"v", lease=LEASE))
-    assert leases.keys == {LEASE: {b"k"}, 6: set()}
+    assert attached(leases) == {LEASE: {b"k"}, 6: set()}
     keys.put(put(b"k", b"v", lease=6))
-    assert leases.keys == {LEASE: set(), 6: {b"k"}}
+    assert attached(leases) == {LEASE: set(), 6: {b"k"}}
     keys.put(put(b"k", b"v"))
-    assert leases.keys == {LEASE: set(), 6: set()}
+    assert attached(leases) == {LEASE: set(), 6: set()}
     keys.put(put(b"k", b"v", lease=6))
-    assert leases.keys == {LEASE: set(), 6: {b"k"}}
+    assert attached(leases) == {LEASE: set(), 6: {b"k"}}
 
 
 def test_a_deleted_key_is_detached_from_its_lease() -> None:
-    leases = LeaseTable(LEASE)
+    leases = leases_with(LEASE)
     keys = empty_keys(leases)
     keys.put(put(b"k", b"v", lease=LEASE))
     at_once(keys.delete_range(delete_range(b"k")))
-    assert leases.keys == {LEASE: set()}
+    assert attached(leases) == {LEASE: set()}
 
 
 def test_a_put_reports_an_unknown_lease_before_a_missing_key() -> None:
@@ -146,13 +147,13 @@ def test_a_put_reports_an_unknown_lease_before_a_missing_key() -> None:
 
 
 def test_the_keys_of_a_lease_are_deleted_in_one_revision_and_in_key_order() -> None:
-    leases = LeaseTable(LEASE)
+    leases = leases_with(LEASE)
     keys = empty_keys(leases)
     for key in (b"b", b"a"):
         keys.put(put(key, b"v", lease=LEASE))
     at_once(keys.delete_leased(LEASE))
     assert list(keys.records.changes(4, 9)) == [tombstone(b"a", 4), tombstone(b"b", 4)]
-    assert leases.keys == {LEASE: set()}
+    assert attached(leases) == {LEASE: set()}
     at_once(keys.delete_leased(LEASE))
     assert keys.revision == 4
 

@@ -29,7 +29,7 @@ def everything(state: State) -> tuple[object, ...]:
     the progress of the physical compaction."""
     facts = [fact for fact in state.meta_rows() if fact[0] != SCALARS_ROW]
     keys = state.keys
-    scalars = (keys.revision, keys.compacted_revision, state.alarms.as_tuple())
+    scalars = (keys.revision, keys.compacted_revision, state.alarms.active)
     return facts, scalars, visible_versions(state)
 
 
@@ -66,7 +66,7 @@ def test_the_changed_facts_add_up_to_meta_rows(seed: int, monkeypatch: pytest.Mo
         monkeypatch.setattr(sessions, "REPLIES_MAX", 2)
     machine = Machine()
     kept = dict(machine.state.meta_rows())
-    machine.state.collects_rows = True
+    machine.state.collect_changed_rows()
     for term, data in random_entries(seed, ENTRIES):
         machine.apply(data, term)
         for name, value in machine.state.take_changed_rows().items():
@@ -120,7 +120,7 @@ EDGES = [(1 << 64) - 1, 1 << 63, (1 << 63) - 1, -1, -(1 << 63)]
 @pytest.mark.parametrize("number", EDGES)
 def test_operations_with_the_largest_and_smallest_numbers_get_a_reply(number: int) -> None:
     machine = Machine()
-    machine.state.collects_rows = True
+    machine.state.collect_changed_rows()
     machine.run(PUT, PUT, (Op.LEASE_GRANT, 1, 30), (Op.SESSION_OPEN, 1))
     for revision, end in itertools.product((0, 2, number), (b"", b"z", b"\0")):
         machine.one(Op.RANGE, b"k", end, number, revision, 0)
@@ -243,7 +243,7 @@ def test_changed_facts_are_collected_only_if_enabled() -> None:
     machine = Machine()
     machine.run(PUT, (Op.SESSION_OPEN, 1))
     assert not machine.state.collects_rows
-    machine.state.collects_rows = True
+    machine.state.collect_changed_rows()
     assert machine.state.take_changed_rows() == {}
     machine.run(PUT, (Op.SESSION_OPEN, 2))
     assert len(machine.state.take_changed_rows()) == 2  # scalars and the session
@@ -257,7 +257,7 @@ def test_a_compaction_step_that_changes_the_size_changes_the_stored_scalars() ->
     machine = Machine()
     machine.run(PUT, PUT, PUT)
     machine.run((Op.COMPACT, 4, False))
-    machine.state.collects_rows = True
+    machine.state.collect_changed_rows()
     assert not machine.state.keys.compact_step(100)
     assert list(machine.state.take_changed_rows()) == [SCALARS_ROW]
 

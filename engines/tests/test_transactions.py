@@ -8,10 +8,11 @@ from metastore.engines.mvcc import KeySpace
 from metastore.engines.records import at_once
 from metastore.engines.tests.key_spaces import (
     LEASE,
-    LeaseTable,
+    attached,
     content,
     empty_keys,
     invalid,
+    leases_with,
     out_of_range,
 )
 from metastore.transport.protocol.schema import (
@@ -175,11 +176,11 @@ def test_nested_comparisons_use_the_state_before_the_transaction(keys: KeySpace)
 
 
 def test_a_transaction_moves_keys_between_leases() -> None:
-    leases = LeaseTable(LEASE, 6)
+    leases = leases_with(LEASE, 6)
     keys = empty_keys(leases)
     keys.put(put(b"a", b"", lease=LEASE))
     at_once(keys.txn(txn((), [put(b"a", b"", lease=6), put(b"b", b"", lease=LEASE)])))
-    assert leases.keys == {LEASE: {b"b"}, 6: {b"a"}}
+    assert attached(leases) == {LEASE: {b"b"}, 6: {b"a"}}
 
 
 # Refusals that depend on the state: before any step is executed, and only on the chosen branch

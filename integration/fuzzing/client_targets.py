@@ -10,7 +10,7 @@ from fuzzing.mutation import Parts
 from fuzzing.targets import Target, each, of_one
 
 from metastore.engines.contract import EntryUnreadable, LogRecord
-from metastore.engines.memory.snapshot_files import empty_state
+from metastore.engines.memory.store import empty_state
 from metastore.node.access.admission import decode_operations, operations_to_allow
 from metastore.transport import handshakes, status_socket
 from metastore.transport.errors import Malformed

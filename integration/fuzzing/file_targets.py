@@ -24,7 +24,7 @@ from metastore.engines.files import Files
 from metastore.engines.memory import segments
 from metastore.engines.memory.recovery import read_segments
 from metastore.engines.memory.segments import RecordKind, SegmentStart
-from metastore.engines.memory.snapshot_files import load_state
+from metastore.engines.memory.store import load_state
 from metastore.engines.meta_rows import SCALARS_ROW
 from metastore.engines.rocksdb import encoding, wal_check
 from metastore.engines.rocksdb.log import (

@@ -23,7 +23,8 @@ from typing import Any, TypeVar
 
 from node_changes import CHANGES
 
-from metastore.engines.contract import DurableLog, StorageFailed
+from metastore.engines.contract import StorageFailed
+from metastore.engines.durable_log import DurableLog
 from metastore.engines.files import Files
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.memory.wal import WriteAheadLog

@@ -15,12 +15,8 @@ from typing import Any, BinaryIO, NamedTuple, Protocol, TypeAlias
 from metastore.engines.contract import RecoveredLog, SnapshotMeta, StorageDamaged
 from metastore.engines.files import Files
 from metastore.engines.memory.recovery import read_segments
-from metastore.engines.memory.snapshot_files import (
-    empty_state,
-    find_snapshots,
-    load_state,
-    snapshot_name,
-)
+from metastore.engines.memory.store import empty_state, load_state
+from metastore.engines.snapshots.directory import find_snapshots, snapshot_name
 from metastore.engines.snapshots.snapshot_format import SnapshotHeader, verify
 from metastore.engines.state import State
 

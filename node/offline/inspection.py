@@ -125,8 +125,8 @@ def _state_pieces(stored: StoredState, selection: Selection) -> Iterator[Piece]:
             "compacted_revision": keys.compacted_revision,
             "size_bytes": keys.size_bytes,
             "keys": len(keys.records),
-            "alarms": list(state.alarms.as_tuple()),
-            "fenced": [list(replica) for replica in state.alarms.fenced()],
+            "alarms": list(state.alarms.active),
+            "fenced": [list(replica) for replica in state.alarms.fenced],
         },
     )
     for token in sorted(state.auth.tokens.values()):

@@ -17,10 +17,10 @@ from typing import NamedTuple
 
 from metastore.base import system
 from metastore.engines.contract import LogRecord, RecoveredLog, SnapshotMeta
-from metastore.engines.files import Files
+from metastore.engines.files import UNFINISHED, Files
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.meta_rows import MetaRow
-from metastore.engines.snapshots.snapshot_format import UNFINISHED, SnapshotReader, write_snapshot
+from metastore.engines.snapshots.snapshot_format import SnapshotReader, write_snapshot
 from metastore.engines.state import State
 from metastore.engines.store import Store
 from metastore.node.etcd_gateway import TEMPORARY_FOLDER
@@ -146,7 +146,7 @@ def _is_fenced(identity: Identity, state: State, entries: Sequence[LogRecord]) -
     for entry in entries:
         if entry.type == EntryType.NORMAL:
             state.apply(entry)
-    return (identity.node_id, identity.directory_id) in state.alarms.fenced()
+    return (identity.node_id, identity.directory_id) in state.alarms.fenced
 
 
 def _membership(start: SnapshotMeta, entries: list[LogRecord]) -> Membership:
@@ -336,7 +336,7 @@ def _without_fences(meta_rows: Iterable[MetaRow]) -> Iterator[MetaRow]:
     """Removes all fences. No other replica is left to differ from, and a fenced node never becomes
     leader."""
     state = State(MemoryRecords(), meta_rows)
-    for node_id, _ in state.alarms.fenced():
+    for node_id, _ in state.alarms.fenced:
         state.alarms.unfence(node_id)
     yield from state.meta_rows()
 

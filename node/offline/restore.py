@@ -16,7 +16,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
-from metastore.engines.contract import DurableLog, SnapshotMeta
+from metastore.engines.contract import SnapshotMeta
+from metastore.engines.durable_log import DurableLog
 from metastore.engines.files import Files
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.memory.store import MemoryStore
@@ -195,9 +196,9 @@ def _restored_rows(meta_rows: Iterable[MetaRow], header: SnapshotHeader) -> Iter
     for lease in state.leases.ids():
         if (details := state.leases.get(lease)) is not None:
             details.remaining_s, details.stamp = 0, None
-    for alarm in state.alarms.as_tuple():
+    for alarm in state.alarms.active:
         state.alarms.change(alarm, False)  # the new leader raises the alarm again if necessary
-    for node_id, _ in state.alarms.fenced():
+    for node_id, _ in state.alarms.fenced:
         state.alarms.unfence(node_id)  # none of these replicas is a member of the new cluster
     yield from state.meta_rows()
 

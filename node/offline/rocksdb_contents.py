@@ -6,7 +6,6 @@ links to its files.
 """
 
 import shutil
-from collections import deque
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from functools import partial
@@ -16,13 +15,14 @@ from typing import TypeAlias
 
 from metastore.base.private_files import temporary_folder
 from metastore.engines.contract import RecoveredLog, SnapshotMeta, StorageDamaged, StorageFailed
-from metastore.engines.rocksdb.binding import Binding, OnGap, Row, Write, count_rows, read_rows
+from metastore.engines.files import UNFINISHED
+from metastore.engines.rocksdb.binding import Binding, OnGap, Row, Write
 from metastore.engines.rocksdb.loading import META, Generations, open_state, stored_generation
 from metastore.engines.rocksdb.log import RocksLog
 from metastore.engines.rocksdb.opening import open_database
 from metastore.engines.rocksdb.records import RocksRecords, family_names
-from metastore.engines.rocksdb.snapshots import snapshot_name
-from metastore.engines.snapshots.snapshot_format import UNFINISHED, SnapshotHeader, verify
+from metastore.engines.snapshots.directory import snapshot_name
+from metastore.engines.snapshots.snapshot_format import SnapshotHeader, verify
 from metastore.engines.state import State
 from metastore.node.offline.contents import KeptSnapshot, Progress, ReadingFiles, StoredState
 
@@ -48,7 +48,7 @@ def real_names(folders: Shown) -> Iterator[None]:
         raise kind(text) from error
 
 
-class ReadOnlyBinding:
+class ReadOnlyBinding(Binding):
     """A Binding for recovery code that also repairs the database. Deleted ranges are hidden from
     later reads, and other repairs do nothing. So recovery has the same result as with repairs."""
 
@@ -73,30 +73,6 @@ class ReadOnlyBinding:
             for row in self._binding.iterate(family, start, end):
                 if not self._is_hidden(family, row[0]):
                     yield row
-
-    def read(
-        self,
-        family: str,
-        start: bytes,
-        end: bytes | None,
-        on_gap: OnGap | None = None,
-        limit: int = 0,
-    ) -> tuple[list[Row], bytes | None]:
-        return read_rows(self.iterate(family, start, end), limit)
-
-    def last(self, family: str, start: bytes, end: bytes) -> Row | None:
-        rows = deque(self.iterate(family, start, end), maxlen=1)
-        return rows[0] if rows else None
-
-    def count(
-        self,
-        family: str,
-        start: bytes,
-        end: bytes | None,
-        on_gap: OnGap | None = None,
-        limit: int = 0,
-    ) -> tuple[int, bytes | None]:
-        return count_rows(self.iterate(family, start, end), limit)
 
     def write(self, batch: Sequence[Write], *, wal: bool = True) -> None:
         raise StorageFailed("nothing is written here")
@@ -124,9 +100,6 @@ class ReadOnlyBinding:
 
     def open_checkpoint(self, path: Path) -> Binding:
         return self._binding.open_checkpoint(path)
-
-    def size_bytes(self) -> int:
-        return self._binding.size_bytes()
 
     def close(self) -> None:
         self._binding.close()
@@ -165,7 +138,7 @@ class RocksContents:
         # A snapshot folder contains a database, and a file with all other data of the snapshot.
         is_folder = path.is_dir()
         header = verify(path / "frozen" if is_folder else path, self._files)
-        if path.name.removesuffix(".state") != snapshot_name(header.meta):
+        if path.with_suffix(".state").name != snapshot_name(header.meta):
             index = header.meta.index
             raise StorageDamaged(f"{path}: holds the snapshot {index} of term {header.meta.term}")
         if is_folder:

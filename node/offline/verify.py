@@ -9,7 +9,8 @@ from enum import Enum
 from pathlib import Path
 from typing import NamedTuple, cast
 
-from metastore.engines.contract import DurableLog, RecoveredLog, SnapshotMeta, StorageDamaged
+from metastore.engines.contract import RecoveredLog, SnapshotMeta, StorageDamaged
+from metastore.engines.durable_log import DurableLog
 from metastore.engines.records import KEY, LEASE, MOD, KeyValue, is_tombstone, mark_newest
 from metastore.engines.snapshots.digests import hash_versions
 from metastore.engines.snapshots.snapshot_format import verify as verify_snapshot

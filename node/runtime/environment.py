@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Protocol, TypeAlias
 
-from metastore.engines.contract import DurableLog
+from metastore.engines.durable_log import DurableLog
 from metastore.engines.files import Files
 from metastore.node.access.node_keys import NodeSecurity
 from metastore.node.membership.registration_frames import Application

@@ -7,7 +7,7 @@ them: their construction, the work after a change of the applied state, and thei
 import struct
 from collections.abc import Collection, Sequence
 
-from metastore.engines.contract import DurableLog
+from metastore.engines.durable_log import DurableLog
 from metastore.engines.store import Store
 from metastore.node.access.admission import HeldFrames, RequestAdmission
 from metastore.node.access.node_keys import NodeSecurity

@@ -17,7 +17,7 @@ import zmq
 
 from metastore.base import clock, system
 from metastore.base.quick_dataclass import quick_dataclass
-from metastore.engines.contract import DurableLog
+from metastore.engines.durable_log import DurableLog
 from metastore.engines.files import Files
 from metastore.node import gc_tuning
 from metastore.node.access.node_keys import HandshakeAuthenticator, NodeSecurity

@@ -14,7 +14,8 @@ from queue import Empty, SimpleQueue
 from typing import Literal, Protocol, TypeAlias
 
 from metastore.base.quick_dataclass import quick_dataclass
-from metastore.engines.contract import DurableLog, SnapshotMeta
+from metastore.engines.contract import SnapshotMeta
+from metastore.engines.durable_log import DurableLog
 from metastore.metrics.histogram import DURATION_BOUNDS_S, Histogram
 from metastore.node.raft.messages import StorageAppend
 

@@ -10,13 +10,13 @@ from collections.abc import Sequence
 
 from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.contract import (
-    DurableLog,
     EntryUnreadable,
     LogRecord,
     RecoveredLog,
     SnapshotMeta,
     StorageDamaged,
 )
+from metastore.engines.durable_log import DurableLog
 from metastore.engines.store import Store
 from metastore.node.member_record import (
     MemberRecord,

@@ -10,9 +10,9 @@ from dataclasses import replace
 from pathlib import Path
 
 from metastore.engines.contract import SnapshotMeta
-from metastore.engines.files import Files
-from metastore.engines.memory.snapshot_files import empty_state
-from metastore.engines.snapshots.snapshot_format import UNFINISHED, SnapshotHeader, write_snapshot
+from metastore.engines.files import UNFINISHED, Files
+from metastore.engines.memory.store import empty_state
+from metastore.engines.snapshots.snapshot_format import SnapshotHeader, write_snapshot
 from metastore.node.raft.messages import AppendEntries, Message
 from metastore.node.raft.model import Entry, EntryType
 

@@ -43,8 +43,7 @@ A result is an array that begins with its status (OK or an error code):
     LEASE_TIME_TO_LIVE  [OK, revision, ttl_s, granted_ttl_s, [key, ...]]   ttl_s -1: no such lease
     LEASES              [OK, revision, [lease, ...]]
     HASH                [OK, revision, hash, compact_revision, hash_revision]
-    ALARMS              [OK, revision, [alarm, ...]]; if any replica is fenced, a last element
-                        [[node_id, directory_id], ...] follows
+    ALARMS              [OK, revision, [alarm, ...], [[node_id, directory_id], ...]]   last: fenced
     LEASE_REVOKE, COMPACT, ALARM_CHANGE, UNFENCE, SESSION_OPEN and _CLOSE  [OK, revision]
     error               [code, message]
 

@@ -11,7 +11,8 @@ from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from metastore.engines.contract import DurableLog, LogRecord, SnapshotMeta
+from metastore.engines.contract import LogRecord, SnapshotMeta
+from metastore.engines.durable_log import DurableLog
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.engines.rocksdb.log import RocksLog
 from metastore.engines.rocksdb.opening import open_database

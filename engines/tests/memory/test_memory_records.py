@@ -76,7 +76,9 @@ def test_a_frozen_version_is_found_during_a_concurrent_write_of_its_key() -> Non
         records = MemoryRecords()
         first = put(records, b"k", 2)
         frozen = records.freeze(2)
-        frozen._live = _Interrupted(frozen._live, **{moment: partial(write, records, b"k", 3)})
+        frozen = frozen._replace(
+            live=_Interrupted(frozen.live, **{moment: partial(write, records, b"k", 3)})
+        )
         assert list(frozen.versions()) == [first]
 
 

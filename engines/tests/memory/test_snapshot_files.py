@@ -12,8 +12,8 @@ import pytest
 
 from metastore.engines.contract import SnapshotMeta, StorageDamaged, StorageFailed
 from metastore.engines.files import Files
-from metastore.engines.memory.snapshot_files import SNAPSHOTS_KEPT, snapshot_name
 from metastore.engines.memory.store import MemoryStore
+from metastore.engines.snapshots.directory import SNAPSHOTS_KEPT, snapshot_name
 from metastore.engines.snapshots.snapshot_format import WritingStopped
 from metastore.engines.tests.engines_under_test import apply_data, run_each
 from metastore.engines.tests.memory_snapshots import (

@@ -82,6 +82,6 @@ def test_an_older_snapshot_installed_later_does_not_become_the_latest(tmp_path: 
     store = RocksStore(tmp_path / "data", node_id=7)
     fill(store)
     newest = save(store)
-    store._snapshots.installed(SnapshotMeta(1, 1))
+    store._snapshots.on_durable(SnapshotMeta(1, 1))
     assert store.latest_snapshot() == newest
     store.close()

@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 
 from metastore.engines.contract import StorageDamaged, StorageFailed
-from metastore.engines.files import Files
+from metastore.engines.files import UNFINISHED, Files
 from metastore.engines.rocksdb.opening import open_database
 from metastore.engines.rocksdb.records import family_names
 from metastore.engines.rocksdb.store import RocksStore
-from metastore.engines.snapshots.snapshot_format import UNFINISHED, SnapshotReader
+from metastore.engines.snapshots.snapshot_format import SnapshotReader
 from metastore.engines.tests.engines_under_test import (
     ALL,
     export,

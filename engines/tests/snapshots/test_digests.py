@@ -58,7 +58,7 @@ def replayed(seed: int, count: int) -> State:
 @pytest.mark.parametrize("seed", range(8))
 def test_the_same_log_gives_the_same_digest_at_every_index(seed: int) -> None:
     one, other = State(MemoryRecords()), State(MemoryRecords())
-    other.collects_rows = True  # as in an engine that stores them on disk
+    other.collect_changed_rows()  # as in an engine that stores them on disk
     for index, (term, data) in enumerate(random_entries(seed, 120), 1):
         entry = LogRecord(term, index, 0, data)
         one.apply(entry)

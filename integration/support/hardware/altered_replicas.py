@@ -10,10 +10,10 @@ from pathlib import Path
 from node_processes import NodeProcesses
 
 from metastore.engines.files import Files
-from metastore.engines.memory.snapshot_files import find_snapshots
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.rocksdb.encoding import decode_record, encode_record
 from metastore.engines.rocksdb.store import RocksStore
+from metastore.engines.snapshots.directory import find_snapshots
 from metastore.engines.snapshots.snapshot_format import SnapshotHeader, write_snapshot
 
 

@@ -10,7 +10,8 @@ from typing import TypeAlias
 
 import pytest
 
-from metastore.engines.contract import DurableLog, SnapshotMeta, StorageDamaged
+from metastore.engines.contract import SnapshotMeta, StorageDamaged
+from metastore.engines.durable_log import DurableLog
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.store import Store
 from metastore.node.member_record import Membership

@@ -164,7 +164,7 @@ def test_a_state_that_is_too_large_for_the_memory_is_not_reported_as_damaged(
     def run_out_of_memory(*_: object) -> None:
         raise MemoryError
 
-    monkeypatch.setattr("metastore.engines.memory.snapshot_files.MemoryRecords", run_out_of_memory)
+    monkeypatch.setattr("metastore.engines.memory.store.MemoryRecords", run_out_of_memory)
     found = [f for f in findings(path) if f.verdict is not Integrity.SOUND]
     assert [(f.verdict, f.part) for f in found] == [(Integrity.UNREAD, "state")]
     assert "MemoryError" in found[0].sentence

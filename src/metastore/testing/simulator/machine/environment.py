@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol, TypeVar
 
-from metastore.engines.contract import DurableLog
+from metastore.engines.durable_log import DurableLog
 from metastore.engines.files import Files
 from metastore.node.access.node_keys import NodeSecurity
 from metastore.node.membership.registration import (

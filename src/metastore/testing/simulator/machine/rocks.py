@@ -16,8 +16,6 @@ from metastore.engines.rocksdb.binding import (
     OnGap,
     Row,
     Write,
-    count_rows,
-    read_rows,
     translated,
 )
 from metastore.testing.simulator.machine.files import DiskFaults, disk_full
@@ -72,34 +70,11 @@ class SimulatedDriver(FailStop):
             return iter(())
         return self._family(family).scan(start, end)
 
-    def read(
-        self,
-        family: str,
-        start: bytes,
-        end: bytes | None,
-        on_gap: OnGap | None = None,
-        limit: int = 0,
-    ) -> tuple[list[Row], bytes | None]:
-        return read_rows(self.iterate(family, start, end), limit)
-
     def last(self, family: str, start: bytes, end: bytes) -> Row | None:
         return self._family(family).last(start, end) if start < end else None
 
-    def count(
-        self,
-        family: str,
-        start: bytes,
-        end: bytes | None,
-        on_gap: OnGap | None = None,
-        limit: int = 0,
-    ) -> tuple[int, bytes | None]:
-        return count_rows(self.iterate(family, start, end), limit)
-
     def families(self) -> Sequence[str]:
         return sorted(self._database.families)
-
-    def size_bytes(self) -> int:
-        return self._database.size_bytes
 
     # Writing
 
